@@ -66,7 +66,6 @@ check: $(KERNEL) ## Format, lint, types, layers, generated files, quick tests: a
 tools:
 	$(PYTHON) -c 'from devcluster import packages; packages.ensure()'
 	$(PYTHON) -c 'from devcluster import binaries, cluster; binaries.build_all([*cluster.PROGRAMS, "helm"])'
-	$(PYTHON) -c 'from release import tools; tools.program("cyclonedx-py")'
 
 # The aggregator forks, and processes with torch fork slowly, so its tests have workers without torch.
 # Tests that mostly wait have more workers than there are cores.

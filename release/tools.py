@@ -15,10 +15,15 @@ WANTED = ROOT / "release" / "tools.txt"
 
 def folder() -> Path:
     """Return the folder of the virtual environment, named by a hash of tools.txt and of Python's
-    version."""
-    key = hashlib.sha256((sys.version + WANTED.read_text()).encode()).hexdigest()[:16]
+    minor version."""
+    key = hashlib.sha256(f"{sys.version_info[:2]}{WANTED.read_text()}".encode()).hexdigest()[:16]
     cache = Path(os.environ.get("FEDTRAIN_CACHE") or "~/.cache/fedtrain").expanduser()
     return cache / f"release-{key}"
+
+
+def installed() -> bool:
+    """Whether the virtual environment is complete, and the Python that created it still exists."""
+    return (folder() / "complete").exists() and (folder() / "bin" / "python").exists()
 
 
 def program(name: str) -> Path:
@@ -29,7 +34,7 @@ def program(name: str) -> Path:
         f"{place}.lock", "w"
     ) as lock:  # two processes at once would delete each other's files
         fcntl.flock(lock, fcntl.LOCK_EX)
-        if not (place / "complete").exists():
+        if not installed():
             shutil.rmtree(place, ignore_errors=True)
             venv.create(place, with_pip=True)
             install = ["install", "--quiet", "--disable-pip-version-check", "-r", WANTED]

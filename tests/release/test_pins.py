@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from fedtrain import contract
-from release import pins, sbom, tools
+from release import pins, sbom
 from tests.nightly import some
 
 ROOT = Path(__file__).parents[2]
@@ -72,8 +72,6 @@ def test_pip_refuses_a_file_of_another_hash(tmp_path: Path) -> None:
 @pytest.mark.processes
 @pytest.mark.parametrize("image", some([*IMAGES], of=3))
 def test_the_bill_of_materials_lists_exactly_what_is_installed(image: str, tmp_path: Path) -> None:
-    if not (tools.folder() / "complete").exists():
-        pytest.skip("the release's programs are not installed yet: run `make sbom` (half a minute)")
     document = json.loads(sbom.bill(image, tmp_path).read_text())
     assert (document["bomFormat"], document["specVersion"]) == ("CycloneDX", "1.6")
     own = document["metadata"]["component"]
