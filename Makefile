@@ -43,7 +43,8 @@ run: .venv/ready ## Train a first model on this machine: three hospitals learn h
 
 .PHONY: demo
 demo: ## Start a real cluster here, install the chart, and run the first example
-	venv=$$($(PYTHON) .ci/venv operator) && PATH="$$venv/bin:$$PATH" python examples/demo.py
+	assets=$$($(PYTHON) -m devcluster assets) && venv=$$($(PYTHON) .ci/venv operator) && \
+		KUBEBUILDER_ASSETS="$$assets" PATH="$$venv/bin:$$PATH" python examples/demo.py
 
 # Each worker has one thread, and runs whole files, whose tests share fixtures.
 TEST = $(RUN) OMP_NUM_THREADS=1 pytest -q --dist loadfile --no-loadscope-reorder

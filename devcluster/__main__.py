@@ -5,7 +5,7 @@ import os
 import pathlib
 import sys
 
-from devcluster import binaries, cluster, images, network, recipes, report, settings
+from devcluster import binaries, cluster, download, images, network, recipes, report, settings
 
 
 def main() -> int:
@@ -80,6 +80,11 @@ def _binary(options: argparse.Namespace) -> int:
     return 0
 
 
+def _assets(options: argparse.Namespace) -> int:
+    print(download.assets() or "")
+    return 0
+
+
 _VERBS = {
     "up": _up,
     "down": _down,
@@ -90,6 +95,7 @@ _VERBS = {
     "build": _build,
     "exec": _exec,
     "binary": _binary,
+    "assets": _assets,
 }
 
 
@@ -118,6 +124,7 @@ def _parser() -> argparse.ArgumentParser:
     verb.add_argument("command", nargs=argparse.REMAINDER, metavar="-- CMD")
     verb = verbs.add_parser("binary", help="print the path of a program; build it if it is missing")
     verb.add_argument("name", choices=list(recipes.BINARIES))
+    verbs.add_parser("assets", help="download Kubernetes; print a folder for KUBEBUILDER_ASSETS")
     return parser
 
 

@@ -1,0 +1,66 @@
+"""Downloads conda-forge's builds of Kubernetes and helm, so that `make demo` need not compile them.
+
+conda-forge's Kubernetes is older than the one in go/. `make test` compiles the newer Kubernetes,
+because the tests of gang scheduling need it.
+"""
+
+import hashlib
+import pathlib
+import shutil
+
+from devcluster import binaries, lock, report, settings, shell
+
+KUBERNETES = "1.34.3"
+PACKAGES = (
+    f"kubernetes-server=={KUBERNETES}",
+    f"kubernetes-client=={KUBERNETES}",
+    "kubernetes-helm==4.2.0",
+)
+LIMIT = 15 * 60.0
+
+
+def assets() -> pathlib.Path | None:
+    """The folder of ready programs for `make demo`; None if devcluster compiles all programs.
+
+    The user's own choice of a folder, a version or a cluster counts first. A compiled Kubernetes
+    counts next, because an older API server may not read what the newer one has stored.
+    """
+    current = settings.settings()
+    if current.assets or current.kubernetes or current.foreign_kubeconfig:
+        return current.assets
+    if binaries.path("kube-apiserver").exists():
+        return None
+    try:
+        return _downloaded()
+    except report.DevclusterError as error:
+        report.say(f"the download of Kubernetes failed: {error}")
+        report.say("compiling Kubernetes instead, which takes ten to twenty minutes")
+        return None
+
+
+def _downloaded() -> pathlib.Path:
+    """Install the packages into the cache if they are missing. Return the folder of their programs.
+
+    Raises DevclusterError if micromamba is missing or fails.
+    """
+    key = hashlib.sha256(" ".join(PACKAGES).encode()).hexdigest()[:16]
+    prefix = settings.settings().cache / "bin" / f"conda-forge-{key}"
+    with lock.alone("download", seconds=LIMIT):
+        if not (prefix / "complete").exists():
+            _install(prefix)
+            (prefix / "complete").touch()
+    return prefix / "bin"
+
+
+def _install(prefix: pathlib.Path) -> None:
+    if not shell.has("micromamba"):
+        raise report.DevclusterError("micromamba is not installed")
+    # micromamba refuses the folder of an interrupted installation.
+    if prefix.exists():
+        shutil.rmtree(prefix)
+    with report.step(f"downloading Kubernetes {KUBERNETES} and helm from conda-forge, 150 MB"):
+        shell.run(
+            *("micromamba", "create", "--yes", "--quiet", "--prefix", prefix),
+            *("--override-channels", "--channel", "conda-forge", *PACKAGES),
+            seconds=LIMIT,
+        )

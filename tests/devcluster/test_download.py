@@ -1,0 +1,107 @@
+"""Tests which Kubernetes `make demo` takes: the user's, a compiled one, or conda-forge's."""
+
+import os
+import pathlib
+import shutil
+import subprocess
+import sys
+
+import pytest
+
+from devcluster import download
+from tests.nightly import nightly
+
+pytestmark = pytest.mark.processes
+
+ROOT = pathlib.Path(download.__file__).parent.parent
+CHOICES = ("KUBEBUILDER_ASSETS", "FEDTRAIN_KUBERNETES", "KUBECONFIG")
+SERVERS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler", "kube-proxy", "kubelet")
+COMPILING = "compiling Kubernetes instead"
+
+needs_micromamba = pytest.mark.skipif(
+    shutil.which("micromamba") is None, reason="micromamba is not installed"
+)
+
+
+@pytest.fixture
+def python(tmp_path):
+    """Runs Python with an empty cache; returns the process after it has succeeded."""
+
+    def run(*arguments, **variables):
+        inherited = {name: value for name, value in os.environ.items() if name not in CHOICES}
+        own = {"FEDTRAIN_CACHE": tmp_path / "cache", "MAMBA_ROOT_PREFIX": tmp_path / "mamba"}
+        ended = subprocess.run(
+            [sys.executable, *arguments],
+            cwd=ROOT,
+            env=inherited | own | variables,
+            capture_output=True,
+            text=True,
+            timeout=download.LIMIT,
+        )
+        assert ended.returncode == 0, ended.stderr
+        return ended
+
+    return run
+
+
+@pytest.fixture
+def assets(python):
+    return lambda **variables: python("-m", "devcluster", "assets", **variables)
+
+
+def test_the_users_folder_is_kept(assets, tmp_path):
+    ended = assets(KUBEBUILDER_ASSETS=tmp_path)
+    assert (ended.stdout, ended.stderr) == (f"{tmp_path}\n", "")
+
+
+@pytest.mark.parametrize("choice", [{"FEDTRAIN_KUBERNETES": "1.32"}, {"KUBECONFIG": "/elsewhere"}])
+def test_nothing_is_downloaded_for_another_version_or_another_cluster(assets, choice):
+    ended = assets(**choice)
+    assert (ended.stdout, ended.stderr) == ("\n", "")
+
+
+def test_nothing_is_downloaded_once_kubernetes_is_compiled(python, assets):
+    code = "from devcluster import binaries; print(binaries.path('kube-apiserver'))"
+    compiled = pathlib.Path(python("-c", code).stdout.strip())
+    compiled.parent.mkdir(parents=True)
+    compiled.touch()
+    ended = assets()
+    assert (ended.stdout, ended.stderr) == ("\n", "")
+
+
+def test_without_micromamba_kubernetes_is_compiled(assets, tmp_path):
+    (tmp_path / "go").symlink_to(shutil.which("go"))
+    ended = assets(PATH=tmp_path)
+    assert ended.stdout == "\n"
+    assert "micromamba is not installed" in ended.stderr
+    assert COMPILING in ended.stderr
+
+
+@needs_micromamba
+def test_after_a_failed_download_kubernetes_is_compiled(assets):
+    ended = assets(MAMBA_OFFLINE="true")
+    assert ended.stdout == "\n"
+    assert "kubernetes-server" in ended.stderr
+    assert COMPILING in ended.stderr
+
+
+@nightly  # downloads 150 MB, twice
+@needs_micromamba
+def test_the_download_happens_once_and_is_repeated_if_it_was_interrupted(assets):
+    folder = pathlib.Path(assets().stdout.strip())
+    again = assets()
+    assert (again.stdout, again.stderr) == (f"{folder}\n", "")
+
+    (folder.parent / "complete").unlink()
+    shutil.rmtree(folder.parent / "conda-meta")
+    (folder / "kubelet").unlink()
+    assert assets().stdout == f"{folder}\n"
+
+    for name in SERVERS:
+        assert version(folder / name, "--version") == f"Kubernetes v{download.KUBERNETES}"
+    assert download.KUBERNETES in version(folder / "kubectl", "version", "--client")
+    assert version(folder / "helm", "version", "--short").startswith("v4.")
+
+
+def version(*command):
+    return subprocess.check_output(command, text=True, timeout=60).strip()
