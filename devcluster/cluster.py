@@ -21,6 +21,7 @@ from devcluster import (
     settings,
     shell,
     teardown,
+    version,
 )
 
 START_LIMIT = 120.0
@@ -62,6 +63,7 @@ def up() -> None:
     binaries.build_all(PROGRAMS)
     with lock.alone("cluster", seconds=START_LIMIT * 3):
         teardown.remember(current)
+        version.record(current.state, shell.run(binaries.path("kube-apiserver"), "--version"))
         prepare.certify(current)
         prepare.configure(current)
         network.create(current.netns)
