@@ -22,8 +22,8 @@ LIMIT = 15 * 60.0
 def assets() -> pathlib.Path | None:
     """The folder of ready programs for `make demo`; None if devcluster compiles all programs.
 
-    The user's own choice of a folder, a version or a cluster counts first. A compiled Kubernetes
-    counts next, because an older API server may not read what the newer one has stored.
+    KUBEBUILDER_ASSETS, FEDTRAIN_KUBERNETES and KUBECONFIG take precedence. A compiled Kubernetes
+    also prevents the download, so that `make demo` can use the cluster of `make test`.
     """
     current = settings.settings()
     if current.assets or current.kubernetes or current.foreign_kubeconfig:
@@ -33,8 +33,8 @@ def assets() -> pathlib.Path | None:
     try:
         return _downloaded()
     except report.DevclusterError as error:
-        report.say(f"the download of Kubernetes failed: {error}")
-        report.say("compiling Kubernetes instead, which takes ten to twenty minutes")
+        report.say(f"cannot download Kubernetes: {error}")
+        report.say("`up` will compile Kubernetes, which takes ten to twenty minutes")
         return None
 
 
@@ -45,7 +45,7 @@ def _downloaded() -> pathlib.Path:
     """
     key = hashlib.sha256(" ".join(PACKAGES).encode()).hexdigest()[:16]
     prefix = settings.settings().cache / "bin" / f"conda-forge-{key}"
-    with lock.alone("download", seconds=LIMIT):
+    with lock.alone("programs", seconds=binaries.BUILD_LIMIT):
         if not (prefix / "complete").exists():
             _install(prefix)
             (prefix / "complete").touch()

@@ -1,4 +1,4 @@
-"""Lets only one process at a time change the cluster, the compiled programs or the images."""
+"""Lets only one process at a time change the cluster, the programs or the images."""
 
 import collections.abc
 import contextlib

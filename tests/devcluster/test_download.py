@@ -15,8 +15,9 @@ pytestmark = pytest.mark.processes
 
 ROOT = pathlib.Path(download.__file__).parent.parent
 CHOICES = ("KUBEBUILDER_ASSETS", "FEDTRAIN_KUBERNETES", "KUBECONFIG")
+CACHES = ("FEDTRAIN_CACHE", "MAMBA_ROOT_PREFIX", "CONDA_PKGS_DIRS")
 SERVERS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler", "kube-proxy", "kubelet")
-COMPILING = "compiling Kubernetes instead"
+COMPILING = "`up` will compile Kubernetes"
 
 needs_micromamba = pytest.mark.skipif(
     shutil.which("micromamba") is None, reason="micromamba is not installed"
@@ -25,11 +26,11 @@ needs_micromamba = pytest.mark.skipif(
 
 @pytest.fixture
 def python(tmp_path):
-    """Runs Python with an empty cache; returns the process after it has succeeded."""
+    """Runs Python with empty caches; returns the process after it has succeeded."""
 
     def run(*arguments, **variables):
         inherited = {name: value for name, value in os.environ.items() if name not in CHOICES}
-        own = {"FEDTRAIN_CACHE": tmp_path / "cache", "MAMBA_ROOT_PREFIX": tmp_path / "mamba"}
+        own = {name: tmp_path / name for name in CACHES}
         ended = subprocess.run(
             [sys.executable, *arguments],
             cwd=ROOT,
@@ -85,7 +86,7 @@ def test_after_a_failed_download_kubernetes_is_compiled(assets):
     assert COMPILING in ended.stderr
 
 
-@nightly  # downloads 150 MB, twice
+@nightly  # downloads 150 MB
 @needs_micromamba
 def test_the_download_happens_once_and_is_repeated_if_it_was_interrupted(assets):
     folder = pathlib.Path(assets().stdout.strip())
