@@ -23,13 +23,12 @@ def assets() -> pathlib.Path | None:
     """The folder of ready programs for `make demo`; None if devcluster compiles all programs.
 
     KUBEBUILDER_ASSETS, FEDTRAIN_KUBERNETES and KUBECONFIG take precedence. A compiled Kubernetes
-    also prevents the download, so that `make demo` can use the cluster of `make test`.
+    also prevents the download, so that `make demo` can use the cluster of `make test`. Raises
+    DevclusterError if KUBEBUILDER_ASSETS names a folder without kube-apiserver.
     """
     current = settings.settings()
-    if current.assets or current.kubernetes or current.foreign_kubeconfig:
+    if current.kubernetes or current.foreign_kubeconfig or binaries.path("kube-apiserver").exists():
         return current.assets
-    if binaries.path("kube-apiserver").exists():
-        return None
     try:
         return _downloaded()
     except report.DevclusterError as error:
@@ -54,7 +53,7 @@ def _downloaded() -> pathlib.Path:
 
 def _install(prefix: pathlib.Path) -> None:
     if not shell.has("micromamba"):
-        raise report.DevclusterError("micromamba is not installed")
+        raise report.DevclusterError("micromamba is not installed; install it to save ten minutes")
     # micromamba refuses the folder of an interrupted installation.
     if prefix.exists():
         shutil.rmtree(prefix)

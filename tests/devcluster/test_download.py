@@ -26,9 +26,9 @@ needs_micromamba = pytest.mark.skipif(
 
 @pytest.fixture
 def python(tmp_path):
-    """Runs Python with empty caches; returns the process after it has succeeded."""
+    """Runs Python with empty caches; returns the process, which must end with `code`."""
 
-    def run(*arguments, **variables):
+    def run(*arguments, code=0, **variables):
         inherited = {name: value for name, value in os.environ.items() if name not in CHOICES}
         own = {name: tmp_path / name for name in CACHES}
         ended = subprocess.run(
@@ -39,7 +39,7 @@ def python(tmp_path):
             text=True,
             timeout=download.LIMIT,
         )
-        assert ended.returncode == 0, ended.stderr
+        assert ended.returncode == code, ended.stderr
         return ended
 
     return run
@@ -51,8 +51,15 @@ def assets(python):
 
 
 def test_the_users_folder_is_kept(assets, tmp_path):
+    (tmp_path / "kube-apiserver").touch()
     ended = assets(KUBEBUILDER_ASSETS=tmp_path)
     assert (ended.stdout, ended.stderr) == (f"{tmp_path}\n", "")
+
+
+def test_a_folder_without_kubernetes_is_refused(assets, tmp_path):
+    ended = assets(KUBEBUILDER_ASSETS=tmp_path, code=1)
+    assert ended.stdout == ""
+    assert f"{tmp_path} has no kube-apiserver" in ended.stderr
 
 
 @pytest.mark.parametrize("choice", [{"FEDTRAIN_KUBERNETES": "1.32"}, {"KUBECONFIG": "/elsewhere"}])
