@@ -61,9 +61,10 @@ def up() -> None:
     _require_root()
     packages.ensure()
     binaries.build_all(PROGRAMS)
+    kubernetes = shell.run(binaries.path("kube-apiserver"), "--version").strip()
     with lock.alone("cluster", seconds=START_LIMIT * 3):
         teardown.remember(current)
-        version.record(current.state, shell.run(binaries.path("kube-apiserver"), "--version"))
+        version.record(current.state, kubernetes)
         prepare.certify(current)
         prepare.configure(current)
         network.create(current.netns)
@@ -75,7 +76,8 @@ def up() -> None:
             if any(component.name == "kube-apiserver" for component in stage):
                 _apply_addons(current)
         _wait_for_pods(current)
-    report.say(f"up after {time.monotonic() - began:.1f} s; kubeconfig: {current.kubeconfig}")
+    seconds = time.monotonic() - began
+    report.say(f"{kubernetes} is up after {seconds:.1f} s; kubeconfig: {current.kubeconfig}")
 
 
 def down() -> None:

@@ -15,8 +15,8 @@ def record(state: pathlib.Path, version: str) -> None:
     file = state / "version"
     if file.exists() and _minor(version) < _minor(file.read_text()):
         raise report.DevclusterError(
-            f"the cluster has run {file.read_text().strip()} and cannot go back to "
-            f"{version.strip()}; run `make down` first, which deletes the cluster and its volumes"
+            f"the cluster has run {file.read_text()} and cannot go back to {version}; "
+            "run `make down` first, which deletes the cluster and its volumes"
         )
     shell.write(file, version)
 

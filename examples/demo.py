@@ -8,12 +8,13 @@ Prometheus is missing.
 """
 
 import pathlib
+import shlex
 import sys
 import time
 
 import yaml
 
-from devcluster import cluster, prometheus, report, stack
+from devcluster import binaries, cluster, prometheus, report, stack
 from tests.chart.expressions import expressions
 
 NAMESPACE = "fedtrain-demo"
@@ -40,6 +41,8 @@ def main() -> int:
         status = follow(training["metadata"]["name"])
         missing = show(training["metadata"]["name"], status, metrics)
     print(f"\n{time.monotonic() - began:.0f} s in all; `make down` removes the cluster")
+    kubectl = (str(binaries.path("kubectl")), f"--kubeconfig={cluster.kubeconfig()}")
+    print(f"next: {shlex.join(kubectl)} get fedt,fedr -n {NAMESPACE}")
     for line in missing:
         print(f"MISSING: {line}", file=sys.stderr)
     return 1 if missing else 0
