@@ -54,6 +54,7 @@ CLEANED = (
     "jobs",
     "pods",
     "services",
+    "networkpolicies",
     "persistentvolumeclaims",
     "events",
 )
@@ -308,8 +309,10 @@ class Run(User):
             yield
         finally:
             del self._around.mirror.views[self.namespace]
+            # By default a deleted Job waits for a garbage collector, and this API server has none.
+            at_once = {"propagationPolicy": "Background"}
             for plural in CLEANED:
-                await self._insists("DELETE", path(plural, self.namespace))
+                await self._insists("DELETE", path(plural, self.namespace), at_once)
 
 
 def _own_address(slot: int) -> str:

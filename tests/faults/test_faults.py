@@ -42,6 +42,19 @@ async def test_it_asks_for_all_that_the_chart_grants_and_for_nothing_else(faults
 
 
 @nightly
+async def test_a_run_leaves_no_jobs_in_the_api_server(faults, kubectl):
+    """The Jobs of thousands of runs would fill the API server's memory."""
+
+    def jobs():
+        return {job["metadata"]["uid"] for job in kubectl.read("jobs", "-A")["items"]}
+
+    before = jobs()
+    outcome = await faults.run(Point(scenario="plain"))
+    assert any(write.startswith("create jobs ") for write in outcome.written)
+    assert jobs() - before == set()
+
+
+@nightly
 async def test_a_forked_operator_does_what_a_started_one_does(faults):
     """The test kills the operator in the middle of a commit, and starts each operator by `python -m
     fedoperator`.
