@@ -186,7 +186,8 @@ def test_removing_participants_below_the_quorum_blocks_and_names_the_remedy():
     world.edited(participants=[{"name": "south"}]).settle()
     status = world.training.status
     assert (status.phase, status.reason) == ("Blocked", "NotEnoughParticipants")
-    assert "spec.quorum.minimum" in status.message
+    assert "spec.participants has only 1" in status.message
+    assert "lower spec.quorum.minimum" in status.message
     assert {i.participant for i in world.live(Role.TRAIN)} == {"south"}
 
 

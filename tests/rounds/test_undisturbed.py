@@ -13,7 +13,7 @@ from datetime import datetime
 from typing import Any
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from fedoperator.rounds.observed import Failure, Identity
@@ -195,6 +195,14 @@ def _timeless(value: Any) -> Any:
     seed=st.integers(0, 10**6),
     life=st.integers(1, 4),
     is_behind=st.booleans(),
+)
+@example(  # the edit asks for more updates than there are participants
+    make=a_world,
+    spec={"participants": 2, "quorum": {"minimum": 1}, "selection": {"fraction": 0.5}},
+    edits={5: {"quorum": {"minimum": 3}}},
+    seed=0,
+    life=1,
+    is_behind=False,
 )
 def test_an_operator_that_dies_again_and_again_changes_nothing(
     make, spec, edits, seed, life, is_behind

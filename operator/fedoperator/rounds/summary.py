@@ -265,9 +265,7 @@ def _waits(context: Context, rounds: Mapping[int, Record]) -> tuple[Trouble, boo
     )
     for role, tasks in groups.items():
         if missed and role is Role.TRAIN:
-            few = len(training.spec.participants) < quorum_.minimum
-            reason = "NotEnoughParticipants" if few else "QuorumMissed"
-            return Trouble(reason=reason, message=_missing(training, current)), True
+            return _without_quorum(training, current), True
         stuck = [task for task in tasks if _is_stuck(role, task)]
         able = sum(task.is_open or task.state == "Reported" for task in tasks) - len(stuck)
         working = sum(task.is_open for task in tasks) - len(stuck)
@@ -307,6 +305,18 @@ def _also_away(worst: Assignment, stuck: Sequence[Assignment]) -> str:
     that are away."""
     names = [task.name for task in stuck if task.reason == AWAY and task is not worst]
     return f"; also away: {_fitting(names)}" if names and worst.reason == AWAY else ""
+
+
+def _without_quorum(training: Training, status: RoundStatus) -> Trouble:
+    """Why a round in which too few participants can still report is blocked."""
+    minimum, count = training.spec.quorum.minimum, len(training.spec.participants)
+    if count >= minimum:
+        return Trouble(reason="QuorumMissed", message=_missing(training, status))
+    message = (
+        f"spec.quorum.minimum asks for {minimum} updates, but spec.participants has only {count}; "
+        "add participants, or lower spec.quorum.minimum"
+    )
+    return Trouble(reason="NotEnoughParticipants", message=message)
 
 
 def _missing(training: Training, status: RoundStatus) -> str:
