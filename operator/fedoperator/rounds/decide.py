@@ -43,8 +43,8 @@ def decide(
 ) -> Plan:
     """Compute what the operator writes next for a training. records: the existing FederatedRounds
     from status.round - 1 to status.round + 1. The caller must read the Jobs before the
-    FederatedRounds. An outdated list of Jobs leads only to a refused creation, but outdated
-    FederatedRounds lose finished work."""
+    FederatedRounds. An outdated list of Jobs leads only to a refused creation or to replaced
+    resident pods, but outdated FederatedRounds lose finished work."""
     if training.deleting:
         return Plan(status=training.status)
     context = Context(
