@@ -8,7 +8,6 @@ import hashlib
 import math
 import os
 import pathlib
-import re
 import ssl
 import uuid
 from collections import Counter
@@ -25,17 +24,10 @@ from tests.faults.mirror import Mirror, path
 from tests.faults.processes import Processes
 from tests.faults.proxy import Upstream
 from tests.faults.run import Outcome, Point, Run, Surroundings
-from tests.faults.scenarios import SCENARIOS
 from tests.faults.verdict import differences
 
 AT_ONCE = int(os.environ.get("FEDTRAIN_FAULTS_AT_ONCE", 4 * (os.cpu_count() or 2)))
 """Number of parallel runs. Each run mostly waits, and needs a fifth of a core."""
-
-_OTHER_PODS = re.compile(
-    r"created\.jobs \S+-train-\S+ is (1 here and nothing|nothing here and 1) undisturbed"
-    r"|\S+\.lastFailure is (?P<a>.* Pod )\S+(?P<b> .*) here and (?P=a)\S+(?P=b) undisturbed"
-)
-"""The differences that replaced resident pods cause: the names of Jobs and of a failed pod."""
 
 
 class Bench:
@@ -91,7 +83,7 @@ class Bench:
             outcome.wrong += [
                 sentence
                 for sentence in differences(undisturbed.end, outcome.end)
-                if not is_expected(point, sentence)
+                if not (_sees_old_lists(point) and sentence.startswith("deleted.jobs "))
             ]
         return outcome
 
@@ -195,20 +187,13 @@ def _anybodys(loaded: kubernetes.Configuration) -> ssl.SSLContext:
     return ssl.create_default_context(cafile=loaded.ssl_ca_cert)
 
 
-def is_expected(point: Point, difference: str) -> bool:
-    """Whether old lists of Jobs explain a difference from the undisturbed run.
+def _sees_old_lists(point: Point) -> bool:
+    """Whether the proxy gives the operator old lists of Jobs in this run.
 
     Old lists can show finished Jobs as running; the operator then deletes these Jobs, and their
-    logs are lost. An operator refuses lists that lack its own Jobs, but cannot know the Jobs of a
-    killed operator. If an old list lacks resident pods, the next operator replaces these pods.
+    logs are lost.
     """
-    kinds = {fault.kind for fault in point.faults}
-    if "stale" not in kinds:
-        return False
-    resident = SCENARIOS[point.scenario].training["spec"].get("pods") == "Resident"
-    if resident and "kill" in kinds and _OTHER_PODS.fullmatch(difference):
-        return True
-    return difference.startswith("deleted.jobs ")
+    return any(fault.kind == "stale" for fault in point.faults)
 
 
 def followed_by_a_stranger(point: Point) -> Point:

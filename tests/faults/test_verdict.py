@@ -4,12 +4,8 @@ ends of two runs.
 
 from typing import Any
 
-import pytest
-
-from tests.faults import bench, verdict
-from tests.faults.faults import Fault
+from tests.faults import verdict
 from tests.faults.mirror import View
-from tests.faults.run import Point
 
 OWNER = {"kind": "FederatedTraining", "name": "digits", "uid": "12345678-u", "controller": True}
 
@@ -82,26 +78,3 @@ def test_an_object_that_is_made_again_counts_again():
         "created.jobs digits-init-0-north-1 is 2 here and 1 undisturbed",
         "deleted.jobs digits-init-0-north-1 is 1 here and nothing undisturbed",
     ]
-
-
-OTHER_JOB = "created.jobs digits-train-2-east-1 is 1 here and nothing undisturbed"
-FAILURE = "r.lastFailure is {}: Pod x/two is lost here and Lost: Pod x/one is lost undisturbed"
-
-
-@pytest.mark.parametrize(
-    ("scenario", "kinds", "difference", "expected"),
-    [
-        ("resident", ("stale", "kill"), OTHER_JOB, True),
-        ("resident", ("stale", "kill"), FAILURE.format("Lost"), True),
-        ("resident", ("stale", "kill"), FAILURE.format("Late"), False),
-        ("resident", ("stale", "kill"), OTHER_JOB.replace("is 1", "is 2"), False),
-        ("resident", ("stale",), OTHER_JOB, False),
-        ("resident", ("kill",), OTHER_JOB, False),
-        ("plain", ("stale", "kill"), OTHER_JOB, False),
-    ],
-)
-def test_only_a_new_operator_with_old_lists_may_replace_resident_pods(
-    scenario, kinds, difference, expected
-):
-    point = Point(scenario=scenario, faults=tuple(Fault(kind=kind, at=1) for kind in kinds))
-    assert bench.is_expected(point, difference) is expected
