@@ -82,6 +82,15 @@ async def test_a_training_applied_again_is_not_misled_by_what_was_there_before(f
     assert len(outcome.hit) == lists
 
 
+@nightly  # `make test` checks the same in tests/cluster/test_unlisted.py, without a real hub
+async def test_an_old_list_after_a_kill_replaces_no_resident_pods(faults):
+    """The mix kills the operator after round 1, and the next lists lack the participants' Jobs."""
+    writes = len((await faults.undisturbed("resident")).written)
+    outcome = await faults.run(bench.mix("resident", "1798229469-88", writes))
+    assert outcome.wrong == []
+    assert any("answers old" in fault for fault in outcome.hit)
+
+
 @pytest.mark.parametrize(
     "name", ["plain", *(pytest.param(name, marks=nightly) for name in ("suspend", "resident"))]
 )

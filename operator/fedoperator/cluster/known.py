@@ -41,6 +41,10 @@ class Known:
     """Uids of Jobs whose deletion was refused; the operator tries again when it next reads all
     objects."""
 
+    gone: set[str] = field(default_factory=set)
+    """Names of Jobs that `unlisted` has read and not found; the operator reads each name once,
+    although a full quota may refuse the replacement many times."""
+
     def recalled(self, training: Training, now: datetime) -> tuple[Record, ...]:
         """The remembered FederatedRounds; empty if they are old or the training has changed.
 
@@ -51,5 +55,6 @@ class Known:
             self.asked_at = now
             self.shared.clear()
             self.kept.clear()
+            self.gone.clear()
             return ()
         return records if training.resource_version == self.version else ()

@@ -2,9 +2,9 @@
 `decide`, and carries out the plan.
 
 The operator reads the FederatedRounds last. Outdated FederatedRounds would cost finished work; with
-an outdated list of Jobs, the operator only tries to create a Job that already exists. The operator
-may also use FederatedRounds from its memory, because `commit` checks that they are current before
-it creates or deletes objects.
+an outdated list of Jobs, the operator only tries to create a Job that already exists. `unlisted`
+checks the list before resident pods are replaced. The operator may also use FederatedRounds from
+its memory, because `commit` checks that they are current before it creates or deletes objects.
 """
 
 import asyncio
@@ -20,6 +20,7 @@ from fedoperator.api.base import Condition, timestamp
 from fedoperator.api.round import Record, record_name, round_of
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training
+from fedoperator.cluster import unlisted
 from fedoperator.cluster.api import Object
 from fedoperator.cluster.client import Kubernetes, is_owned
 from fedoperator.cluster.commit import Committer
@@ -125,6 +126,8 @@ class Reconciler:
             sentence = f"the operator has a bug ({type(error).__name__}); see its log for details"
             await self._block(read, "InternalError", sentence)
             raise
+        names = unlisted.names(training, records, seen, plan) - known.gone
+        known.gone |= await unlisted.confirm_gone(self._cluster, training, listed, names)
         acted = await self._committer.commit(read, training, records, plan, known)
         ungrouped = await self._gangs.keep(training, owned)
         self._hubs.tell(key, plan)

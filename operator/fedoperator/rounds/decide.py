@@ -43,8 +43,8 @@ def decide(
 ) -> Plan:
     """Compute what the operator writes next for a training. records: the existing FederatedRounds
     from status.round - 1 to status.round + 1. The caller must read the Jobs before the
-    FederatedRounds. An outdated list of Jobs leads only to a refused creation or to replaced
-    resident pods, but outdated FederatedRounds lose finished work."""
+    FederatedRounds. Outdated FederatedRounds lose finished work. With an outdated list of Jobs,
+    the plan may create a Job that exists, or replace resident pods that the list lacks."""
     if training.deleting:
         return Plan(status=training.status)
     context = Context(
