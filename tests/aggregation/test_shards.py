@@ -116,6 +116,7 @@ def test_a_mark_that_is_no_longer_touched_is_an_error(tmp_path: Path) -> None:
     assert missing.value.reason == "ShardMissing"
 
 
+@pytest.mark.thorough
 def test_a_shard_that_works_for_longer_than_the_patience_is_no_error(tmp_path: Path) -> None:
     def slowly(shard: Shards) -> list[PassReport]:
         with shard:

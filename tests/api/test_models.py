@@ -200,6 +200,7 @@ def test_the_api_server_accepts_what_problems_accepts(a_training, kubectl, spec)
     assert code == 0, reply
 
 
+@pytest.mark.thorough
 @given(specs(), st.data())
 def test_a_misspelt_field_is_always_a_problem(a_training, spec, data) -> None:
     field = data.draw(st.sampled_from(sorted(spec)))

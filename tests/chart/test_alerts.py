@@ -31,6 +31,7 @@ def promtool() -> str:
     return found
 
 
+@pytest.mark.thorough
 def test_every_alert_fires_in_time_and_ends(promtool, tmp_path):
     file = tmp_path / "alerts.yaml"
     file.write_text(TESTS.read_text().replace("RULES", str(RULES)))

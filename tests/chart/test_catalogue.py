@@ -2,6 +2,7 @@
 
 import tomllib
 
+import pytest
 import yaml
 
 from fedoperator.api import admission
@@ -21,6 +22,7 @@ def test_the_catalogue_names_the_image_that_is_installed(rendered):
     assert shown("images") == [{"name": "controller", "image": container["image"]}]
 
 
+@pytest.mark.thorough
 def test_the_catalogue_names_the_definitions_that_are_installed():
     there = [
         yaml.load(text, yaml.CSafeLoader) for name, text in crds.files().items() if "/crds/" in name

@@ -181,6 +181,7 @@ def beyond(rules: Any) -> Iterator[Any]:
             yield "?!"
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("which", range(3))
 def test_a_value_beyond_its_bounds_is_refused(refused, which):
     given, places = {}, []

@@ -34,6 +34,7 @@ def federation(tmp_path: Path) -> Path:
     return file
 
 
+@pytest.mark.thorough
 def test_a_plan_has_the_noise_that_a_participant_would_choose(federation, capsys) -> None:
     assert main.main(["plan", str(federation)]) == 0
     line = "privacy     each patient: epsilon 3 at delta 1e-05 after 50 rounds; "

@@ -288,6 +288,7 @@ async def test_a_success_without_a_json_document_is_an_error(text):
     server.close()
 
 
+@pytest.mark.thorough
 async def test_a_busy_server_is_asked_again_after_its_retry_after():
     """If the operator gave up its reconcile at every response 429, it would need ten minutes to
     create a thousand Jobs.

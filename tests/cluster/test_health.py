@@ -80,6 +80,7 @@ def test_an_api_server_that_never_answered_makes_unready(parts, checked):
     assert list(checked.unready()) == ["the API server has not answered yet"]
 
 
+@pytest.mark.thorough
 async def test_a_blocked_event_loop_is_noticed_and_forgiven(checked, monkeypatch):
     monkeypatch.setattr(health, "TICK", 0.01)
     monkeypatch.setattr(health, "LAG_LIMIT", 0.1)

@@ -103,6 +103,7 @@ async def test_a_deleted_lease_is_made_again(stage, quick):
     assert (await stage.api.request("GET", path(stage)))["spec"]["holderIdentity"] == "first"
 
 
+@pytest.mark.thorough
 async def test_without_an_api_server_leadership_ends_before_others_may_begin(quick):
     class Silent:
         answers = True

@@ -31,6 +31,7 @@ async def a_server_without_anything() -> AsyncIterator[kubernetes.Configuration]
     await runner.cleanup()
 
 
+@pytest.mark.thorough
 async def test_an_end_of_kopf_is_the_end_of_the_watch(a_server_without_anything):
     """An operator whose watch of the API server has ended would hold the lease for ever and see no
     changes.

@@ -2,9 +2,12 @@
 
 import asyncio
 
+import pytest
+
 from tests.faults.processes import Processes
 
 
+@pytest.mark.thorough
 async def test_a_process_given_up_while_it_starts_does_not_disturb_the_others(tmp_path):
     """If the bench missed the end of an operator process, it could not start the next operator."""
     environment, log = {"KUBECONFIG": "none"}, tmp_path / "operator.log"

@@ -31,6 +31,7 @@ def accepted(seed: str) -> Iterator[Object]:
             yield document
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "count",
     [200, pytest.param(5000, marks=nightly)],

@@ -59,6 +59,7 @@ def test_steps_that_are_counted_in_parts_spend_the_same():
     assert accounting.epsilon([], 1e-5) == 0
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("epsilon", "rate", "steps"),
     [(3, 0.032, 1760), (0.5, 0.1, 100), (8, 1 / 3, 12), (50, 0.01, 10), (1, 0.001, 10**6)],

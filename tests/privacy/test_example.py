@@ -57,6 +57,7 @@ def attacks(monkeypatch):
     return module
 
 
+@pytest.mark.thorough
 def test_the_budget_hides_images_and_patients_that_are_found_without_it(attacks, tmp_path):
     hospital = attacks.Hospital(tmp_path)
     correlation, auc = attacks.attack(hospital, None, times=2)

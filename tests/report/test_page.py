@@ -231,6 +231,7 @@ def test_losses_have_one_row_for_each_participant_and_reason() -> None:
     assert strips == {"north": "AAL", "south": "...", "west": "FFQ"}
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("rounds", [20, pytest.param(500, marks=nightly)])
 def test_a_thousand_participants_and_many_rounds_stay_a_page(rounds: int) -> None:
     names = [f"site-{n:04d}" for n in range(1000)]

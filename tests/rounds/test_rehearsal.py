@@ -28,6 +28,7 @@ def spec_of(participants: int, **changes: Any) -> TrainingSpec:
     return TrainingSpec.model_validate(a_spec(participants, **changes))
 
 
+@pytest.mark.thorough
 @settings(max_examples=20, deadline=None)
 @given(
     participants=st.integers(1, 6),

@@ -83,6 +83,7 @@ def killed(act, at):
         os._exit(0)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("step", STEPS)
 @pytest.mark.parametrize("at", some(range(1, POINTS + 1), of=3))
 def test_the_next_run_publishes_the_same_bytes(before, tmp_path, step, at):

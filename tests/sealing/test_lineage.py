@@ -51,6 +51,7 @@ def roster_file(trained):
     return path
 
 
+@pytest.mark.thorough
 def test_ten_rounds_lead_back_to_the_initial_model(trained, capsys):
     folder = trained.root / trained.model.path
     assert verify.main([str(folder), f"--roster={roster_file(trained)}"]) == 0

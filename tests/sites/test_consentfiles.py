@@ -80,6 +80,7 @@ def test_a_file_is_written_only_if_something_changes(consents: ConsentFolder) ->
     assert consentfile.load(file_of(consents)).version == before
 
 
+@pytest.mark.thorough
 def test_a_request_that_differs_in_many_variables_is_written_once(consents: ConsentFolder) -> None:
     consents.answer(an_offer(), NOW)
     consents.allow(an_offer())

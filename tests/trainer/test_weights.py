@@ -73,6 +73,7 @@ def test_wrappers_leave_no_trace_in_names_wherever_they_are() -> None:
     assert weights_of(wrapped).schema == weights_of(plain).schema
 
 
+@pytest.mark.thorough
 def test_really_compiled_and_data_parallel_modules_have_plain_names() -> None:
     import torch.distributed as dist
 
