@@ -18,8 +18,8 @@ SELDOM = {
 }
 """Permissions that an operator needs only rarely.
 
-The operator lists events if a Job does not start for half a minute, and gets a Job if an old list
-does not show the Job.
+The operator lists events if a Job does not start for half a minute, and gets a Job if its list may
+be outdated.
 """
 
 
@@ -82,7 +82,7 @@ async def test_a_training_applied_again_is_not_misled_by_what_was_there_before(f
     assert len(outcome.hit) == lists
 
 
-@nightly  # `make test` checks the same in tests/cluster/test_unlisted.py, without a real hub
+@nightly  # `make test` checks the same in tests/cluster/test_outdated.py, without a real hub
 async def test_an_old_list_after_a_kill_replaces_no_resident_pods(faults):
     """The mix kills the operator after round 1, and the next lists lack the participants' Jobs."""
     writes = len((await faults.undisturbed("resident")).written)

@@ -42,8 +42,8 @@ class Known:
     objects."""
 
     gone: set[str] = field(default_factory=set)
-    """Names of Jobs that `unlisted` has read and not found; the operator reads each name once,
-    although a full quota may refuse the replacement many times."""
+    """Names under which `outdated` has found no Job of the training. Without this memory, a full
+    quota would make each reconciliation read these names again."""
 
     def recalled(self, training: Training, now: datetime) -> tuple[Record, ...]:
         """The remembered FederatedRounds; empty if they are old or the training has changed.

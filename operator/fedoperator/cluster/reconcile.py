@@ -1,10 +1,11 @@
 """Reconciles a training: lists its Jobs, reads the training and its FederatedRounds, calls
 `decide`, and carries out the plan.
 
-The operator reads the FederatedRounds last. Outdated FederatedRounds would cost finished work; with
-an outdated list of Jobs, the operator only tries to create a Job that already exists. `unlisted`
-checks the list before resident pods are replaced. The operator may also use FederatedRounds from
-its memory, because `commit` checks that they are current before it creates or deletes objects.
+The operator reads the FederatedRounds last, because outdated FederatedRounds would cost finished
+work. With an outdated list of Jobs, the plan may create a Job that exists, which the API server
+refuses. The plan may also replace resident pods, so `outdated` checks the list first. The operator
+may use FederatedRounds from its memory, because `commit` checks that they are current before it
+creates or deletes objects.
 """
 
 import asyncio
@@ -20,7 +21,7 @@ from fedoperator.api.base import Condition, timestamp
 from fedoperator.api.round import Record, record_name, round_of
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training
-from fedoperator.cluster import unlisted
+from fedoperator.cluster import outdated
 from fedoperator.cluster.api import Object
 from fedoperator.cluster.client import Kubernetes, is_owned
 from fedoperator.cluster.commit import Committer
@@ -126,8 +127,8 @@ class Reconciler:
             sentence = f"the operator has a bug ({type(error).__name__}); see its log for details"
             await self._block(read, "InternalError", sentence)
             raise
-        names = unlisted.names(training, records, seen, plan) - known.gone
-        known.gone |= await unlisted.confirm_gone(self._cluster, training, listed, names)
+        names = outdated.jobs_to_read(training, records, seen, plan)
+        await outdated.check(self._cluster, training, listed, names, known.gone)
         acted = await self._committer.commit(read, training, records, plan, known)
         ungrouped = await self._gangs.keep(training, owned)
         self._hubs.tell(key, plan)

@@ -1,4 +1,4 @@
-"""A restarted operator keeps resident pods that an outdated list of Jobs lacks."""
+"""A restarted operator keeps resident pods if its list of Jobs is outdated."""
 
 from datetime import UTC, datetime
 
@@ -30,10 +30,10 @@ def reports(monkeypatch):
     return found
 
 
-async def finish(stage, reports, job, role, number, participant=""):
-    """Report that the resident pod of `job` has finished a task, and let the operator go on."""
+async def finish(stage, reports, job, role, number, participant="", attempt=1):
+    """Report that the resident pod of `job` has finished a task, and reconcile."""
     report = Report(
-        identity=Identity(role, number, participant, 1),
+        identity=Identity(role, number, participant, attempt),
         carrier=(await stage.jobs())[job]["metadata"]["uid"],
         state=ChildState.SUCCEEDED,
         since=datetime.now(UTC),
@@ -90,6 +90,35 @@ async def test_a_list_without_the_hubs_job_changes_nothing(stage, reports, monke
     with pytest.raises(errors.Conflict, match=HUB):
         await look_with(stage, monkeypatch, [])
     assert stage.writes == writes
+
+
+async def test_a_list_without_a_hub_that_has_prepared_twice_changes_nothing(
+    stage, reports, monkeypatch
+):
+    """The hub's Job is named after the first attempt, and the record names only the second."""
+    await stage.apply(a_training(["north"], pods="Resident"))
+    await stage.settle()
+    await finish(stage, reports, HUB, Role.PREPARE, 0)
+    await stage.edit(participants=[{"name": "north"}, {"name": "south"}])
+    await stage.settle()
+    await finish(stage, reports, HUB, Role.PREPARE, 0, attempt=2)
+    assert (await stage.records())[0]["status"]["prepare"]["attempt"] == 2
+    stage.restart()
+    reports.clear()
+    with pytest.raises(errors.Conflict, match=HUB):
+        await look_with(stage, monkeypatch, [])
+
+
+async def test_a_list_in_which_the_hub_is_not_ready_yet_deletes_nothing(
+    stage, reports, monkeypatch
+):
+    earlier = await play_until_round(stage, reports, 1)
+    await stage.ready(HUB)
+    stage.restart()
+    reports.clear()  # the operator connects only to a hub that is ready
+    with pytest.raises(errors.Conflict, match=HUB):
+        await look_with(stage, monkeypatch, earlier)
+    assert HUB in await stage.jobs()
 
 
 async def test_a_job_that_is_gone_is_read_once_and_replaced(stage, reports):

@@ -1,0 +1,97 @@
+"""Detects an outdated list of Jobs before the operator replaces resident pods or the hub.
+
+An outdated list may lack a Job that an earlier operator has created. The API server would accept
+the replacement, because each Job of resident pods is named after its own first task. So the
+operator reads Jobs by name, which the API server answers from etcd and not from a cache.
+"""
+
+import asyncio
+from collections.abc import Iterator, Sequence
+
+from fedoperator import errors
+from fedoperator.api.round import Record
+from fedoperator.api.training import Training
+from fedoperator.cluster.api import Object
+from fedoperator.cluster.client import Kubernetes, is_owned
+from fedoperator.cluster.commit import AT_ONCE
+from fedoperator.objects.labels import TRAINING_LABEL
+from fedoperator.rounds import resident
+from fedoperator.rounds.observed import Child, Identity, Observed
+from fedoperator.rounds.plan import Plan
+from fedoperator.rounds.workloads import workload_name
+from fedtrain.contract import Role
+
+ATTEMPTS = 10
+"""Number of the latest attempts at the task `prepare` after which the hub's Job may be named."""
+
+
+def jobs_to_read(
+    training: Training, records: Sequence[Record], observed: Observed, plan: Plan
+) -> set[str]:
+    """The names of the Jobs whose resident pods the plan may replace by mistake."""
+    if training.spec.pods != "Resident":
+        return set()
+    # A hub that is not ready in the list has no reports, so the plan may delete its Job.
+    names = {child.name for child in plan.delete if _is_live_hub(child)}
+    replaced = {workload.identity.participant for workload in plan.create if workload.stays}
+    # Without a hub, the plan first writes a new task `prepare` into a record.
+    if plan.records and not any(map(_is_live_hub, observed.children)):
+        replaced.add(resident.HUB)
+    if not replaced:
+        return names
+    tasks = {report.identity for report in observed.reports} | set(_attempts(records))
+    # Skip tasks that a listed Job has done.
+    uids = {child.uid for child in observed.children}
+    tasks -= {child.identity for child in observed.children}
+    tasks -= {report.identity for report in observed.reports if report.carrier in uids}
+    # Skip the new Jobs, because the API server refuses a second Job of the same name.
+    tasks -= {workload.identity for workload in plan.create}
+    return names | {
+        workload_name(training.name, task)
+        for task in tasks
+        if task.participant in replaced and resident.stays(training.spec, task)
+    }
+
+
+async def check(
+    cluster: Kubernetes,
+    training: Training,
+    listed: Sequence[Object],
+    names: set[str],
+    gone: set[str],
+) -> None:
+    """Read the Jobs `names`, and raise Conflict if one of them is newer than the list `listed`.
+
+    gone: names under which the training has no Job. The function skips them, and adds new ones.
+    """
+    versions = {job["metadata"]["name"]: job["metadata"]["resourceVersion"] for job in listed}
+    unread = sorted(names - (gone - set(versions)))
+    for start in range(0, len(unread), AT_ONCE):
+        some = unread[start : start + AT_ONCE]
+        jobs = await asyncio.gather(*(cluster.object("Job", training.namespace, n) for n in some))
+        for name, job in zip(some, jobs, strict=True):
+            if job is None or not _is_of(job, training):
+                gone.add(name)
+            elif job["metadata"]["resourceVersion"] != versions.get(name):
+                raise errors.Conflict(f"the Job {name} is newer than the list of Jobs")
+
+
+def _is_live_hub(child: Child) -> bool:
+    is_hub = child.resident and child.identity.participant == resident.HUB
+    return is_hub and not child.finished and not child.deleting
+
+
+def _attempts(records: Sequence[Record]) -> Iterator[Identity]:
+    """The latest attempt at each task, and earlier attempts at the task `prepare`. For the earlier
+    attempts of participants, the operator has the hub's reports."""
+    for record in records:
+        for role, task in record.status.work():
+            count = ATTEMPTS if role is Role.PREPARE else 1
+            for attempt in range(1, task.attempt + 1)[-count:]:
+                yield Identity(role, record.spec.round, task.name, attempt)
+
+
+def _is_of(job: Object, training: Training) -> bool:
+    """Whether a current list of the training's Jobs would have the Job."""
+    label = (job["metadata"].get("labels") or {}).get(TRAINING_LABEL)
+    return label == training.name and is_owned(job, training.uid)
