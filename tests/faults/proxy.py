@@ -60,6 +60,8 @@ class Proxy:
     """(group, resource, verb) of all the operator's requests."""
     hit: list[str] = field(default_factory=list)
     """The faults that happened, and the request at which each happened."""
+    abandoned: list[str] = field(default_factory=list)
+    """Kind and name of the objects that a delayed request created after its sender had left."""
 
     def __post_init__(self) -> None:
         self._due: dict[str, dict[int, list[Fault]]] = defaultdict(lambda: defaultdict(list))
@@ -138,7 +140,10 @@ class Proxy:
                 return refusal(call.refusal(fault.code))
             elif fault.kind == "kill" and fault.position == "before":
                 return self._end(request, fault)
+        left = request.transport is None and any(fault.kind == "delay" for fault in faults)
         asked = await self._ask(request, body)
+        if left and asked is not None and asked[0] == 201:
+            self.abandoned.append(f"{resource} {named(body)}")
         # The API server is away, or a new operator has replaced the operator that sent the request
         if asked is None or operator != self._operator:
             return _nothing(request)

@@ -228,7 +228,7 @@ class Run(User):
         finally:
             user.cancel()
             await asyncio.gather(user, return_exceptions=True)
-        self.outcome.end = verdict.end_of(self.view)
+        self.outcome.end = verdict.end_of(self.view, self.proxy.abandoned)
         self.outcome.wrong += verdict.violations(self.view)
 
     def _stuck(self, now: float) -> str | None:

@@ -78,3 +78,18 @@ def test_an_object_that_is_made_again_counts_again():
         "created.jobs digits-init-0-north-1 is 2 here and 1 undisturbed",
         "deleted.jobs digits-init-0-north-1 is 1 here and nothing undisturbed",
     ]
+
+
+def test_only_an_abandoned_request_may_create_a_deleted_job_again():
+    def end(*events, abandoned=()):
+        view = View()
+        for number, event in enumerate(events):
+            meta = {"name": "job", "uid": f"uid-{number // 2}", "resourceVersion": str(number)}
+            view.heard(event, ("jobs", "job"), {"metadata": meta})
+        return verdict.end_of(view, abandoned)
+
+    once = ("ADDED", "DELETED")
+    assert verdict.differences(end(*once), end(*once, abandoned=["jobs job"])) == []
+    assert verdict.differences(end(*once), end(*once, *once, abandoned=["jobs job"])) == []
+    assert verdict.differences(end(*once), end(*once, *once, abandoned=["jobs other"])) != []
+    assert verdict.differences(end(*once), end(*once, "ADDED", abandoned=["jobs job"])) != []

@@ -4,7 +4,7 @@ another run's end.
 
 import re
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -36,7 +36,17 @@ class End:
     deleted: Mapping[str, int]
 
 
-def end_of(view: View) -> End:
+def end_of(view: View, abandoned: Iterable[str] = ()) -> End:
+    """The end of a run. abandoned: objects that a request created after its sender had left.
+
+    No operator can recall such a request, and a creation has no precondition. So the request may
+    create a deleted object again. This creation does not count if the object was deleted again.
+    """
+    created, deleted = _counts(view.created), _counts(view.deleted)
+    for name in abandoned:
+        if deleted.get(name, 0) > 1:
+            created[name] -= 1
+            deleted[name] -= 1
     training = view.get("federatedtrainings", NAME)
     uid = training["metadata"]["uid"][:8] if training else ""
     return End(
@@ -45,8 +55,8 @@ def end_of(view: View) -> End:
             name: _plain(record.get("status"), uid)
             for name, record in sorted(view.of("federatedrounds").items())
         },
-        created=_counts(view.created),
-        deleted=_counts(view.deleted),
+        created=created,
+        deleted=deleted,
     )
 
 
