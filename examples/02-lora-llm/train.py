@@ -20,9 +20,9 @@ Run the same federation on a Kubernetes cluster, with the base model on the clai
     kubectl apply -f federation.yaml && kubectl get federatedtraining lora --watch
 
 Every machine with PyTorch has the training text: the reference of the Python language (`docs`), the
-C++ headers of PyTorch (`headers`), and the licenses of installed packages (`licenses`). A real
-participant passes a folder of files as `--text`. Every fifth file or chapter is held out for the
-evaluation.
+C++ headers of PyTorch (`headers`), and the licenses of the packages beside PyTorch (`licenses`). A
+real participant passes a folder of files as `--text`. Every fifth file or chapter is held out for
+the evaluation.
 """
 
 import argparse
@@ -70,13 +70,12 @@ def texts(kind: str) -> list[str]:
     """Return all texts of a kind, in the same order on every machine."""
     if kind == "docs":
         return [chapter for _, chapter in sorted(pydoc_data.topics.topics.items())]
+    torch_folder = Path(importlib.util.find_spec("torch").origin).parent
     if kind == "headers":
-        torch_folder = Path(importlib.util.find_spec("torch").origin).parent
         files = sorted(torch_folder.glob("include/ATen/*.h"))
     elif kind == "licenses":
-        installed = [
-            file for each in importlib.metadata.distributions() for file in each.files or []
-        ]
+        packages = importlib.metadata.distributions(path=[str(torch_folder.parent)])
+        installed = [file for each in packages for file in each.files or []]
         files = sorted(
             Path(file.locate())
             for file in installed
