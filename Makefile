@@ -78,14 +78,18 @@ test: tools check ## All tests but the nightly ones, on a real API server and a 
 	$(TEST) -n 3 -m "cluster and not nightly"
 
 # On two cores each part takes up to an hour, without building its tools.
-PART ?= tests lowest newest older crashes mixes outages
-.PHONY: nightly $(addprefix nightly-,tests lowest newest older crashes mixes outages)
-nightly: $(addprefix nightly-,$(PART)) ## The long tests, in seven parts: make nightly PART=crashes
-nightly-tests: tools # tests that `make test` skips, and five minutes of fuzzing
+PARTS = tests cluster fuzz lowest newest older crashes mixes outages
+PART ?= $(PARTS)
+.PHONY: nightly $(addprefix nightly-,$(PARTS))
+nightly: $(addprefix nightly-,$(PART)) ## The long tests, in nine parts: make nightly PART=crashes
+nightly-tests: tools # tests that `make test` skips; PART=crashes does what test_crashes.py does
+	$(TEST) -n 2 -m "nightly and not cluster" --ignore=tests/aggregation --ignore=tests/faults/test_crashes.py
+nightly-cluster: tools # tests on a real cluster that `make test` skips
+	$(TEST) -n 2 -m "nightly and cluster"
+nightly-fuzz: tools # the aggregator's long tests, five minutes of fuzzing, new examples for properties
 	$(TEST) -n 2 -m nightly tests/aggregation
 	FEDTRAIN_FUZZ_SECONDS=300 $(TEST) -n 0 tests/aggregation/test_fuzz.py
-	$(TEST) -n 2 -m nightly --ignore=tests/aggregation --ignore=tests/faults/test_crashes.py # as PART=crashes
-	$(TEST) -n 2 --hypothesis-profile=night -m "not processes and not apiserver and not cluster and not nightly"
+	$(TEST) -n 2 --hypothesis-profile=night -m "not processes and $(ALONE)"
 # Warnings that old packages cause in each other: torch 2.9, matplotlib 3.9 and peft 0.18.
 WARNINGS_lowest = -W "ignore:TypedStorage is deprecated:UserWarning" \
 	-W "ignore::pyparsing.warnings.PyparsingDeprecationWarning" \
