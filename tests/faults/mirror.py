@@ -38,6 +38,8 @@ class View:
         self.objects: dict[Name, Object] = {}
         self.created: Counter[Name] = Counter()
         self.deleted: Counter[Name] = Counter()
+        self.lives: dict[tuple[Name, str], list[str]] = defaultdict(list)
+        """(kind and name, uid of the owner) → uids of all such objects, the oldest first."""
         self.models: dict[tuple[str, int], set[str]] = defaultdict(set)
         """(uid, round) of a training → every global model that the training's status has named for
         this round.
@@ -75,7 +77,10 @@ class View:
                 old = None
             kind = "MODIFIED" if old is not None else "ADDED"
             self.objects[name] = it
-            self.created[name] += kind == "ADDED"
+            if kind == "ADDED":
+                self.created[name] += 1
+                for owner in it["metadata"].get("ownerReferences", ()):
+                    self.lives[name, owner["uid"]].append(uid)
         model = (it.get("status") or {}).get("globalModel")
         if name[0] == "federatedtrainings" and model is not None:
             self.models[uid, model["round"]].add(f"{model['path']} {model['digest']}")

@@ -60,8 +60,9 @@ class Proxy:
     """(group, resource, verb) of all the operator's requests."""
     hit: list[str] = field(default_factory=list)
     """The faults that happened, and the request at which each happened."""
-    abandoned: list[str] = field(default_factory=list)
-    """Kind and name of the objects that a delayed request created after its sender had left."""
+    abandoned: set[str] = field(default_factory=set)
+    """Uids of the Jobs that abandoned requests have created. A request is abandoned if the
+    operator was killed or has given up while the proxy delayed the request."""
 
     def __post_init__(self) -> None:
         self._due: dict[str, dict[int, list[Fault]]] = defaultdict(lambda: defaultdict(list))
@@ -140,10 +141,10 @@ class Proxy:
                 return refusal(call.refusal(fault.code))
             elif fault.kind == "kill" and fault.position == "before":
                 return self._end(request, fault)
-        left = request.transport is None and any(fault.kind == "delay" for fault in faults)
+        abandoned = request.transport is None and any(f.kind == "delay" for f in faults)
         asked = await self._ask(request, body)
-        if left and asked is not None and asked[0] == 201:
-            self.abandoned.append(f"{resource} {named(body)}")
+        if abandoned and resource == "jobs" and asked is not None and asked[0] == 201:
+            self.abandoned.add(json.loads(asked[2])["metadata"]["uid"])
         # The API server is away, or a new operator has replaced the operator that sent the request
         if asked is None or operator != self._operator:
             return _nothing(request)

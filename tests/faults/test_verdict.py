@@ -81,15 +81,17 @@ def test_an_object_that_is_made_again_counts_again():
 
 
 def test_only_an_abandoned_request_may_create_a_deleted_job_again():
-    def end(*events, abandoned=()):
+    def counts(*, abandoned, second_owner="12345678-u", second_is_deleted=True):
         view = View()
-        for number, event in enumerate(events):
-            meta = {"name": "job", "uid": f"uid-{number // 2}", "resourceVersion": str(number)}
-            view.heard(event, ("jobs", "job"), {"metadata": meta})
-        return verdict.end_of(view, abandoned)
+        for uid, owner in (("first", "12345678-u"), ("second", second_owner)):
+            job = {"metadata": {"uid": uid, "ownerReferences": [OWNER | {"uid": owner}]}}
+            view.heard("ADDED", ("jobs", "job"), job)
+            if uid == "first" or second_is_deleted:
+                view.heard("DELETED", ("jobs", "job"), job)
+        end = verdict.end_of(view, {abandoned})
+        return end.created["jobs job"], end.deleted["jobs job"]
 
-    once = ("ADDED", "DELETED")
-    assert verdict.differences(end(*once), end(*once, abandoned=["jobs job"])) == []
-    assert verdict.differences(end(*once), end(*once, *once, abandoned=["jobs job"])) == []
-    assert verdict.differences(end(*once), end(*once, *once, abandoned=["jobs other"])) != []
-    assert verdict.differences(end(*once), end(*once, "ADDED", abandoned=["jobs job"])) != []
+    assert counts(abandoned="second") == (1, 1)
+    assert counts(abandoned="first") == (2, 2)
+    assert counts(abandoned="second", second_is_deleted=False) == (2, 1)
+    assert counts(abandoned="second", second_owner="of-a-new-training") == (2, 2)

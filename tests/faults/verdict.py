@@ -4,7 +4,7 @@ another run's end.
 
 import re
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping, Set
 from dataclasses import dataclass
 from typing import Any
 
@@ -36,17 +36,16 @@ class End:
     deleted: Mapping[str, int]
 
 
-def end_of(view: View, abandoned: Iterable[str] = ()) -> End:
-    """The end of a run. abandoned: objects that a request created after its sender had left.
+def end_of(view: View, abandoned: Set[str] = frozenset()) -> End:
+    """The end of a run. abandoned: uids of the Jobs that abandoned requests have created.
 
     No operator can recall such a request, and a creation has no precondition. So the request may
-    create a deleted object again. This creation does not count if the object was deleted again.
+    create a deleted Job again. This second Job does not count if it is deleted, too.
     """
-    created, deleted = _counts(view.created), _counts(view.deleted)
-    for name in abandoned:
-        if deleted.get(name, 0) > 1:
-            created[name] -= 1
-            deleted[name] -= 1
+    excused = abandoned - view.uids()
+    repeated = Counter(
+        name for (name, _), uids in view.lives.items() for uid in uids[1:] if uid in excused
+    )
     training = view.get("federatedtrainings", NAME)
     uid = training["metadata"]["uid"][:8] if training else ""
     return End(
@@ -55,8 +54,8 @@ def end_of(view: View, abandoned: Iterable[str] = ()) -> End:
             name: _plain(record.get("status"), uid)
             for name, record in sorted(view.of("federatedrounds").items())
         },
-        created=created,
-        deleted=deleted,
+        created=_counts(view.created - repeated),
+        deleted=_counts(view.deleted - repeated),
     )
 
 
