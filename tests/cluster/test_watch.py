@@ -4,6 +4,7 @@ is.
 
 import asyncio
 import gc
+import threading
 from collections.abc import AsyncIterator
 
 import kopf
@@ -31,14 +32,37 @@ async def a_server_without_anything() -> AsyncIterator[kubernetes.Configuration]
     await runner.cleanup()
 
 
+class Hanging(Watch):
+    """A watch in which kopf's shutdown lasts until `release` is set."""
+
+    def __init__(self, configuration) -> None:
+        super().__init__(configuration, lambda key: None, asyncio.get_running_loop(), "here")
+        self.release = threading.Event()
+
+    def _registry(self) -> kopf.OperatorRegistry:
+        async def hang(**_) -> None:
+            await asyncio.to_thread(self.release.wait)
+
+        registry = super()._registry()
+        kopf.on.cleanup(registry=registry)(hang)
+        return registry
+
+
 @pytest.mark.thorough
-async def test_an_end_of_kopf_is_the_end_of_the_watch(a_server_without_anything):
+async def test_a_failure_of_kopf_ends_the_watch_although_kopfs_shutdown_hangs(
+    a_server_without_anything,
+):
     """An operator whose watch of the API server has ended would hold the lease for ever and see no
     changes.
     """
-    watch = Watch(a_server_without_anything, lambda key: None, asyncio.get_running_loop(), "here")
-    with pytest.raises(RuntimeError, match="the watch ended"):
-        await asyncio.wait_for(watch.run(), timeout=30)
+    watch, before = Hanging(a_server_without_anything), set(threading.enumerate())
+    try:
+        with pytest.raises(RuntimeError, match="the watch ended: APINotFoundError"):
+            await asyncio.wait_for(watch.run(), timeout=30)
+    finally:
+        (thread,) = (t for t in set(threading.enumerate()) - before if t.name == "watch")
+        watch.release.set()
+        await asyncio.to_thread(thread.join, 60)
     # kopf leaves failed asyncio tasks, whose tracebacks asyncio logs when Python collects the
     # tasks. In Python 3.11, such a log message breaks a test that parses source code at the same
     # moment.

@@ -98,20 +98,21 @@ class Events:
     def _thread(self, ended: "asyncio.Future[None]") -> None:
         """Run kopf, and pass the error that ends kopf to the operator's event loop; a thread would
         swallow the error."""
-        error: BaseException | None = None
         try:
-            asyncio.run(self._watch())
-        except BaseException as caught:
-            error = caught
-        if self._told_to_stop:
-            return
-        error = error or RuntimeError("kopf ended by itself")
-        self._loop.call_soon_threadsafe(_fail, ended, RuntimeError(f"the watch ended: {error!r}"))
+            asyncio.run(self._watch(ended))
+        except BaseException as error:
+            self._report(ended, error)
 
-    async def _watch(self) -> None:
-        everywhere = not self._namespace
+    def _report(self, ended: "asyncio.Future[None]", error: BaseException | None) -> None:
+        if not self._told_to_stop:
+            error = error or RuntimeError("kopf ended by itself")
+            failure = RuntimeError(f"the watch ended: {error!r}")
+            self._loop.call_soon_threadsafe(_fail, ended, failure)
+
+    async def _watch(self, ended: "asyncio.Future[None]") -> None:
+        everywhere, ours = not self._namespace, asyncio.all_tasks()
         try:
-            await kopf.operator(
+            tasks = await kopf.spawn_tasks(
                 registry=self._registry(),
                 settings=_settings(self._streams),
                 standalone=True,
@@ -119,6 +120,12 @@ class Events:
                 namespaces=() if everywhere else (self._namespace,),
                 stop_flag=self._stop,
             )
+            # kopf shuts down as soon as one of its tasks ends. Report the error first, because the
+            # shutdown hangs if another watch waits for a new login.
+            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            failures = (task.exception() for task in done if not task.cancelled())
+            self._report(ended, next(filter(None, failures), None))
+            await kopf.run_tasks(tasks, ignored=ours)
         finally:
             # A thread of kopf's event loop waits for the stop flag, so the loop would never close
             # if the flag were not set.
