@@ -48,7 +48,6 @@ class Hanging(Watch):
         return registry
 
 
-@pytest.mark.thorough
 async def test_a_failure_of_kopf_ends_the_watch_although_kopfs_shutdown_hangs(
     a_server_without_anything,
 ):

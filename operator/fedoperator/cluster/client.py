@@ -251,7 +251,7 @@ class Kubernetes:
             else:
                 # A PersistentVolumeClaim outlives its training, and the next training of that name
                 # uses the claim again.
-                ours = _label(there) == _label(document)
+                ours = training_label(there) == training_label(document)
             if not ours:
                 raise _taken(document) from error
             if "deletionTimestamp" in there["metadata"]:
@@ -327,7 +327,7 @@ def is_owned(document: Mapping[str, Any], owner: str) -> bool:
     return any(r.get("controller") and r.get("uid") == owner for r in references)
 
 
-def _label(document: Mapping[str, Any]) -> str | None:
+def training_label(document: Mapping[str, Any]) -> str | None:
     """The name of the training to which the object belongs, from the object's label."""
     label: str | None = (document["metadata"].get("labels") or {}).get(TRAINING_LABEL)
     return label
@@ -341,7 +341,7 @@ def _of(training: str) -> str:
 def _known_as(job: Mapping[str, Any]) -> tuple[str | None, Identity | None]:
     """The training and the task that a Job's labels name; the operator finds the Job by these
     labels."""
-    return _label(job), identity_of(job)
+    return training_label(job), identity_of(job)
 
 
 def _path(kind: str, namespace: str, name: str = "") -> str:

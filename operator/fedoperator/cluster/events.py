@@ -121,7 +121,7 @@ class Events:
                 stop_flag=self._stop,
             )
             # kopf shuts down as soon as one of its tasks ends. Report the error first, because the
-            # shutdown hangs if another watch waits for a new login.
+            # shutdown can hang if another watch waits for a new login.
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             failures = (task.exception() for task in done if not task.cancelled())
             self._report(ended, next(filter(None, failures), None))

@@ -12,9 +12,8 @@ from fedoperator import errors
 from fedoperator.api.round import Record
 from fedoperator.api.training import Training
 from fedoperator.cluster.api import Object
-from fedoperator.cluster.client import Kubernetes, is_owned
+from fedoperator.cluster.client import Kubernetes, is_owned, training_label
 from fedoperator.cluster.commit import AT_ONCE
-from fedoperator.objects.labels import TRAINING_LABEL
 from fedoperator.rounds import resident
 from fedoperator.rounds.observed import Child, Identity, Observed
 from fedoperator.rounds.plan import Plan
@@ -93,5 +92,4 @@ def _attempts(records: Sequence[Record]) -> Iterator[Identity]:
 
 def _is_of(job: Object, training: Training) -> bool:
     """Whether a current list of the training's Jobs would have the Job."""
-    label = (job["metadata"].get("labels") or {}).get(TRAINING_LABEL)
-    return label == training.name and is_owned(job, training.uid)
+    return training_label(job) == training.name and is_owned(job, training.uid)
