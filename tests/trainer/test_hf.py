@@ -156,7 +156,8 @@ def learned(steps: range, whole: int) -> tuple[Model, float]:
         loss.backward()
         with torch.no_grad():
             for parameter in model.parameters():
-                parameter -= SGD_RATE * (1 - step / whole) * parameter.grad
+                # One rounding, as in torch's SGD; a separate product would round twice.
+                parameter.add_(parameter.grad, alpha=-SGD_RATE * (1 - step / whole))
         losses.append(loss.item())
     after = model.state_dict()
     return {name: (after[name] - begin[name]).numpy() for name in begin}, sum(losses) / len(losses)
