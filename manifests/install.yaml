@@ -16,8 +16,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.1.0
-    app.kubernetes.io/version: "0.1.0"
+    helm.sh/chart: fedtrain-0.2.0
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 automountServiceAccountToken: false
 
@@ -31,8 +31,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.1.0
-    app.kubernetes.io/version: "0.1.0"
+    helm.sh/chart: fedtrain-0.2.0
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
     grafana_dashboard: "1"
   annotations:
@@ -7829,8 +7829,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.1.0
-    app.kubernetes.io/version: "0.1.0"
+    helm.sh/chart: fedtrain-0.2.0
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 rules:
 - apiGroups: [fedtrain.dev]
@@ -7873,8 +7873,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.1.0
-    app.kubernetes.io/version: "0.1.0"
+    helm.sh/chart: fedtrain-0.2.0
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 rules:
 - apiGroups: [fedtrain.dev]
@@ -7891,8 +7891,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.1.0
-    app.kubernetes.io/version: "0.1.0"
+    helm.sh/chart: fedtrain-0.2.0
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 rules:
 - apiGroups: [fedtrain.dev]
@@ -7908,8 +7908,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.1.0
-    app.kubernetes.io/version: "0.1.0"
+    helm.sh/chart: fedtrain-0.2.0
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 roleRef:
   apiGroup: rbac.authorization.k8s.io
@@ -7931,8 +7931,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.1.0
-    app.kubernetes.io/version: "0.1.0"
+    helm.sh/chart: fedtrain-0.2.0
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 rules:
 - apiGroups: [coordination.k8s.io]
@@ -7953,8 +7953,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.1.0
-    app.kubernetes.io/version: "0.1.0"
+    helm.sh/chart: fedtrain-0.2.0
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 roleRef:
   apiGroup: rbac.authorization.k8s.io
@@ -7975,8 +7975,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.1.0
-    app.kubernetes.io/version: "0.1.0"
+    helm.sh/chart: fedtrain-0.2.0
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   selector:
@@ -8004,8 +8004,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: test
-    helm.sh/chart: fedtrain-0.1.0
-    app.kubernetes.io/version: "0.1.0"
+    helm.sh/chart: fedtrain-0.2.0
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   clusterIP: None
@@ -8027,8 +8027,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.1.0
-    app.kubernetes.io/version: "0.1.0"
+    helm.sh/chart: fedtrain-0.2.0
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   replicas: 1
@@ -8060,12 +8060,12 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
       - name: operator
-        image: "fedtrain/controller:0.1.0"
+        image: "fedtrain/controller:0.2.0"
         imagePullPolicy: IfNotPresent
         command: [python, -m, fedoperator]
         env:
         - name: FEDTRAIN_CONTROLLER_IMAGE
-          value: "fedtrain/controller:0.1.0"
+          value: "fedtrain/controller:0.2.0"
         - name: FEDTRAIN_NAMESPACE
           value: ""
         - name: FEDTRAIN_LEASE_NAMESPACE
@@ -8162,8 +8162,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: tracker
-    helm.sh/chart: fedtrain-0.1.0
-    app.kubernetes.io/version: "0.1.0"
+    helm.sh/chart: fedtrain-0.2.0
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   failurePolicy: Ignore
@@ -8202,8 +8202,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: tracker
-    helm.sh/chart: fedtrain-0.1.0
-    app.kubernetes.io/version: "0.1.0"
+    helm.sh/chart: fedtrain-0.2.0
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   policyName: fedtrain-system-fedtrain-tracker

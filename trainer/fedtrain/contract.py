@@ -32,7 +32,7 @@ from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Self
 
-VERSION = "0.1.0"
+VERSION = "0.2.0"
 """Version of fedtrain; the operator and the trainer library are released together."""
 
 TASK_ENV = "FEDTRAIN_TASK"
