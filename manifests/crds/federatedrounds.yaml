@@ -775,8 +775,9 @@ spec:
                       additionalProperties:
                         type: number
                     seeds:
-                      description: Names of the masks that the key holder sums. A mask is named after
-                        the one key holder that must not know the mask.
+                      description: Names of the masks that the key holder sums. With two key holders,
+                        a mask is named after the holder that knows it; with three, after the one
+                        that must not know it.
                       items:
                         maxLength: 253
                         title: text

@@ -1273,7 +1273,7 @@ spec:
                       title: name of lower-case letters, digits and -
                       type: string
                     maxItems: 3
-                    minItems: 3
+                    minItems: 2
                     type: array
                     x-kubernetes-list-type: set
                     description: 'Three participants that hold the keys of sealed updates. With key

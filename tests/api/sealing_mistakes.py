@@ -53,6 +53,12 @@ OF_SEALING = (
         ("spec.privacy.keyHolders: key holders need the keys of all participants; add the roster",),
     ),
     Mistake(
+        "a single key holder",
+        SEALED | {"privacy": {"roster": ROSTER, "keyHolders": ["north"]}},
+        ("spec.privacy.keyHolders: 1 entry; use 2 or more",),
+        theirs="spec.privacy.keyHolders in body should have at least 2 items",
+    ),
+    Mistake(
         "a key holder that does not take part",
         SEALED | {"privacy": {"roster": ROSTER, "keyHolders": ["north", "south", "west"]}},
         (

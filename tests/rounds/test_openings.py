@@ -1,6 +1,4 @@
-"""Tests how the sealed updates of a round are added up, and how two of three key holders open the
-sum.
-"""
+"""Tests how the sealed updates of a round are added up, and how the key holders open the sum."""
 
 from fedoperator.rounds.observed import Failure
 from fedtrain.contract import Role
@@ -161,3 +159,46 @@ def test_key_holders_are_asked_in_turn():
         world.passes(minutes=6)
         world.settle()
     assert world.record(1).status.phase in ("Aggregating", "Published")
+
+
+def test_each_of_two_key_holders_opens_its_own_mask():
+    world = in_opening(holders=2)
+    trained = [w.task for i, w in world.made.items() if i.role is Role.TRAIN]
+    assert {tuple(task.sealing["holders"]) for task in trained} == {("north", "south")}
+    assert asked(world) == {"north": ["north"], "south": ["south"]}
+    world.all_succeed(Role.OPEN)
+    (aggregation,) = world.live()
+    assert world.made[aggregation].task.sealing["openings"] == [["north", 1], ["south", 1]]
+    assert world.to_the_end().training.status.phase == "Succeeded"
+
+
+def test_a_round_waits_for_both_of_two_key_holders():
+    world = in_opening(holders=2, retries=0)
+    world.succeeds(world.identity("south", Role.OPEN))
+    world.fails(world.identity("north", Role.OPEN))
+    status = world.settle().training.status
+    assert (status.phase, status.reason) == ("Blocked", "KeyHoldersAway")
+    assert "north" in status.message
+    assert "south" not in status.message
+    assert world.live() == []
+    world.passes(minutes=1)
+    assert asked(world.settle()) == {"north": ["north"]}
+    assert world.to_the_end().training.status.phase == "Succeeded"
+
+
+def test_one_of_two_key_holders_that_cannot_start_blocks_the_round():
+    world = in_opening(holders=2, quorum={"minimum": 3, "deadline": "10m"})
+    world.succeeds(world.identity("south", Role.OPEN))
+    world.cannot_start(world.identity("north", Role.OPEN), "SiteAway")
+    status = world.settle().training.status
+    assert (status.phase, status.reason) == ("Blocked", "SiteAway")
+
+
+def test_an_unusable_opening_is_asked_again_of_the_only_holder_of_its_mask():
+    world = in_opening(holders=2).all_succeed(Role.OPEN)
+    (aggregation,) = world.live()
+    world.fails(aggregation, Failure.VERDICTS, "OpeningInvalid", verdicts="a.", reasons={"a": "x"})
+    world.settle().passes(minutes=1)
+    assert asked(world.settle()) == {"north": ["north"]}
+    (aggregation,) = world.all_succeed(Role.OPEN).live()
+    assert sorted(world.made[aggregation].task.sealing["openings"]) == [["north", 2], ["south", 1]]

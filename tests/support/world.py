@@ -53,15 +53,16 @@ def a_training(participants: int | list[Any] = 3, **changes: Any) -> Training:
     )
 
 
-def sealed(participants: int = 4, **changes: Any) -> dict[str, Any]:
-    """The fields of a spec with sealed updates, whose key holders are north, south and east."""
+def sealed(participants: int = 4, holders: int = 3, **changes: Any) -> dict[str, Any]:
+    """The fields of a spec with sealed updates, whose key holders are the first `holders` of north,
+    south and east."""
     names = [party["name"] for party in a_spec(participants)["participants"]]
     parties = [
         {"name": name, "scratch": {"claimName": name}, "identity": {"secretName": name}}
         for name in names
     ]
     given = {
-        "privacy": {"roster": "9f2c71d044abe1807b35c6aa10e2d94f", "keyHolders": names[:3]},
+        "privacy": {"roster": "9f2c71d044abe1807b35c6aa10e2d94f", "keyHolders": names[:holders]},
         "participants": parties,
         "strategy": {"normBound": 1.0},
         "weight": {"by": "Uniform"},

@@ -2001,7 +2001,7 @@ spec:
                       title: name of lower-case letters, digits and -
                       type: string
                     maxItems: 3
-                    minItems: 3
+                    minItems: 2
                     type: array
                     x-kubernetes-list-type: set
                     description: 'Three participants that hold the keys of sealed updates. With key
@@ -5028,8 +5028,9 @@ spec:
                       additionalProperties:
                         type: number
                     seeds:
-                      description: Names of the masks that the key holder sums. A mask is named after
-                        the one key holder that must not know the mask.
+                      description: Names of the masks that the key holder sums. With two key holders,
+                        a mask is named after the holder that knows it; with three, after the one
+                        that must not know it.
                       items:
                         maxLength: 253
                         title: text

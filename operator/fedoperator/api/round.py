@@ -143,8 +143,8 @@ class Opening(Assignment):
     """A key holder's task, which helps to open the sum of a round's sealed updates."""
 
     seeds: Annotated[list[Short], Field(max_length=3)] = []
-    """Names of the masks that the key holder sums. A mask is named after the one key holder that
-    must not know the mask."""
+    """Names of the masks that the key holder sums. With two key holders, a mask is named after
+    the holder that knows it; with three, after the one that must not know it."""
 
 
 class FineTuned(Assignment):

@@ -27,7 +27,7 @@ SUMMING: tuple[StrategyName, ...] = (
 `fedtrain.strategies`."""
 
 LEAST = 3
-"""Smallest quorum.minimum of a training with sealed updates, and the number of its key holders."""
+"""Smallest quorum.minimum of a training with sealed updates."""
 
 Fingerprint = Annotated[
     str,
@@ -40,7 +40,7 @@ Fingerprint = Annotated[
 ]
 KeyHolders = Annotated[
     list[Name],
-    Field(min_length=3, max_length=3, json_schema_extra={"x-kubernetes-list-type": "set"}),
+    Field(min_length=2, max_length=3, json_schema_extra={"x-kubernetes-list-type": "set"}),
 ]
 
 

@@ -35,8 +35,8 @@ def due(role: Role, task: Assignment, status: RoundStatus, quorum: Quorum) -> da
 
 
 def _patience(role: Role, quorum: Quorum) -> timedelta | None:
-    """The time limit of a task. Key holders always have a time limit, because another key holder
-    can do the task of a late one."""
+    """The time limit of a task. Key holders always have a time limit, so that the round asks a late
+    one again, or asks the third key holder instead."""
     if quorum.deadline is not None:
         return seconds(quorum.deadline)
     return OPENING if role is Role.OPEN else None

@@ -2,8 +2,9 @@
 holders open the sum.
 
 A round with sealed updates has two extra phases, Gathering and Opening. In the phase Gathering, the
-aggregator adds up the masked updates. In the phase Opening, key holders sum the masks. Each mask is
-known to two of the three key holders, so one key holder may be missing.
+aggregator adds up the masked updates. In the phase Opening, key holders sum the masks. With two key
+holders, each knows one mask, so the round waits for both. With three, each mask is known to two of
+them, so one may be missing.
 """
 
 from collections.abc import Container, Mapping, Sequence
@@ -17,7 +18,7 @@ from fedoperator.rounds.observed import Failure, Identity, Trouble
 from fedtrain.contract import Role
 
 AWAY = "KeyHoldersAway"
-"""The reason that a training shows while its round waits because two key holders are missing."""
+"""The reason that a training shows while its round waits for missing key holders."""
 
 _SUPERSEDED = "Superseded", "the updates are added up again"
 
@@ -113,11 +114,24 @@ def missing(spec: TrainingSpec, status: RoundStatus) -> Trouble | None:
     lost = {task.name: task for task in status.openings if _is_missing(task)}
     able = set(spec.key_holders) - lost.keys()
     unsummed = (seed for seed in spec.key_holders if not _has(status.openings, seed))
-    if status.phase != "Opening" or all(able - {seed} for seed in unsummed):
+    if status.phase != "Opening" or all(able & _holders_of(spec, seed) for seed in unsummed):
         return None
     names = ", ".join(f"{name} ({task.reason})" for name, task in sorted(lost.items()))
-    text = f"{len(lost)} of {len(spec.key_holders)} key holders are missing: {names}"
-    return Trouble(reason=AWAY, message=f"{text}; the round waits for them")
+    verb = "is" if len(lost) == 1 else "are"
+    text = f"{len(lost)} of {len(spec.key_holders)} key holders {verb} missing: {names}"
+    who = "both" if len(spec.key_holders) == 2 else "two of them"
+    return Trouble(reason=AWAY, message=f"{text}; the round needs {who}, and keeps asking")
+
+
+def needed(spec: TrainingSpec) -> int:
+    """How many of the key holders that were asked must be able to work, or the round is blocked.
+    With three key holders one is enough, because the third replaces the other."""
+    return 2 if len(spec.key_holders) == 2 else 1
+
+
+def _holders_of(spec: TrainingSpec, seed: str) -> set[str]:
+    """The key holders that know the mask named `seed`."""
+    return {seed} if len(spec.key_holders) == 2 else set(spec.key_holders) - {seed}
 
 
 def _is_missing(task: Opening) -> bool:
@@ -138,7 +152,7 @@ def _asked(spec: TrainingSpec, openings: Sequence[Opening], out: Container[str])
     able.sort(key=lambda name: _last_attempt(openings, name))
     seeds: dict[str, list[str]] = {name: [] for name in able}
     for seed in spec.key_holders:
-        holder = next((name for name in able if name != seed), None)
+        holder = next((name for name in able if name in _holders_of(spec, seed)), None)
         if holder is not None and not _has(openings, seed):
             seeds[holder].append(seed)
     return [

@@ -269,7 +269,8 @@ def _waits(context: Context, rounds: Mapping[int, Record]) -> tuple[Trouble, boo
         stuck = [task for task in tasks if _is_stuck(role, task)]
         able = sum(task.is_open or task.state == "Reported" for task in tasks) - len(stuck)
         working = sum(task.is_open for task in tasks) - len(stuck)
-        needed = quorum_.minimum if role is Role.TRAIN else 1
+        least = {Role.TRAIN: quorum_.minimum, Role.OPEN: openings.needed(training.spec)}
+        needed = least.get(role, 1)
         if stuck and (able < needed or not working):
             worst = min(stuck, key=lambda task: task.reason in _FOR_ROOM)
             endless = quorum_.deadline is None and worst.reason not in _FOR_ROOM
