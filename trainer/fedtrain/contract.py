@@ -44,6 +44,9 @@ ROOT_ENV = "FEDTRAIN_ROOT"
 SCRATCH_ENV = "FEDTRAIN_SCRATCH"
 """The participant's scratch folder; the folder outlives the pods if it is on a volume claim."""
 
+LEDGER_ENV = "FEDTRAIN_LEDGER"
+"""Folder with the privacy ledger of a site, which the owner of the data chooses."""
+
 BASE_ENV = "FEDTRAIN_BASE"
 """Path of the read-only folder with the frozen base model; set if `spec.model.base` is set."""
 
@@ -116,6 +119,9 @@ MOUNT = "/fedtrain"
 
 BASE_MOUNT = f"{MOUNT}/base"
 """Folder where participants mount the volume claim of the base model."""
+
+LEDGER_MOUNT = f"{MOUNT}/ledger"
+"""Folder where participants at a cluster site mount the site's privacy ledger."""
 
 IDENTITY_MOUNT = f"{MOUNT}/identity"
 """Folder where participants mount the Secret with their secret key and their roster."""
