@@ -86,10 +86,20 @@ def test_a_roster_with_another_key_of_the_participant_is_refused(three, capsys):
     assert "another key of hospital-a; do not accept this roster" in capsys.readouterr().err
 
 
+def test_a_roster_may_name_two_key_holders(three, capsys):
+    files = [f"{name}.pub" for name in ("hospital-a", "hospital-b", "university")]
+    assert main(["roster", "--holders=hospital-b,university", *files]) == 0
+    (three / "roster.json").write_text(capsys.readouterr().out)
+    assert main(["accept", "roster.json", "--key=hospital-a.key"], ask=lambda _: "yes") == 0
+    roster = ParticipantIdentity.read(three / "hospital-a.identity").roster
+    assert roster.holders == ("hospital-b", "university")
+
+
 @pytest.mark.parametrize(
     ("holders", "says"),
     [
-        ("hospital-a,hospital-b", "a roster has 3 key holders, not 2"),
+        ("hospital-a", "a roster has 2 or 3 key holders, not 1"),
+        ("hospital-a,hospital-b,hospital-a", "the key holder hospital-a is named twice"),
         ("hospital-a,hospital-b,clinic", "the key holder clinic has no key in the roster"),
     ],
 )

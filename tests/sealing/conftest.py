@@ -41,7 +41,8 @@ class SealedFederation:
     round.
 
     shapes: name → shape of each tensor of the model. sealed: whether updates are sealed, or only
-    signed.
+    signed. holders: the number of key holders, who are the first participants. bound: the
+    training's strategy.normBound.
     """
 
     folder: Path
@@ -49,13 +50,15 @@ class SealedFederation:
     names: Sequence[str]
     shapes: Mapping[str, tuple[int, ...]]
     sealed: bool = True
+    holders: int = 3
+    bound: float = BOUND
     model: ModelRef = field(init=False)
     roster: Roster = field(init=False)
     identities: dict[str, ParticipantIdentity] = field(init=False)
 
     def __post_init__(self) -> None:
         keys = {name: SecretKey.make(name) for name in self.names}
-        holders = self.names[:3] if self.sealed else ()
+        holders = self.names[: self.holders] if self.sealed else ()
         self.roster = Roster.of([key.public for key in keys.values()], holders)
         self.identities = {
             name: ParticipantIdentity(key, self.roster) for name, key in keys.items()
@@ -76,7 +79,7 @@ class SealedFederation:
         if not self.sealed:
             return None
         rules = {"holders": list(self.roster.holders), "minimum": 3}
-        return {"bound": BOUND, "parties": len(self.names), **rules}
+        return {"bound": self.bound, "parties": len(self.names), **rules}
 
     def arrays(self, delta: Arrays | None = None) -> Arrays:
         """A model of zeros, with `delta` added if it is given."""
@@ -97,8 +100,13 @@ class SealedFederation:
             **more,
         )
 
-    def train(self, name: str, delta: Arrays, *, number: int = 1, attempt: int = 1) -> Path:
-        """Publish the update of a participant, and return the update's folder."""
+    def train(
+        self, name: str, delta: Arrays, *, number: int = 1, attempt: int = 1, **changes: Any
+    ) -> Path:
+        """Publish the update of a participant, and return the update's folder.
+
+        changes: fields in which the participant's task differs from the usual one.
+        """
         task = self.task(
             Role.TRAIN,
             name,
@@ -109,6 +117,7 @@ class SealedFederation:
             roster=self.roster.fingerprint,
             sealing=self.sealing,
         )
+        task = replace(task, **changes)
         self.patch.setenv(IDENTITY_ENV, str(self.folder / "identities" / name))
         weights = weights_of(self.arrays())
         store = Store(root=self.root, task=task)
@@ -150,15 +159,24 @@ class SealedFederation:
         return gathering.gather(task, self.root, threads=2)
 
     def open(
-        self, holder: str, seeds: Sequence[str], *, number: int = 1, attempt: int = 1, n: int = 1
+        self,
+        holder: str,
+        seeds: Sequence[str],
+        *,
+        number: int = 1,
+        attempt: int = 1,
+        n: int = 1,
+        **changes: Any,
     ) -> Path:
-        """Let a key holder sum the masks that hide the updates of the participants `seeds`; return
-        the sum's folder.
+        """Let a key holder sum the masks `seeds` of set number `n`; return the sum's folder.
+
+        changes: fields in which the key holder's task differs from the usual one.
         """
         sealing = {"gathered": gathered_folder(number, n), "seeds": list(seeds)}
         output = opening_folder(holder, number, attempt)
         task = self.task(Role.OPEN, holder, number, attempt, output, model=self.model)
         task = replace(task, roster=self.roster.fingerprint, sealing=sealing)
+        task = replace(task, **changes)
         scratch = self.folder / "scratch" / holder
         openings.open_set(task, self.root, self.identities[holder], scratch)
         return self.root / output
@@ -178,6 +196,23 @@ class SealedFederation:
         message = engine.aggregate(task, self.root, threads=2)
         self.model = ModelRef(path=task.output, digest=message.result["digest"])
         return message
+
+    def open_and_publish(self, *, number: int = 1, **more: Any) -> Message:
+        """Let the first two key holders open the round's sum, and make the next global model."""
+        first, second, *third = self.roster.holders
+        self.open(first, [second, *third] if third else [first], number=number)
+        self.open(second, [first] if third else [second], number=number)
+        return self.publish([(first, 1), (second, 1)], number=number, **more)
+
+    def run_round(self, deltas: Mapping[str, Arrays], *, number: int = 1, **more: Any) -> Message:
+        """Run a whole round with these updates, and return the aggregator's message."""
+        for name, delta in deltas.items():
+            self.train(name, delta, number=number)
+        more["candidates"] = tuple((name, 1) for name in sorted(deltas))
+        if not self.sealed:
+            return self.aggregate(number=number, **more)
+        self.gather(list(deltas), number=number)
+        return self.open_and_publish(number=number, **more)
 
     def tensor(self, name: str) -> np.ndarray:
         """A tensor of the current global model."""

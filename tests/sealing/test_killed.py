@@ -12,33 +12,39 @@ import pytest
 from fedtrain.files import publication
 from fedtrain.files.tensorfile import TensorWriter
 from fedtrain.sealing import openings
-from tests.nightly import some
 from tests.sealing.conftest import SealedFederation, updates
 
 NAMES, SHAPES = ["north", "south", "west"], {"a": (50,), "b": (3, 4)}
 
+SEEDS = {2: (["north"], ["south"]), 3: (["south", "west"], ["north"])}
+"""Number of key holders → the masks that north and south add up."""
+
 STEPS = {
     "gather": (lambda one: one.gather(NAMES), "global/1/gathered-1"),
-    "open": (lambda one: one.open("north", ["south", "west"]), "updates/north/1/opening-1"),
+    "open": (lambda one: one.open("north", SEEDS[one.holders][0]), "updates/north/1/opening-1"),
+    "open-next": (
+        lambda one: one.open("south", SEEDS[one.holders][1]),
+        "updates/south/1/opening-1",
+    ),
     "aggregate": (lambda one: one.publish([("north", 1), ("south", 1)]), "global/1/1"),
 }
 POINTS = 9
 """Tests kill each step before one of its writes 1 to 9; no step makes nine writes."""
 
 
-@pytest.fixture(scope="module")
-def before(tmp_path_factory):
+@pytest.fixture(scope="module", params=SEEDS)
+def before(request, tmp_path_factory):
     """Step → the federation before the step, and the bytes that the step publishes."""
     with pytest.MonkeyPatch.context() as patch:
         folder = tmp_path_factory.mktemp("sealed")
-        one = SealedFederation(folder=folder / "now", patch=patch, names=NAMES, shapes=SHAPES)
+        one = SealedFederation(
+            folder=folder / "now", patch=patch, names=NAMES, shapes=SHAPES, holders=request.param
+        )
         given = updates(NAMES, SHAPES)
         for name in NAMES:
             one.train(name, given[name])
         found = {}
         for step, (act, output) in STEPS.items():
-            if step == "aggregate":
-                one.open("south", ["north"])
             kept = moved(one, folder / step)
             act(copy.copy(one))
             found[step] = kept, published(one, output)
@@ -85,11 +91,12 @@ def killed(act, at):
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("step", STEPS)
-@pytest.mark.parametrize("at", some(range(1, POINTS + 1), of=3))
+@pytest.mark.parametrize("at", range(1, POINTS + 1))
 def test_the_next_run_publishes_the_same_bytes(before, tmp_path, step, at):
     (act, output), (begin, wanted) = STEPS[step], before[step]
     one = moved(begin, tmp_path / "copy")
     code = killed(lambda: act(one), at)
     assert code == 9 or at > 4  # every step makes at least four writes
+    assert code == 0 or at < POINTS
     act(one)
     assert published(one, output) == wanted

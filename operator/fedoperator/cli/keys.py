@@ -38,9 +38,10 @@ def add(commands: common.Commands) -> None:
     roster.add_argument("files", metavar="FILE.pub", nargs="+", help="the participants' keys")
     roster.add_argument(
         "--holders",
-        metavar="NAME,NAME,NAME",
+        metavar="NAME,NAME[,NAME]",
         default="",
-        help="the three key holders, any two of which open a sealed sum; default: none",
+        help="key holders for sealed updates: two (recommended), who must both open each sum, or "
+        "three, of whom any two do; default: none",
     )
     roster.add_argument(
         "--minimum",

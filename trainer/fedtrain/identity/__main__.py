@@ -11,6 +11,11 @@ from fedtrain.identity.keys import KeyInvalid, PublicKey, SecretKey
 from fedtrain.identity.roster import Roster, RosterInvalid
 
 _LONGEST = 64 * 1024 * 1024
+_TRUST = {
+    2: "Your updates stay sealed as long as one of the two is honest.",
+    3: "A dishonest coordinator with the key of any one of the three can read your updates.",
+}
+"""Number of key holders → whom a participant trusts by accepting the roster."""
 
 
 class KeysRefused(Exception):
@@ -95,6 +100,7 @@ def _accept(options: argparse.Namespace, ask: Callable[[str], str]) -> None:
         )
     if roster.holders:
         print(f"{len(roster.holders)} key holders: {', '.join(roster.holders)}")
+        print(_TRUST[len(roster.holders)])
     print(f"{len(roster.keys)} participants: {', '.join(roster.keys)}")
     print(f"fingerprint: {spaced(roster.fingerprint)}")
     if options.fingerprint is not None:

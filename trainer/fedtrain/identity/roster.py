@@ -14,8 +14,8 @@ from typing import Self
 
 from fedtrain.identity.keys import KeyInvalid, PublicKey
 
-HOLDERS = 3
-"""Number of key holders; any two of them can open a sum of sealed updates."""
+HOLDERS = (2, 3)
+"""Allowed numbers of key holders. It takes two to open a sum: both of two, or any two of three."""
 
 LEAST = 3
 """Smallest value that a roster may have as `minimum`, the number of updates in an opened sum."""
@@ -69,8 +69,10 @@ class Roster:
                 PublicKey.from_base64(name, key)
         except KeyInvalid as error:
             raise RosterInvalid(str(error)) from error
-        if self.holders and len(set(self.holders)) != HOLDERS:
-            raise RosterInvalid(f"a roster has {HOLDERS} key holders, not {len(set(self.holders))}")
+        if twice := [name for name in self.holders if self.holders.count(name) > 1]:
+            raise RosterInvalid(f"the key holder {twice[0]} is named twice")
+        if self.holders and len(self.holders) not in HOLDERS:
+            raise RosterInvalid(f"a roster has 2 or 3 key holders, not {len(self.holders)}")
         if missing := [name for name in self.holders if name not in self.keys]:
             raise RosterInvalid(f"the key holder {missing[0]} has no key in the roster")
         if self.minimum < LEAST:

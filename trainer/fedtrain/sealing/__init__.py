@@ -6,9 +6,8 @@
     `gathered`     lists the updates that were added up in a sealed sum.
     `openings`     computes a key holder's part of the sum of all masks.
 
-Each participant adds three masks to its update. The seed of each mask is known to two of the three
-key holders. So any two key holders together can compute the sum of all masks, but no key holder
-alone can compute all masks of an update. The aggregator adds the masked updates and subtracts the
-sum of the masks. The aggregator needs only `fixedpoint` and `gathered`, and no package for
-cryptography.
+Each participant adds one mask per key holder to its update, and encrypts the masks' seeds so that
+no holder knows all of them, but any two do (see `masks.known_to`). The aggregator adds the masked
+updates and subtracts the sums of masks that the holders publish. It needs only `fixedpoint` and
+`gathered`, and no package for cryptography.
 """

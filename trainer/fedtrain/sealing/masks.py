@@ -1,4 +1,4 @@
-"""Hides a participant's update behind three masks, before the update's first byte is written."""
+"""Hides a participant's update behind one mask per key holder, before a byte of it is written."""
 
 import json
 import math
@@ -19,7 +19,7 @@ from fedtrain.sealing.keystreams import PIECE, Keystream, new_seed
 
 
 class UpdateSeal:
-    """The masks of one update. seeds: for each key holder, the encrypted seeds of two masks."""
+    """The masks of one update. seeds: for each key holder, the encrypted seeds that it knows."""
 
     def __init__(
         self, task: ParticipantTask, identity: ParticipantIdentity, schema: Schema, ranks: Ranks
@@ -67,7 +67,15 @@ def seeds_of(training: str, round_number: int, participant: str, attempt: int) -
 
 
 def known_to(holder: str, holders: tuple[str, ...]) -> tuple[str, ...]:
-    """The masks whose seeds a key holder may know: all but the mask with its own name."""
+    """The masks whose seeds a key holder may know; masks are named after the key holders.
+
+    Each of two holders knows only its own mask. Each of three knows the masks of the other two, so
+    that any two of them know all three.
+    """
+    if holder not in holders:
+        return ()
+    if len(holders) == 2:
+        return (holder,)
     return tuple(name for name in holders if name != holder)
 
 
