@@ -55,6 +55,14 @@ def test_the_sum_is_exact_although_two_fail_and_a_key_holder_is_missing(federati
         np.testing.assert_allclose(found, exact.astype(np.float32), rtol=2e-7, atol=0)
 
 
+def test_two_key_holders_open_the_exact_sum(federation):
+    one, given = federation(NAMES[:5], SHAPES, holders=2), updates(NAMES[1:5], SHAPES)
+    one.run_round(given)  # the first key holder sends no update, but it opens
+    for tensor, shape in SHAPES.items():
+        exact = mean(given, NAMES[1:5], tensor, 5).astype(np.float32)
+        np.testing.assert_allclose(one.tensor(tensor).reshape(shape), exact, rtol=2e-7, atol=0)
+
+
 def test_a_hundred_participants(federation):
     names, shapes = [f"site-{number:03d}" for number in range(100)], {"w": (2000,)}
     one, given = federation(names, shapes), updates(names, shapes)
@@ -127,6 +135,7 @@ def test_an_unclipped_update_is_noticed_and_changes_nothing(federation, monkeypa
     message = one.publish([(NAMES[0], 1), (NAMES[1], 1)], candidates=candidates)
     assert message.result["reasons"] == {"a": "SumOutOfBound"}
     assert message.result["verdicts"] == "aaaa"
+    assert message.result["meanNorm"] > BOUND
     assert not one.tensor("b").any()
 
 

@@ -48,4 +48,5 @@ def _digest(text: str) -> str:
 
 def _measured(folded: Folded) -> dict[str, float]:
     """The manifest's measurements, rounded so that all machines write the same digits."""
-    return {} if folded.residual is None else {"residual": float(f"{folded.residual:.6g}")}
+    values = {"residual": folded.residual, "meanNorm": folded.mean_norm}
+    return {name: float(f"{value:.6g}") for name, value in values.items() if value is not None}

@@ -49,7 +49,8 @@ class Folded:
 
     squares: the sum of squares of each update's parameters. cosines: the cosine between each update
     and the combined update, see `weighting.cosines`. residual: the relative error of the new
-    model's LoRA adapters, see `lowrank.relative`, or None if it was not measured.
+    model's LoRA adapters, see `lowrank.relative`, or None if it was not measured. mean_norm: the L2
+    norm of the opened mean, or None if the updates are not sealed.
     """
 
     standing: CandidateStates
@@ -61,6 +62,7 @@ class Folded:
     size: int
     indexes: Mapping[str, str]
     residual: float | None = None
+    mean_norm: float | None = None
 
 
 @dataclass(slots=True, kw_only=True)

@@ -163,6 +163,7 @@ def publish(task: AggregateTask, root: Path, threads: int) -> str:
         with this.peers.publication() as new:
             folded = _folded(this, sources, schema, scale, new.path)
             norm = math.sqrt(folded.squares[0])
+            say(f"the opened mean has norm {norm:.3g}, and strategy.normBound is {bound:g}")
             if norm > TOLERANCE * bound:
                 refused = (
                     f"the mean has norm {norm:.3g}, the bound is {bound:.3g}: a participant did "
@@ -170,7 +171,7 @@ def publish(task: AggregateTask, root: Path, threads: int) -> str:
                 )
                 say(f"SumOutOfBound: {refused}")
                 folded = _folded(this, sources, schema, 0.0, new.path)
-            folded = _with_members(folded, found, refused)
+            folded = dataclasses.replace(_with_members(folded, found, refused), mean_norm=norm)
             files = {SCHEMA_FILE: base.schema_text, **base.files}
             return new.commit(manifest_of(task, base, folded).to_json(), files)
 
@@ -289,7 +290,7 @@ def _invalid(holders: Sequence[tuple[str, int]], refusals: Iterable[Refusal]) ->
     standing = CandidateStates(candidates=tuple(holders), claims={}, refusals=out)
     verdicts = Verdicts(candidates=holders, accepted=(), rejected=rejected(standing))
     names = ", ".join(holders[number][0] for number in sorted(out))
-    sentence = f"the openings of {names} cannot be used; other key holders are asked"
+    sentence = f"the openings of {names} cannot be used; the operator asks for new ones"
     return VerdictsError("OpeningInvalid", sentence, verdicts.result({}, ()))
 
 
