@@ -94,6 +94,14 @@ def test_a_base_of_an_older_round_stays_too(root: Path) -> None:
     assert rounds(root / "global") == ["2", "5"]
 
 
+def test_the_evaluation_of_the_base_survives_an_abandoned_round(root: Path) -> None:
+    make(root / "updates/north/3/.tmp-evaluation-running/half")
+    task = dataclasses.replace(TASK, model=ModelRef(path="global/3/1", digest="sha256:0"))
+    prune.after(task, root)
+    assert rounds(root / "updates/north") == ["3", "4", "5"]
+    assert rounds(root / "updates/north/3") == [".tmp-evaluation-running", "evaluation-1"]
+
+
 def test_the_best_models_stay_while_the_task_names_them(root: Path) -> None:
     make(root / "global/1/2/model.safetensors")
     prune.after(dataclasses.replace(TASK, keep=("global/1/2",)), root)

@@ -1,16 +1,20 @@
 """`fedtrain models verify --roster` follows a model back to the participants that made it."""
 
 import copy
+import hashlib
 import json
 import shutil
+from dataclasses import replace
 
 import pytest
 
 from fedtrain import verify
 from fedtrain.contract import MANIFEST_FILE, MODEL_FILE
+from fedtrain.files.manifest import Manifest
 from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.lineage import Broken, followed
 from fedtrain.identity.roster import Roster
+from fedtrain.sealing.masks import UpdateSeal
 from tests.sealing.conftest import SealedFederation, updates
 
 NAMES, SHAPES, ROUNDS = ["north", "south", "west"], {"w": (50,)}, 10
@@ -30,9 +34,7 @@ def once(tmp_path_factory):
             sealed=False,
         )
         for number in range(1, ROUNDS + 1):
-            for name, delta in updates(NAMES, SHAPES, number).items():
-                one.train(name, delta, number=number)
-            one.aggregate(number=number, candidates=tuple((name, 1) for name in NAMES))
+            one.run_round(updates(NAMES, SHAPES, number), number=number)
     return one
 
 
@@ -49,6 +51,28 @@ def roster_file(trained):
     path = trained.folder / "roster.json"
     path.write_text(trained.roster.to_json())
     return path
+
+
+def run_verify(trained):
+    return verify.main([str(trained.root / trained.model.path), f"--roster={roster_file(trained)}"])
+
+
+def read_manifest(trained, number):
+    return Manifest.from_json((trained.root / f"global/{number}/1" / MANIFEST_FILE).read_text())
+
+
+def rewrite(trained, number, **changes):
+    """Change a round's manifest and repair the chain up to the last round, which needs no key."""
+    for later in range(number, ROUNDS + 1):
+        text = replace(read_manifest(trained, later), **changes).to_json()
+        (trained.root / f"global/{later}/1" / MANIFEST_FILE).write_text(text)
+        changes = {"previous": f"sha256:{hashlib.sha256(text.encode()).hexdigest()}"}
+
+
+def replace_model(trained, number):
+    """Put the model of round 8 in the place of another round's, with a manifest that fits."""
+    shutil.copy(trained.root / "global/8/1" / MODEL_FILE, trained.root / f"global/{number}/1")
+    rewrite(trained, number, digest=read_manifest(trained, 8).digest)
 
 
 @pytest.mark.thorough
@@ -82,6 +106,80 @@ def test_one_changed_byte_is_found_and_its_file_is_named(trained, file, at, caps
     assert verify.main([str(folder), f"--roster={roster_file(trained)}"]) == 1
     said = capsys.readouterr().err
     assert str(path if path.suffix == ".json" else path.parent) in said
+
+
+def test_a_replaced_model_is_not_the_one_that_the_next_round_signed(trained, capsys):
+    replace_model(trained, 9)
+    assert run_verify(trained) == 1
+    assert str(trained.root / "global/9/1" / MANIFEST_FILE) in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("signatures", ["kept", "removed"])
+def test_a_replaced_model_cannot_be_hidden_in_the_next_manifest(trained, signatures, capsys):
+    replace_model(trained, 9)
+    removed = {"accepted": ()} if signatures == "removed" else {}
+    rewrite(trained, 10, base=read_manifest(trained, 9).digest, **removed)
+    assert run_verify(trained) == 1
+    assert str(trained.root / "global/10/1" / MANIFEST_FILE) in capsys.readouterr().err
+
+
+def test_a_replaced_model_cannot_hide_behind_the_manifest_of_a_pruned_one(trained, capsys):
+    folder = trained.root / "global/9/1"
+    shutil.copy(folder / MANIFEST_FILE, trained.root / "global/lineage/9-1.json")
+    shutil.copy(trained.root / "global/8/1" / MODEL_FILE, folder)
+    forged = replace(read_manifest(trained, 9), digest=read_manifest(trained, 8).digest)
+    (folder / MANIFEST_FILE).write_text(forged.to_json())
+    assert run_verify(trained) == 1
+    assert str(folder / MANIFEST_FILE) in capsys.readouterr().err
+
+
+def test_a_trained_model_cannot_pose_as_the_initial_one(trained):
+    rewrite(trained, 10, base=None, accepted=())
+    assert run_verify(trained) == 1
+
+
+def test_a_replaced_last_model_passes_and_is_reported_as_unsigned(trained, capsys):
+    replace_model(trained, 10)
+    assert run_verify(trained) == 0
+    assert "Nobody has signed the model of round 10." in capsys.readouterr().out
+
+
+def test_a_missing_manifest_is_not_taken_for_an_abandoned_round(trained):
+    (trained.root / "global/lineage/5-1.json").unlink()
+    assert run_verify(trained) == 1
+
+
+def test_abandoned_rounds_leave_gaps_in_the_lineage(federation):
+    one = federation(NAMES, SHAPES, holders=2)
+    for number in range(1, 8):
+        given = updates(NAMES, SHAPES, number)
+        if number in (2, 5, 7):
+            one.run_round(given, number=number, keep_globals=1)
+            continue
+        for name in NAMES:
+            one.train(name, given[name], number=number)
+        one.gather(NAMES, number=number)
+        one.open("north", ["north"], number=number)
+    steps = list(followed(one.root / one.model.path, one.roster))
+    assert [step.manifest.round for step in steps] == [7, 5, 2, 0]
+    assert steps[0].manifest.last_accepted == dict.fromkeys(NAMES, (7, 1))
+    assert sorted(path.name for path in (one.root / "global").iterdir()) == ["5", "7", "lineage"]
+    assert run_verify(one) == 0
+
+
+def test_a_round_whose_sum_was_refused_signs_no_model(federation, monkeypatch, capsys):
+    one = federation(NAMES, SHAPES, holders=2)
+    one.run_round(updates(NAMES, SHAPES))
+    with monkeypatch.context() as patch:
+        patch.setattr(UpdateSeal, "clip", lambda *_: None)
+        long = {"w": 4 * updates(NAMES, SHAPES)["north"]["w"]}
+        one.run_round(dict.fromkeys(NAMES, long), number=2)
+    one.run_round(updates(NAMES, SHAPES), number=3)
+    capsys.readouterr()
+    assert run_verify(one) == 0
+    said = capsys.readouterr().out
+    assert "round 2: no signed updates" in said
+    assert "Nobody has signed the model of round 3 or round 1." in said
 
 
 def test_an_exchanged_key_is_noticed(trained):

@@ -2,8 +2,8 @@
 
 DIR is the folder of a global model, global/<round>/<n>, or a copy of this folder. The check reads
 and hashes all files again: the tensors, the strategy's state if there is one, and the text files
-beside the model. With --roster, the check also covers all earlier rounds, and the signatures of
-their updates.
+beside the model. With --roster, the check also covers all earlier models, and the signatures that
+tie each of them to the updates of the next round; see `fedtrain.identity.lineage`.
 """
 
 import argparse
@@ -99,6 +99,7 @@ def _follow(folder: Path, file: Path) -> None:
     from fedtrain.identity import lineage  # only `lineage` needs the package `cryptography`
     from fedtrain.identity.roster import Roster
 
+    unsigned, is_signed = [], False
     for step in lineage.followed(folder, Roster.from_json(read_text(file))):
         manifest, models = step.manifest, step.file.parent
         if step.file.name == MANIFEST_FILE and models != folder:
@@ -106,9 +107,20 @@ def _follow(folder: Path, file: Path) -> None:
                 verified(models)
             except ValueError as error:
                 raise ValueError(f"{models}: {error}") from error
-        names = ", ".join(entry.participant for entry in manifest.accepted)
-        said = f"updates signed by {names}" if names else f"the initial model {manifest.digest}"
-        print(f"round {manifest.round}: {said}")
+        print(f"round {manifest.round}: {_describe_origin(manifest)}")
+        if not is_signed:
+            unsigned.append(f"round {manifest.round}")
+        is_signed = bool(manifest.accepted)  # these updates name the model that comes next here
+    print(f"Nobody has signed the model of {' or '.join(unsigned)}.")
+    print("Signatures prove who took part, not that the updates were aggregated correctly.")
+
+
+def _describe_origin(manifest: Manifest) -> str:
+    if manifest.base is None:
+        return f"the initial model {manifest.digest}"
+    if not manifest.accepted:
+        return "no signed updates; the manifest says that their sum was refused (SumOutOfBound)"
+    return f"updates signed by {', '.join(entry.participant for entry in manifest.accepted)}"
 
 
 def _state(folder: Path) -> ModelFiles | None:

@@ -25,8 +25,10 @@ VERIFY = """\
 Read a global model again and compare its digest with the one in its manifest. WHAT is a
 downloaded folder, a folder global/ROUND/N, or the --out folder of a run, for its last model.
 
-With --roster, the command follows the model back through all rounds, and checks that every update
-was signed by its participant. WHAT then is a folder of the exchange, or the --out folder of a
+With --roster, the command follows the model back through all rounds. It checks that every update
+was signed by its participant, and that each earlier model is the one for which the next round's
+updates were signed. Nobody signs the last model, and signatures prove who took part, not that the
+updates were aggregated correctly. WHAT then is a folder of the exchange, or the --out folder of a
 run."""
 PUSH = """\
 Write a global model into OUT in the format of Transformers and PEFT, with its config and

@@ -154,16 +154,18 @@ def _keep_manifest(models: Path, number: str, n: str) -> None:
 
 def _updates(task: AggregateTask, folder: int, pruning: _Pruning) -> None:
     last = task.round - task.keep_updates
+    # The previous model's round is not always `task.round - 1`, because rounds can be abandoned.
+    previous = int(Path(task.model.path).parent.name)
     for number, name in pruning.rounds(folder):
-        if number < last:
+        if number < min(last, previous):
             pruning.remove(name, folder, name)
-        elif number == last or number < task.round:
+        elif number <= last or number < task.round:
             with pruning.noting(name), removal.opened(name, folder) as attempts:
                 for entry in removal.names(attempts, pruning.until):
                     if entry.startswith(TEMPORARY_PREFIX):
                         # The previous round's evaluation may still be running, in parallel with
                         # this round.
-                        stays = number >= task.round - 1 and entry.startswith(_EVALUATING)
+                        stays = number >= previous and entry.startswith(_EVALUATING)
                     else:
                         stays = number > last or entry.startswith("evaluation-")
                     if not stays:

@@ -75,7 +75,7 @@ class Manifest:
     each text file beside the model → sha256. base_model: digest of the frozen base model of an
     adapter, or None. measured: name → value of each measurement of the new model, such as
     "residual". roster: fingerprint of the roster whose participants signed the updates, or None.
-    previous: sha256 of the manifest of the round before, if the updates are signed.
+    previous: sha256 of the previous model's manifest, if the updates are signed.
     """
 
     training: str

@@ -1,12 +1,15 @@
-"""Finds the participants whose updates made a global model, from the manifests of all rounds.
+"""Follows a global model back to the initial model, through the manifests of all rounds.
 
-Each manifest holds a checksum of its own text, the digest of the manifest before it, and the
-signatures of the round's updates. So `followed` finds a changed byte in any round's manifest, and
-names the file.
+A manifest names the previous model twice: by the digest of its manifest (`previous`), and by the
+digest of its tensors (`base`). Anybody can rewrite manifests so that the first link holds, but the
+second is part of what the round's participants have signed. A model is therefore vouched for by the
+updates of the next round, and the last model by nobody. The signatures prove who sent an update for
+which model, not that the aggregator combined these updates correctly.
 """
 
 import hashlib
-from collections.abc import Iterator
+import re
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -15,6 +18,8 @@ from fedtrain.files.manifest import Manifest
 from fedtrain.files.tensorfile import read_text
 from fedtrain.identity.roster import Roster
 from fedtrain.identity.statements import Statement
+
+_MANIFEST = re.compile(rf"([0-9]+)/[0-9]+/{MANIFEST_FILE}|{LINEAGE_FOLDER}/([0-9]+)-[0-9]+\.json")
 
 
 class Broken(ValueError):
@@ -30,18 +35,25 @@ class LineageStep:
 
 
 def followed(folder: Path, roster: Roster) -> Iterator[LineageStep]:
-    """Yield the manifest of the model in `folder`, then those of all earlier rounds, all checked.
+    """Yield the manifest of the model in `folder`, then those of all earlier models, all checked.
+
+    Round numbers may have gaps, because an abandoned round leaves no model.
 
     folder: the model's folder, global/<round>/<n>. Raises Broken if a manifest is missing, changed
     or not signed, and OSError if a file cannot be read.
     """
+    models = folder.absolute().parent.parent
+    files = _list_manifests(models)
     step = _read(folder / MANIFEST_FILE)
     while True:
         _check_signatures(step, roster)
         yield step
         if step.manifest.base is None:
             return
-        step = _before(folder.parent.parent, step)
+        previous = _find_previous(step, files, models)
+        _check_link(previous, step)
+        _check_not_replaced(previous, models)
+        step = previous
 
 
 def _read(file: Path) -> LineageStep:
@@ -53,9 +65,17 @@ def _read(file: Path) -> LineageStep:
 
 def _check_signatures(step: LineageStep, roster: Roster) -> None:
     manifest = step.manifest
-    if manifest.accepted and manifest.roster != roster.fingerprint:
+    if manifest.base is None:
+        if manifest.round != 0 or manifest.accepted:
+            raise Broken(f"{step.file} was changed: round {manifest.round} names no previous model")
+        return
+    if manifest.roster != roster.fingerprint:
         named = "no roster" if manifest.roster is None else f"the roster {manifest.roster}"
         raise Broken(f"{step.file} names {named}, and --roster has {roster.fingerprint}")
+    # The aggregator publishes a model without updates only after it has refused a sealed sum.
+    refused = roster.holders and any(one.reason == "SumOutOfBound" for one in manifest.rejected)
+    if not manifest.accepted and not refused:
+        raise Broken(f"{step.file} was changed: round {manifest.round} lists no signed update")
     for entry in manifest.accepted:
         key, text = roster.key_of(entry.participant), Statement.of_accepted(manifest, entry).text()
         if key is None:
@@ -64,18 +84,50 @@ def _check_signatures(step: LineageStep, roster: Roster) -> None:
             raise Broken(f"{step.file}: {entry.participant} has not signed its update")
 
 
-def _before(models: Path, step: LineageStep) -> LineageStep:
-    """The manifest of the round before `step`. models: the folder global/ of the training."""
-    number = step.manifest.round - 1
-    kept = sorted((models / LINEAGE_FOLDER).glob(f"{number}-*.json"))
-    files = [*sorted((models / str(number)).glob(f"[0-9]*/{MANIFEST_FILE}")), *kept]
-    for file in files:
-        digest = hashlib.sha256(file.read_bytes()).hexdigest()
-        if f"sha256:{digest}" == step.manifest.previous:
+def _list_manifests(models: Path) -> dict[int, list[Path]]:
+    """Round → its manifests in the folder global/, those beside a model first."""
+    files: dict[int, list[Path]] = {}
+    for pattern in (f"[0-9]*/[0-9]*/{MANIFEST_FILE}", f"{LINEAGE_FOLDER}/*.json"):
+        for file in sorted(models.glob(pattern)):
+            if match := _MANIFEST.fullmatch(file.relative_to(models).as_posix()):
+                files.setdefault(int(match[1] or match[2]), []).append(file)
+    return files
+
+
+def _find_previous(
+    step: LineageStep, files: Mapping[int, Sequence[Path]], models: Path
+) -> LineageStep:
+    """The manifest that `step` names as the previous one."""
+    number = step.manifest.round
+    rounds = sorted((earlier for earlier in files if earlier < number), reverse=True)
+    for file in (file for earlier in rounds for file in files[earlier]):
+        if f"sha256:{hashlib.sha256(file.read_bytes()).hexdigest()}" == step.manifest.previous:
             return _read(file)
-    if not files:
-        sentence = f"the manifest of round {number} is missing in {models}"
+    if not rounds:
         raise Broken(
-            f"{sentence}; verify the model on the exchange, which has the manifests of all rounds"
+            f"the manifests before round {number} are missing in {models}; verify the model on "
+            "the exchange, which has the manifests of all rounds"
         )
-    raise Broken(f"{files[0]} was changed: round {step.manifest.round} names another digest of it")
+    sentence = f"{files[rounds[0]][0]} was changed"
+    if rounds[0] < number - 1:
+        sentence += ", or the manifest after it is missing"
+    raise Broken(f"{sentence}: round {number} names another digest of the previous manifest")
+
+
+def _check_link(previous: LineageStep, step: LineageStep) -> None:
+    """Check that `previous` describes the model for which the updates of `step` were signed."""
+    old, new = previous.manifest, step.manifest
+    if old.digest != new.base:
+        raise Broken(
+            f"{previous.file} describes the model {old.digest}, but the updates of round "
+            f"{new.round} were signed for {new.base}"
+        )
+    if old.training != new.training or old.round >= new.round:
+        raise Broken(f"{previous.file} is not from an earlier round of the training {new.training}")
+
+
+def _check_not_replaced(step: LineageStep, models: Path) -> None:
+    """Refuse another model in the folder of `step`, whose own manifest was moved elsewhere."""
+    file = models / str(step.manifest.round) / str(step.manifest.n) / MANIFEST_FILE
+    if file != step.file and file.exists():
+        raise Broken(f"{file} was changed: the lineage leads to {step.file} instead")
