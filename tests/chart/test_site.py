@@ -177,3 +177,16 @@ def test_the_agent_can_neither_consent_nor_start_another_image(site):
     assert "does not have the image other" in site(*create, document=job("other"))[1]
     assert "is not the name of this site" in site(*create, document=job(IMAGE, "elsewhere"))[1]
     assert site(*create, document=job("other"), owner=True)[0] == 0, "others may start any image"
+
+
+@pytest.mark.apiserver
+def test_without_its_parameter_the_policy_refuses_no_job_of_another_namespace(site, kubectl):
+    create = ("create", "job", "backup", "--image=backup", "--dry-run=server")
+    assert site("delete", "configmap", "fedtrain-allowed", owner=True)[0] == 0
+    for _ in range(100):  # the admission policy misses the ConfigMap after a moment
+        code, said = site(*create)
+        if "no params found" in said:
+            break
+    assert "no params found" in said
+    code, said = kubectl(*create, "--namespace=default")
+    assert code == 0, said

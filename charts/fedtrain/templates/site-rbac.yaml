@@ -106,6 +106,10 @@ spec:
   failurePolicy: Fail
   paramKind: {apiVersion: v1, kind: ConfigMap}
   matchConstraints:
+    # Kubernetes fetches the parameter before it evaluates matchConditions, so a missing parameter
+    # refuses every request that matchConstraints selects.
+    namespaceSelector:
+      matchLabels: {kubernetes.io/metadata.name: {{ .Release.Namespace | quote }}}
     resourceRules:
     - apiGroups: [batch]
       apiVersions: [v1]
