@@ -427,7 +427,9 @@ def remembered(told: Iterable[str], wanted: Container[str], oldest: int) -> list
     ]
 
 
-_NEWER = frozenset({"budget", "epsilon", "roster", "seeds", "bound", "signature", "sealing"})
+_NEWER = frozenset(
+    {"budget", "epsilon", "roster", "seeds", "bound", "signature", "sealing", "task"}
+)
 """Optional fields of tasks and receipts that the first release of fedtrain does not know. The first
 release refuses unknown fields, so `encode_task` and `Receipt.to_json` leave out the fields in
 `_NEWER` that are None. So an image with the first release of the trainer library works with a new
@@ -498,7 +500,8 @@ class Receipt:
     fingerprint of the participant's list of all public keys. signature: the participant's signature
     of a `fedtrain.identity.statements.Statement`. seeds: for each key holder, the encrypted seeds
     of the masks that hide a sealed update. bound: the norm to which a longer update was shortened
-    before its values were masked.
+    before its values were masked. task: digest of the task that the participant was given, see
+    `fedtrain.identity.statements.digest_task`, or None if its roster has version 1.
     """
 
     version: int = RECEIPT_VERSION
@@ -522,6 +525,7 @@ class Receipt:
     seeds: Mapping[str, str] | None = None
     bound: float | None = None
     signature: str | None = None
+    task: str | None = None
 
     def to_json(self) -> str:
         document = _for_all_releases(dataclasses.asdict(self))
@@ -548,9 +552,9 @@ class Receipt:
             if number is not None and not (type(number) in (int, float) and 0 < number < 1e12):
                 sentence = "learning_rate, norm, epsilon and bound must be positive numbers"
                 raise ValueError(f"not a receipt: {sentence}")
-        texts = [receipt.roster, receipt.signature, *(receipt.seeds or {}).values()]
+        texts = [receipt.roster, receipt.signature, receipt.task, *(receipt.seeds or {}).values()]
         if any(not isinstance(text, str | None) for text in texts):
-            raise ValueError("not a receipt: roster, signature and seeds must be texts")
+            raise ValueError("not a receipt: roster, signature, task and seeds must be texts")
         if receipt.version != RECEIPT_VERSION:
             raise ValueError(f"receipt version {receipt.version} is not {RECEIPT_VERSION}")
         return receipt
@@ -598,9 +602,10 @@ class Message:
     samples, steps, seconds, metrics and epsilon. The role EVALUATE reports samples and metrics. The
     role PERSONALIZE reports samples, seconds, metrics and before. The role AGGREGATE reports
     digest, verdicts, reasons, details, filled, bytes, seconds, peakMemory, residual, exchangeFree,
-    exchangeSize, spread, norms and cosines. `verdicts` holds one character for each candidate
-    update: a dot if the update was accepted, else a key of `reasons`. With one character for each
-    candidate, a termination message can hold a thousand verdicts.
+    exchangeSize, spread, norms and cosines, and for sealed updates meanNorm, the L2 norm of their
+    opened mean. `verdicts` holds one character for each candidate update: a dot if the update was
+    accepted, else a key of `reasons`. With one character for each candidate, a termination message
+    can hold a thousand verdicts.
     """
 
     reason: str = "Completed"
