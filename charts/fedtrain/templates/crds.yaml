@@ -2004,9 +2004,12 @@ spec:
                     minItems: 2
                     type: array
                     x-kubernetes-list-type: set
-                    description: 'Three participants that hold the keys of sealed updates. With key
-                      holders, random masks hide every update, and any two key holders together can
-                      open the sum of a round''s updates. Default: updates are not sealed.'
+                    description: 'The roster''s two or three key holders. With key holders, updates
+                      are sealed (secure aggregation): the coordinator sees only the sum of a round''s
+                      updates. Two are recommended: both must open the sum, so one honest holder protects
+                      the updates, and a round waits for both. Of three, any two open the sum, so
+                      one may be absent, but a dishonest coordinator with one holder''s key can read
+                      a single update. Default: updates are not sealed.'
                 type: object
                 x-kubernetes-validations:
                 - message: protects nothing; add a budget, a roster, or both

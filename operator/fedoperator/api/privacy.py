@@ -57,9 +57,11 @@ class Privacy(Model):
     `fedtrain models verify` finds the participants that made a model."""
 
     key_holders: KeyHolders | None = None
-    """Three participants that hold the keys of sealed updates. With key holders, random masks hide
-    every update, and any two key holders together can open the sum of a round's updates. Default:
-    updates are not sealed."""
+    """The roster's two or three key holders. With key holders, updates are sealed (secure
+    aggregation): the coordinator sees only the sum of a round's updates. Two are recommended: both
+    must open the sum, so one honest holder protects the updates, and a round waits for both. Of
+    three, any two open the sum, so one may be absent, but a dishonest coordinator with one holder's
+    key can read a single update. Default: updates are not sealed."""
 
 
 def _with_budget(field: str, cel: str, holds: Callable[[Any], bool], says: str) -> Rule:
