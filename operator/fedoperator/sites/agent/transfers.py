@@ -35,7 +35,7 @@ class Transfers:
 
         def fetch() -> None:
             with self._room:
-                storage.remove(path)  # the folder may have a model with another digest
+                storage.remove_model(self._folder, offer)  # it may have another digest
                 # A set of updates has no digest: the key holder checks the signatures in the set.
                 digest = None if offer.task.role is Role.OPEN else model.digest
                 download.fetched(self._client, offer.id, files, path, digest)
