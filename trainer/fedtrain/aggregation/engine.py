@@ -73,6 +73,8 @@ def aggregate(task: AggregateTask, root: Path, threads: int, peers: Peers | None
         **manifest.measured,
         **_space(root),
     }
+    if task.sealing is not None:  # the operator estimates the rounding error from the model's size
+        measured["elements"] = manifest.counters["elements"]
     verdicts = Verdicts(
         candidates=task.candidates, accepted=manifest.accepted, rejected=manifest.rejected
     )
