@@ -700,17 +700,19 @@ spec:
                 type: array
                 x-kubernetes-list-type: atomic
               sent:
-                description: Counters of the task outputs that have left the site.
+                description: Counters of the task outputs that have left the site. The agent counts
+                  an output before it sends the first byte, and again if it continues the upload after
+                  a restart, so the counters can be too high, but not too low.
                 properties:
                   updates:
-                    description: Number of task outputs that the site has sent.
+                    description: Number of task outputs that the site has begun to send.
                     type: integer
                   bytes:
-                    description: Size of all task outputs that the site has sent, in bytes.
+                    description: Size of these outputs, in bytes.
                     type: integer
                   last:
                     format: date-time
                     type: string
-                    description: Time at which the site sent its last task output.
+                    description: Time at which the site began to send its last task output.
                 type: object
             type: object

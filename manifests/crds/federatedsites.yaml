@@ -90,6 +90,12 @@ spec:
                 maxLength: 253
                 title: text
                 type: string
+              secondAgent:
+                description: Time at which the gateway last refused a second agent with the site's
+                  key.
+                maxLength: 253
+                title: text
+                type: string
               work:
                 description: The site's tasks, as a short text for a column of `kubectl get`.
                 maxLength: 253

@@ -273,16 +273,18 @@ class ConsentSpec(Model):
 
 
 class Sent(StatusModel):
-    """Counters of the task outputs that have left the site."""
+    """Counters of the task outputs that have left the site. The agent counts an output before it
+    sends the first byte, and again if it continues the upload after a restart, so the counters can
+    be too high, but not too low."""
 
     updates: int = 0
-    """Number of task outputs that the site has sent."""
+    """Number of task outputs that the site has begun to send."""
 
     bytes: int = 0
-    """Size of all task outputs that the site has sent, in bytes."""
+    """Size of these outputs, in bytes."""
 
     last: datetime | None = None
-    """Time at which the site sent its last task output."""
+    """Time at which the site began to send its last task output."""
 
 
 class ConsentStatus(StatusModel):

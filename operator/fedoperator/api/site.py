@@ -67,6 +67,9 @@ class SiteStatus(StatusModel):
     agent: Short = ""
     """Version of the site's agent."""
 
+    second_agent: Short = ""
+    """Time at which the gateway last refused a second agent with the site's key."""
+
     work: Short = ""
     """The site's tasks, as a short text for a column of `kubectl get`."""
 

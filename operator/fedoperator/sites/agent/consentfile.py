@@ -1,6 +1,7 @@
 """Reads and writes the YAML file of a consent, which the owner of the data may edit at any time."""
 
 import contextlib
+import errno
 import fcntl
 import os
 import shlex
@@ -10,7 +11,7 @@ from pathlib import Path
 
 from fedoperator.api.consent import ConsentSpec, ConsentStatus
 from fedoperator.local import yamltext
-from fedoperator.local.folder import Refused, dump, opened, write
+from fedoperator.local.folder import Refused, dump, opened
 from fedoperator.sites.consent import Consent, read
 
 SIZE_LIMIT = 2**22
@@ -102,7 +103,25 @@ def change(
         else:
             field = "status" if spec is None else "spec"
             text = yamltext.with_field(path.read_text(encoding="utf-8-sig"), field, document[field])
-        write(path, text)
+        _write_durably(path, text)
+
+
+def _write_durably(path: Path, text: str) -> None:
+    """Replace a file so that a power cut undoes neither a refusal nor a count in status.sent."""
+    unfinished = path.with_name(f".{path.name}.tmp")
+    with unfinished.open("w", encoding="utf-8") as file:
+        file.write(text)
+        file.flush()
+        os.fsync(file.fileno())
+    unfinished.replace(path)
+    folder = os.open(path.parent, os.O_RDONLY)
+    try:
+        os.fsync(folder)
+    except OSError as error:
+        if error.errno not in (errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP):
+            raise
+    finally:
+        os.close(folder)
 
 
 @contextlib.contextmanager

@@ -121,8 +121,7 @@ class ConsentFolder:
 
     def count(self, offer: Offer, size: int, now: datetime) -> None:
         name = name_for(offer)
-        consent = consentfile.load(self._path(name)).consent
-        consentfile.change(self._path(name), status=consent.counted(size, now))
+        consentfile.change(self._path(name), status=self.read(name).counted(size, now))
 
     def read(self, name: str) -> Consent:
         """The consent named `name`. Raises Refused if the file is missing or has a mistake."""

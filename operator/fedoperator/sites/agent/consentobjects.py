@@ -7,6 +7,7 @@ from datetime import datetime
 from fedoperator.api import API_VERSION
 from fedoperator.api.consent import KIND, ConsentSpec, ConsentStatus
 from fedoperator.cluster.api import Object
+from fedoperator.local.folder import Refused
 from fedoperator.local.machine import NO_IMAGE
 from fedoperator.objects.remote import Offer, Unfit
 from fedoperator.sites.agent.namespace import ALLOWED, SiteNamespace
@@ -55,9 +56,12 @@ class ConsentObjects:
         name = name_for(offer)
         latest = self._site.cluster.object(KIND, self._site.name, name)
         document = self._site.answer_to(latest)
-        if document is not None:
-            consent, _ = read(name, document)
-            self._write(document, consent.counted(size, now))
+        if document is None:
+            raise Refused(f"the consent {name} was deleted")
+        consent, mistakes = read(name, document)
+        if mistakes:
+            raise Refused(f"the consent {name} has a mistake: {mistakes[0]}")
+        self._write(document, consent.counted(size, now))
 
     def _image_refusals(self, image: str | None) -> list[str]:
         """Why the site's cluster would refuse a Job with this image."""

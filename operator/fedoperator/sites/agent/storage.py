@@ -2,17 +2,18 @@
 
 `exchange/<training>-<uid8>/` has the global models and outputs of a training, as on the
 coordinator's exchange. `sent/<work>` lists the pieces of an output that the gateway has confirmed.
+Scripts can write parts of the exchange, so all access to it goes through `nofollow`.
 """
 
 import json
 import os
-import shutil
 import time
 from collections.abc import Collection, Iterator
 from pathlib import Path
 
 from fedoperator.local.folder import Folder
 from fedoperator.objects.remote import Offer
+from fedoperator.sites.agent import nofollow
 from fedtrain import contract
 from fedtrain.contract import Role
 
@@ -22,6 +23,9 @@ UNUSED = 24 * 3600.0
 DAMAGED = frozenset({"BaseUnreadable", "BaseDigestMismatch", "SetUnreadable", "SetInvalid"})
 """Failure reasons that mean that the site's copy of a global model or of a set of updates is
 damaged."""
+
+_STAGING = ".downloads"
+_MANIFEST_LIMIT = 2**25
 
 
 def prepare(folder: Folder) -> None:
@@ -56,41 +60,41 @@ def model_name(offer: Offer) -> str:
     return f"{contract.training_folder(task.training, task.uid)}/{offer.source or ''}"
 
 
+def staging_folder(folder: Folder, offer: Offer) -> Path:
+    """The folder into which the agent downloads the work's model; no pod mounts it."""
+    return folder.exchange / _STAGING / model_name(offer).replace("/", ".")
+
+
 def has_model(folder: Folder, offer: Offer) -> bool:
     """Whether the global model that the work needs is at the site, or the work needs none."""
     path = model_folder(folder, offer)
     if path is None or offer.task.model is None:
         return True
     if offer.task.role is Role.OPEN:
-        return path.exists()
+        return bool(nofollow.list_folder(folder.exchange, path))
     try:
-        digest = json.loads((path / contract.MANIFEST_FILE).read_text())["digest"]
-    except (OSError, ValueError, KeyError, TypeError):
+        text = nofollow.read_text(folder.exchange, path / contract.MANIFEST_FILE, _MANIFEST_LIMIT)
+        wanted, _ = contract.parted_digest(offer.task.model.digest)
+        found, _ = contract.parted_digest(str(json.loads(text)["digest"]))
+    except (OSError, ValueError, KeyError, TypeError, RecursionError):
         return False
     # Compare only the first part of each digest: the second part covers the server's state, which
     # few sites get.
-    wanted, _ = contract.parted_digest(offer.task.model.digest)
-    return contract.parted_digest(str(digest))[0] == wanted
+    return found == wanted
 
 
 def remove_model(folder: Folder, offer: Offer) -> None:
     """Delete the global model that the work needs, if it needs one."""
     path = model_folder(folder, offer)
     if path is not None:
-        remove(path)
-
-
-def remove(folder: Path) -> None:
-    """Delete a folder, if it exists. If an ending process still writes into the folder, the agent
-    deletes the remaining files after the gateway's next answer."""
-    shutil.rmtree(folder, ignore_errors=True)
+        nofollow.remove(folder.exchange, path)
 
 
 def make_folders(folder: Folder, offer: Offer) -> None:
     """Make the folders in which the work's processes expect models and publish updates."""
     root = training_folder(folder, offer)
     for path in (root / "global" / "0", root / "updates" / offer.task.participant):
-        path.mkdir(parents=True, exist_ok=True)
+        nofollow.make_folder(folder.exchange, path)
 
 
 def remove_unneeded(folder: Folder, offers: Collection[Offer]) -> None:
@@ -106,15 +110,26 @@ def remove_unneeded(folder: Folder, offers: Collection[Offer]) -> None:
             path.unlink()
     needed = {path.parent for offer in offers for path in _paths(folder, offer)}
     used = {training_folder(folder, offer) for offer in offers}
-    for training in folder.exchange.iterdir():
+    exchange = folder.exchange
+    staged = {staging_folder(folder, offer).name for offer in offers}
+    for path in nofollow.list_folder(exchange, exchange / _STAGING):
+        if path.name.removeprefix(contract.TEMPORARY_PREFIX) not in staged:
+            nofollow.remove(exchange, path)
+    for training in set(exchange.iterdir()) - {exchange / _STAGING}:
         if training in used:
-            os.utime(training)
-        elif time.time() - training.stat().st_mtime > UNUSED:
+            os.utime(training, follow_symlinks=False)
+        elif time.time() - training.lstat().st_mtime > UNUSED:
             _remove_training(folder, training)
-        models = sorted((training / "global").glob("*"), key=lambda path: int(path.name))
-        for round_folder in (*models[:-1], *(training / "updates").glob("*/*")):
+        models = sorted(nofollow.list_folder(exchange, training / "global"), key=_round_of)
+        participants = nofollow.list_folder(exchange, training / "updates")
+        outputs = [path for one in participants for path in nofollow.list_folder(exchange, one)]
+        for round_folder in (*models[:-1], *outputs):
             if round_folder not in needed:
-                remove(round_folder)
+                nofollow.remove(exchange, round_folder)
+
+
+def _round_of(path: Path) -> int:
+    return int(path.name) if path.name.isdecimal() else -1
 
 
 def _remove_training(folder: Folder, training: Path) -> None:
@@ -128,9 +143,10 @@ def _remove_training(folder: Folder, training: Path) -> None:
     """
     for log in folder.logs.glob(f"{training.name[-8:]}*"):
         log.unlink()
-    for snapshots in folder.root.glob(f"scratch/*/{training.name}/*/midround"):
-        remove(snapshots)
-    remove(training)
+    for scratch in folder.root.glob("scratch/*"):
+        for participant in nofollow.list_folder(scratch, scratch / training.name):
+            nofollow.remove(scratch, participant / "midround")
+    nofollow.remove(folder.exchange, training)
 
 
 def _paths(folder: Folder, offer: Offer) -> Iterator[Path]:
