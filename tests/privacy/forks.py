@@ -9,10 +9,12 @@ import torch
 
 from fedtrain.privacy import accounting
 from fedtrain.privacy.private import PrivateRound
+from fedtrain.privacy.samples import SampleGradients
 from tests.privacy.hospital import BUDGET, PATIENTS
 
 PREPARED = (
     PrivateRound,
+    SampleGradients,
     accounting.plan(BUDGET, PATIENTS, 20, 1),
     torch.optim.SGD([torch.zeros(1)], lr=0.1),
 )

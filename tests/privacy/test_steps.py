@@ -11,9 +11,10 @@ import numpy as np
 import pytest
 import torch
 from torch import nn
+from torch.utils.data import DataLoader
 
 from fedtrain.privacy import randomness
-from fedtrain.privacy.loader import Batch, Schedule
+from fedtrain.privacy.loader import Batch, PrivateLoader, Schedule
 from fedtrain.privacy.optimizer import PrivateOptimizer
 from fedtrain.privacy.patients import Patients
 from fedtrain.privacy.samples import SampleGradients
@@ -40,8 +41,8 @@ class Step:
             noise=0.0,
             batch=mean_batch,
             schedule=self.schedule,
-            samples=self.samples,
-            untouched=Untouched(lambda: dict(model.named_parameters())),
+            gradients=self.samples,
+            untouched=Untouched(model, lambda: dict(model.named_parameters())),
             ranks=SingleRank(),
         )
 
@@ -163,7 +164,7 @@ def test_the_noise_has_the_standard_deviation_of_the_ledger(hospital_with):
 
     def body(net, optimizer, loader):
         for x, _ in loader:
-            (net(x.repeat(1, 25)) * 0).sum().backward()
+            (net(x.repeat(1, 25)) * 0).mean().backward()
             optimizer.step()
 
     hospital.train(body=body)  # the hospital trains by SGD with a learning rate of 0.1
@@ -195,11 +196,31 @@ def test_patients_are_drawn_independently_and_each_gives_one_of_its_records():
         assert abs(seen[index] - draws * chance) < 8 * deviation + 4
 
 
-def test_two_ranks_share_the_patients():
-    second = SimpleNamespace(rank=1, world=2, gather=lambda mine: [mine, mine])
-    ids = [f"patient {index // 2}" for index in range(40)]
-    drawn = Patients(ids, 40, second).draw(1.0)
-    assert sorted(int(index) // 2 for index in drawn) == list(range(1, 20, 2))
+@pytest.mark.parametrize("microbatch", [None, 1, 3])
+def test_ranks_divide_each_draw_and_get_equally_many_batches(microbatch):
+    secret = randomness.generator(torch.device("cpu")).get_state()
+    ids, batches = [f"patient {index // 2}" for index in range(40)], []
+    for rank in range(3):
+        ranks = SimpleNamespace(rank=rank, world=3, gather=lambda x: [x], tell=lambda _: secret)
+        schedule = Schedule(planned=50)
+        loader = PrivateLoader(
+            source=DataLoader(range(40)),
+            patients=Patients(ids, 40, ranks),
+            schedule=schedule,
+            gradients=SampleGradients(small_model()),
+            ranks=ranks,
+            rate=0.3,
+            microbatch=microbatch,
+        )
+        batches.append([(records.tolist(), schedule.trained()) for records in loader])
+    alone = Patients(ids, 40, ranks)
+    step = []
+    for together in zip(*batches, strict=True):
+        assert len({batch.last for _, batch in together}) == 1
+        step += [record for records, batch in together if batch.counts for record in records]
+        if together[0][1].last:
+            assert sorted(step) == sorted(alone.draw(0.3).tolist())
+            step = []
 
 
 def test_the_whole_state_of_a_generator_comes_from_the_operating_system(monkeypatch):

@@ -14,6 +14,7 @@ from torch.utils.data import DataLoader, IterableDataset
 from fedtrain.contract import Role
 from fedtrain.errors import ContractError, DataError
 from fedtrain.privacy.budget import check_task
+from fedtrain.privacy.untouched import Untouched
 from tests.privacy.hospital import PATIENTS, records, train
 
 
@@ -186,7 +187,7 @@ def adds_parameters(net, optimizer, loader):
         (two_passes, "LoaderUsed", "remove the loop over epochs, and pass epochs="),
         (two_steps, "StepMismatch", "without a new batch"),
         (two_backwards, "GradientMissing", r"backward\(\) was called twice"),
-        (more_records, "GradientMissing", r"got \d+ gradients for \d+ records"),
+        (more_records, "GradientMissing", "one gradient per record"),
         (in_evaluation_mode, "GradientMissing", "call model.train"),
         (unfreezes, "OptimizerUnsupported", "trainable parameters changed"),
         (adds_parameters, "OptimizerUnsupported", "it gets no new parameters"),
@@ -204,10 +205,10 @@ class Endless(IterableDataset):
 @pytest.mark.parametrize(
     ("private", "reason", "sentence"),
     [
-        ({"patients": range(119)}, "BadPatients", "119 ids, and the data have 120 records"),
-        ({"patients": [None] * 120}, "BadPatients", r"patients\[0\] is None"),
-        ({"patients": [float("nan")] * 120}, "BadPatients", r"patients\[0\] is nan"),
-        ({"patients": list(torch.arange(120))}, "BadPatients", r"patients\[0\] is tensor\(0\)"),
+        ({"patients": range(119)}, "BadPatients", "fewer ids"),
+        ({"patients": [None] * 120}, "BadPatients", "NoneType"),
+        ({"patients": [float("nan")] * 120}, "BadPatients", "NaN"),
+        ({"patients": list(torch.arange(120))}, "BadPatients", "Tensor"),
         ({"patients": np.arange(120) // 2}, "BudgetUnusable", "60 patients are too few"),
         ({"batch": 41}, "BudgetUnusable", "use a batch from 1 to 40"),
         ({"batch": 0}, "BudgetUnusable", "batch=0 does not fit 120 patients"),
@@ -273,7 +274,8 @@ def test_a_layer_that_opacus_cannot_train_is_refused_with_its_replacement(hospit
     refused(hospital, "ModelUnsupported", r"layer '0', a LSTM; use opacus\.layers\.DPLSTM")
 
 
-def test_a_batch_norm_that_changes_its_buffers_later_is_noticed(hospital_with):
+@pytest.mark.parametrize("microbatch", [None, 1])
+def test_a_batch_norm_that_is_switched_on_later_is_refused(hospital_with, microbatch):
     norm = nn.BatchNorm1d(5).requires_grad_(False).eval()
     hospital = hospital_with(nn.Sequential(nn.Linear(4, 5), norm, nn.Linear(5, 2)))
 
@@ -281,7 +283,26 @@ def test_a_batch_norm_that_changes_its_buffers_later_is_noticed(hospital_with):
         net.train()
         train(net, optimizer, loader)
 
-    refused(hospital, "ChangedOutsideBudget", r"tensor '1\.\w+' was changed", body=body)
+    refused(hospital, "ModelUnsupported", "layer '1'", body=body, microbatch=microbatch)
+
+
+def test_a_round_of_single_records_without_any_backward_pass_is_refused(hospital):
+    def body(net, optimizer, loader):
+        for _ in loader:
+            optimizer.step()
+
+    refused(hospital, "GradientMissing", "backward", body=body, microbatch=1)
+
+
+@pytest.mark.parametrize("name", ["0.weight", "1.running_mean"])
+def test_a_change_of_a_tensor_that_is_not_exchanged_is_noticed(name):
+    """The base model below an adapter is not exchanged, but every later gradient depends on it."""
+    model = nn.Sequential(nn.Linear(4, 5), nn.BatchNorm1d(5), nn.Linear(5, 2))
+    untouched = Untouched(model, lambda: {"adapter": model[2].weight})
+    assert untouched.changed() is None
+    with torch.no_grad():
+        model.state_dict(keep_vars=True)[name].add_(1)
+    assert untouched.changed() == name
 
 
 def test_another_model_than_that_of_rounds_is_refused(hospital):

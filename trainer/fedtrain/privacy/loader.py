@@ -2,12 +2,13 @@
 
     for x, y in loader:  # each pass of the loop needs one backward() and one optimizer.step()
 
-The loader draws the patients of a step and gives the script their records. `microbatch` splits the
-records of a step into several batches; the optimizer takes the step after the last batch. If no
-patient is drawn, the script gets one record, whose gradient does not count. So the number of
-batches does not depend on the patients, unless `microbatch` is set.
+The loader draws the patients of a step, and gives each rank an equal share of their records.
+`microbatch` splits a share into several batches, and the optimizer takes the step after the last
+one. A rank whose share is too small gets a record whose gradient does not count, so that every step
+has a batch, and all ranks have equally many; a script may therefore communicate in every pass.
 """
 
+import math
 from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -16,7 +17,9 @@ from typing import Any
 from torch.utils.data import DataLoader, IterableDataset
 
 from fedtrain.errors import ContractError
+from fedtrain.privacy.gradients import Gradients
 from fedtrain.privacy.patients import Patients
+from fedtrain.ranks.collective import Ranks
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,11 +41,13 @@ class Schedule:
 
     planned: number of private steps in the round. taken: number of steps so far, including steps
     before an interruption. waiting: the batch that the script has received, but not yet trained.
+    is_mid_step: whether the step of the last trained batch has further batches.
     """
 
     planned: int
     taken: int = 0
     waiting: Batch | None = None
+    is_mid_step: bool = False
 
     def trained(self) -> Batch:
         """The batch that the script has just trained. Raises ContractError without a new batch."""
@@ -53,6 +58,7 @@ class Schedule:
                 "the loader that rnd.private returned",
             )
         batch, self.waiting = self.waiting, None
+        self.is_mid_step = not batch.last
         return batch
 
 
@@ -67,6 +73,8 @@ class PrivateLoader:
     source: "DataLoader[Any]"
     patients: Patients
     schedule: Schedule
+    gradients: Gradients
+    ranks: Ranks
     rate: float
     microbatch: int | None
     _begun: bool = False
@@ -88,8 +96,12 @@ class PrivateLoader:
 
     def _batches(self) -> Iterator[Any]:
         for batch in like(self.source, batch_sampler=self._sampled()):
-            self.schedule.waiting = self._drawn.popleft()
-            yield batch
+            self.schedule.waiting = drawn = self._drawn.popleft()
+            self.gradients.begin_batch(drawn.records)
+            try:
+                yield batch
+            finally:
+                self.gradients.end_batch()
             if self.schedule.waiting is not None:
                 raise ContractError(
                     "StepMismatch",
@@ -101,14 +113,13 @@ class PrivateLoader:
         """The records of each batch; workers of the DataLoader may ask for later batches early."""
         for _ in range(len(self)):
             records = self.patients.draw(self.rate).tolist()
-            size = self.microbatch or max(1, len(records))
-            batches = [records[at : at + size] for at in range(0, len(records), size)]
-            for number, batch in enumerate(batches, start=1):
-                self._drawn.append(Batch(len(batch), counts=True, last=number == len(batches)))
-                yield batch
-            if not batches:
-                self._drawn.append(Batch(1, counts=False, last=True))
-                yield [0]
+            share = records[self.ranks.rank :: self.ranks.world]
+            largest = max(1, math.ceil(len(records) / self.ranks.world))
+            size = self.microbatch or largest
+            for at in range(0, largest, size):
+                batch, last = share[at : at + size], at + size >= largest
+                self._drawn.append(Batch(len(batch) or 1, counts=bool(batch), last=last))
+                yield batch or [0]
 
 
 def source_of(data: Any) -> "DataLoader[Any]":

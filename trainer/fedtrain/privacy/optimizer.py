@@ -3,7 +3,10 @@
 With the clipped gradients g_i of the drawn patients, and the mean number B of drawn patients, the
 script's optimizer gets (Σ g_i + σ N(0, 1)) / B (Abadi and others 2016, "Deep learning with
 differential privacy", algorithm 1). The mean number B never depends on the data. With several ranks
-each rank adds the gradients of its own patients, and rank 0 alone adds the noise.
+each rank adds the gradients of its share of the patients, and rank 0 alone adds the noise.
+
+A gradient that is not finite counts as zero. Failing instead would show the coordinator exactly
+when a certain patient was drawn, which no epsilon covers.
 """
 
 from collections.abc import Callable
@@ -16,8 +19,8 @@ from torch import Tensor
 from fedtrain.errors import ContractError
 from fedtrain.privacy import randomness
 from fedtrain.privacy.accounting import CLIP
+from fedtrain.privacy.gradients import Gradients
 from fedtrain.privacy.loader import Schedule
-from fedtrain.privacy.samples import SampleGradients
 from fedtrain.privacy.untouched import Untouched
 from fedtrain.ranks.collective import Ranks
 
@@ -36,14 +39,14 @@ class PrivateOptimizer(torch.optim.Optimizer):
         noise: float,
         batch: int,
         schedule: Schedule,
-        samples: SampleGradients,
+        gradients: Gradients,
         untouched: Untouched,
         ranks: Ranks,
     ) -> None:
         # `__getattr__` takes all attributes that are not set here from the script's optimizer.
         self._inner = optimizer
         self._noise, self._batch = noise, batch
-        self._schedule, self._samples, self._untouched = schedule, samples, untouched
+        self._schedule, self._gradients, self._untouched = schedule, gradients, untouched
         self._ranks = ranks
         self._trained = self._trainable()
         self._sums: list[Tensor] = []
@@ -62,7 +65,7 @@ class PrivateOptimizer(torch.optim.Optimizer):
         batch = self._schedule.trained()
         if [id(p) for p in self._trainable()] != [id(p) for p in self._trained]:
             raise _unsupported("its trainable parameters changed; choose them before rnd.private")
-        gradients = self._samples.take(self._trained, batch.records)
+        gradients = self._gradients.take(self._trained, batch.records)
         rates = [float(group.get("lr", 0)) for group in self._inner.param_groups]
         if not self._sums:
             self._rates = rates
@@ -74,8 +77,7 @@ class PrivateOptimizer(torch.optim.Optimizer):
             sentence = "the learning rate changed between two batches of one step"
             raise _unsupported(f"{sentence}; change it between rounds, or leave out microbatch=")
         if batch.counts:
-            for total, clipped in zip(self._sums, _clipped(gradients), strict=True):
-                total.add_(clipped)
+            _add_clipped(self._sums, gradients)
         if batch.last:
             self._take_step()
 
@@ -115,12 +117,18 @@ class PrivateOptimizer(torch.optim.Optimizer):
         raise _unsupported("it gets no new parameters; pass all of them before rnd.private")
 
 
-def _clipped(gradients: list[Tensor]) -> list[Tensor]:
-    """The sum of all records' gradients, each gradient scaled down to a norm of at most CLIP."""
-    wide = [g.to(torch.promote_types(g.dtype, torch.float32)) for g in gradients]
-    norms = torch.stack([g.reshape(len(g), -1).norm(dim=1).to(wide[0].device) for g in wide])
-    factors = CLIP / norms.norm(dim=0).clamp(min=CLIP)
-    return [torch.tensordot(factors.to(g), g, dims=1) for g in wide]
+def _add_clipped(sums: list[Tensor], gradients: list[Tensor]) -> None:
+    """Add each record's gradient to `sums`, scaled down to a norm of at most CLIP."""
+    pairs = list(zip(sums, gradients, strict=True))
+    parts = [
+        torch.linalg.vector_norm(g.reshape(len(g), -1).to(total.dtype), dim=1).to(sums[0].device)
+        for total, g in pairs
+    ]
+    norms = torch.stack(parts).norm(dim=0)
+    factors = torch.where(norms.isfinite(), CLIP / norms.clamp(min=CLIP), 0)
+    for total, g in pairs:
+        # A factor of zero is not enough, because zero times NaN is NaN.
+        total.add_(torch.tensordot(factors.to(total), g.to(total.dtype).nan_to_num(), dims=1))
 
 
 def _unsupported(why: str) -> ContractError:

@@ -1,6 +1,9 @@
 """The patients of a participant, and the records of each patient.
 
-Rank r of n ranks draws only the patients p with p mod n = r, so no two ranks draw the same patient.
+All ranks share one secret random generator, so they draw the same patients without exchanging
+messages, and the loader can divide each draw evenly among them.
+
+Errors name no id and no count, because their text reaches logs and the training's status.
 """
 
 import hashlib
@@ -17,7 +20,7 @@ from fedtrain.ranks.collective import Ranks
 
 
 class Patients:
-    """The patients that one rank may draw; collective. count: number of patients on all ranks.
+    """The patients that a step may draw; collective. count: number of patients.
 
     ids: the patient's id for each record, or None if no patient has two records. records: number of
     records in the data. Raises DataError (BadPatients) if the ids do not fit the records, or differ
@@ -34,16 +37,15 @@ class Patients:
                 sentence = f"rank {ranks.rank} and rank {rank} have other patients"
                 raise _bad(f"{sentence}; pass all data to every rank, in the same order")
         self.count = int(numbers.max()) + 1 if records else 0
-        own = (numbers % ranks.world == ranks.rank).nonzero().flatten()
-        order = own[numbers[own].argsort(stable=True)]
-        sizes = torch.bincount(numbers[own], minlength=self.count)
-        self._sizes = sizes[ranks.rank :: ranks.world]
+        self._sizes = torch.bincount(numbers, minlength=self.count)
         self._starts = self._sizes.cumsum(0) - self._sizes
-        self._records = order
+        self._records = numbers.argsort(stable=True)
+        self._chance = randomness.generator(torch.device("cpu"))
+        self._chance.set_state(ranks.tell(self._chance.get_state()))
 
     def draw(self, rate: float) -> Tensor:
         """Draw patients with probability `rate`; return a random record of each drawn patient."""
-        chance = randomness.generator(torch.device("cpu"))
+        chance = self._chance
         drawn = torch.rand(len(self._sizes), generator=chance, dtype=torch.float64) < rate
         starts, sizes = self._starts[drawn], self._sizes[drawn]
         which = torch.rand(len(sizes), generator=chance, dtype=torch.float64) * sizes
@@ -54,13 +56,13 @@ def _numbered(ids: Iterable[Any], records: int) -> tuple[Tensor, str]:
     """Give each patient a number; return the number for each record, and a digest of all ids."""
     given = list(ids.tolist() if hasattr(ids, "tolist") else ids)
     if len(given) != records:
-        sentence = f"patients= has {len(given)} ids, and the data have {records} records"
-        raise _bad(f"{sentence}; pass an id for each record")
+        how = "more" if len(given) > records else "fewer"
+        raise _bad(f"patients= has {how} ids than the data have records; pass one for each record")
     numbers: dict[Any, int] = {}
-    for index, each in enumerate(given):
+    for each in given:
         if not isinstance(each, str | bytes | int | float | np.generic) or each != each:
-            sentence = f"patients[{index}] is {each!r:.40}, which is no patient's id"
-            raise _bad(f"{sentence}; use texts or whole numbers")
+            what = "NaN" if isinstance(each, float | np.floating) else type(each).__name__
+            raise _bad(f"patients= has an id that is a {what}; use strings or integers")
         numbers.setdefault(each, len(numbers))
     digest = hashlib.sha256("\n".join(map(repr, given)).encode("utf-8", "surrogatepass"))
     return torch.tensor([numbers[each] for each in given], dtype=torch.long), digest.hexdigest()

@@ -13,11 +13,11 @@ from torch import Tensor, nn
 
 from fedtrain.errors import ContractError
 from fedtrain.privacy.budget import AttemptBudget
+from fedtrain.privacy.gradients import Gradients, SingleRecordGradients
 from fedtrain.privacy.ledger import LedgerLine
 from fedtrain.privacy.loader import PrivateLoader, Schedule, source_of
 from fedtrain.privacy.optimizer import PrivateOptimizer
 from fedtrain.privacy.patients import Patients
-from fedtrain.privacy.samples import SampleGradients
 from fedtrain.privacy.untouched import Untouched
 from fedtrain.ranks.meeting import Meeting
 
@@ -47,8 +47,8 @@ class PrivateRound:
         self._together = together
         self._line: LedgerLine | None = None
         self._schedule = Schedule(planned=0)
-        self._samples: SampleGradients | None = None
-        self.untouched = Untouched(tensors)
+        self._gradients: Gradients | None = None
+        self.untouched = Untouched(model, tensors)
 
     def wrap(
         self,
@@ -72,13 +72,13 @@ class PrivateRound:
         own = self._ranks.act(lambda: Patients(patients, len(source.dataset), self._ranks))  # type: ignore[arg-type]
         self._line = line = self._together(lambda: self._budget.plan(own.count, batch, epochs))
         self._schedule.planned = line.steps
-        self._samples = SampleGradients(model)
+        self._gradients = _choose_gradients(model, microbatch)
         private = PrivateOptimizer(
             optimizer,
             noise=line.noise,
             batch=batch,
             schedule=self._schedule,
-            samples=self._samples,
+            gradients=self._gradients,
             untouched=self.untouched,
             ranks=self._ranks,
         )
@@ -86,6 +86,8 @@ class PrivateRound:
             source=source,
             patients=own,
             schedule=self._schedule,
+            gradients=self._gradients,
+            ranks=self._ranks,
             rate=line.rate,
             microbatch=microbatch,
         )
@@ -109,14 +111,21 @@ class PrivateRound:
         """Whether the script has called `rnd.private` in this round."""
         return self._line is not None
 
+    @property
+    def is_mid_step(self) -> bool:
+        """Whether the current private step still needs further batches."""
+        return self._schedule.is_mid_step
+
     def check(self) -> LedgerLine:
         """The line for the ledger, if the budget covers all that the script did.
 
-        Raises ContractError (BudgetNotUsed, ChangedOutsideBudget).
+        Raises ContractError (BudgetNotUsed, ChangedOutsideBudget), and the errors of
+        `Gradients.check_round`.
         """
-        if self._line is None:
+        if self._line is None or self._gradients is None:
             sentence = "the spec has a budget, but the script never called rnd.private"
             raise ContractError("BudgetNotUsed", f"{sentence}; nothing was sent")
+        self._gradients.check_round()
         taken, planned = self._schedule.taken, self._schedule.planned
         if taken != planned:
             raise ContractError(
@@ -162,5 +171,14 @@ class PrivateRound:
 
     def remove(self) -> None:
         """Remove the hooks from the model."""
-        if self._samples is not None:
-            self._samples.remove()
+        if self._gradients is not None:
+            self._gradients.remove()
+
+
+def _choose_gradients(model: nn.Module, microbatch: int | None) -> Gradients:
+    if microbatch == 1:
+        return SingleRecordGradients(model)
+    # Only larger batches need Opacus, which is slow to import and may not be installed.
+    from fedtrain.privacy.samples import SampleGradients
+
+    return SampleGradients(model)

@@ -1,7 +1,8 @@
-"""The gradient of each record, which Opacus computes by hooks in the layers of a model.
+"""The gradient of each record in a batch of several, which Opacus computes by hooks in the layers.
 
 Opacus (Yousefpour and others 2021) leaves the gradients of n records in `parameter.grad_sample`, of
-shape [n, *parameter.shape]. The script's loss must be the mean of one loss for each record.
+shape [n, *parameter.shape]. The script's loss must be the mean of one loss for each record, which
+`fedtrain.privacy.losses` checks.
 """
 
 import logging
@@ -12,6 +13,8 @@ from torch import Tensor, nn
 from torch.nn.modules.batchnorm import _BatchNorm
 
 from fedtrain.errors import ContractError
+from fedtrain.privacy.gradients import RunningStatistics
+from fedtrain.privacy.losses import LossCheck
 
 _root = logging.getLogger()
 _log = list(_root.handlers), _root.level
@@ -27,6 +30,7 @@ finally:  # importing Opacus changes the script's logging settings
 _OF_MODULES = ("activations", "max_batch_len", "ft_compute_sample_grad")
 _OF_PARAMETERS = ("grad_sample", "_forward_counter", "_current_grad_sample")
 _HANDLES = "autograd_grad_sample_hooks"
+_ONE_BY_ONE = "pass microbatch=1"
 _REPLACED = {
     nn.MultiheadAttention: "DPMultiheadAttention",
     nn.LSTM: "DPLSTM",
@@ -37,7 +41,7 @@ _REPLACED = {
 
 
 class SampleGradients:
-    """Opacus' hooks in a model, which stay there until the call of `remove`.
+    """`Gradients` for batches of any size; Opacus' hooks stay in the model until `remove`.
 
     Raises ContractError (ModelUnsupported) if a layer mixes the records of a batch, or if Opacus
     cannot compute its gradients.
@@ -46,6 +50,7 @@ class SampleGradients:
     def __init__(self, model: nn.Module) -> None:
         self._model = model
         self._hooks: Any = None
+        self._norms, self._losses = RunningStatistics(model), LossCheck()
         _check(model)
         # Opacus' hooks need the output of a layer, which the next layer must not overwrite.
         self._inplace: list[Any] = [
@@ -59,14 +64,25 @@ class SampleGradients:
             self._hooks = _Hooks(model)
         except (NotImplementedError, ValueError) as error:
             self.remove()
-            raise _unsupported(f"Opacus refuses the model: {error}") from error
+            raise _unsupported(f"Opacus refuses the model ({error}); {_ONE_BY_ONE}") from error
+
+    def begin_batch(self, records: int) -> None:
+        self._losses.begin(records)
+
+    def end_batch(self) -> None:
+        self._losses.end()
+
+    def check_round(self) -> None:
+        self._losses.raise_fault()
 
     def take(self, parameters: list[Tensor], records: int) -> list[Tensor]:
         """Return each record's gradients for `parameters`, and clear all such gradients in the
         model.
 
-        Raises ContractError (GradientMissing) unless there is one gradient for each record.
+        Raises ContractError: LossUnsupported or ModelUnsupported if the records were mixed, and
+        GradientMissing unless there is one gradient for each record.
         """
+        self._norms.check()
         taken = [getattr(parameter, "grad_sample", None) for parameter in parameters]
         for each in self._model.parameters():
             if each.requires_grad:
@@ -78,19 +94,24 @@ class SampleGradients:
             if name is None:
                 why = "the optimizer has a parameter that is not in the model"
             elif gradients is None:
-                why = f"{name!r} got no gradient; freeze the parameter, or use it in the loss"
+                why = (
+                    f"{name!r} got no gradient; if the model uses gradient checkpointing, "
+                    f"{_ONE_BY_ONE}; otherwise freeze the parameter, or use it in the loss"
+                )
             elif isinstance(gradients, list):
                 why = "backward() was called twice for a batch; add the losses and call it once"
             else:
                 why = (
-                    f"{name!r} got {len(gradients)} gradients for {records} records; the first "
-                    "dimension of each layer's input must be the records of the batch"
+                    f"{name!r} did not get one gradient per record; make the records the first "
+                    f"dimension of each layer's input, or {_ONE_BY_ONE}"
                 )
             raise ContractError("GradientMissing", f"rnd.private: {why}")
+        self._losses.raise_fault()
         return taken  # type: ignore[return-value]
 
     def remove(self) -> None:
         """Remove the hooks and all that Opacus left in the model."""
+        self.end_batch()
         if self._hooks is not None:
             self._hooks.disable_hooks()  # an old autograd graph would still call the hooks
         for part in self._inplace:
@@ -118,18 +139,16 @@ def _check(model: nn.Module) -> None:
     """Raises ContractError if a layer mixes records, or if Opacus cannot train it."""
     for name, layer in model.named_modules():
         kind = type(layer).__name__
-        if isinstance(layer, _BatchNorm) and (layer.training or not layer.track_running_stats):
+        if isinstance(layer, _BatchNorm) and not layer.track_running_stats:
             sentence = f"layer {name!r} is a {kind}, which mixes the records of a batch"
-            raise _unsupported(
-                f"{sentence}; use GroupNorm, or freeze the layer and call its .eval()"
-            )
+            raise _unsupported(f"{sentence}; use GroupNorm")
         if type(layer) in _REPLACED:
-            remedy = f"use opacus.layers.{_REPLACED[type(layer)]}, which does the same"
+            remedy = f"use opacus.layers.{_REPLACED[type(layer)]}, or {_ONE_BY_ONE}"
             raise _unsupported(f"Opacus cannot train layer {name!r}, a {kind}; {remedy}")
         trained = any(parameter.requires_grad for parameter in layer.parameters(recurse=False))
         if trained and next(layer.buffers(), None) is not None:
             sentence = f"layer {name!r} ({kind}) has buffers, so Opacus cannot train it"
-            raise _unsupported(f"{sentence}; freeze it, or move the buffers out of the layer")
+            raise _unsupported(f"{sentence}; freeze it, or {_ONE_BY_ONE}")
 
 
 def _unsupported(sentence: str) -> ContractError:

@@ -4,12 +4,17 @@
 private step and at the end of the round. The copies need little memory: the gradients of a batch of
 n records take n times as much. On a GPU, the results of the comparisons are read only at the end of
 the round, so no step waits for them.
+
+Tensors that are not exchanged matter too, such as the base model below an adapter: if patients
+changed them without noise, they would influence the gradients of all later patients. The base
+model's buffers are copied like exchanged tensors. Its parameters are too large for that, so only
+their version counters are compared.
 """
 
 from collections.abc import Callable, Iterable, Mapping
 
 import torch
-from torch import Tensor
+from torch import Tensor, nn
 
 from fedtrain.models.places import real
 
@@ -19,11 +24,11 @@ _WHOLE = {1: torch.int8, 2: torch.int16, 4: torch.int32, 8: torch.int64}
 class Untouched:
     """Copies of a model's tensors, to find tensors that anything but the private optimizer changed.
 
-    tensors: a function that returns the model's tensors by name.
+    tensors: a function that returns the model's exchanged tensors by name.
     """
 
-    def __init__(self, tensors: Callable[[], Mapping[str, Tensor]]) -> None:
-        self._tensors = tensors
+    def __init__(self, model: nn.Module, tensors: Callable[[], Mapping[str, Tensor]]) -> None:
+        self._model, self._exchanged = model, tensors
         self._kept: dict[str, Tensor] = {}
         self._versions: dict[str, int] = {}
         self._differ: dict[str, Tensor] = {}
@@ -37,9 +42,11 @@ class Untouched:
 
         changed: a tensor that `changed` returned when the snapshot was saved.
         """
-        self._before, self._differ, self._kept = changed, {}, {}
+        self._before, self._differ, self._kept, self._versions = changed, {}, {}, {}
+        exchanged = self._exchanged()
         for name, tensor in self._tensors().items():
-            self._kept[name] = tensor.detach().clone()
+            if name in exchanged or not isinstance(tensor, nn.Parameter):
+                self._kept[name] = tensor.detach().clone()
             self._versions[name] = tensor._version
             self._names[id(tensor)] = name
 
@@ -48,8 +55,9 @@ class Untouched:
         """Accept the new values of `parameters`, after a private step."""
         for parameter in parameters:
             name = self._names.get(id(parameter))
-            if name is not None:
+            if name in self._kept:
                 self._kept[name].copy_(parameter)
+            if name is not None:
                 self._versions[name] = parameter._version
 
     def compare(self, parameters: Iterable[Tensor]) -> None:
@@ -67,16 +75,29 @@ class Untouched:
             self._compare(name, tensor)
         return next((name for name, differs in self._differ.items() if bool(differs)), None)
 
+    def _tensors(self) -> dict[str, Tensor]:
+        """The exchanged tensors, and the model's other parameters and persistent buffers."""
+        exchanged = self._exchanged()
+        known = {id(tensor) for tensor in exchanged.values()}
+        others: dict[str, Tensor] = dict(self._model.named_parameters())
+        for prefix, layer in self._model.named_modules():
+            for name, buffer in layer.named_buffers(prefix, recurse=False):
+                if name.rpartition(".")[2] not in layer._non_persistent_buffers_set:
+                    others[name] = buffer
+        return {name: one for name, one in others.items() if id(one) not in known} | {**exchanged}
+
     @torch.no_grad()
     def _compare(self, name: str, tensor: Tensor) -> None:
-        kept = self._kept[name]
-        if kept.device != tensor.device:  # the script moved the model to another device
-            kept = self._kept[name] = kept.to(tensor.device)
-        differs = (_bits(tensor) != _bits(kept)).any()
         # A tensor that was changed and restored counts as changed, because gradients may depend on
         # the change.
-        if self._versions[name] != tensor._version:
-            differs = torch.ones_like(differs)
+        differs = torch.tensor(self._versions.get(name) != tensor._version)
+        kept = self._kept.get(name)
+        if kept is not None and (kept.shape, kept.dtype) != (tensor.shape, tensor.dtype):
+            differs = torch.tensor(True)
+        elif kept is not None:
+            if kept.device != tensor.device:  # the script moved the model to another device
+                kept = self._kept[name] = kept.to(tensor.device)
+            differs = differs | (_bits(tensor) != _bits(kept)).any()
         known = self._differ.get(name)
         self._differ[name] = differs if known is None else known | differs
 
