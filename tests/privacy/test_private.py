@@ -3,6 +3,7 @@ of the budget it spends.
 """
 
 import itertools
+import json
 from dataclasses import replace
 
 import pytest
@@ -49,9 +50,16 @@ def test_noise_and_sampling_have_no_other_source_than_their_generators(hospital,
     assert all((first[name] == second[name]).all() for name in first)
 
 
-def test_metrics_stay_in_the_log_of_the_participant(hospital, capfd):
-    hospital.train()
-    assert "metrics that stay at this participant: loss=0.5" in capfd.readouterr().err
+def test_metrics_go_to_the_scratch_and_nothing_about_them_to_the_log(hospital, capfd):
+    for rnd in hospital.enter():
+        sgd = torch.optim.SGD(hospital.model.parameters(), lr=0.1)
+        train(*rnd.private(hospital.model, sgd, records(), patients=None, batch=20))
+        rnd.submit(samples=31719, metrics={"mean_age": 61.37, "broken": float("nan")})
+    log = "".join(capfd.readouterr())
+    assert not [word for word in ("31719", "mean_age", "61.37", "broken") if word in log]
+    (file,) = hospital.federation.scratch.rglob("metrics.jsonl")
+    line = {"round": 1, "attempt": 1, "samples": 31719, "metrics": {"mean_age": 61.37}}
+    assert json.loads(file.read_text()) == line
 
 
 def test_later_rounds_use_the_number_of_patients_that_the_site_stated_first(hospital):

@@ -4,6 +4,8 @@ and gets noise only once.
 
 import json
 import math
+import re
+from datetime import timedelta
 
 import pytest
 import torch
@@ -12,6 +14,7 @@ from torch import nn
 from torch.utils.data import TensorDataset
 
 from tests.privacy import forks
+from tests.privacy.hospital import records
 
 pytestmark = pytest.mark.processes
 
@@ -70,12 +73,38 @@ def test_two_ranks_clip_and_divide_for_their_sum_and_add_the_noise_once(hospital
     for attempt in (1, 2):
         told = [json.loads((tmp_path / f"{attempt}-{rank}").read_text()) for rank in (0, 1)]
         assert told[0][1:] == told[1][1:], "both ranks have the same weights"
-        for rank, (drawn, _, _) in enumerate(told):
-            assert {patient % 2 for step in drawn for patient in step} == {rank}
+        for first, second in zip(told[0][0], told[1][0], strict=True):
+            assert not set(first) & set(second), "no patient is drawn twice in a step"
         # Each drawn patient moves the weight by its clipped gradient, divided by the mean batch
         # size.
         count = sum(len(step) for drawn, _, _ in told for step in drawn)
         assert abs(told[0][1] - count / 60) < 5 * deviation
+
+
+def stepping_rank(hospital, rank, folder):
+    """Run one of two ranks that train in microbatches, and report every pass with rnd.step."""
+    store, limit = f"file://{folder}/store", timedelta(seconds=60)
+    dist.init_process_group("gloo", store, timeout=limit, rank=rank, world_size=2)
+    for rnd in hospital.enter():
+        sgd = torch.optim.SGD(hospital.model.parameters(), lr=0.1)
+        given = {"patients": None, "batch": 20, "microbatch": 3}
+        net, optimizer, loader = rnd.private(hospital.model, sgd, records(200), **given)
+        rnd.resume(optimizer=optimizer, every=1)
+        for x, y in loader:
+            loss = nn.functional.cross_entropy(net(x), y)
+            loss.backward()
+            optimizer.step()
+            dist.all_reduce(loss.detach())  # as trainers do for their logs
+            rnd.step()
+        rnd.submit(samples=200)
+    return 0
+
+
+def test_two_ranks_with_microbatches_finish_and_save_only_whole_steps(hospital, tmp_path, capfd):
+    ranks = [forks.start(lambda r=rank: stepping_rank(hospital, r, tmp_path)) for rank in (0, 1)]
+    assert [forks.end(child) for child in ranks] == [0, 0]
+    saved = re.findall(r"step (\d+) was saved", capfd.readouterr().err)
+    assert saved == [str(step + 1) for step in range(hospital.receipt()["steps"])]
 
 
 def ordinary_rank(hospital, rank, folder):

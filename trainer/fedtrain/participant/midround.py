@@ -193,7 +193,10 @@ class Midround:
                 self._say(f"the snapshot of step {folder.name} is not used: {error}")
                 continue
             progress = dict(found.about["progress"])
-            self._say(f"continues after step {self._steps} {json.dumps(progress)}")
+            # With a privacy budget, the script's progress may hold losses, which have no noise.
+            is_private = self.task is not None and self.task.budget is not None
+            shown = "" if is_private else f" {json.dumps(progress)}"
+            self._say(f"continues after step {self._steps}{shown}")
             return progress
         return {}
 

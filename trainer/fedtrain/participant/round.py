@@ -89,7 +89,9 @@ class Round:
                 learning_rate=took.learning_rate,
                 norm=took.norm,
                 seconds=seconds,
-                metrics=checked_metrics({} if metrics is None else metrics),
+                metrics=checked_metrics(
+                    {} if metrics is None else metrics, private=self._private is not None
+                ),
             )
         except FedtrainError as error:
             told = error
@@ -114,16 +116,25 @@ class Round:
                 criterion(net(x), y).backward()
                 optimizer.step()
 
-        model: the torch module that `rounds` got, without DDP. The loss must be the mean of one
-        loss for each record. data: a dataset with a length, or a DataLoader, whose sampler is not
-        used; every rank passes all data in the same order. patients: the patient's id for each
-        record, or None if no patient has two records. batch: mean number of patients in a step of
-        all ranks. epochs: how often the round draws each patient, in the mean. microbatch: most
-        records that need memory at the same time; the optimizer then steps after the last batch of
-        a step. Run the loader once, to its end, and call `optimizer.step()` for each batch. Without
-        a budget the loader is an ordinary shuffled loader over `epochs` passes, and `private`
-        changes nothing else. Raises DataError (BudgetSpent) if the round would exceed the budget,
-        and ContractError if the budget does not cover the model, the optimizer or the data.
+        Run the loader once, to its end, and call `optimizer.step()` for each batch. Without a
+        budget the loader is an ordinary shuffled loader over `epochs` passes, and `private` changes
+        nothing else.
+
+        Args:
+            model: The torch module that `rounds` got, without DDP.
+            optimizer: Any torch optimizer for the model's parameters.
+            data: A dataset with a length, or a DataLoader, whose sampler is not used. Every rank
+                passes all data in the same order.
+            patients: The patient's id for each record, or None if no patient has two records.
+            batch: Mean number of patients in a step of all ranks.
+            epochs: How often the round draws each patient, on average.
+            microbatch: Largest number of records in a batch; the weights then change only after the
+                last batch of a step. With 1, every record has its own pass, so any loss works.
+                Otherwise the loss must be the mean of one loss per record.
+
+        Raises:
+            DataError: The round would exceed the budget (BudgetSpent).
+            ContractError: The budget does not cover the model, the optimizer, the data or the loss.
         """
         if self._private is not None:
             return self._private.wrap(
@@ -191,9 +202,15 @@ class Round:
 
         progress: JSON values, the same on all ranks, that say where to continue. `step` takes
         microseconds unless it saves a checkpoint. After a SIGTERM `step` saves a checkpoint and
-        ends the process (exit code 75).
+        ends the process (exit code 75). With a privacy budget and `microbatch`, only the call after
+        the last batch of a private step counts.
         """
-        self._midround.step(progress)
+        if self._private is not None and self._private.is_mid_step:
+            # A checkpoint lacks the sums of an unfinished step, and a count of batches would show
+            # how many patients were drawn.
+            self._midround.alive()
+        else:
+            self._midround.step(progress)
 
     def alive(self) -> None:
         """Report progress, as `step` does, during work that is longer than trainer.hangTimeout."""

@@ -17,8 +17,9 @@ from fedtrain.participant.own_layers import Home
 from fedtrain.participant.round import Round
 from fedtrain.participant.scaffold import Control, remembered
 from fedtrain.participant.store import Store, Submission
-from fedtrain.participant.submission import agree, checked_metrics, measured, shown, submitted_twice
+from fedtrain.participant.submission import agree, checked_metrics, measured, submitted_twice
 from fedtrain.privacy.budget import AttemptBudget, check_task
+from fedtrain.privacy.metrics import keep_metrics
 from fedtrain.ranks import sync_steps
 from fedtrain.ranks.meeting import Meeting
 from fedtrain.scratch.optimizer_state import KeptOptimizer
@@ -193,9 +194,11 @@ class Session:
         `PrivateRound.check` and `PrivateRound.spend`.
         """
         line = self.ranks.act(private.check)
+        task, samples = self.store.task, submission.samples
+        file = self.together(lambda: keep_metrics(task, samples, submission.metrics))
         epsilon = self.together(lambda: private.spend(line))
-        if submission.metrics and self.ranks.rank == 0:
-            say(f"metrics that stay at this participant: {shown(submission.metrics)}")
+        if self.ranks.rank == 0:
+            say(f"metrics stay at this participant, in {file}")
         return Submission(samples=line.patients, steps=line.steps, metrics={}, epsilon=epsilon)
 
     def _agreed(self, told: Submission | FedtrainError) -> Submission:
@@ -208,7 +211,7 @@ class Session:
         self.submitted = True
         told_by_all = self.ranks.gather(told)
         sync_steps.agree(told_by_all)
-        return agree(told_by_all, self.ranks.rank)
+        return agree(told_by_all, self.ranks.rank, private=self.private is not None)
 
     def _begin_again(self) -> None:
         """Return to the start of the round, after a snapshot turned out to be unusable."""

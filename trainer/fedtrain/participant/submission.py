@@ -21,17 +21,19 @@ def submitted_twice() -> ContractError:
     return ContractError("SubmittedTwice", "rnd.submit was called twice in one round")
 
 
-def agree(told: list[Any], rank: int) -> Submission:
+def agree(told: list[Any], rank: int, *, private: bool = False) -> Submission:
     """Return rank 0's submission if every rank submitted the same number of samples.
 
     Raises this rank's own error if it has one, else the error of the first rank that failed.
+    private: whether the round has a privacy budget. Its update is then weighted by the noisy number
+    of patients, and comparing the script's counts would only put them into an error's text.
     """
     for one in (told[rank], *told):
         if isinstance(one, FedtrainError):
             raise one
     first: Submission = told[0]
     for other, submission in enumerate(told):
-        if submission.samples != first.samples:
+        if submission.samples != first.samples and not private:
             raise ContractError(
                 "SamplesDisagree",
                 f"ranks disagree on samples: rank 0 says {first.samples}, rank {other} says "
@@ -45,8 +47,11 @@ def shown(metrics: Mapping[str, float]) -> str:
     return " ".join(f"{name}={value:.4g}" for name, value in metrics.items())
 
 
-def checked_metrics(metrics: Any) -> dict[str, float]:
-    """Return metrics as floats; leave out and log each metric that is not a finite number."""
+def checked_metrics(metrics: Any, *, private: bool = False) -> dict[str, float]:
+    """Return metrics as floats; leave out and log each metric that is not a finite number.
+
+    private: whether the metrics have to stay secret; the log then says nothing about their values.
+    """
     checked: dict[str, float] = {}
     if not isinstance(metrics, Mapping):
         kind = type(metrics).__name__
@@ -68,7 +73,8 @@ def checked_metrics(metrics: Any) -> dict[str, float]:
         else:
             checked[name] = number
             continue
-        say(f"metrics[{name!r:.80}] was left out: {why}")
+        if not private:
+            say(f"metrics[{name!r:.80}] was left out: {why}")
     return checked
 
 

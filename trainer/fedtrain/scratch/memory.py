@@ -269,6 +269,16 @@ def cache(task: ParticipantTask | None) -> Path:
     return folder
 
 
+def append(task: ParticipantTask, name: str, text: str) -> Path:
+    """Append text to a file in the participant's folder, and return the file. Raises TryAgain."""
+    file = home(task) / name
+    with _told("ScratchNotWritable"):
+        publication.make_folder(file.parent)
+        with open(file, "a", encoding="utf-8") as opened:
+            opened.write(text)
+    return file
+
+
 def lasting() -> bool:
     """Whether the participant has a scratch volume, whose files outlive this process."""
     return bool(os.environ.get(SCRATCH_ENV))
