@@ -2995,6 +2995,14 @@ spec:
                 maxLength: 253
                 title: text
                 type: string
+              abandonedRounds:
+                items:
+                  type: integer
+                maxItems: 100
+                type: array
+                description: Numbers of the rounds that made no model, because key holders could not
+                  open their sealed updates. Abandoned rounds count towards spec.rounds.
+                x-kubernetes-list-type: atomic
               reported:
                 description: Number of participants that reported in this round and of those invited,
                   like 1/2.

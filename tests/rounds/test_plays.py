@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 import pytest
 
-from fedoperator.rounds.observed import Failure
+from fedoperator.rounds.observed import Failure, Identity
 from fedtrain.contract import BUDGET_SPENT, Role
 from tests.nightly import some
 from tests.support.residentworld import ResidentWorld, a_resident_world
@@ -32,6 +32,7 @@ class Player:
         *,
         private: bool = False,
         seals: bool = False,
+        abandons: bool = False,
     ) -> None:
         self.dice = random.Random(seed)
         self.minimum = 3 if seals else 2
@@ -42,7 +43,8 @@ class Player:
         if private:
             changes = {"evaluation": {"evaluator": {"name": "registry"}, "every": 2}}
         count = self.dice.randint(self.minimum, 4)
-        changes |= sealed(count) if seals else {}
+        holders = self.dice.choice([2, 3]) if abandons else 3
+        changes |= sealed(count, holders) if seals else {}
         parties = changes.pop("participants", count)
         self.world = make(
             parties,
@@ -75,6 +77,8 @@ class Player:
             self.moves += [self.spends_budget_and_fails] * 2
         if seals:
             self.moves += [self.a_key_holder_is_missing] * 2
+        if abandons:
+            self.moves += [self.a_key_holder_refuses, self.all_goes_well] * 3
         if isinstance(self.world, ResidentWorld):
             self.moves += [self.the_hub_dies, self.a_report_is_lost, self.has_another_patience]
 
@@ -126,6 +130,11 @@ class Player:
                 name = self.dice.choice(self.world.record().status.candidates).name
                 holder = self.dice.choice(live)
                 self.world.fails(holder, Failure.VERDICTS, "NotSigned", unsigned=[name])
+
+    def a_key_holder_refuses(self) -> None:
+        if live := self.world.live(Role.OPEN):
+            reason = self.dice.choice(["SetChanged", "TasksDiffer", "TooFewUpdates"])
+            self.world.fails(self.dice.choice(live), Failure.CONTRACT, reason)
 
     def loses_a_round(self) -> None:
         """Let one participant lose the round while all others succeed, to cause a quarantine."""
@@ -179,10 +188,15 @@ class Player:
 
 
 def assert_ended_well(world: World, seed: str) -> None:
-    """Check that all rounds were published, or all rounds for which the participants had privacy
-    budget.
+    """Check that all rounds were published or abandoned, or all rounds for which the participants
+    had privacy budget.
     """
     status, spec = world.training.status, world.training.spec
+    abandoned = [r.spec.round for r in world.records.values() if r.status.phase == "Abandoned"]
+    assert (status.abandoned_rounds or []) == abandoned, seed
+    if spec.rounds in abandoned:
+        assert (status.phase, status.reason) == ("Failed", "LastRoundAbandoned"), seed
+        return
     if status.reason != BUDGET_SPENT:
         assert (status.phase, status.global_model.round) == ("Succeeded", spec.rounds), seed
         return
@@ -205,6 +219,24 @@ def test_every_play_of_faults_comes_to_its_end(make: Callable[..., World], group
             error.add_note(f"seed {seed}")
             raise
         assert_ended_well(world, seed)
+
+
+@pytest.mark.parametrize("make", [a_world, a_resident_world])
+def test_plays_with_abandoned_rounds_end_and_sum_only_equal_tasks(
+    make: Callable[..., World],
+) -> None:
+    abandoned = 0
+    for number in range(PLAYS):
+        seed = f"abandons-{number}"
+        world = Player(make, seed, seals=True, abandons=True).play()
+        assert_ended_well(world, seed)
+        abandoned += len(world.training.status.abandoned_rounds or ())
+        for record in world.records.values():
+            chosen = record.status.candidates
+            summed = (Identity(Role.TRAIN, record.spec.round, c.name, c.attempt) for c in chosen)
+            tasks = [world.made[identity].task for identity in summed if identity in world.made]
+            assert len({(t.deadline, t.sealing["minimum"]) for t in tasks}) <= 1, seed
+    assert abandoned
 
 
 @pytest.mark.parametrize(

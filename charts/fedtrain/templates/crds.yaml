@@ -3725,6 +3725,14 @@ spec:
                 maxLength: 253
                 title: text
                 type: string
+              abandonedRounds:
+                items:
+                  type: integer
+                maxItems: 100
+                type: array
+                description: Numbers of the rounds that made no model, because key holders could not
+                  open their sealed updates. Abandoned rounds count towards spec.rounds.
+                x-kubernetes-list-type: atomic
               reported:
                 description: Number of participants that reported in this round and of those invited,
                   like 1/2.
@@ -4409,7 +4417,7 @@ spec:
               round makes.
             properties:
               phase:
-                description: Phase of the round. The phase Published is final.
+                description: Phase of the round. The phases Published and Abandoned are final.
                 enum:
                 - Preparing
                 - Initialising
@@ -4418,7 +4426,26 @@ spec:
                 - Opening
                 - Aggregating
                 - Published
+                - Abandoned
                 type: string
+              abandoned:
+                description: Why the round is in the phase Abandoned. The next round starts from the
+                  same global model.
+                properties:
+                  reason:
+                    description: 'Why the key holders cannot open the round''s sum: SetChanged, TasksDiffer,
+                      TooFewUpdates or SetInvalid.'
+                    maxLength: 253
+                    title: text
+                    type: string
+                  message:
+                    description: Why the key holders cannot open the round's sum, in a sentence.
+                    maxLength: 2048
+                    title: text
+                    type: string
+                required:
+                - reason
+                type: object
               startedAt:
                 format: date-time
                 type: string
@@ -4460,6 +4487,25 @@ spec:
                 type: string
                 description: When quorum.minimum participants had reported. The deadline of participants
                   that have not started counts from quorumAt.
+              quorum:
+                description: The values of spec.quorum in all training tasks of a round with sealed
+                  updates. They stay the same if you edit spec.quorum, because key holders refuse
+                  updates whose tasks differ.
+                properties:
+                  minimum:
+                    description: The quorum.minimum that participants compare with their roster.
+                    type: integer
+                  deadline:
+                    example: 1h30m
+                    maxLength: 24
+                    minLength: 2
+                    pattern: ^([0-9]{1,5}h)?([0-9]{1,6}m)?([0-9]{1,8}s)?$
+                    title: duration
+                    type: string
+                    description: The quorum.deadline that training scripts see.
+                required:
+                - minimum
+                type: object
               misses:
                 description: Number of times that the round missed its quorum, or lacked key holders.
                 type: integer
@@ -5208,6 +5254,18 @@ spec:
                     - median
                     - most
                     type: object
+                  meanNorm:
+                    type: number
+                    description: Norm of the opened mean of sealed updates. The norms of single sealed
+                      updates are unknown.
+                  normBound:
+                    type: number
+                    description: The strategy.normBound to which participants shortened their sealed
+                      updates.
+                  roundingError:
+                    type: number
+                    description: Expected norm of the error that rounding to integers adds to the
+                      mean of sealed updates. It grows with normBound and with the size of the model.
                   exchangeFree:
                     type: integer
                     description: Free bytes on the exchange volume, which holds the models and updates.

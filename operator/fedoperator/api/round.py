@@ -11,6 +11,7 @@ from pydantic import Field, SerializerFunctionWrapHandler, model_serializer
 
 from fedoperator.api.base import (
     ATOMIC,
+    Duration,
     GlobalModel,
     Metrics,
     Model,
@@ -35,7 +36,7 @@ State = Literal[
     "Rejected",  # The aggregator refused the participant's update.
     "Failed",  # The task failed and gets no further attempt.
     "Late",  # The deadline passed before the task succeeded.
-    "Dropped",  # The participant was removed from the training, or has no privacy budget left.
+    "Dropped",  # The participant was removed or has no budget left, or the round was abandoned.
 ]
 OPEN: frozenset[State] = frozenset({"Invited", "Running", "Retrying", "Suspended"})
 LIVE: frozenset[State] = frozenset({"Invited", "Running"})
@@ -205,11 +206,42 @@ class Measured(StatusModel):
     cosines: Range | None = None
     """Smallest, median and largest cosine between an accepted update and the combined update."""
 
+    mean_norm: float | None = None
+    """Norm of the opened mean of sealed updates. The norms of single sealed updates are unknown."""
+
+    norm_bound: float | None = None
+    """The strategy.normBound to which participants shortened their sealed updates."""
+
+    rounding_error: float | None = None
+    """Expected norm of the error that rounding to integers adds to the mean of sealed updates. It
+    grows with normBound and with the size of the model."""
+
     exchange_free: int | None = None
     """Free bytes on the exchange volume, which holds the models and updates."""
 
     exchange_size: int | None = None
     """Size of the exchange volume in bytes."""
+
+
+class Abandonment(StatusModel):
+    """Why a round with sealed updates ended without a global model."""
+
+    reason: Short
+    """Why the key holders cannot open the round's sum: SetChanged, TasksDiffer, TooFewUpdates or
+    SetInvalid."""
+
+    message: Sentence = ""
+    """Why the key holders cannot open the round's sum, in a sentence."""
+
+
+class PinnedQuorum(StatusModel):
+    """The values of spec.quorum in the tasks of a round with sealed updates."""
+
+    minimum: int
+    """The quorum.minimum that participants compare with their roster."""
+
+    deadline: Duration | None = None
+    """The quorum.deadline that training scripts see."""
 
 
 class Accelerators(StatusModel):
@@ -234,7 +266,14 @@ Durations = Annotated[
     dict[str, Annotated[float, Field(ge=0)]], Field(max_length=10, json_schema_extra=ATOMIC)
 ]
 RoundPhase = Literal[
-    "Preparing", "Initialising", "Training", "Gathering", "Opening", "Aggregating", "Published"
+    "Preparing",
+    "Initialising",
+    "Training",
+    "Gathering",
+    "Opening",
+    "Aggregating",
+    "Published",
+    "Abandoned",
 ]
 
 
@@ -308,7 +347,10 @@ class RoundStatus(StatusModel):
     """The participants of the round, their results, and the global model that the round makes."""
 
     phase: RoundPhase = "Preparing"
-    """Phase of the round. The phase Published is final."""
+    """Phase of the round. The phases Published and Abandoned are final."""
+
+    abandoned: Abandonment | None = None
+    """Why the round is in the phase Abandoned. The next round starts from the same global model."""
 
     started_at: datetime | None = None
     """When the round began, before any of its pods ran."""
@@ -329,6 +371,10 @@ class RoundStatus(StatusModel):
     quorum_at: datetime | None = None
     """When quorum.minimum participants had reported. The deadline of participants that have not
     started counts from quorumAt."""
+
+    quorum: PinnedQuorum | None = None
+    """The values of spec.quorum in all training tasks of a round with sealed updates. They stay the
+    same if you edit spec.quorum, because key holders refuse updates whose tasks differ."""
 
     misses: int = 0
     """Number of times that the round missed its quorum, or lacked key holders."""
@@ -412,6 +458,11 @@ class RoundStatus(StatusModel):
     worst: Short = ""
     """The evaluator with the worst value of the metric in `score`, if there are several
     evaluators."""
+
+    @property
+    def is_over(self) -> bool:
+        """Whether the round is published or abandoned; its evaluation may still run."""
+        return self.phase in ("Published", "Abandoned")
 
     def work(self) -> Iterator[tuple[Role, Assignment]]:
         """Every task of the round with its role. Tasks that gather, open or aggregate updates are

@@ -7,6 +7,9 @@ from pydantic import Field
 
 from fedoperator.api.base import Condition, GlobalModel, Metrics, Sentence, Short, StatusModel
 
+MOST_ABANDONED = 100
+"""A training fails once it has abandoned this many rounds."""
+
 
 class Counts(StatusModel):
     """Numbers of participants in the current round, by their state, such as running or failed."""
@@ -126,6 +129,10 @@ class TrainingStatus(StatusModel):
     progress: Short = ""
     """Number of published rounds without round 0, and of all rounds, like 3/10."""
 
+    abandoned_rounds: Annotated[list[int], Field(max_length=MOST_ABANDONED)] | None = None
+    """Numbers of the rounds that made no model, because key holders could not open their sealed
+    updates. Abandoned rounds count towards spec.rounds."""
+
     reported: Short = ""
     """Number of participants that reported in this round and of those invited, like 1/2."""
 
@@ -197,6 +204,12 @@ class TrainingStatus(StatusModel):
         ),
     ] = []
     """Conditions of the types Complete, Failed, Suspended and Blocked."""
+
+    @property
+    def published_rounds(self) -> int:
+        """Number of published rounds, without round 0."""
+        newest = self.global_model.round if self.global_model else 0
+        return newest - sum(number < newest for number in self.abandoned_rounds or ())
 
     @property
     def terminal(self) -> bool:

@@ -13,13 +13,14 @@ from fedoperator.cli import options as common
 from fedoperator.cli import source, table
 from fedoperator.local import report, visible
 from fedoperator.local.folder import NAMESPACE
-from fedoperator.rounds import budget, quarantine, remarks
+from fedoperator.rounds import abandonment, budget, quarantine, remarks
 from fedtrain.contract import Role
 
 _ROUNDS = 10
 _MOST = 10
 """Maximum number of participants whose privacy budget `describe` shows."""
 _EVENTS = 10
+_ABANDONED = 3
 
 
 def add(commands: common.Commands) -> None:
@@ -98,6 +99,9 @@ def sentences(
     if status.best is not None and status.best.round != status.evaluated_round:
         value = f"{status.best.metric} {status.best.value:.4g}"
         yield f"The best model is that of round {status.best.round}, with {value}."
+    causes = [(r.spec.round, r.status.abandoned) for r in records if r.status.abandoned]
+    for number, cause in causes[-_ABANDONED:]:
+        yield f"Round {number} was abandoned: {cause.reason}: {cause.message}."
     if records:
         yield from _of_budget(training.spec, records[-1])
     if model is not None:
@@ -111,9 +115,9 @@ def sentences(
         words = [f"{counts.invited} invited", f"{counts.running} running"]
         words += [f"{counts.reported} reported", f"{counts.failed} failed"]
         yield f"In round {status.round}: {', '.join(words)}."
+    if (published := remarks.find_newest(records)) is not None:
+        yield from _describe_published(published)
     if records:
-        for _, sentence in remarks.of(records[-1].status):
-            yield f"Check round {records[-1].spec.round}: {sentence}."
         out = quarantine.left_out(records[-1])
         if out:
             yield f"In quarantine, because they lost too many rounds: {', '.join(out)}."
@@ -126,6 +130,16 @@ def sentences(
         todo = f"run `fedtrain run FILE --out {given}` again; the training goes on where it stopped"
     if todo:
         yield f"What to do: {todo}"
+
+
+def _describe_published(record: Record) -> Iterator[str]:
+    """Sentences about the norm of a round's sealed mean, and about what is probably wrong."""
+    number, measured = record.spec.round, record.status.measured
+    if measured is not None and measured.mean_norm is not None and measured.norm_bound:
+        share = f"{100 * measured.mean_norm / measured.norm_bound:.3g}% of the bound"
+        yield f"The mean update of round {number} has norm {measured.mean_norm:.3g}, {share}."
+    for _, sentence in remarks.of(record.status):
+        yield f"Check round {number}: {sentence}."
 
 
 def _of_budget(spec: TrainingSpec, last: Record) -> Iterator[str]:
@@ -150,8 +164,9 @@ def _phase(training: Training) -> str:
 
 def _far(training: Training) -> str:
     status, spec = training.status, training.spec
-    done = status.global_model.round if status.global_model else 0
-    return f"{done} of at most {spec.rounds} rounds are published, by {spec.strategy.name}."
+    done = f"{status.published_rounds} of at most {spec.rounds} rounds are published"
+    abandoned = ", ".join(map(str, status.abandoned_rounds or ()))
+    return f"{done}, by {spec.strategy.name}{f'; abandoned: {abandoned}' if abandoned else ''}."
 
 
 def _what_to_do(training: Training, name: str) -> str:
@@ -196,10 +211,10 @@ def _row(record: Record) -> tuple[object, ...]:
 
 def dropped(records: Sequence[Record]) -> Iterator[tuple[int, str, str, str]]:
     """(round, participant, reason, message) of every participant whose update is missing in a
-    round's model."""
+    round's model, except those that are missing only because the round was abandoned."""
     for record in records:
         for p in record.status.participants:
-            if p.is_lost:
+            if p.is_lost and p.reason != abandonment.REASON:
                 yield record.spec.round, p.name, *_why(p)
 
 

@@ -34,6 +34,9 @@ FAMILIES: dict[str, Family] = {
     ),
     "training_round": Family(_TRAINING, "Round in progress; 0 while the initial model is made."),
     "training_rounds": Family("spec of the training", "Number of rounds in spec.rounds."),
+    "training_abandoned_rounds": Family(
+        _TRAINING, "Rounds that made no model, because their sealed updates could not be opened."
+    ),
     "training_started_timestamp_seconds": Family(
         _TRAINING, "Time of the operator's first reconciliation of the training."
     ),
@@ -43,7 +46,7 @@ FAMILIES: dict[str, Family] = {
     ),
     "global_metric_round": Family(_TRAINING, "Round of the global model that was last evaluated."),
     "round_started_timestamp_seconds": Family(
-        _CURRENT, "Time at which the round in progress began; absent once the round is published."
+        _CURRENT, "Time at which the round in progress began; absent once the round is over."
     ),
     "round_invited_participants": Family(
         _CURRENT, "Participants invited to the round in progress, in any state."

@@ -161,7 +161,7 @@ class Reconciler:
         """The FederatedRounds of the previous, the current and the next round.
 
         `known` is complete if it has the record of the current round. Otherwise the records are
-        read. The next round only begins after the current round was written as published, so the
+        read. The next round only begins after the current round was written as over, so the
         record of the next round is read last.
         """
 
@@ -174,7 +174,7 @@ class Reconciler:
             return [record for record in known if record.spec.round >= number - 1]
         found = list(await asyncio.gather(*map(read, range(max(0, number - 1), number + 1))))
         current = found[-1]
-        if current is None or current.status.phase == "Published":
+        if current is None or current.status.is_over:
             found.append(await read(number + 1))
         return [record for record in found if record is not None]
 

@@ -76,6 +76,7 @@ def _series(seen: Seen) -> Iterator[Series]:
     if status.reason:
         yield "training_reason", (status.reason,), 1.0
     yield "training_round", (), status.round
+    yield "training_abandoned_rounds", (), len(status.abandoned_rounds or ())
     if seen.rounds is not None:
         yield "training_rounds", (), seen.rounds
     if status.started_at is not None:
@@ -95,7 +96,7 @@ def _series(seen: Seen) -> Iterator[Series]:
 
 def _of_newest_round(record: Record) -> Iterator[Series]:
     participants, status = record.status.participants, record.status
-    if status.phase != "Published" and status.started_at is not None:
+    if not status.is_over and status.started_at is not None:
         yield "round_started_timestamp_seconds", (), status.started_at.timestamp()
     yield "round_invited_participants", (), len(participants)
     states = Counter(p.state for p in participants)

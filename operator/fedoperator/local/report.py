@@ -133,9 +133,9 @@ def make(*, quiet: bool, clock: bool = False) -> RunOutput:
 
 
 def is_told(record: Record | None) -> bool:
-    """Whether the model of a round is published and evaluated, so that the round's line can be
-    printed."""
-    if record is None or record.status.phase != "Published" or record.spec.round == 0:
+    """Whether a round is abandoned, or its model is published and evaluated, so that the round's
+    line can be printed."""
+    if record is None or not record.status.is_over or record.spec.round == 0:
         return False
     return not any(evaluation.is_open for evaluation in record.status.evaluation)
 
@@ -144,6 +144,8 @@ def round_line(record: Record, rounds: int) -> str:
     """The line of a finished round, for example `round 3/10  accepted 3/3  accuracy 0.943
     loss 0.21  worst north accuracy=0.8  6.1 s`."""
     status, number = record.status, record.spec.round
+    if status.abandoned is not None:
+        return f"round {number}/{rounds}  abandoned ({status.abandoned.reason})"
     accepted = sum(p.state == "Accepted" for p in status.participants)
     words = [f"round {number}/{rounds}", f"accepted {accepted}/{len(status.participants)}"]
     words += measured(status.metrics)

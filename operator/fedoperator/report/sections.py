@@ -1,6 +1,6 @@
 """Writes the sections of the report's page: plots, and below each plot a table of its values."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from html import escape
 
 from fedoperator.api.round import Record
@@ -163,20 +163,21 @@ def lineage(figures: Figures) -> str:
         "A model is made of the previous model and the accepted updates. The table of the round has"
         " the digests of these updates."
     )
-    rows = list(_lineage_rows(figures.records))
+    rows = list(_lineage_rows(figures.records, figures.training.status.abandoned_rounds or ()))
     return markup.table("table-lineage", "Digests of the global models", heads, rows, notes)
 
 
-def _lineage_rows(records: Sequence[Record]) -> Iterator[list[Cell]]:
+def _lineage_rows(records: Sequence[Record], abandoned: Container[int]) -> Iterator[list[Cell]]:
     for record in records:
         number, model = record.spec.round, record.status.global_model
         if model is None:
             continue
         accepted = sum(p.state == "Accepted" for p in record.status.participants)
+        base = next((n for n in reversed(range(number)) if n not in abandoned), 0)
         yield [
             number,
             Code(model.digest),
-            f"round {number - 1} + {accepted} updates" if number else "initial model",
+            f"round {base} + {accepted} updates" if number else "initial model",
             f"{accepted}/{len(record.status.participants)}" if record.status.participants else "",
             Code(model.path),
         ]

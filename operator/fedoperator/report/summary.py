@@ -33,8 +33,8 @@ def html(figures: Figures) -> str:
 def _lede(training: Training) -> str:
     """The line below the heading: `10 of 10 rounds, accuracy 0.9333, 5 participants, FedAvg`."""
     status, spec = training.status, training.spec
-    published = status.global_model.round if status.global_model else 0
-    words = [f"{published} of {spec.rounds} rounds"]
+    words = [f"{status.published_rounds} of {spec.rounds} rounds"]
+    words += [f"{len(status.abandoned_rounds)} abandoned"] if status.abandoned_rounds else []
     words += [status.score.replace("=", " ")] if status.score else []
     words += [_count(len(spec.participants), "participant"), spec.strategy.name]
     if status.started_at and status.finished_at:
@@ -52,11 +52,7 @@ def _terms(figures: Figures) -> Iterator[tuple[str, str, str]]:
     if status.phase != "Succeeded" and (status.reason or status.message):
         said = escape(f"{status.reason}: {status.message}" if status.reason else status.message)
         yield "why-not", "Reason", said
-    if remarked := [
-        f"<div>round {record.spec.round}: {escape(sentence)}</div>"
-        for record in figures.trained[-1:]
-        for _, sentence in remarks.of(record.status)
-    ]:
+    if remarked := [f"<div>{escape(sentence)}</div>" for sentence in _list_remarks(figures)]:
         yield "look-at", "Remarks", "".join(remarked)
     if training.spec.budget is not None:
         yield "privacy", "Privacy budget", _privacy(training, training.spec.budget)
@@ -64,6 +60,15 @@ def _terms(figures: Figures) -> Iterator[tuple[str, str, str]]:
     yield "who-took-part", "Participants", _who(figures)
     yield "how", "Settings", _how(training)
     yield "when", "Time", _when(figures)
+
+
+def _list_remarks(figures: Figures) -> Iterator[str]:
+    for record in figures.trained:
+        if (cause := record.status.abandoned) is not None:
+            yield f"round {record.spec.round} was abandoned: {cause.reason}: {cause.message}"
+    if (published := remarks.find_newest(figures.trained)) is not None:
+        for _, sentence in remarks.of(published.status):
+            yield f"round {published.spec.round}: {sentence}"
 
 
 def _how_far(training: Training) -> str:

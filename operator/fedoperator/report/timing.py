@@ -53,7 +53,7 @@ def spans(record: Record) -> tuple[Span, ...]:
     workers = list(status.participants) if record.spec.round else _some(status.init)
     durations = dict(status.durations)
     since_when = since(record, status.phase_since)
-    if status.phase != "Published" and since_when is not None:
+    if not status.is_over and since_when is not None:
         known = max(_moments(record, workers), default=0.0) - since_when
         durations[status.phase] = durations.get(status.phase, 0.0) + max(0.0, known)
     found, at = [], 0.0

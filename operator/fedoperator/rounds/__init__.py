@@ -15,6 +15,8 @@ return values.
     `quarantine`       Leaves out participants that failed in too many rounds in a row.
     `quorum`           Decides when a round stops waiting for updates.
     `openings`         Has sealed updates added up, and asks key holders to open the sum.
+    `pinning`          Keeps the tasks of a sealed round equal while the spec is edited.
+    `abandonment`      Ends a sealed round whose sum can never be opened.
     `budget`           Ends a training whose participants have spent their privacy budget.
     `missed`           Invites participants again after too few have reported.
     `deadline`         Decides which tasks are late.

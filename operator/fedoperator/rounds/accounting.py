@@ -39,7 +39,7 @@ def _durations(
 
 
 def _phase(training: TrainingStatus, status: RoundStatus) -> str:
-    suspended = training.phase == "Suspended" and status.phase != "Published"
+    suspended = training.phase == "Suspended" and not status.is_over
     return "Suspended" if suspended else status.phase
 
 
@@ -69,7 +69,7 @@ def _accelerators(
         used += _count(context, after.name) * measured
         carried = resident and context.training.spec.site_of(after.name) is None
         held += 0.0 if carried else _count(context, after.name) * max(ran, measured)
-    if resident and new.phase == "Published" != old.phase and new.started_at is not None:
+    if resident and new.is_over and not old.is_over and new.started_at is not None:
         for name, carrier in context.carriers.items():
             begun = max(new.started_at, carrier.job.created_at)
             held += _count(context, name) * _seconds(context, begun)

@@ -82,14 +82,14 @@ def given_up(status: RoundStatus) -> RoundStatus:
     return status.model_copy(update={"participants": ended, "not_before": None})
 
 
-def end(training: Training, record: Record) -> Trouble:
+def end(training: Training, record: Record, newest: int) -> Trouble:
     """Why the training ends for lack of privacy budget during the round of `record`, and which
-    model is the training's result."""
+    model is the training's result. newest: the round of the last published model."""
     spec, number = training.spec, record.spec.round - 1
     said = [p.message for p in record.status.participants if is_spent(p)]
     left = len(spec.participants) - len(spent(spec, record))
     few = f"{left} participants have privacy budget left, and quorum.minimum is"
     cause = said[0] if said else f"{few} {spec.quorum.minimum}"
-    result = f"the model of round {number} is the result" if number else "no round was published"
+    result = f"the model of round {newest} is the result" if newest else "no round was published"
     text = f"stopped after round {number} of {spec.rounds}: {cause}; {result}"
     return Trouble(reason=BUDGET_SPENT, message=text)

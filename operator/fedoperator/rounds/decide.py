@@ -20,6 +20,7 @@ from fedoperator.rounds import (
     events,
     evidence,
     life,
+    pinning,
     preparation,
     resident,
     summary,
@@ -67,10 +68,13 @@ def decide(
         previous = rounds.get(current.spec.round - 1)
         rounds[current.spec.round] = current = life.advanced(context, current)
         if previous is not None:
-            is_result = budget.is_over(training.spec, current)
+            # A model that may stay the training's last is evaluated now, as later reconciliations
+            # no longer read its record.
+            is_abandoned = current.status.phase == "Abandoned"
+            is_result = is_abandoned or budget.is_over(training.spec, current)
             previous = life.measured(context, previous, is_result=is_result)
             rounds[previous.spec.round] = previous
-        if not life.next_may_begin(context, current, previous):
+        if not life.next_may_begin(context, rounds):
             break
         number = current.spec.round + 1
         rounds[number] = _gone_on(context, life.begun(context, number, current))
@@ -80,8 +84,8 @@ def decide(
     rounds = {number: evidence.explained(context, record) for number, record in rounds.items()}
     status = summary.status(context, rounds)
     if status.terminal:
-        rounds = {number: life.abandoned(training, record) for number, record in rounds.items()}
-        # Compute the training's status again, because `abandoned` has changed the rounds.
+        rounds = {number: life.drop_unfinished(training, r) for number, r in rounds.items()}
+        # Compute the training's status again, because `drop_unfinished` has changed the rounds.
         status = summary.status(context, rounds)
     before = {record.spec.round: record for record in records}
     for number, record in rounds.items():
@@ -97,8 +101,8 @@ def decide(
 
 
 def _gone_on(context: Context, record: Record) -> Record:
-    status = evidence.harvested(context, record).status
-    status = status.with_work(lambda role, task: assignments.gone_on(context, role, task))
+    record = pinning.pin_quorum(context.training.spec, evidence.harvested(context, record))
+    status = record.status.with_work(lambda role, task: assignments.gone_on(context, role, task))
     return record.model_copy(update={"status": status})
 
 

@@ -10,8 +10,8 @@ BY_ALL = "Participants"
 
 def is_due(training: Training, round_number: int, *, is_result: bool = False) -> bool:
     """Whether a round's model is evaluated: every `evaluation.every` rounds and after the last.
-    is_result: whether the model is the training's result because the next round was given up. Such
-    a model is always evaluated."""
+    is_result: whether the model is the training's result because the next round was given up, or
+    may be because it was abandoned. Such a model is always evaluated."""
     spec = training.spec
     if spec.evaluation is None or round_number == 0:
         return False

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from fedoperator.api.round import Assignment, Record, RoundStatus
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import TrainingSpec
-from fedoperator.rounds import budget, quarantine, remarks
+from fedoperator.rounds import abandonment, budget, quarantine, remarks
 from fedoperator.rounds.plan import Event
 
 _BAD = frozenset({"Retrying", "Failed", "Late", "Rejected"})
@@ -23,10 +23,12 @@ def of(
     for number, record in sorted(records_after.items()):
         old = records_before.get(number)
         old_status = old.status if old else RoundStatus()
-        found.extend(_of_round(number, old_status, record.status))
+        previous = records_after.get(number - 1)
+        earlier = previous.status if previous else RoundStatus()
+        found.extend(_of_round(number, old_status, record.status, earlier))
         if _is_measured(record.status) and not _is_measured(old_status):
             found.extend(_missing(spec, number, record.status))
-        found.extend(_of_quarantine(record, old, records_after.get(number - 1)))
+        found.extend(_of_quarantine(record, old, previous))
         if old is None and number > 0:
             names = ", ".join(record.spec.invited[:10])
             more = len(record.spec.invited) - 10
@@ -64,7 +66,11 @@ def _of_quarantine(record: Record, old: Record | None, before: Record | None) ->
             yield Event(reason="Released", message=text)
 
 
-def _of_round(number: int, before: RoundStatus, after: RoundStatus) -> Iterator[Event]:
+def _of_round(
+    number: int, before: RoundStatus, after: RoundStatus, previous: RoundStatus
+) -> Iterator[Event]:
+    """The events of a round whose status changes from `before` to `after`. previous: the status of
+    the round before it."""
     names = {p.name: p for p in before.participants}
     for p in after.participants:
         old = names.get(p.name, Assignment(name=p.name))
@@ -83,14 +89,19 @@ def _of_round(number: int, before: RoundStatus, after: RoundStatus) -> Iterator[
             f"round {number}: too few participants can still report; failed ones are invited again"
         )
         yield Event(reason="QuorumMissed", message=text, warning=True)
+    if (cause := after.abandoned) is not None and before.abandoned is None:
+        text = f"round {number} ends without a model: {cause.reason}: {cause.message}"
+        yield Event(reason=abandonment.REASON, message=text, warning=True)
     if after.global_model is not None and before.global_model is None:
         accepted = sum(p.state == "Accepted" for p in after.participants)
         text = f"round {number} published {after.global_model.digest}"
         updates = "1 update" if accepted == 1 else f"{accepted} updates"
         text += f" from {updates}" if number > 0 else ", the initial model"
         yield Event(reason="RoundPublished", message=text)
+        repeated = remarks.ABOUT_THE_BOUND & {reason for reason, _ in remarks.of(previous)}
         for reason, sentence in remarks.of(after):
-            yield Event(reason=reason, message=f"round {number}: {sentence}", warning=True)
+            if reason not in repeated:
+                yield Event(reason=reason, message=f"round {number}: {sentence}", warning=True)
     if after.metrics and not before.metrics:
         shown = ", ".join(f"{name}={value:.4g}" for name, value in sorted(after.metrics.items()))
         yield Event(reason="Evaluated", message=f"global model of round {number}: {shown}")

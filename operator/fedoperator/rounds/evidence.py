@@ -143,13 +143,16 @@ def _with_verdicts(context: Context, number: int, status: RoundStatus) -> RoundS
         file=file,
         base_model=None if before is None else before.base_model,
     )
+    spec, measured = context.training.spec, results.measured(result)
+    if spec.key_holders:
+        measured = results.measure_sealed(spec, result, len(status.candidates))
     return status.model_copy(
         update={
             "phase": "Published",
             "published_at": context.now,
             "participants": _weighted(context.training, status, rejected, result),
             "global_model": model,
-            "measured": results.measured(result),
+            "measured": measured,
         }
     )
 

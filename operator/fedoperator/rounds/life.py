@@ -1,11 +1,14 @@
 """Begins rounds, and moves them through their phases: Preparing, Initialising or Training,
-Aggregating, Published."""
+Aggregating, Published. Sealed rounds also have the phases Gathering and Opening, and may end as
+Abandoned."""
 
+from collections.abc import Mapping
 from functools import partial
 
 from fedoperator.api.round import Assignment, Candidate, Record, RoundSpec, RoundStatus, record_name
 from fedoperator.api.training import Training
 from fedoperator.rounds import (
+    abandonment,
     bounds,
     budget,
     deadline,
@@ -83,18 +86,21 @@ def filled_in(context: Context, record: Record) -> Record:
     )
 
 
-def next_may_begin(context: Context, current: Record, previous: Record | None) -> bool:
-    """Whether the next round may begin. The evaluation of a global model may overlap one later
-    round, but not two."""
-    training = context.training
+def next_may_begin(context: Context, rounds: Mapping[int, Record]) -> bool:
+    """Whether the round after the newest one may begin. The evaluation of a global model may
+    overlap one later round, but not two."""
+    training, current = context.training, rounds[max(rounds)]
     waits = training.spec.suspend or not context.prepared
-    if current.status.phase != "Published" or waits or stop.is_last(training, current):
+    if not current.status.is_over or waits or stop.is_last(training, current):
         return False
+    if abandonment.find_failure(training, rounds) is not None:
+        return False
+    previous = rounds.get(current.spec.round - 1)
     awaited = [previous, current if training.spec.stop is not None else None]
     return not any(
         evaluation.outstanding(training, record.spec.round, record.status.evaluation)
         for record in awaited
-        if record is not None
+        if record is not None and record.status.phase != "Abandoned"
     )
 
 
@@ -205,7 +211,7 @@ def _summed_up(training: Training, record: Record) -> Record:
     )
 
 
-def abandoned(training: Training, record: Record) -> Record:
+def drop_unfinished(training: Training, record: Record) -> Record:
     """Drop all unfinished tasks of a round after the end of the training."""
 
     def ended(_: Role, task: Assignment) -> Assignment:

@@ -12,7 +12,7 @@ from collections.abc import Container, Mapping, Sequence
 from fedoperator.api.base import timestamp
 from fedoperator.api.round import Assignment, Opening, Record, RoundStatus
 from fedoperator.api.training import TrainingSpec
-from fedoperator.rounds import results, retry
+from fedoperator.rounds import abandonment, results, retry
 from fedoperator.rounds.context import Context
 from fedoperator.rounds.observed import Failure, Identity, Trouble
 from fedtrain.contract import Role
@@ -21,6 +21,20 @@ AWAY = "KeyHoldersAway"
 """The reason that a training shows while its round waits for missing key holders."""
 
 _SUPERSEDED = "Superseded", "the updates are added up again"
+
+_REFUSALS = {
+    "SetChanged": "has already opened another set of updates in this round, as happens after the "
+    "coordinator was restored from a backup",
+    "TasksDiffer": "found that the participants signed different tasks",
+    "TooFewUpdates": "found fewer updates than the roster's minimum, to which you should raise "
+    "spec.quorum.minimum",
+    "SetInvalid": "found the list of the round's updates invalid",
+}
+"""Why a key holder refuses a set of updates for good. The texts are the operator's own, because
+sites send only the reason."""
+
+_FINAL = frozenset({"SetChanged", "TasksDiffer"})
+"""Refusals after which no other key holder is asked: its opening could help to read an update."""
 
 
 def gathered(context: Context, number: int, status: RoundStatus) -> RoundStatus:
@@ -33,30 +47,53 @@ def gathered(context: Context, number: int, status: RoundStatus) -> RoundStatus:
     short = task.state == "Retrying" and task.failure == Failure.VERDICTS and refused
     if task.state != "Reported" and not short:
         return status
+    # Take the receipts' epsilons now, because an abandoned round has no aggregation to tell them.
+    budget = context.training.spec.budget
+    participants = [results.filled(p, result, budget) for p in status.participants]
     update = {
         "phase": "Training" if short else "Opening",
-        "participants": [results.judged(p, refused) for p in status.participants],
+        "participants": [results.judged(p, refused) for p in participants],
         "candidates": [one for one in status.candidates if one.name not in refused],
     }
     return status.model_copy(update=update)
 
 
 def opened(context: Context, number: int, status: RoundStatus) -> RoundStatus:
-    """Set the round back to the phase Training if a key holder has found an update that its
-    participant has not signed."""
+    """Act on the refusals of key holders: abandon a round that can never be opened, or set it back
+    to the phase Training if an update is not signed by its participant."""
     refused: dict[str, Trouble] = {}
     for task in status.openings:
         if task.state == "Retrying" and task.failure == Failure.VERDICTS:
             result = _result(context, Identity(Role.OPEN, number, task.name, task.attempt))
             refused |= results.unsigned(status.candidates, result)
+    if refused:
+        participants = [results.judged(p, refused) for p in status.participants]
+        status = status.model_copy(update={"participants": participants})
+    cause = _find_refusal(context.training.spec, status.openings)
+    if cause is None and refused and any(is_done(task) for task in status.openings):
+        text = f"the update of {min(refused)} was refused after a key holder had opened the set"
+        cause = Trouble(reason="SetChanged", message=text)
+    if cause is not None:
+        return abandonment.abandon(status, cause)
     if not refused:
         return status
-    participants = [results.judged(p, refused) for p in status.participants]
     # Keep the key holders' old tasks, so that the key holders' next tasks get higher attempt
     # numbers.
     openings = [task.becomes("Dropped", *_SUPERSEDED) for task in status.openings]
-    update = {"phase": "Training", "participants": participants, "openings": openings}
-    return status.model_copy(update=update)
+    return status.model_copy(update={"phase": "Training", "openings": openings})
+
+
+def _find_refusal(spec: TrainingSpec, openings: Sequence[Opening]) -> Trouble | None:
+    """The refusal because of which the round's set can never be opened, if there is one."""
+    refusals = [task for task in openings if task.state == "Failed" and task.reason in _REFUSALS]
+    refusing = {task.name for task in refusals}
+    unsummed = (seed for seed in spec.key_holders if not _has(openings, seed))
+    if not any(_holders_of(spec, seed) <= refusing for seed in unsummed):
+        refusals = [task for task in refusals if task.reason in _FINAL]
+    if not refusals:
+        return None
+    task = refusals[0]
+    return Trouble(reason=task.reason, message=f"key holder {task.name} {_REFUSALS[task.reason]}")
 
 
 def unusable(status: RoundStatus, result: Mapping[str, object]) -> RoundStatus:

@@ -1,6 +1,7 @@
 """Reads the results that pods report. A pod that reports a false result must harm only its own
 participant."""
 
+import math
 import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
@@ -153,6 +154,21 @@ def measured(result: Mapping[str, Any]) -> Measured:
         exchange_free=whole(result.get("exchangeFree")),
         exchange_size=whole(result.get("exchangeSize")),
     )
+
+
+def measure_sealed(spec: TrainingSpec, result: Mapping[str, Any], updates: int) -> Measured:
+    """The measurements of an aggregation that has opened the mean of `updates` sealed updates.
+
+    Participants round each value to a multiple of normBound · participants / 2^30, see
+    `fedtrain.sealing.fixedpoint`. Each rounding has a variance of 1/12 of that step squared.
+    """
+    bound, elements = spec.strategy.norm_bound, whole(result.get("elements"))
+    assert bound is not None, "sealed updates have a bound"
+    step = bound * len(spec.participants) / 2**30
+    error = float(f"{step * math.sqrt(elements / (12 * updates)):.3g}") if elements else None
+    mean = number(result.get("meanNorm"))
+    update = {"mean_norm": mean, "norm_bound": bound, "rounding_error": error}
+    return measured(result).model_copy(update=update)
 
 
 def _range(result: Mapping[str, Any], name: str) -> Range | None:

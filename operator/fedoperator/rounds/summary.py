@@ -3,11 +3,12 @@
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 
-from fedoperator.api.base import Condition
+from fedoperator.api.base import Condition, GlobalModel
 from fedoperator.api.round import Assignment, Record, RoundStatus
 from fedoperator.api.status import Counts, Phase, TrainingStatus
 from fedoperator.api.training import Training
 from fedoperator.rounds import (
+    abandonment,
     budget,
     evaluation,
     openings,
@@ -48,20 +49,18 @@ def status(context: Context, rounds: Mapping[int, Record]) -> TrainingStatus:
     training, now = context.training, context.now
     old, spec = training.status, training.spec
     current = rounds[max(rounds)]
-    published = _published(rounds)
-    model = published[-1].status.global_model if published else old.global_model
     names = {p.name for p in spec.participants}
     out = {n: until for n, until in quarantine.left_out(current).items() if n in names}
     update: dict[str, object] = {
         "observed_generation": training.generation,
         "round": max(old.round, current.spec.round),
-        "global_model": model,
         "started_at": old.started_at or now,
         "participants": _counts(current.status.participants, len(out)),
         "quarantine": _in_quarantine(out),
         "personalized": current.status.personalized,
     }
     update |= _with_folders(training, rounds.values()) | _measured(training, rounds)
+    update |= _outcomes(training, rounds)
     new = old.model_copy(update=update)
     phase, trouble = _phase(context, rounds)
     settled = sum(p.state in ("Reported", "Accepted") for p in current.status.participants)
@@ -70,7 +69,7 @@ def status(context: Context, rounds: Mapping[int, Record]) -> TrainingStatus:
             "phase": phase,
             "reason": trouble.reason[:80],
             "message": trouble.message[:2048],
-            "progress": f"{model.round if model else 0}/{spec.rounds}",
+            "progress": f"{new.published_rounds}/{spec.rounds}",
             "reported": f"{settled}/{len(current.status.participants)}",
             "score": score(training, new.metrics),
             "epsilon": budget.shown(spec, current) or old.epsilon,
@@ -88,6 +87,7 @@ def recalled(training: Training, record: Record) -> Training:
         "round": number,
         **_with_folders(training, [record]),
         **_measured(training, {number: record}),
+        **_outcomes(training, {number: record}),
     }
     return training.model_copy(update={"status": training.status.model_copy(update=update)})
 
@@ -103,6 +103,17 @@ def _with_folders(training: Training, records: Iterable[Record]) -> dict[str, ob
 
 def _published(rounds: Mapping[int, Record]) -> list[Record]:
     return [r for _, r in sorted(rounds.items()) if r.status.global_model is not None]
+
+
+def _newest_model(training: Training, rounds: Mapping[int, Record]) -> GlobalModel | None:
+    published = _published(rounds)
+    return published[-1].status.global_model if published else training.status.global_model
+
+
+def _outcomes(training: Training, rounds: Mapping[int, Record]) -> dict[str, object]:
+    """The status fields for the newest model, and for the rounds that made none."""
+    abandoned = abandonment.list_rounds(training, rounds)
+    return {"global_model": _newest_model(training, rounds), "abandoned_rounds": abandoned or None}
 
 
 def _measured(training: Training, rounds: Mapping[int, Record]) -> dict[str, object]:
@@ -173,16 +184,13 @@ def _phase(context: Context, rounds: Mapping[int, Record]) -> tuple[Phase, Troub
         return "Failed", failed
     if budget.is_over(spec, current):
         return _without_budget(context, rounds)
-    evaluating = _is_evaluating(training, rounds)
+    evaluating = _is_evaluating(training, rounds, is_result=current.status.phase == "Abandoned")
+    if not evaluating and (failure := abandonment.find_failure(training, rounds)) is not None:
+        return "Failed", failure
     last = current.status.phase == "Published" and stop.is_last(training, current)
     personalizing = personalization.outstanding(training, current)
     if last and not evaluating and not personalizing:
-        number = current.spec.round
-        early = number < spec.rounds
-        reason = "StoppedEarly" if early else "AllRoundsDone"
-        text = "1 round published" if number == 1 else f"{number} rounds published"
-        text += f"; spec.stop on {spec.stop.metric} was met" if early and spec.stop else ""
-        return "Succeeded", Trouble(reason=reason, message=text)
+        return "Succeeded", _describe_success(training, rounds)
     aggregating = current.status.aggregation
     folding = current.status.phase == "Aggregating" and aggregating and aggregating.is_live
     away = openings.missing(spec, current.status)
@@ -197,10 +205,19 @@ def _phase(context: Context, rounds: Mapping[int, Record]) -> tuple[Phase, Troub
         return ("Training" if current.spec.round else "Pending"), trouble
     if current.status.phase == "Published" and personalizing:
         return "Personalizing", trouble
-    if current.status.phase == "Published":
-        return "Evaluating" if evaluating else "Training", trouble
     phase = current.status.phase
+    if phase == "Published" or phase == "Abandoned":
+        return "Evaluating" if evaluating else "Training", trouble
     return "Aggregating" if phase == "Gathering" or phase == "Opening" else phase, trouble
+
+
+def _describe_success(training: Training, rounds: Mapping[int, Record]) -> Trouble:
+    spec, abandoned = training.spec, len(abandonment.list_rounds(training, rounds))
+    count, early = max(rounds) - abandoned, max(rounds) < spec.rounds
+    text = "1 round published" if count == 1 else f"{count} rounds published"
+    text += f", {abandoned} abandoned" if abandoned else ""
+    text += f"; spec.stop on {spec.stop.metric} was met" if early and spec.stop else ""
+    return Trouble(reason="StoppedEarly" if early else "AllRoundsDone", message=text)
 
 
 def _is_evaluating(
@@ -219,7 +236,9 @@ def _without_budget(context: Context, rounds: Mapping[int, Record]) -> tuple[Pha
     training, number = context.training, max(rounds)
     before = {n: record for n, record in rounds.items() if n == number - 1}
     if not _is_evaluating(training, before, is_result=True):
-        return "Succeeded" if number > 1 else "Failed", budget.end(training, rounds[number])
+        model = _newest_model(training, rounds)
+        newest = model.round if model else 0
+        return "Succeeded" if newest else "Failed", budget.end(training, rounds[number], newest)
     if training.spec.suspend:
         return "Suspended", _SUSPENDED
     trouble, blocked = _waits(context, before)
@@ -249,8 +268,8 @@ def _waits(context: Context, rounds: Mapping[int, Record]) -> tuple[Trouble, boo
     quorum_, resident = training.spec.quorum, training.spec.pods == "Resident"
     prepare = None if context.prepared and not resident else _stuck_preparation(rounds)
     groups: dict[Role, list[Assignment]] = {}
-    # A round waits for the evaluation of the previous round only after its own model is published.
-    for record in rounds.values() if current.phase == "Published" else [rounds[max(rounds)]]:
+    # A round waits for the evaluation of the previous round only after it is over itself.
+    for record in rounds.values() if current.is_over else [rounds[max(rounds)]]:
         for role, task in record.status.work():
             work = Identity(role, record.spec.round, task.name, task.attempt)
             waits = task.state == "Invited" and work not in context.children

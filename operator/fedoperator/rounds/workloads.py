@@ -177,7 +177,8 @@ def _participant(
         Role.PERSONALIZE: contract.personalization_folder(assignment.name, number, attempt),
     }[role]
     trains = role is Role.TRAIN
-    deadline = spec.quorum.deadline if trains or role is Role.PERSONALIZE else None
+    quorum = (record.status.quorum if trains else None) or spec.quorum
+    deadline = quorum.deadline if trains or role is Role.PERSONALIZE else None
     parameters = spec.parameters
     if role is Role.PERSONALIZE and spec.fine_tune is not None:
         parameters = {**parameters, **spec.fine_tune.parameters}
@@ -290,7 +291,8 @@ def _sealed(
         "parties": len(spec.participants),
     }
     if role is Role.TRAIN:
-        sealing |= {"holders": list(spec.key_holders), "minimum": spec.quorum.minimum}
+        quorum = record.status.quorum or spec.quorum
+        sealing |= {"holders": list(spec.key_holders), "minimum": quorum.minimum}
     if role is Role.AGGREGATE:
         done = [task for task in record.status.openings if task.state == "Reported"]
         sealing["gathered"] = _gathered(record)

@@ -85,7 +85,7 @@ def run(training: Training) -> TrackedRun:
 def is_over(training: Training, record: Record) -> bool:
     """Whether the FederatedRound of a round has its final content."""
     status, number, spec = record.status, record.spec.round, training.spec
-    if training.status.terminal:
+    if training.status.terminal or status.phase == "Abandoned":
         return True
     if status.phase != "Published":
         return False
@@ -98,13 +98,17 @@ def is_over(training: Training, record: Record) -> bool:
     # evaluated.
     if spec.budget is not None:
         return False
+    # The model before an abandoned round is always evaluated, too.
+    if spec.key_holders and spec.evaluation is not None and number and not status.evaluation:
+        return False
     return not evaluation.outstanding(training, number, status.evaluation)
 
 
 def step(training: Training, record: Record) -> Step:
     """Turn a finished round into a step of a run."""
     status = record.status
-    ended = status.published_at or training.status.finished_at or status.started_at
+    abandoned_at = status.phase_since if status.abandoned is not None else None
+    ended = status.published_at or abandoned_at or training.status.finished_at or status.started_at
     assert ended is not None, "a round that is over has begun"
     return Step(
         number=record.spec.round,
@@ -140,6 +144,8 @@ def _values(training: Training, record: Record) -> Iterator[tuple[str, float]]:
         yield "aggregation/peak_memory", float(measured.peak_memory)
         if measured.residual is not None:
             yield "aggregation/residual", measured.residual
+        if measured.mean_norm is not None:
+            yield "aggregation/mean_norm", measured.mean_norm
     if status.started_at is not None and status.published_at is not None:
         yield "round/seconds", (status.published_at - status.started_at).total_seconds()
     states = Counter(p.state for p in status.participants)
@@ -149,6 +155,8 @@ def _values(training: Training, record: Record) -> Iterator[tuple[str, float]]:
     yield "round/failures", float(sum(p.failures for p in status.participants))
     yield "round/quarantined", float(len(quarantine.left_out(record)))
     yield "round/misses", float(status.misses)
+    if spec.key_holders:
+        yield "round/abandoned", float(status.abandoned is not None)
     yield STEP, float(len(status.participants))
 
 
@@ -211,11 +219,13 @@ def _tags(training: Training) -> dict[str, str]:
 
 
 def _lineage(record: Record) -> dict[str, str]:
-    """The tags that a round adds to a tracker's run: the digest of the initial model, or the
-    participants without an accepted update."""
+    """The tags that a round adds to a tracker's run: the digest of the initial model, why the
+    round was abandoned, or the participants without an accepted update."""
     status, number = record.status, record.spec.round
     if number == 0:
         return {"initial.digest": status.global_model.digest if status.global_model else ""}
+    if status.abandoned is not None:
+        return {"abandoned": f"round {number}: {status.abandoned.reason}"}
     lost = [f"{p.name} ({p.reason or p.state})" for p in status.participants if p.is_lost]
     return {"missing": f"round {number}: {', '.join(lost)}"} if lost else {}
 
