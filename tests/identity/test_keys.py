@@ -2,6 +2,7 @@
 keys.
 """
 
+import json
 import stat
 
 import pytest
@@ -11,6 +12,7 @@ from fedtrain.errors import ContractError
 from fedtrain.identity.__main__ import main
 from fedtrain.identity.folder import ParticipantIdentity, of_this_process
 from fedtrain.identity.keys import KeyInvalid, PublicKey, SecretKey
+from fedtrain.identity.roster import Roster, RosterInvalid
 
 
 @pytest.fixture
@@ -84,6 +86,23 @@ def test_a_roster_with_another_key_of_the_participant_is_refused(three, capsys):
     (three / "hospital-a.key").write_text(SecretKey.make("hospital-a").line)
     assert main(["accept", "roster.json", "--key=hospital-a.key"], ask=lambda _: "yes") == 1
     assert "another key of hospital-a; do not accept this roster" in capsys.readouterr().err
+
+
+def test_a_new_roster_has_a_version_that_cannot_be_removed_unnoticed(three):
+    text = (three / "roster.json").read_text()
+    new, document = Roster.from_json(text), json.loads(text)
+    assert new.signs_tasks
+    del document["version"]
+    assert Roster.from_json(json.dumps(document)).fingerprint != new.fingerprint
+
+
+@pytest.mark.parametrize(
+    "changes", [{"version": 3}, {"version": 1, "holders": ["hospital-a", "university"]}]
+)
+def test_a_roster_of_an_unfit_version_is_refused(three, changes):
+    document = json.loads((three / "roster.json").read_text())
+    with pytest.raises(RosterInvalid, match=r"^version: "):
+        Roster.from_json(json.dumps(document | changes))
 
 
 def test_a_roster_may_name_two_key_holders(three, capsys):

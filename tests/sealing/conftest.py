@@ -11,11 +11,16 @@ import pytest
 from fedtrain.aggregation import engine, gathering
 from fedtrain.contract import (
     IDENTITY_ENV,
+    MESSAGE_ENV,
+    ROOT_ENV,
+    SCRATCH_ENV,
+    TASK_ENV,
     AggregateTask,
     Message,
     ModelRef,
     ParticipantTask,
     Role,
+    encode_task,
     gathered_folder,
     global_folder,
     opening_folder,
@@ -27,6 +32,7 @@ from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.roster import Roster
 from fedtrain.models.choice import weights_of
 from fedtrain.participant.store import Store, Submission
+from fedtrain.sealing import __main__ as key_holder
 from fedtrain.sealing import openings
 
 UID = "0123-4567"
@@ -158,7 +164,7 @@ class SealedFederation:
         )
         return gathering.gather(task, self.root, threads=2)
 
-    def open(
+    def open_task(
         self,
         holder: str,
         seeds: Sequence[str],
@@ -166,20 +172,40 @@ class SealedFederation:
         number: int = 1,
         attempt: int = 1,
         n: int = 1,
-        **changes: Any,
-    ) -> Path:
-        """Let a key holder sum the masks `seeds` of set number `n`; return the sum's folder.
-
-        changes: fields in which the key holder's task differs from the usual one.
-        """
+    ) -> ParticipantTask:
+        """The task for a key holder to sum the masks `seeds` of set number `n`."""
         sealing = {"gathered": gathered_folder(number, n), "seeds": list(seeds)}
         output = opening_folder(holder, number, attempt)
         task = self.task(Role.OPEN, holder, number, attempt, output, model=self.model)
-        task = replace(task, roster=self.roster.fingerprint, sealing=sealing)
-        task = replace(task, **changes)
-        scratch = self.folder / "scratch" / holder
-        openings.open_set(task, self.root, self.identities[holder], scratch)
-        return self.root / output
+        return replace(task, roster=self.roster.fingerprint, sealing=sealing)
+
+    def open(self, holder: str, seeds: Sequence[str], **numbers: int) -> Path:
+        """Let a key holder do its `open_task`, and return the folder with the sum of the masks."""
+        task = self.open_task(holder, seeds, **numbers)
+        records = self.folder / "scratch" / holder / "opened"
+        openings.open_set(task, self.root, self.identities[holder], records)
+        return self.root / task.output
+
+    def ask(self, holder: str, task: ParticipantTask, scratch: str = "") -> tuple[int, Message]:
+        """Run a key holder's program with any task; return its exit code and termination message.
+
+        scratch: the name of the scratch volume; by default the holder's own.
+        """
+        message = self.folder / "message.json"
+        variables = {
+            TASK_ENV: encode_task(task),
+            ROOT_ENV: self.root,
+            IDENTITY_ENV: self.folder / "identities" / holder,
+            SCRATCH_ENV: self.folder / "scratch" / (scratch or holder),
+            MESSAGE_ENV: message,
+        }
+        with self.patch.context() as patch:
+            for name, value in variables.items():
+                patch.setenv(name, str(value))
+            code = key_holder.main()
+        said = Message.decode(message.read_text())
+        assert said is not None
+        return code, said
 
     def publish(
         self, opened: Sequence[tuple[str, int]], *, number: int = 1, n: int = 1, **more: Any

@@ -11,6 +11,7 @@ from fedoperator.sites import keys
 from fedtrain.identity.folder import ParticipantIdentity, written
 from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.roster import Roster
+from tests.nightly import nightly
 
 pytestmark = pytest.mark.processes
 
@@ -37,12 +38,13 @@ def ended(folder, *words):
     return done.returncode, done.stdout + done.stderr
 
 
-@pytest.fixture
-def training(tmp_path):
+@pytest.fixture(params=[2, pytest.param(3, marks=nightly)], ids="{} holders".format)
+def training(request, tmp_path):
     """Write the training's file, its script, an identity for each participant, and a folder for the
     agent of each site. Returns the folder of the training's file."""
     secrets = {name: SecretKey.make(name) for name in (*AT_SITES, HERE)}
-    roster = Roster.of([secret.public for secret in secrets.values()], tuple(secrets))
+    holders = list(secrets)[: request.param]
+    roster = Roster.of([secret.public for secret in secrets.values()], holders)
     (tmp_path / "roster.json").write_text(roster.to_json())
     for name, secret in secrets.items():
         written(ParticipantIdentity(secret, roster), tmp_path / f"{name}.identity")
@@ -57,7 +59,7 @@ def training(tmp_path):
     spec = {
         "rounds": 1,
         "trainer": {"image": "none", "command": ["python", "train.py"]},
-        "privacy": {"roster": roster.fingerprint, "keyHolders": list(secrets)},
+        "privacy": {"roster": roster.fingerprint, "keyHolders": holders},
         "strategy": {"normBound": 1.0},
         "weight": {"by": "Uniform"},
         "quorum": {"minimum": 3, "deadline": "1h"},

@@ -12,7 +12,7 @@ from fedtrain.files.tensorfile import TensorFile
 from fedtrain.identity.folder import ParticipantIdentity
 from fedtrain.sealing import fixedpoint
 from fedtrain.sealing.keystreams import Keystream
-from fedtrain.sealing.masks import UpdateSeal, seeds_of
+from fedtrain.sealing.masks import UpdateSeal, seed_context
 from fedtrain.sealing.openings import UnsignedUpdates
 from tests.sealing.conftest import BOUND, UID, updates
 
@@ -86,7 +86,7 @@ def test_the_exchange_and_one_key_holder_see_only_noise(federation):
         hidden = file.read("w").view(np.uint32)
     seen = [hidden]
     for holder in names:
-        about = seeds_of(UID, 1, names[0], 1)
+        about = seed_context(one.roster, "digits", (UID, 1, names[0], 1))
         secret = one.identities[holder].key.unseal(receipt.seeds[holder], about)
         minus = np.zeros_like(hidden)
         for seed in (secret[:32], secret[32:]):

@@ -189,6 +189,7 @@ def _set(task: AggregateTask, base: Current, standing: CandidateStates, total: s
                 signature=str(claim.signed["signature"]),
                 seeds=claim.boxes,
                 epsilon=claim.epsilon,
+                task=claim.signed["task"],
             )
             for (participant, attempt), claim in claims
         ),

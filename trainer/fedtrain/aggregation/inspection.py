@@ -95,9 +95,9 @@ class Inspected:
     samples, digest and size: the values in the receipt. offsets: the position in bytes of each
     tensor in the update file, in order, so that the file need not be parsed again. length: the
     receipt's learning rate times its norm, see `fedtrain.steps.length`, if the strategy needs the
-    length. signed: from a signed receipt, the signature, the norm bound and the digest of the
-    masks' seeds. boxes: for each key holder, the encrypted seeds of a sealed update's masks.
-    epsilon: the spent privacy budget in the receipt, if the training has a privacy budget.
+    length. signed: from a signed receipt, the signature, the norm bound, and the digests of the
+    task and of the masks' seeds. boxes: for each key holder, the encrypted seeds of a sealed
+    update's masks. epsilon: the spent privacy budget in the receipt, if the training has one.
     """
 
     participant: str
@@ -319,6 +319,7 @@ def _signed(receipt: Receipt) -> dict[str, Any]:
         "seeds": seeds_digest(receipt.seeds),
         "bound": receipt.bound,
         "signature": receipt.signature,
+        "task": receipt.task,
     }
 
 

@@ -308,6 +308,7 @@ def _with_members(folded: Folded, found: UpdateSet, refused: str) -> Folded:
                 "seeds": seeds_digest(member.seeds),
                 "bound": found.bound,
                 "signature": member.signature,
+                "task": member.task,
             },
         )
         for number, member in enumerate(found.members)

@@ -28,7 +28,7 @@ class Accepted:
 
     weight: the update's share n_k / n of all weights. norm: the L2 norm of the update's parameters.
     epsilon: the privacy budget that each of the participant's patients had spent, or None without a
-    budget. seeds, bound, signature: the signed values of the update's receipt, see
+    budget. seeds, bound, task, signature: the signed values of the update's receipt, see
     `fedtrain.identity.statements`, or None if the updates are not signed.
     """
 
@@ -43,6 +43,7 @@ class Accepted:
     seeds: str | None = None
     bound: float | None = None
     signature: str | None = None
+    task: str | None = None
 
     @property
     def receipt(self) -> dict[str, Any]:
@@ -134,7 +135,7 @@ class Manifest:
         return manifest
 
 
-_NEWER = frozenset({"epsilon", "seeds", "bound", "signature", "roster", "previous"})
+_NEWER = frozenset({"epsilon", "seeds", "bound", "signature", "task", "roster", "previous"})
 """Fields of a manifest that the first release does not know and would refuse; `to_json` leaves them
 out if they are None.
 """

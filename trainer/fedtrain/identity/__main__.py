@@ -17,6 +17,11 @@ _TRUST = {
 }
 """Number of key holders → whom a participant trusts by accepting the roster."""
 
+_OLD_VERSION = (
+    "This roster has version 1: a dishonest coordinator can read your update by giving the others "
+    "different tasks. For a new training, ask for a new roster."
+)
+
 
 class KeysRefused(Exception):
     """`fedtrain keys` refuses the user's files or answer; the message says why, in one sentence."""
@@ -101,6 +106,8 @@ def _accept(options: argparse.Namespace, ask: Callable[[str], str]) -> None:
     if roster.holders:
         print(f"{len(roster.holders)} key holders: {', '.join(roster.holders)}")
         print(_TRUST[len(roster.holders)])
+        if not roster.signs_tasks:
+            print(_OLD_VERSION)
     print(f"{len(roster.keys)} participants: {', '.join(roster.keys)}")
     print(f"fingerprint: {spaced(roster.fingerprint)}")
     if options.fingerprint is not None:

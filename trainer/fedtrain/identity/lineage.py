@@ -80,6 +80,8 @@ def _check_signatures(step: LineageStep, roster: Roster) -> None:
         key, text = roster.key_of(entry.participant), Statement.of_accepted(manifest, entry).text()
         if key is None:
             raise Broken(f"{step.file}: {entry.participant} is not in the roster")
+        if roster.signs_tasks and entry.task is None:
+            raise Broken(f"{step.file}: {entry.participant} has not signed its task")
         if entry.signature is None or not key.has_signed(entry.signature, text):
             raise Broken(f"{step.file}: {entry.participant} has not signed its update")
 

@@ -10,12 +10,18 @@ import json
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from functools import cached_property
-from typing import Self
+from typing import Any, Self
 
 from fedtrain.identity.keys import KeyInvalid, PublicKey
 
 HOLDERS = (2, 3)
 """Allowed numbers of key holders. It takes two to open a sum: both of two, or any two of three."""
+
+VERSION = 2
+"""Version of new rosters. From version 2 on, participants also sign the task that they were given.
+
+A roster of version 1 has no field `version`, so its fingerprint stays what it has always been.
+"""
 
 LEAST = 3
 """Smallest value that a roster may have as `minimum`, the number of updates in an opened sum."""
@@ -29,12 +35,14 @@ class RosterInvalid(ValueError):
 class Roster:
     """keys: the participants' public keys in base64, by participant name. holders: names of the key
     holders, or () if updates are not sealed. minimum: smallest number of updates in a sum that a
-    key holder opens.
+    key holder opens. version: see `VERSION`; it is part of the fingerprint, so that nobody can
+    lower it unnoticed.
     """
 
     keys: Mapping[str, str]
     holders: tuple[str, ...] = ()
     minimum: int = LEAST
+    version: int = VERSION
 
     @classmethod
     def of(
@@ -56,14 +64,17 @@ class Roster:
             document = json.loads(text.lstrip("\ufeff"))
             keys = {str(name): str(key) for name, key in document["keys"].items()}
             holders = tuple(str(name) for name in document["holders"])
-            roster = cls(keys=keys, holders=holders, minimum=int(document["minimum"]))
+            minimum, version = int(document["minimum"]), int(document.get("version", 1))
+            roster = cls(keys=keys, holders=holders, minimum=minimum, version=version)
         except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
             raise RosterInvalid("the file is not a roster of `fedtrain keys roster`") from error
         roster.check()
         return roster
 
     def check(self) -> None:
-        """Check the roster's keys, key holders and minimum. Raises RosterInvalid."""
+        """Check the roster's version, keys, key holders and minimum. Raises RosterInvalid."""
+        if not 1 <= self.version <= VERSION:
+            raise RosterInvalid(f"version: {self.version} is not 1 to {VERSION}; update fedtrain")
         try:
             for name, key in self.keys.items():
                 PublicKey.from_base64(name, key)
@@ -73,18 +84,31 @@ class Roster:
             raise RosterInvalid(f"the key holder {twice[0]} is named twice")
         if self.holders and len(self.holders) not in HOLDERS:
             raise RosterInvalid(f"a roster has 2 or 3 key holders, not {len(self.holders)}")
+        if len(self.holders) == 2 and not self.signs_tasks:
+            raise RosterInvalid(f"version: two key holders need {VERSION}; make the roster again")
         if missing := [name for name in self.holders if name not in self.keys]:
             raise RosterInvalid(f"the key holder {missing[0]} has no key in the roster")
         if self.minimum < LEAST:
             raise RosterInvalid(f"minimum: {self.minimum} is too small; use {LEAST} or more")
 
+    @property
+    def signs_tasks(self) -> bool:
+        """Whether the signature of an update must cover the participant's task."""
+        return self.version >= 2
+
+    def _document(self) -> dict[str, Any]:
+        document = asdict(self)
+        if self.version == 1:
+            del document["version"]
+        return document
+
     def to_json(self) -> str:
-        return json.dumps(asdict(self), indent=1, sort_keys=True) + "\n"
+        return json.dumps(self._document(), indent=1, sort_keys=True) + "\n"
 
     @cached_property
     def fingerprint(self) -> str:
         """The roster's fingerprint: 32 hexadecimal digits that people can compare by telephone."""
-        text = json.dumps(asdict(self), separators=(",", ":"), sort_keys=True)
+        text = json.dumps(self._document(), separators=(",", ":"), sort_keys=True)
         return hashlib.sha256(text.encode()).hexdigest()[:32]
 
     def key_of(self, name: str) -> PublicKey | None:

@@ -9,15 +9,17 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 from typing import Self
 
-from fedtrain.contract import Receipt
+from fedtrain.contract import ParticipantTask, Receipt, encode_task
 from fedtrain.files.manifest import Accepted, Manifest
+from fedtrain.files.schema import Schema
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Statement:
     """The values that a participant signs for one update. seeds: digest of the encrypted seeds of
     the masks that hide the update. bound: the norm to which the participant has shortened the
-    update. `seeds` and `bound` are None if the update is not sealed.
+    update. `seeds` and `bound` are None if the update is not sealed. task: see `digest_task`; None
+    for an opening, and under a roster of version 1.
     """
 
     training: str
@@ -30,6 +32,7 @@ class Statement:
     epsilon: float | None
     seeds: str | None
     bound: float | None
+    task: str | None
 
     @classmethod
     def of_receipt(cls, receipt: Receipt) -> Self:
@@ -44,6 +47,7 @@ class Statement:
             epsilon=receipt.epsilon,
             seeds=seeds_digest(receipt.seeds),
             bound=receipt.bound,
+            task=receipt.task,
         )
 
     @classmethod
@@ -59,15 +63,43 @@ class Statement:
             epsilon=entry.epsilon,
             seeds=entry.seeds,
             bound=entry.bound,
+            task=entry.task,
         )
 
     def text(self) -> bytes:
-        return json.dumps(asdict(self), separators=(",", ":"), sort_keys=True).encode()
+        document = asdict(self)
+        if self.task is None:  # signatures under a roster of version 1 do not have this field
+            del document["task"]
+        return _encode(document)
+
+
+def digest_task(task: ParticipantTask, schema: Schema | None = None) -> str:
+    """The digest of everything in a task that all participants of a round have in common.
+
+    A coordinator that could give the others a task on which they learn nothing, such as zero steps,
+    would find one participant's update in the sum (Pasquini et al. 2022, arXiv:2111.07380). So the
+    digest covers every field, including future ones, except those that are known to differ.
+
+    Args:
+        schema: the global model's schema, if the update is sealed. The model's digest does not
+            cover it, yet it decides which values of the updates are added to each other.
+    """
+    document = json.loads(encode_task(task))
+    for name in ("participant", "attempt", "output"):
+        del document[name]
+    if document["adapters"] is not None:
+        document["adapters"].pop("rank", None)
+    return _digest([document, None if schema is None else schema.to_json()])
 
 
 def seeds_digest(seeds: Mapping[str, str] | None) -> str | None:
     """The digest of an update's encrypted seeds, or None if the update is not sealed."""
-    if seeds is None:
-        return None
-    text = json.dumps(dict(seeds), separators=(",", ":"), sort_keys=True)
-    return f"sha256:{hashlib.sha256(text.encode()).hexdigest()}"
+    return None if seeds is None else _digest(dict(seeds))
+
+
+def _digest(document: object) -> str:
+    return f"sha256:{hashlib.sha256(_encode(document)).hexdigest()}"
+
+
+def _encode(document: object) -> bytes:
+    return json.dumps(document, separators=(",", ":"), sort_keys=True).encode()

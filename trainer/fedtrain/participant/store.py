@@ -38,6 +38,7 @@ from fedtrain.files.layout import Array
 from fedtrain.files.manifest import Manifest
 from fedtrain.files.pairs import CONFIG_FILE, unscaled_config
 from fedtrain.files.schema import Schema, TensorSpec
+from fedtrain.identity.statements import digest_task
 from fedtrain.log import say
 from fedtrain.models.adapters import check_frozen
 from fedtrain.models.prefixes import named_as
@@ -252,9 +253,10 @@ class Store:
             if codec is not None:
                 receipt = replace(receipt, codec=codec.document)
             if seal is not None:
+                seal.warn_of_rounding()
                 receipt = replace(receipt, seeds=seal.seeds, bound=seal.bound)
             saving.commit(state if state is not None else State(), kept)
-            return new.commit(self._signed(receipt).to_json())
+            return new.commit(self._signed(receipt, base.schema).to_json())
 
     def _seal(self, schema: Schema, weights: Weights) -> "UpdateSeal | None":
         """Make this update's masks, and the scale that limits the update's norm; collective."""
@@ -278,14 +280,18 @@ class Store:
         Raises ContractError if this participant cannot sign for the task's roster.
         """
         identity = self._identity()
-        if identity is None:
+        if self.task.sealing is None or identity is None:
             return ""
-        identity.check_sealing(self.task.sealing)
-        return "" if self.task.sealing is None else identity.secret(self.task.uid)
+        return identity.secret(self.task.uid)
 
-    def _signed(self, receipt: Receipt) -> Receipt:
+    def _signed(self, receipt: Receipt, schema: Schema) -> Receipt:
         identity = self._identity()
-        return receipt if identity is None else identity.signed(receipt)
+        if identity is None:
+            return receipt
+        if identity.roster.signs_tasks:
+            sealed_schema = None if self.task.sealing is None else schema
+            receipt = replace(receipt, task=digest_task(self.task, sealed_schema))
+        return identity.signed(receipt)
 
     def _identity(self) -> "ParticipantIdentity | None":
         if self.task.roster is None or self.task.role is not Role.TRAIN:
@@ -293,7 +299,9 @@ class Store:
         # Import `folder` only here, because only signed updates need the package `cryptography`.
         from fedtrain.identity import folder
 
-        return folder.of_this_process(self.task.participant, self.task.roster)
+        identity = folder.of_this_process(self.task.participant, self.task.roster)
+        identity.check_sealing(self.task.sealing)
+        return identity
 
     def publish_evaluation(self, submission: Submission) -> str:
         """Publish this participant's metrics for the task's global model."""

@@ -20,12 +20,16 @@ def factor(bound: float, parties: int) -> float:
     return ONE / (bound * parties)
 
 
-def integers(values: Array, by: np.float32, out: Array) -> Array:
-    """Multiply the fp32 `values` in place, round them, and return them as integers in `out`."""
+def quantize(values: Array, by: np.float32) -> tuple[Array, float]:
+    """Scale and round the fp32 `values`, which are overwritten.
+
+    Returns the integers as uint32, and the sum of squares of the rounding errors in their unit.
+    """
     np.multiply(values, by, out=values)
-    np.rint(values, out=values)
-    np.copyto(out.view(np.int32), values, casting="unsafe")
-    return out
+    integers = np.empty(values.size, np.int32)
+    np.rint(values, out=integers, casting="unsafe")
+    np.subtract(values, integers, out=values, dtype=np.float32, casting="unsafe")
+    return integers.view(np.uint32), squares_of(values)
 
 
 def squares_of(values: Array) -> float:

@@ -15,7 +15,8 @@ from fedtrain.files.digest import algorithm_of, new_hash
 class Member:
     """One update in a sealed sum, with the values that the update's participant has signed.
 
-    seeds: for each key holder, the encrypted seeds of the update's masks.
+    seeds: for each key holder, the encrypted seeds of the update's masks. task: digest of the
+    participant's task, or None under a roster of version 1.
     """
 
     participant: str
@@ -25,6 +26,7 @@ class Member:
     signature: str
     seeds: Mapping[str, str]
     epsilon: float | None = None
+    task: str | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -46,7 +48,11 @@ class UpdateSet:
     members: tuple[Member, ...]
 
     def to_json(self) -> str:
-        return json.dumps(asdict(self), indent=1, sort_keys=True) + "\n"
+        document = asdict(self)
+        for member in document["members"]:
+            if member["task"] is None:  # key holders of fedtrain 0.1.0 refuse unknown fields
+                del member["task"]
+        return json.dumps(document, indent=1, sort_keys=True) + "\n"
 
     @classmethod
     def from_json(cls, text: str) -> Self:

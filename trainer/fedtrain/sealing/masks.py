@@ -17,6 +17,9 @@ from fedtrain.ranks.collective import Ranks
 from fedtrain.sealing import fixedpoint
 from fedtrain.sealing.keystreams import PIECE, Keystream, new_seed
 
+LARGE_ERROR = 0.01
+"""Rounding error, relative to the update's norm, above which a participant warns."""
+
 
 class UpdateSeal:
     """The masks of one update. seeds: for each key holder, the encrypted seeds that it knows."""
@@ -27,43 +30,72 @@ class UpdateSeal:
         assert task.sealing is not None, "the task asks for a sealed update"
         self.bound = float(task.sealing["bound"])
         self.schema = fixedpoint.schema_of(schema)
-        self._rank = ranks.rank
+        self._ranks = ranks
         self._factor = fixedpoint.factor(self.bound, len(identity.roster.keys))
         self._places = fixedpoint.places(self.schema)
         # All ranks of a sharded model hide their parts behind the masks of rank 0.
         seeds = ranks.tell({name: new_seed() for name in identity.roster.holders})
         self._masks = [Keystream(seed) for seed in seeds.values()]
-        self.seeds = _boxes(identity.roster, seeds, about(task))
+        context = seed_context(
+            identity.roster, task.training, (task.uid, task.round, task.participant, task.attempt)
+        )
+        self.seeds = _boxes(identity.roster, seeds, context)
         self._scale = np.float32(self._factor)
         self._scratch = np.empty(PIECE, np.uint32)
+        self._norm = 0.0
+        self._error_squares = 0.0
 
     def clip(self, squares: float) -> None:
         """Shorten the update to the norm `bound` if it is longer.
 
         squares: the sum of squares of the update's values.
         """
+        self._norm = min(math.sqrt(squares), self.bound)
         if squares > self.bound**2:
             norm = math.sqrt(squares)
-            if self._rank == 0:
+            if self._ranks.rank == 0:
                 bound = f"strategy.normBound, {self.bound:g}"
                 say(f"the norm of the update is {norm:.3g}; fedtrain shortens it to {bound}")
             self._scale = np.float32(self._factor * self.bound / norm)
 
     def hidden(self, name: str, start: int, values: Array) -> Array:
         """Mask a tensor's fp32 `values` from element `start` on, and overwrite `values`."""
-        result = fixedpoint.integers(values, self._scale, np.empty(values.size, np.uint32))
+        result, error_squares = fixedpoint.quantize(values, self._scale)
+        self._error_squares += error_squares
         for mask in self._masks:
             mask.add_to(result, self._places[name] + start, self._scratch)
         return result.view(np.int32)
 
-
-def about(task: ParticipantTask) -> bytes:
-    """The text that binds encrypted seeds to one update, see `PublicKey.seal`."""
-    return seeds_of(task.uid, task.round, task.participant, task.attempt)
+    def warn_of_rounding(self) -> None:
+        """Log a warning if rounding has changed the masked update noticeably; collective."""
+        error = math.sqrt(sum(self._ranks.gather(self._error_squares))) / self._factor
+        if error > LARGE_ERROR * self._norm and self._ranks.rank == 0:
+            say(
+                f"warning: the sealed update has norm {self._norm:.3g} and a rounding error of "
+                f"{error:.3g}, because strategy.normBound, {self.bound:g}, is too large for it; "
+                "start a training with a smaller bound"
+            )
 
 
 def seeds_of(training: str, round_number: int, participant: str, attempt: int) -> bytes:
+    """The text that binds encrypted seeds to one update. training: the training's UID."""
     return json.dumps(["fedtrain seeds", training, round_number, participant, attempt]).encode()
+
+
+def seed_context(roster: Roster, name: str, update: tuple[str, int, str, int]) -> bytes:
+    """The text without which a key holder cannot decrypt an update's seeds, see `PublicKey.seal`.
+
+    At a site, the training's name selects the consent, and so the identity and the scratch volume
+    with the record of opened sets. Binding the seeds to name and roster keeps a coordinator from
+    having the same updates opened again under another consent.
+
+    Args:
+        name: the training's name.
+        update: the arguments of `seeds_of`.
+    """
+    if roster.version == 1:
+        return seeds_of(*update)
+    return seeds_of(*update) + json.dumps([name, roster.fingerprint]).encode()
 
 
 def known_to(holder: str, holders: tuple[str, ...]) -> tuple[str, ...]:

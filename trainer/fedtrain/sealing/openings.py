@@ -3,6 +3,11 @@
 A key holder opens the sum of only one set of updates in each round. If two sets differed by one
 participant, the difference of the two sums would be the update of that participant. So the key
 holder writes the digest of the round's set to its scratch volume before it publishes anything.
+
+Nothing in the task or on the exchange is trusted. The record is named after the training's UID and
+the round, to which the participants have bound their encrypted seeds, so a set that would get
+another record cannot be decrypted. Opening the recorded set again, in another attempt or with
+another schema, only repeats the sum of the same keystreams.
 """
 
 import contextlib
@@ -36,7 +41,7 @@ from fedtrain.identity.statements import Statement, seeds_digest
 from fedtrain.sealing import fixedpoint
 from fedtrain.sealing.gathered import Member, UpdateSet, digest_of
 from fedtrain.sealing.keystreams import PIECE, SEED_BYTES, Keystream
-from fedtrain.sealing.masks import known_to, seeds_of
+from fedtrain.sealing.masks import known_to, seed_context
 
 
 class UnsignedUpdates(FedtrainError):
@@ -59,8 +64,8 @@ def open_set(
     """Publish the sum of the masks that the task names, and return the receipt.
 
     remembered: folder on the scratch volume for the digests of opened sets. Raises ContractError
-    (TooFewUpdates, SetInvalid, SetChanged) if this key holder may not open the set, and
-    UnsignedUpdates if a signature or seed is invalid. Raises TryAgain if a file cannot be read.
+    (TooFewUpdates, SetInvalid, TasksDiffer, SetChanged) if this key holder may not open the set,
+    UnsignedUpdates if a signature or seed is invalid, and TryAgain if a file cannot be read.
     """
     assert task.sealing is not None, "a task to open names the set"
     assert task.model is not None, "a task to open names the global model"
@@ -73,7 +78,8 @@ def open_set(
     found = _checked(task, identity, text)
     digest = digest_of(text, found.base)
     masks = _masks(task, identity, found)
-    _remember(remembered / f"{task.uid}-{task.round}", digest)
+    # Not `task.round`: 1.0 and true equal the set's round 1, but would name other records.
+    _remember(remembered / f"{found.training}-{found.round}", digest)
     with publication.Publication(root / task.output, label=OPENING_LABEL) as new:
         layout, algorithm = schema.layout(), algorithm_of(found.base)
         with TensorWriter(new.path / UPDATE_FILE, layout, algorithm=algorithm) as file:
@@ -113,11 +119,25 @@ def _checked(task: ParticipantTask, identity: ParticipantIdentity, text: str) ->
     unsigned = [one.participant for one in found.members if not _has_signed(found, one, roster)]
     if unsigned:
         raise UnsignedUpdates(unsigned)
+    _check_same_task(found)
     return found
 
 
-def _has_signed(found: UpdateSet, member: Member, roster: Roster) -> bool:
-    statement = Statement(
+def _check_same_task(found: UpdateSet) -> None:
+    """Raise ContractError (TasksDiffer) unless all participants have signed the same task."""
+    groups: dict[str | None, list[str]] = {}
+    for member in found.members:
+        groups.setdefault(member.task, []).append(member.participant)
+    if len(groups) > 1:
+        *others, usual = sorted(groups.values(), key=len)
+        names = ", ".join(sorted(name for group in others for name in group))
+        sentence = f"{names} signed another task than {usual[0]}"
+        raise ContractError("TasksDiffer", f"{sentence}, so the sum could reveal a single update")
+
+
+def build_statement(found: UpdateSet, member: Member) -> Statement:
+    """The statement that a member of the set must have signed."""
+    return Statement(
         training=found.training,
         round=found.round,
         participant=member.participant,
@@ -128,9 +148,15 @@ def _has_signed(found: UpdateSet, member: Member, roster: Roster) -> bool:
         epsilon=member.epsilon,
         seeds=seeds_digest(member.seeds),
         bound=found.bound,
+        task=member.task,
     )
-    key = roster.key_of(member.participant)
-    return key is not None and key.has_signed(member.signature, statement.text())
+
+
+def _has_signed(found: UpdateSet, member: Member, roster: Roster) -> bool:
+    if roster.signs_tasks and member.task is None:
+        return False
+    key, text = roster.key_of(member.participant), build_statement(found, member).text()
+    return key is not None and key.has_signed(member.signature, text)
 
 
 def _remember(file: Path, digest: str) -> None:
@@ -138,9 +164,9 @@ def _remember(file: Path, digest: str) -> None:
 
     Raises ContractError (SetChanged) if the key holder has opened another set in this round.
     """
-    publication.make_folder(file.parent)
     unfinished = file.with_name(f".{file.name}-{uuid.uuid4().hex}")
     try:
+        publication.make_folder(file.parent)
         if not file.exists():
             with open(unfinished, "x") as new:
                 new.write(digest)
@@ -149,7 +175,9 @@ def _remember(file: Path, digest: str) -> None:
             with contextlib.suppress(FileExistsError):  # another pod wrote the digest first
                 os.link(unfinished, file)
             unfinished.unlink()
-            publication.sync_folder(file.parent)
+        # Flush even if the record exists, because its writer may have been killed before it could.
+        publication.sync_folder(file.parent)
+        publication.sync_folder(file.parent.parent)
         first = file.read_text()
     except OSError as error:
         sentence = f"the scratch volume cannot keep the set: {error.strerror}"
@@ -168,15 +196,20 @@ def _masks(
     """
     assert task.sealing is not None, "checked above"
     known = known_to(task.participant, identity.roster.holders)
+    if not known:
+        raise ContractError("BadTask", f"{task.participant} is not a key holder in the roster")
     if hidden := sorted({*task.sealing["seeds"]} - {*known}):
         sentence = f"{task.participant} must not know the masks of {hidden[0]}"
         raise ContractError("BadTask", sentence)
     masks, unreadable = [], []
     for member in found.members:
-        text = seeds_of(found.training, found.round, member.participant, member.attempt)
+        update = found.training, found.round, member.participant, member.attempt
+        context = seed_context(identity.roster, task.training, update)
         try:
-            secret = identity.key.unseal(member.seeds.get(task.participant, ""), text)
+            secret = identity.key.unseal(member.seeds.get(task.participant, ""), context)
         except KeyInvalid:
+            secret = b""
+        if len(secret) != SEED_BYTES * len(known):
             unreadable.append(member.participant)
             continue
         for at, name in enumerate(known):
