@@ -102,8 +102,16 @@ def read(name: str, document: dict[str, Any]) -> tuple[Consent, list[Problem]]:
     try:
         status = ConsentStatus.model_validate(document.get("status") or {})
     except pydantic.ValidationError:  # another version wrote the status; the agent replaces it
-        status = ConsentStatus()
+        status = ConsentStatus(sent=_read_sent(document["status"]))
     return Consent(name=name, spec=spec, status=status), []
+
+
+def _read_sent(status: Any) -> Sent:
+    """The counters of a status whose other fields cannot be read."""
+    try:
+        return Sent.model_validate(status["sent"])
+    except (pydantic.ValidationError, KeyError, TypeError):
+        return Sent()
 
 
 def name_for(offer: Offer) -> str:

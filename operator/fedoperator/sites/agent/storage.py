@@ -143,8 +143,9 @@ def _remove_training(folder: Folder, training: Path) -> None:
     """
     for log in folder.logs.glob(f"{training.name[-8:]}*"):
         log.unlink()
-    for scratch in folder.root.glob("scratch/*"):
-        for participant in nofollow.list_folder(scratch, scratch / training.name):
+    scratch = folder.root / "scratch"
+    for home in nofollow.list_folder(scratch, scratch):
+        for participant in nofollow.list_folder(scratch, home / training.name):
             nofollow.remove(scratch, participant / "midround")
     nofollow.remove(folder.exchange, training)
 
