@@ -45,7 +45,9 @@ SCRATCH_ENV = "FEDTRAIN_SCRATCH"
 """The participant's scratch folder; the folder outlives the pods if it is on a volume claim."""
 
 LEDGER_ENV = "FEDTRAIN_LEDGER"
-"""Folder with the privacy ledger of a site, which the owner of the data chooses."""
+"""At a site: the participant's folder in the site's privacy ledger, which the owner of the data
+chooses. If it is not set, the ledger is in FEDTRAIN_SCRATCH.
+"""
 
 BASE_ENV = "FEDTRAIN_BASE"
 """Path of the read-only folder with the frozen base model; set if `spec.model.base` is set."""

@@ -44,6 +44,8 @@ class Workload:
     stays: bool = False
     carrier: str | None = None
     site: str | None = None
+    ledger: str | None = None
+    """At a cluster site: the participant's privacy ledger, as a folder of the exchange claim."""
 
     @property
     def name(self) -> str:
