@@ -25,6 +25,7 @@ from typing import Any
 from fedtrain.contract import Exit, ParticipantTask
 from fedtrain.errors import ContractError
 from fedtrain.files import publication
+from fedtrain.identity.statements import digest_task
 from fedtrain.log import say
 from fedtrain.participant import seeds
 from fedtrain.participant.sigterm import Sigterm
@@ -253,6 +254,9 @@ def of(
     short = digest.partition(":")[2][:16] or "none"
     folder = memory.home(task) / "midround" / f"{task.round}-{short}" if memory.lasting() else None
     about = {"uid": task.uid, "round": task.round, "participant": task.participant, "base": digest}
+    if task.sealing is not None:
+        # The participant signs its task, so no part of the update may come from another one.
+        about["task"] = digest_task(task)
     return Midround(
         task=task,
         model=model,
