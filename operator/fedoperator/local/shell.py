@@ -23,6 +23,7 @@ from fedoperator.local.tracking import TrackerProcess
 from fedoperator.rounds.decide import decide
 from fedoperator.rounds.observed import Failure
 from fedoperator.rounds.plan import Plan
+from fedtrain.contract import Role
 
 AGAIN = "run the same command again to go on"
 _BREATH = 0.01
@@ -118,8 +119,8 @@ class Shell:
         """Number of the round before which all FederatedRounds are deleted."""
         self._blocked_since: float | None = None
         self._has_tried = False
-        """Whether this run has created a workload; failures of an earlier run do not end this
-        run."""
+        """Whether this run has created a workload other than the preparation or the hub; failures
+        of an earlier run do not end this run."""
 
     def run(self, options: Options, signals: Signals) -> int:
         """Run until the training is over or cannot continue, or until a signal asks to stop.
@@ -184,7 +185,7 @@ class Shell:
                 self._report.event(event)
         for workload in plan.create:
             self._children.create(workload)
-            self._has_tried = True
+            self._has_tried |= workload.identity.role is not Role.PREPARE
         self._children.hand(plan)
         for child in plan.delete:
             self._children.delete(child)
