@@ -302,3 +302,24 @@ async def test_a_gateway_without_its_role_answers_503_until_it_has_the_role(stag
     role = await stage.api.request("GET", path) | {"rules": role["rules"]}
     await stage.api.request("PUT", path, role)
     await until(lambda: answers(200))
+
+
+async def test_the_site_shows_when_a_second_agent_was_refused(gateway):
+    def ask(agent: str, after: str = "") -> Any:
+        return gateway.ask(
+            "north", "GET", f"offers?after={after}", headers={keys.AGENT_HEADER: agent}
+        )
+
+    async def is_up() -> bool:
+        return gateway.work("north") is not None
+
+    await until(is_up, 90)
+    mark = ask("first").json["mark"]
+    second = asyncio.get_running_loop().run_in_executor(None, ask, "second")
+    ask("first", ask("first", mark).json["mark"])
+    assert (await second).status == 423
+
+    async def is_shown() -> bool:
+        return bool((await gateway.site("north")).get("secondAgent"))
+
+    await until(is_shown)

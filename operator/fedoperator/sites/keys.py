@@ -15,6 +15,9 @@ from fedoperator.api.base import NAME_LIMIT, NAME_PATTERN
 KEY_PATTERN = "[A-Za-z0-9_-]{32,128}"
 """A key: letters, digits, - and _."""
 
+AGENT_HEADER = "Fedtrain-Agent-Id"
+"""Header with a random id of the agent's start, which tells two agents with one key apart."""
+
 
 def new_key() -> str:
     """A new key with 256 random bits."""

@@ -70,7 +70,8 @@ async def serve(settings: GatewaySettings) -> None:
             lambda runner: web.TCPSite(
                 runner, settings.host, settings.port, backlog=serving.BACKLOG
             ),
-            *(works.follow(), watch(), gateway.watch(), presence.keep(works, gateway.heard)),
+            *(works.follow(), watch(), gateway.watch()),
+            presence.keep(works, gateway.heard, gateway.seats),
         )
     finally:
         await pages.cleanup()

@@ -28,8 +28,8 @@ MOST_FILES = 40
 """Maximum number of files in an output."""
 
 MOST_FOLDERS = 4
-"""Maximum number of temporary folders for the output of one task. Two agents may send the same
-output at the same time."""
+"""Maximum number of temporary folders for the output of one task. An agent asks for a new one if
+it has not received the name of the last."""
 
 _LABELS: Mapping[Role, str] = {
     Role.EVALUATE: contract.EVALUATION_LABEL,

@@ -4,13 +4,14 @@ import asyncio
 import logging
 import math
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
 
 from fedoperator import errors
 from fedoperator.api.site import SiteStatus
 from fedoperator.sites.gateway.jobs import JobWorks
 from fedoperator.sites.gateway.silence import Heard
+from fedoperator.sites.gateway.twins import Seat
 from fedoperator.sites.gateway.works import SiteWork
 
 LOOK = 5.0
@@ -36,7 +37,8 @@ def site_status(old: SiteStatus, is_there: bool | None, agent: str, work: str) -
     state = "Connected" if is_there else "Away"
     now = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
     since = old.since if old.state == state else now
-    return SiteStatus(state=state, since=since, agent=agent or old.agent, work=work)
+    changes = {"state": state, "since": since, "agent": agent or old.agent, "work": work}
+    return old.model_copy(update=changes)
 
 
 def tasks(works: Iterable[SiteWork]) -> str:
@@ -47,7 +49,7 @@ def tasks(works: Iterable[SiteWork]) -> str:
     return text if len(text) <= _LONGEST else f"{text[: _LONGEST - 3]}..."
 
 
-async def keep(works: JobWorks, heard: Heard) -> None:
+async def keep(works: JobWorks, heard: Heard, seats: Mapping[str, Seat]) -> None:
     """Write the status of each FederatedSite after a change, until the task is cancelled."""
     written: dict[str, float] = {}
     while True:
@@ -56,7 +58,9 @@ async def keep(works: JobWorks, heard: Heard) -> None:
             old = SiteStatus.model_validate(site.get("status") or {})
             work = tasks(works.listed().get(name, {}).values())
             new = site_status(old, heard.is_there(name), heard.agents.get(name, ""), work)
-            is_urgent = (new.state, new.agent) != (old.state, old.agent)
+            if name in seats and seats[name].refused:
+                new = new.model_copy(update={"second_agent": seats[name].refused})
+            is_urgent = new.model_copy(update={"work": old.work}) != old
             is_due = time.monotonic() - written.get(name, -math.inf) >= RARELY
             if new == old or not (is_urgent or is_due):
                 continue

@@ -7,7 +7,8 @@
     PUT  /v1/offers/ID/output/FILE  stores a piece of the output; a receipt publishes the output.
 
 Every request has the site's key in the header `Authorization`; see `fedoperator.sites.keys`. A site
-sees only its own work, and cannot find out whether other sites have work.
+sees only its own work, and cannot find out whether other sites have work. The header
+`Fedtrain-Agent-Id` tells two agents with one key apart; see `twins`.
 """
 
 import asyncio
@@ -15,8 +16,9 @@ import contextlib
 import hashlib
 import json
 import logging
-from collections.abc import Awaitable, Callable, Mapping
-from datetime import timedelta
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -32,6 +34,7 @@ from fedoperator.sites.gateway.models import model_of
 from fedoperator.sites.gateway.refusals import RequestRefused, as_json
 from fedoperator.sites.gateway.silence import SILENCE, Heard
 from fedoperator.sites.gateway.transfer import Transfer
+from fedoperator.sites.gateway.twins import Seat
 from fedoperator.sites.gateway.works import SiteWork, Works, found, report
 
 PATIENCE = 25.0
@@ -53,8 +56,8 @@ class Gateway:
         self._exchange = exchange
         self._silence = silence
         self.heard = Heard(silence)
-        self._waits: set[asyncio.Timeout] = set()
-        self._ends = False
+        self.seats: defaultdict[str, Seat] = defaultdict(Seat)
+        self._ends = asyncio.Event()
 
     def application(self) -> web.Application:
         transfer = Transfer(self._works, self._exchange)
@@ -78,10 +81,7 @@ class Gateway:
         Each connection closes after its present request. The site's next request waits at the
         listening socket until the next gateway runs.
         """
-        self._ends = True
-        for wait in self._waits:
-            if not wait.expired():
-                wait.reschedule(0)
+        self._ends.set()
         if requests := self.heard.requests():
             await asyncio.wait(requests, timeout=grace)
 
@@ -107,21 +107,34 @@ class Gateway:
             if site is None:
                 sentence = "the coordinator does not know this key; add it to the FederatedSite"
                 raise RequestRefused(401, "KeyUnknown", sentence)
+            await self._admit(request, site)
             await self._hear(request, site)
             return await handler(request, site)
 
         return answer
 
     async def _prepare(self, _: web.Request, response: web.StreamResponse) -> None:
-        if self._ends:
+        if self._ends.is_set():
             response.force_close()
             response.headers["Connection"] = "close"  # `force_close` comes too late to set it
+
+    async def _admit(self, request: web.Request, site: str) -> None:
+        """Refuse a site's second agent, and tell the coordinator and the first agent about it.
+        Agents of version 0.1.0 send no id, and are always admitted."""
+        agent, seat = _agent_of(request), self.seats[site]
+        if not agent or await seat.admit(agent):
+            return
+        if _is_open(request):  # otherwise this is a late request of an agent that has ended
+            seat.report(datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ"))
+            _log.warning("%s: refused a second agent with this site's key; ask its owner", site)
+        raise RequestRefused(423, "SecondAgent", f"another agent is connected as {site}")
 
     async def _hear(self, request: web.Request, site: str) -> None:
         """Note that the site is connected, and restore the progress of its work if the site was
         away."""
         agent = visible.line(request.headers.get("Fedtrain-Agent", "unknown")[:40])
-        if self.heard.begin(site, agent):
+        is_other_version = self.heard.agents.get(site) != agent
+        if self.heard.begin(site, agent) or is_other_version:
             _log.info("%s has connected; its agent has version %s", site, agent)
         for work in self._works.listed().get(site, {}).values():
             if work.progress.reason == AWAY:
@@ -132,15 +145,23 @@ class Gateway:
     async def _list(self, request: web.Request, site: str) -> web.StreamResponse:
         """Answer with all work of the site. If the site knows all its work already, first wait for
         a change."""
-        change = self._works.change(site)
-        answer = await self._offered(site)
-        if answer["mark"] == request.query.get("after") and not self._ends:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(PATIENCE) as wait:
-                    self._waits.add(wait)
-                    await change.wait()
-            self._waits.discard(wait)
-            answer = await self._offered(site)
+        agent, seat = _agent_of(request), self.seats[site]
+        # An agent returns the mark unread, so the mark can also carry the nonce of a challenge.
+        known, _, nonce = request.query.get("after", "").partition(".")
+        if agent:
+            seat.confirm(nonce)
+            seat.polls += 1
+        else:
+            seat = Seat()
+        poll, events = seat.polls, (self._works.change(site), seat.news, self._ends)
+        answer = _with_refusal(await self._offered(site), seat)
+        if answer["mark"] == known and not seat.nonce:
+            await _wait_for_any(events, PATIENCE)
+            answer = _with_refusal(await self._offered(site), seat)
+        if agent and not _is_open(request):
+            seat.leave(agent, poll)
+        if seat.nonce and agent == seat.agent:
+            answer["mark"] += f".{seat.nonce}"
         return web.json_response(answer)
 
     async def _offered(self, site: str) -> dict[str, Any]:
@@ -157,6 +178,30 @@ class Gateway:
             raise RequestRefused(400, "ProgressInvalid", str(error)[:300]) from error
         await report(self._works, work, progress)
         return web.Response(status=204)
+
+
+def _agent_of(request: web.Request) -> str:
+    return request.headers.get(keys.AGENT_HEADER, "")[:64]
+
+
+def _is_open(request: web.Request) -> bool:
+    return request.transport is not None and not request.transport.is_closing()
+
+
+async def _wait_for_any(events: Iterable[asyncio.Event], seconds: float) -> None:
+    waits = [asyncio.create_task(event.wait()) for event in events]
+    try:
+        await asyncio.wait(waits, timeout=seconds, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        for wait in waits:
+            wait.cancel()
+
+
+def _with_refusal(answer: dict[str, Any], seat: Seat) -> dict[str, Any]:
+    """Add to an answer when a second agent was refused, if one was."""
+    if not seat.refused:
+        return answer
+    return {**answer, "mark": f"{answer['mark']}-{seat.refused}", "secondAgent": seat.refused}
 
 
 def _answer(works: Mapping[str, SiteWork], exchange: Path) -> dict[str, Any]:
