@@ -10,7 +10,7 @@ import re
 import socket
 import socketserver
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, BinaryIO, Self
 
 
@@ -102,6 +102,20 @@ class Noise(Relay):
                 return data
             self.changes += 1
         return data[:-1] + bytes([data[-1] ^ 1])
+
+
+class Recorder(Relay):
+    """Records all bytes that the agent sends. on_data: called before each block is passed on."""
+
+    def __init__(self, gateway: int, on_data: Callable[[bytes], object] = len) -> None:
+        super().__init__(gateway)
+        self.recorded = bytearray()
+        self._on_data = on_data
+
+    def carried(self, data: bytes) -> bytes:
+        self._on_data(data)
+        self.recorded += data
+        return data
 
 
 class Proxy(Relay):

@@ -63,6 +63,8 @@ class Agent:
     coordinator: Coordinator
     home: Path
     started: list[subprocess.Popen[bytes]] = field(default_factory=list)
+    url: str = ""
+    """The address of a relay to the gateway, if the agent uses one."""
 
     def __post_init__(self) -> None:
         (self.home / "scripts").mkdir(parents=True)
@@ -82,7 +84,8 @@ class Agent:
         answer questions there.
         """
         scripts = str(self.home / "scripts")
-        command = [sys.executable, "-m", "fedoperator.cli", "site", "run", self.coordinator.url]
+        command = [sys.executable, "-m", "fedoperator.cli", "site", "run"]
+        command.append(self.url or self.coordinator.url)
         command += ["--name=north", f"--scripts={scripts}", f"--out={self.out}", *options]
         with (self.home / "said").open("a") as output:
             process = subprocess.Popen(
@@ -356,3 +359,26 @@ def test_on_a_terminal_the_agent_asks_and_saves_the_answer(agent: Agent) -> None
     assert over(agent, offer).state == "Succeeded"
     os.close(ours)
     os.close(theirs)
+
+
+def test_a_refusal_ends_work_whose_offer_the_coordinator_has_made_unreadable(agent: Agent) -> None:
+    offer = agent.coordinator.offer("north", agent.coordinator.model())
+    agent.start("--yes", SLEEP="600")
+    until(lambda: agent.processes, 30)
+    agent.coordinator.kill()
+    answer = json.dumps({"mark": "1", "work": {offer.id: {"offer": {"version": 99}}}}).encode()
+
+    def answer_as_a_dishonest_gateway() -> bool:
+        if select.select([agent.coordinator.listening], [], [], 1)[0]:
+            with agent.coordinator.listening.accept()[0] as connection:
+                connection.settimeout(30)
+                connection.recv(65536)
+                connection.sendall(b"HTTP/1.0 200 OK\r\n\r\n" + answer)
+        return "refuses the work" in agent.said
+
+    try:
+        until(answer_as_a_dishonest_gateway, 30)
+        consent(agent, "--refuse")
+        until(lambda: not agent.processes, 30)
+    finally:
+        agent.coordinator.start()

@@ -9,6 +9,7 @@ import pytest
 
 from fedoperator.sites.agent import download, upload
 from fedoperator.sites.agent.client import Client
+from fedoperator.sites.agent.output import Output
 from tests.sites.nginx import NGINX, nginx
 from tests.support.coordinator import coordinating, receipt_of, until
 
@@ -38,9 +39,9 @@ def test_a_model_and_an_update_pass_nginx(tmp_path: Path) -> None:
         update.mkdir()
         (update / "update.safetensors").write_bytes(os.urandom(40 * MIB))
         receipt, memory = receipt_of(offer, 40 * MIB), tmp_path / "sent.json"
-        sent = client.run(
-            lambda: upload.sent(client, offer.id, update, "receipt.json", receipt, memory)
-        )
+        (update / "receipt.json").write_text(receipt)
+        output = Output.read(tmp_path, update, offer, None)
+        sent = client.run(lambda: upload.sent(client, offer.id, output, memory))
         assert sent.result(60) == receipt
         arrived = coordinator.root / offer.task.output / "update.safetensors"
         assert arrived.read_bytes() == (update / "update.safetensors").read_bytes()

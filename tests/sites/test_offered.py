@@ -7,7 +7,7 @@ import pytest
 
 from fedoperator.objects.remote import Offer
 from fedoperator.rounds.observed import Trouble
-from fedoperator.sites.agent import offered, transfers
+from fedoperator.sites.agent import offered, output
 from fedtrain.contract import Receipt
 from tests.sites.test_storage import training
 
@@ -87,6 +87,6 @@ def test_metrics_that_the_owner_does_not_name_are_removed_from_a_receipt() -> No
         metrics={"loss": 0.5, "ages": 63.0},
         before={"loss": 0.7, "ages": 64.0},
     )
-    text = transfers.without_private_metrics(receipt.to_json(), ["loss"])
+    text = output.filter_metrics(receipt.to_json(), ["loss"])
     assert Receipt.from_json(text) == replace(receipt, metrics={"loss": 0.5}, before={"loss": 0.7})
-    assert transfers.without_private_metrics(receipt.to_json(), None) == receipt.to_json()
+    assert output.filter_metrics(receipt.to_json(), None) == receipt.to_json()

@@ -222,8 +222,36 @@ def test_an_output_that_the_gateway_refuses_fails_the_attempt() -> None:
 def test_a_model_that_cannot_be_fetched_is_tried_again_and_the_gateway_hears_why() -> None:
     site = Site(trouble=Trouble(reason="SiteFull", message="no space is left"))
     assert site.next() == NextStep(
-        action=Action.FETCH, progress=Progress(reason="SiteFull", message="no space is left")
+        action=Action.FETCH, progress=Progress(reason="SiteFull", message=steps.DETAILS)
     )
+
+
+@pytest.mark.parametrize("reason", ["ModelDamaged", "SiteDiskFailed", "ProxyRefuses", "Other"])
+@pytest.mark.parametrize("state", [None, *ChildState])
+@pytest.mark.parametrize("has_model", [False, True])
+def test_no_report_has_the_text_of_an_error(
+    reason: str, state: ChildState | None, has_model: bool
+) -> None:
+    trouble = Trouble(reason=reason, message="/srv/patients/ada")
+    child = None if state is None else replace(CHILD, state=state, trouble=trouble)
+    work = WorkState(offered=OfferedWork(), has_model=has_model, child=child, trouble=trouble)
+    assert "patients" not in repr(next_step(work).progress)
+
+
+@pytest.mark.parametrize(
+    ("role", "result"), [(Role.OPEN, {"unsigned": ["ada"]}), (Role.TRAIN, None)]
+)
+def test_only_a_key_holder_reports_names_when_it_fails(role: Role, result: object) -> None:
+    child = replace(
+        CHILD,
+        identity=Identity(role, 3, "north", 1),
+        state=ChildState.FAILED,
+        failure=Failure.VERDICTS,
+        result={"unsigned": ["ada"], "more": "text"},
+    )
+    progress = next_step(WorkState(offered=OfferedWork(), child=child)).progress
+    assert progress is not None
+    assert progress.result == result
 
 
 def test_an_unfit_offer_waits_with_the_reason() -> None:

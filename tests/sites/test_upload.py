@@ -5,6 +5,7 @@ import os
 import resource
 import threading
 from concurrent.futures import Future
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,7 @@ import pytest
 from fedoperator.sites.agent import upload
 from fedoperator.sites.agent.client import Client
 from fedoperator.sites.agent.errors import AgentStops, GatewayRefuses, KeyRefused
+from fedoperator.sites.agent.output import Output
 from fedoperator.sites.pieces import PIECE_BYTES
 from tests.sites.relay import Noise, Proxy, Relay
 from tests.support.coordinator import Coordinator, receipt_of, until
@@ -51,10 +53,9 @@ class Update:
 
     def begin(self, client: Client) -> Future[str]:
         """Begin to send the update as the agent does; the future has the gateway's receipt."""
-        name = "receipt.json"
-        return client.run(
-            lambda: upload.sent(client, self.offer.id, self.folder, name, self.receipt, self.memory)
-        )
+        output = Output.read(self.folder.parent, self.folder, self.offer, None)
+        output = replace(output, receipt=self.receipt)
+        return client.run(lambda: upload.sent(client, self.offer.id, output, self.memory))
 
     def send(self, client: Client) -> str:
         """Send the update, and return the receipt that the gateway keeps."""
@@ -77,7 +78,7 @@ def test_an_update_of_several_pieces_arrives(coordinator: Coordinator, tmp_path:
     update.arrives(update.client())
 
 
-def test_a_second_agent_gets_the_receipt_that_counts(
+def test_a_second_upload_gets_the_receipt_that_counts(
     coordinator: Coordinator, tmp_path: Path
 ) -> None:
     update = Update(coordinator, tmp_path, 1000)

@@ -14,6 +14,8 @@ from fedoperator.rounds import observed
 from fedoperator.rounds.observed import Child, ChildState, Identity, Trouble
 from fedtrain.contract import Exit, Message, Role
 
+_MESSAGE_LIMIT = 2**20
+
 
 def over(child: Child, code: int, path: Path, log: str, sentence: str = "") -> Child:
     """The state of a workload after its processes have ended, with the result or the failure.
@@ -88,7 +90,8 @@ def read(name: str, home: Folder) -> Child | None:
 
 def _message(path: Path) -> Message | None:
     try:
-        return Message.decode(path.read_text(errors="replace"))
+        with folder.opened(path) as file:  # the script may have left a FIFO, which would block
+            return Message.decode(file.read(_MESSAGE_LIMIT).decode(errors="replace"))
     except OSError:
         return None
 

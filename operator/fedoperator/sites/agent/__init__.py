@@ -9,6 +9,8 @@ fedoperator.sites.agent`). The agents on a machine and on a cluster share these 
     `offered`         reads the gateway's list of work for the site.
     `workloads`       describes the processes or pods for work that the owner of the data allows.
     `storage`         names the folders for models and outputs, and deletes old ones.
+    `nofollow`        reads, moves and deletes files without following a script's links.
+    `output`          selects what leaves the site of a finished task.
     `lines`           describes the state of the work in sentences for the owner of the data.
     `terminal`        prints the agent's messages, except while the owner answers a question.
 

@@ -2,12 +2,19 @@
 proxies."""
 
 import json
+import re
 from datetime import datetime
 from typing import Any
 
 import urllib3
 
-from fedoperator.sites.agent.errors import GatewayAway, GatewayError, GatewayRefuses, KeyRefused
+from fedoperator.sites.agent.errors import (
+    GatewayAway,
+    GatewayError,
+    GatewayRefuses,
+    KeyRefused,
+    SecondAgent,
+)
 
 Response = urllib3.BaseHTTPResponse
 
@@ -40,12 +47,17 @@ def refusal(response: Response, address: str, heard: datetime | None) -> Gateway
     try:
         document = read_json(response)
         reason, sentence = str(document["reason"]), str(document["message"])
+        if not re.fullmatch("[A-Z][A-Za-z0-9]{0,79}", reason):
+            # The agent reports the reason to the coordinator, so it must not be a proxy's text.
+            raise ValueError(reason)
     except (ValueError, TypeError, KeyError):
         if not 400 <= status < 500 or status in _NOT_THE_GATEWAY:
             return GatewayAway(address, said, heard)
         reason, sentence = "ProxyRefuses", f"a proxy before {address} {said}"
     if status == 401:
         return KeyRefused(f"{address} refuses the site's key: {sentence}")
+    if reason == SecondAgent.reason:
+        return SecondAgent(f"{address} refuses this agent: {sentence}")
     if status == 503:
         return GatewayAway(address, f"is not ready: {sentence}", heard)
     return GatewayRefuses(status, reason, sentence)

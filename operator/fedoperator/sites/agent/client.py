@@ -5,6 +5,7 @@ A request fails if no byte arrives for 60 s; it has no other time limit.
 
 import contextlib
 import copy
+import secrets
 import ssl
 import threading
 import time
@@ -25,6 +26,9 @@ from fedtrain import contract
 
 T = TypeVar("T")
 
+_AGENT_ID = secrets.token_hex(16)
+"""Identifies this start of the agent. It is never stored, because a copied folder would copy it."""
+
 
 class Client:
     """Makes the requests of one site's agent to the gateway. Any number of threads may share a
@@ -44,6 +48,7 @@ class Client:
         self._headers = {
             "Authorization": keys.header_of(site, key),
             "Fedtrain-Agent": contract.VERSION,
+            keys.AGENT_HEADER: _AGENT_ID,
             "User-Agent": f"fedtrain/{contract.VERSION}",
         }
         self.pace = Pace()

@@ -50,6 +50,10 @@ class KeyRefused(Unanswered):
     """The gateway does not know the site's key."""
 
 
+class SecondAgent(GatewayError):
+    """Another agent with the site's key is connected to the gateway."""
+
+
 class GatewayRefuses(GatewayError):
     """The gateway, or a proxy before it, refuses one request, but may accept others.
 

@@ -5,14 +5,13 @@ threads of the client. The agent's state is in files or in the cluster's objects
 agent can continue from there.
 """
 
-import contextlib
 import functools
 import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from typing import TypeVar
+from typing import NoReturn, TypeVar
 
 from fedoperator import errors
 from fedoperator.local import visible
@@ -21,13 +20,20 @@ from fedoperator.local.signals import Signals
 from fedoperator.objects.remote import Offer, Progress
 from fedoperator.report import markup
 from fedoperator.rounds.observed import Child, Trouble
-from fedoperator.sites.agent import lines, offered, storage, transfers
+from fedoperator.sites.agent import lines, nofollow, offered, storage, transfers
 from fedoperator.sites.agent.answers import Response, read_json
 from fedoperator.sites.agent.client import Client
-from fedoperator.sites.agent.errors import AgentStops, GatewayRefuses, KeyRefused, Unanswered
+from fedoperator.sites.agent.errors import (
+    AgentStops,
+    GatewayRefuses,
+    KeyRefused,
+    SecondAgent,
+    Unanswered,
+)
 from fedoperator.sites.agent.offered import OfferedWork
+from fedoperator.sites.agent.output import Output
 from fedoperator.sites.agent.requests import Requests
-from fedoperator.sites.agent.steps import DETAILS, SENT, Action, WorkState, next_step
+from fedoperator.sites.agent.steps import SENT, Action, WorkState, next_step
 from fedoperator.sites.agent.terminal import Terminal
 from fedoperator.sites.agent.transfers import Transfers
 from fedoperator.sites.agent.workplace import Answer, Consents, Workplace
@@ -38,6 +44,8 @@ LOOK = 1.0
 """Seconds between two looks at the owner's consents."""
 AGAIN = 30.0
 """Seconds until the agent repeats a request that was refused, or that failed at this site."""
+_RECOUNT = 5.0
+"""Seconds until the agent tries again to count an output."""
 _BREATH = 0.01
 """Seconds between two calls of `Agent.look` while each call starts or ends processes."""
 _GONE = 410
@@ -45,6 +53,8 @@ _GONE = 410
 _GATEWAY, _QUESTION, _CLUSTER = "gateway", "question", "cluster"
 """Names under which `Requests` and `Terminal` know the request for work, the question to the owner
 of the data, and the cluster's API server."""
+_TWIN = "twin"
+"""Topic of the message that the gateway has refused a second agent."""
 
 _JSON = {"Content-Type": "application/json"}
 
@@ -58,9 +68,10 @@ class Agent:
     introduction: what the coordinator must do if the gateway does not know the site; empty after
     the agent has printed it. mark: a hash of the site's work, from the gateway's last answer. work:
     id → each piece of work in the gateway's last answer. Before the first answer, `work` is None,
-    and the agent ends no running work. reported: id of each piece of work → the last progress that
-    the gateway has confirmed. troubles: id of a piece of work → why a transfer of its files failed,
-    or why its Job was refused.
+    and the agent only ends work that the owner no longer allows. reported: id of each piece of work
+    → the last progress that the gateway has confirmed. troubles: id of a piece of work → why a
+    transfer of its files failed, or why its Job was refused. refusal: the gateway's message that
+    the site has another agent, or "".
     """
 
     folder: Folder
@@ -75,9 +86,10 @@ class Agent:
     work: dict[str, OfferedWork] | None = None
     reported: dict[str, Progress] = field(default_factory=dict)
     troubles: dict[str, Trouble] = field(default_factory=dict)
+    refusal: str = ""
 
     def run(self, signals: Signals) -> None:
-        """Work until a signal asks to stop."""
+        """Work until a signal asks to stop. Raises Refused if the site has another agent."""
         while not signals.told:
             signals.wait(_BREATH if self.look() else LOOK)
 
@@ -88,6 +100,9 @@ class Agent:
             self.requests.finish()
             self._listen()
             changed = self.workplace.look()
+            self._end_work_without_consent()
+            if self.refusal:
+                self._give_way()
             if self.work is not None:
                 children, newest = self.workplace.children(), _newest(self.work.values())
                 for id in sorted(self.work.keys() | children.keys()):
@@ -99,23 +114,44 @@ class Agent:
         self.terminal.show(_CLUSTER, "")
         return changed
 
+    def _end_work_without_consent(self) -> None:
+        """End running work that the owner no longer allows. This does not depend on the gateway,
+        which may be away, refuse the site's key, or have changed the offer."""
+        now = datetime.now(UTC)
+        for id, child in self.workplace.children().items():
+            is_running = not (child.finished or child.deleting)
+            if is_running and not self.workplace.is_allowed(child, self.consents, now):
+                self.terminal.say(visible.line(f"ends {id}: the consent no longer allows it"))
+                self.workplace.end(child)
+
+    def _give_way(self) -> NoReturn:
+        """End all work and raise Refused, because the site has another agent. Jobs would otherwise
+        outlive this agent, with nobody to compare them with their consents."""
+        for child in self.workplace.children().values():
+            if not child.finished:
+                self.workplace.end(child)
+        raise Refused(f"{self.refusal}; stop one of the two, or give each its own name and key")
+
     def _listen(self) -> None:
         """Ask the gateway for the site's work. The gateway answers as soon as the site's work has
         changed, or after 25 s."""
-        if self.requests.is_free(_GATEWAY):
+        if self.requests.is_free(_GATEWAY) and not self.refusal:
             query = {"after": self.mark} if self.mark else None
             answer = self.client.start("GET", "offers", query=query, read=_work_in)
             self._begin(_GATEWAY, answer, self._learn)
 
-    def _learn(self, answer: tuple[str, dict[str, OfferedWork]]) -> None:
+    def _learn(self, answer: tuple[str, dict[str, OfferedWork], str]) -> None:
         """Store the list of work from the gateway's answer, and delete the files of work that the
         answer does not name."""
-        self.mark, self.work = answer
+        self.mark, self.work, second_agent = answer
         self.terminal.show(_GATEWAY, f"connected to the gateway as {self.client.site}")
+        if second_agent:
+            sentence = f"the gateway refused a second agent with this site's key at {second_agent}"
+            self.terminal.show(_TWIN, f"{sentence}; if it is not yours, replace the key")
         storage.remove_unneeded(self.folder, [w.offer for w in self.work.values() if w.offer])
         self.reported = {id: last for id, last in self.reported.items() if id in self.work}
         self.troubles = {id: why for id, why in self.troubles.items() if id in self.work}
-        self.terminal.keep(self.work.keys() | {_GATEWAY, _CLUSTER})
+        self.terminal.keep(self.work.keys() | {_GATEWAY, _CLUSTER, _TWIN})
         for id, work in self.work.items():
             if work.state == "Ready":
                 self.reported.setdefault(id, Progress(state="Ready"))
@@ -180,12 +216,12 @@ class Agent:
         name = f"start {offer.id}"
         if not self.requests.is_free(name):
             return False
-        storage.make_folders(self.folder, offer)
         try:
+            storage.make_folders(self.folder, offer)
             self.workplace.start(offer, consent)
-        except (errors.Refused, errors.NameTaken) as error:
+        except (errors.Refused, errors.NameTaken, nofollow.NotRegular) as error:
             self.terminal.say(visible.line(f"{lines.title(offer)} cannot start: {error}"))
-            self.troubles[offer.id] = Trouble(reason="JobRefused", message=DETAILS)
+            self.troubles[offer.id] = Trouble(reason="JobRefused", message=str(error))
             self.requests.pause(name, AGAIN)
             return False
         self.troubles.pop(offer.id, None)
@@ -205,14 +241,28 @@ class Agent:
             self._begin(name, self.transfers.fetch(offer, files), fetched, offer.id)
 
     def _send(self, offer: Offer, metrics: Sequence[str] | None) -> None:
-        def sent(size: int) -> None:
-            self.terminal.say(f"{lines.title(offer)} sent {markup.size(size)}")
-            self.reported[offer.id] = SENT
-            with contextlib.suppress(Refused):  # the owner has just broken the file of the consent
-                self.consents.count(offer, size, datetime.now(UTC))
+        """Count the output in the consent's status, and only then begin to send it."""
 
-        if self.requests.is_free(offer.id):
-            self._begin(offer.id, self.transfers.send(offer, metrics), sent, offer.id)
+        def sent(_: None) -> None:
+            self.terminal.say(f"{lines.title(offer)} sent {markup.size(output.size)}")
+            self.reported[offer.id] = SENT
+
+        if not self.requests.is_free(offer.id):
+            return
+        try:
+            path = storage.output_folder(self.folder, offer)
+            output = Output.read(self.folder.exchange, path, offer, metrics)
+        except (OSError, ValueError) as error:
+            self.troubles[offer.id] = transfers.trouble_of(error)
+            return
+        try:
+            self.consents.count(offer, output.size, datetime.now(UTC))
+        except (Refused, OSError) as error:
+            why = f"its output cannot be counted in the consent: {error}"
+            self.terminal.say(visible.line(f"{lines.title(offer)} sends nothing yet: {why}"))
+            self.requests.pause(offer.id, _RECOUNT)
+            return
+        self._begin(offer.id, self.transfers.send(offer, output), sent, offer.id)
 
     def _ask(self, offer: Offer) -> None:
         """Ask the owner of the data on the terminal. The agent prints no other line until the owner
@@ -239,7 +289,9 @@ class Agent:
         needs it."""
         if isinstance(error, AgentStops):
             return
-        if isinstance(error, Unanswered):  # the client delays the next request
+        if isinstance(error, SecondAgent):
+            self.refusal = str(error)
+        elif isinstance(error, Unanswered):  # the client delays the next request
             self.terminal.show(_GATEWAY, f"{error}; the agent tries again")
             if isinstance(error, KeyRefused) and self.introduction:
                 self.terminal.say(self.introduction)
@@ -267,5 +319,7 @@ def _newest(works: Iterable[OfferedWork]) -> set[str]:
     return set({name_for(offer): offer.id for offer in offers}.values())
 
 
-def _work_in(response: Response) -> tuple[str, dict[str, OfferedWork]]:
-    return offered.read(read_json(response))
+def _work_in(response: Response) -> tuple[str, dict[str, OfferedWork], str]:
+    """The answer's mark, the site's work, and when the gateway refused a second agent, or ""."""
+    answer = read_json(response)
+    return *offered.read(answer), str(answer.get("secondAgent", ""))[:40]

@@ -4,6 +4,7 @@ If the owner of the data deletes the consent, Kubernetes deletes its Jobs, even 
 not run.
 """
 
+import json
 from collections.abc import Mapping
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -13,12 +14,13 @@ from fedoperator.api.consent import KIND
 from fedoperator.api.training import Security
 from fedoperator.cluster.api import Object
 from fedoperator.objects import jobs, reading
-from fedoperator.objects.labels import SITE_LABEL, TRAINING_LABEL, WORK
-from fedoperator.objects.remote import Offer
+from fedoperator.objects.labels import OFFER, SITE_LABEL, TRAINING_LABEL, WORK
+from fedoperator.objects.remote import Offer, Unfit
 from fedoperator.rounds.observed import Child, ChildState
 from fedoperator.sites.agent.namespace import SiteNamespace
 from fedoperator.sites.agent.workloads import pod_workload
-from fedoperator.sites.consent import Consent
+from fedoperator.sites.agent.workplace import Consents
+from fedoperator.sites.consent import Consent, read
 
 
 class SiteJobs:
@@ -50,10 +52,31 @@ class SiteJobs:
         reference = {"apiVersion": API_VERSION, "kind": KIND, "name": consent.name, "uid": owner}
         job["metadata"]["ownerReferences"] = [{**reference, "controller": True}]
         job["metadata"]["annotations"][WORK] = offer.id
+        job["metadata"]["annotations"][OFFER] = json.dumps(offer.to_document())
         for labelled in (job, job["spec"]["template"]):
             labelled["metadata"]["labels"][SITE_LABEL] = self._site
         create = self._namespace.cluster.create(job, owner)
         self._namespace.answer_to(create, changes=True)
+
+    def is_allowed(self, child: Child, consents: Consents, now: datetime) -> bool:
+        job = next(job for job in self._namespace.jobs if job["metadata"]["uid"] == child.uid)
+        try:
+            offer = Offer.from_document(json.loads(job["metadata"]["annotations"][OFFER]))
+        except (KeyError, json.JSONDecodeError, Unfit):  # another version has started the Job
+            return self._is_training_allowed(job, now)
+        return not consents.answer(offer, now, is_newest=False).refusals
+
+    def _is_training_allowed(self, job: Object, now: datetime) -> bool:
+        """Whether the consent that owns a Job still allows its training. The other fields are
+        compared when the gateway names the Job's offer."""
+        training = _work(job).partition(".")[0]
+        for owner in job["metadata"].get("ownerReferences") or []:
+            document = self._namespace.consents.get(owner["name"])
+            if document is not None and "deletionTimestamp" not in document["metadata"]:
+                allow = read(owner["name"], document)[0].spec.allow
+                if allow is not None and allow.training == training:
+                    return allow.until is None or now < allow.until
+        return False
 
     def end(self, child: Child) -> None:
         for job in self._namespace.jobs:

@@ -13,7 +13,7 @@ from fedoperator.objects import reading
 from fedoperator.objects.remote import Progress, unsigned
 from fedoperator.rounds.observed import Child, ChildState, Trouble
 from fedoperator.sites.agent.offered import OfferedWork
-from fedtrain.contract import Exit
+from fedtrain.contract import Exit, Role
 
 MISSING = "ConsentMissing"
 WITHDRAWN = "ConsentWithdrawn"
@@ -23,7 +23,12 @@ SENT = Progress(state="Succeeded")
 """The progress of work whose output the gateway has confirmed."""
 DETAILS = "the site's log has the details"
 """The message that the gateway gets instead of the site's own message, which may quote data or name
-claims and nodes."""
+paths, claims and nodes."""
+_MESSAGES = {
+    "SiteDiskFailed": f"the site's disk is full or broken; {DETAILS}",
+    "ModelDamaged": f"the global model arrived twice with a wrong digest; {DETAILS}",
+    "ProxyRefuses": f"a proxy between the site and the gateway refuses the transfer; {DETAILS}",
+}
 
 
 class Action(enum.Enum):
@@ -80,8 +85,11 @@ def next_step(work: WorkState) -> NextStep:
         # still run.
         runs = child is not None and not child.finished
         return NextStep(action=Action.END if runs and work.refusals else Action.WAIT)
-    if work.offered.unfit is not None:
-        return NextStep(action=Action.WAIT, progress=_pending(work.offered.unfit))
+    if (unfit := work.offered.unfit) is not None:
+        # This message quotes only the coordinator's own offer.
+        return NextStep(
+            action=Action.WAIT, progress=Progress(reason=unfit.reason, message=unfit.message)
+        )
     if work.refusals:
         unanswered = Action.WAIT if work.is_refused else Action.ASK
         action = unanswered if child is None else Action.END
@@ -120,15 +128,18 @@ def _waiting(child: Child) -> Progress:
     """The progress of work that the agent has started, but whose processes do not run yet."""
     if child.queued:
         return Progress(reason="Queued", message="the site does other work first")
-    if child.trouble is None:
-        return Progress()
-    return Progress(reason=child.trouble.reason, message=DETAILS)
+    return _pending(child.trouble)
 
 
 def _pending(trouble: Trouble | None) -> Progress:
     if trouble is None:
         return Progress()
-    return Progress(reason=trouble.reason, message=trouble.message)
+    return Progress(reason=trouble.reason, message=_describe(trouble))
+
+
+def _describe(trouble: Trouble) -> str:
+    """A fixed sentence for the coordinator, because the text of an error stays at the site."""
+    return _MESSAGES.get(trouble.reason, DETAILS)
 
 
 def _failed(child: Child, sending: Trouble | None) -> Progress:
@@ -137,10 +148,10 @@ def _failed(child: Child, sending: Trouble | None) -> Progress:
     result = None
     if sending is not None:
         # Let the coordinator try again, because the next attempt makes another output.
-        code, reason, message = Exit.TRY_AGAIN, sending.reason, sending.message
+        code, reason, message = Exit.TRY_AGAIN, sending.reason, _describe(sending)
     else:
         code = reading.exit_of_failure(child.failure)
         reason, message = child.trouble.reason if child.trouble else "Failed", DETAILS
-        if code is Exit.VERDICTS:
+        if code is Exit.VERDICTS and child.identity.role is Role.OPEN:
             result = unsigned(child.result)
     return Progress(state="Failed", reason=reason, message=message, exit=int(code), result=result)

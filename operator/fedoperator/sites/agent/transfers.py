@@ -1,18 +1,17 @@
 """Moves the files of a piece of work between the site's folder and the gateway."""
 
 import threading
-from collections.abc import Container, Mapping
+from collections.abc import Mapping
 from concurrent.futures import Future
-from dataclasses import replace
 
 from fedoperator.local.folder import Folder
 from fedoperator.objects.remote import Offer, Unfit
 from fedoperator.rounds.observed import Trouble
-from fedoperator.sites.agent import download, storage, upload
+from fedoperator.sites.agent import download, nofollow, storage, upload
 from fedoperator.sites.agent.client import Client
 from fedoperator.sites.agent.errors import GatewayError
-from fedoperator.sites.agent.steps import DETAILS
-from fedtrain.contract import Receipt, Role
+from fedoperator.sites.agent.output import Output
+from fedtrain.contract import Role
 
 AT_ONCE = 4
 """Maximum number of models and outputs that the agent transfers at the same time; others wait."""
@@ -35,27 +34,22 @@ class Transfers:
 
         def fetch() -> None:
             with self._room:
-                storage.remove_model(self._folder, offer)  # it may have another digest
                 # A set of updates has no digest: the key holder checks the signatures in the set.
                 digest = None if offer.task.role is Role.OPEN else model.digest
-                download.fetched(self._client, offer.id, files, path, digest)
+                staged = storage.staging_folder(self._folder, offer)
+                download.fetched(self._client, offer.id, files, staged, digest)
+                storage.remove_model(self._folder, offer)  # it may have another digest
+                nofollow.move(staged, self._folder.exchange, path)
 
         return self._client.run(fetch)
 
-    def send(self, offer: Offer, metrics: Container[str] | None) -> Future[int]:
-        """Send the output of the work to the gateway. The future's result is the output's size in
-        bytes. metrics: names of the metrics that may leave the site, or None for all metrics."""
-        path, name = storage.output_folder(self._folder, offer), offer.receipt_name
+    def send(self, offer: Offer, output: Output) -> Future[None]:
+        """Send the output of the work to the gateway."""
         client = self._sending[offer.id] = self._client.branch()
 
-        def send() -> int:
+        def send() -> None:
             with self._room:
-                text = (path / name).read_text()
-                if offer.task.role is not Role.INIT:
-                    text = without_private_metrics(text, metrics)
-                memory = storage.memory_file(self._folder, offer)
-                upload.sent(client, offer.id, path, name, text, memory)
-            return sum(file.stat().st_size for file in path.iterdir())
+                upload.sent(client, offer.id, output, storage.memory_file(self._folder, offer))
 
         return self._client.run(send)
 
@@ -66,29 +60,13 @@ class Transfers:
             client.give_up()
 
 
-def without_private_metrics(text: str, allowed: Container[str] | None) -> str:
-    """The text of a receipt with the allowed metrics only.
-
-    allowed: names of metrics that may leave the site, or None for all metrics. Raises ValueError if
-    `text` is not a receipt.
-    """
-    if allowed is None:
-        return text
-    receipt = Receipt.from_json(text)
-    metrics, before = (
-        {name: value for name, value in measured.items() if name in allowed}
-        for measured in (receipt.metrics, receipt.before)
-    )
-    return replace(receipt, metrics=metrics, before=before).to_json()
-
-
 def trouble_of(error: BaseException) -> Trouble:
-    """Why a transfer failed, in words that may leave the site. Raises `error` if a transfer cannot
-    cause such an error."""
+    """Why a transfer failed. The message is for the owner of the data; only the reason leaves the
+    site. Raises `error` if a transfer cannot cause such an error."""
     if isinstance(error, GatewayError | Unfit):
         return Trouble(reason=error.reason, message=str(error))
-    if isinstance(error, OSError):  # `strerror` leaves out the path, which must stay at the site
-        return Trouble(reason="SiteDiskFailed", message=error.strerror or DETAILS)
-    if isinstance(error, ValueError):  # the output's receipt is invalid
-        return Trouble(reason="OutputInvalid", message=DETAILS)
+    if isinstance(error, nofollow.NotRegular | ValueError):
+        return Trouble(reason="OutputInvalid", message=str(error))
+    if isinstance(error, OSError):
+        return Trouble(reason="SiteDiskFailed", message=str(error))
     raise error

@@ -5,7 +5,7 @@ sends larger pieces. After a failed piece, the next piece has half its size. So 
 passes a proxy that limits requests, or a connection that breaks every minute.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from dataclasses import dataclass
 from pathlib import Path
@@ -14,6 +14,7 @@ from fedoperator.sites import pieces
 from fedoperator.sites.agent.client import Client
 from fedoperator.sites.agent.confirmed import Confirmed
 from fedoperator.sites.agent.errors import GatewayRefuses, Unanswered
+from fedoperator.sites.agent.output import Output
 from fedoperator.sites.agent.pace import LONGEST, SMALLEST_PIECE
 from fedoperator.sites.pieces import Piece
 
@@ -25,35 +26,26 @@ BLOCK = 256 * 1024
 """Maximum number of a piece's bytes that the agent holds in memory at a time."""
 
 
-def sent(
-    client: Client, id: str, folder: Path, receipt_name: str, receipt_text: str, memory: Path
-) -> str:
+def sent(client: Client, id: str, output: Output, memory: Path) -> str:
     """Publish the output of the work `id` at the gateway, and return the published receipt.
 
-    folder: the site's folder with the output's files. receipt_name, receipt_text: name and text of
-    the receipt, which the agent sends last. memory: file that lists the pieces that the gateway has
-    confirmed, so that a restarted agent does not send them again. Raises GatewayRefuses,
-    AgentStops, and OSError if a file cannot be read any more.
+    memory: file that lists the pieces that the gateway has confirmed, so that a restarted agent
+    does not send them again. Raises GatewayRefuses, AgentStops, and OSError or ValueError if a file
+    cannot be read any more or has changed.
     """
-    sizes = {
-        path.name: path.stat().st_size
-        for path in sorted(folder.iterdir())
-        if path.name != receipt_name
-    }
-    upload = _Upload(client, id, folder, sizes)
+    upload = _Upload(client, id, output)
     was_incomplete = False
     while True:
         confirmed = Confirmed.read(memory)
         if confirmed is None:
             answer = client.repeat(lambda: client.request("POST", "offers", id, "output"))
-            # The output is published already: by another agent, or by this agent's earlier request,
-            # whose answer was lost.
+            # An earlier request, whose answer was lost, may have published the output.
             if "receipt" in answer:
                 return str(answer["receipt"])
             confirmed = Confirmed(folder=answer["folder"])
         try:
             upload.send(confirmed, memory)
-            receipt = upload.publish(confirmed.folder, receipt_name, receipt_text)
+            receipt = upload.publish(confirmed.folder, output.receipt_name, output.receipt)
         except GatewayRefuses as error:
             if error.status == 409 and not was_incomplete:
                 was_incomplete = True  # the gateway lacks bytes that it had confirmed
@@ -67,13 +59,11 @@ def sent(
 
 @dataclass(frozen=True, slots=True)
 class _Upload:
-    """An output that the agent sends to the gateway. sizes: name → size in bytes of each file in
-    `folder` that is sent."""
+    """An output that the agent sends to the gateway."""
 
     client: Client
     id: str
-    folder: Path
-    sizes: Mapping[str, int]
+    output: Output
 
     def send(self, confirmed: Confirmed, memory: Path) -> None:
         """Send all pieces that are not confirmed, `AT_ONCE` at a time."""
@@ -120,7 +110,7 @@ class _Upload:
     ) -> Iterator[tuple[str, Piece]]:
         """(file name, piece) for each part of the output that the gateway has not confirmed and
         that is not being sent."""
-        for name, total in self.sizes.items():
+        for name, total in self.output.sizes.items():
             others = [piece for other, piece in on_way if other == name]
             for piece in pieces.missing(total, [*confirmed.pieces.get(name, ()), *others], size):
                 yield name, piece
@@ -128,7 +118,7 @@ class _Upload:
     def _start(self, place: str, name: str, piece: Piece) -> Future[None]:
         """Begin to send a piece."""
         crc = 0
-        for block in _blocks(self.folder / name, piece):
+        for block in _blocks(self.output, name, piece):
             crc = pieces.crc32(block, crc)
         return self.client.start(
             *("PUT", "offers", self.id, "output", name),
@@ -138,19 +128,19 @@ class _Upload:
                 "Content-Range": piece.content_range,
                 pieces.CRC_HEADER: pieces.crc_text(crc),
             },
-            body=_blocks(self.folder / name, piece),
+            body=_blocks(self.output, name, piece),
         )
 
 
-def _blocks(path: Path, piece: Piece) -> Iterator[memoryview]:
-    """The bytes of a piece in blocks, which share one buffer. Raises OSError."""
+def _blocks(output: Output, name: str, piece: Piece) -> Iterator[memoryview]:
+    """The bytes of a piece in blocks, which share one buffer. Raises OSError and ValueError."""
     buffer = memoryview(bytearray(min(BLOCK, piece.size)))
     left = piece.size
-    with path.open("rb", buffering=0) as file:
+    with output.open(name) as file:
         file.seek(piece.start)
         while left:
             count = file.readinto(buffer[:left])
             if not count:
-                raise OSError(f"{path} became shorter while the agent sent it")
+                raise OSError(f"{output.folder / name} became shorter while the agent sent it")
             left -= count
             yield buffer[:count]

@@ -47,6 +47,9 @@ class Workplace(Protocol):
     def start(self, offer: Offer, consent: Consent) -> None:
         """Start the work, unless it has started already."""
 
+    def is_allowed(self, child: Child, consents: "Consents", now: datetime) -> bool:
+        """Whether the owner still allows the offer for which unfinished work was started."""
+
     def end(self, child: Child) -> None:
         """End the work without waiting for its end, and forget how it ended."""
 
@@ -66,7 +69,8 @@ class Consents(Protocol):
         """The command with which the owner answers the request."""
 
     def count(self, offer: Offer, size: int, now: datetime) -> None:
-        """Count in the consent's status that an output of `size` bytes has left the site."""
+        """Count in the consent's status that an output of `size` bytes is about to leave the site.
+        Raises Refused or OSError if it cannot be counted."""
 
 
 class Processes:
@@ -75,6 +79,7 @@ class Processes:
     def __init__(self, machine: Machine, children: Children) -> None:
         self._machine = machine
         self._children = children
+        self._offers: dict[str, Offer] = {}
 
     def look(self) -> bool:
         return self._children.look()
@@ -89,6 +94,12 @@ class Processes:
         given = consent.spec.give
         machine = workloads.machine_for(given, self._machine)
         self._children.create(workloads.workload(offer, given), machine)
+        self._offers[offer.id] = offer
+
+    def is_allowed(self, child: Child, consents: Consents, now: datetime) -> bool:
+        # A new agent kills the processes of the last one, so it has started all unfinished work.
+        return not consents.answer(self._offers[child.name], now, is_newest=False).refusals
 
     def end(self, child: Child) -> None:
+        self._offers.pop(child.name, None)
         self._children.delete(child)

@@ -61,6 +61,8 @@ async def as_json(
     try:
         return await handler(request)
     except RequestRefused as error:
+        if error.status == HTTPStatus.BAD_REQUEST:  # the site reports only the reason
+            _log.warning("refused %r: %r", request.path[:200], str(error)[:300])
         return error.answer()
     except web.HTTPException as error:  # aiohttp refuses the path, the method or a large body
         reason = HTTPStatus(error.status).phrase.title().replace(" ", "")

@@ -1,0 +1,107 @@
+"""Selects what leaves the site of a finished task: its receipt, and the files that it names."""
+
+import contextlib
+import json
+import os
+from collections.abc import Container, Iterator, Mapping
+from dataclasses import dataclass, replace
+from io import FileIO
+from pathlib import Path
+from typing import Self
+
+from fedoperator.objects.remote import Offer
+from fedoperator.sites.agent import nofollow
+from fedoperator.sites.pieces import is_model_file
+from fedtrain.contract import MODEL_FILE, SCHEMA_FILE, UPDATE_FILE, Receipt, Role
+
+RECEIPT_LIMIT = 2**20
+"""Size in bytes of the largest receipt or manifest that the agent reads."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Output:
+    """The output of a task, as it was when the agent counted it.
+
+    Args:
+        root: A parent of `folder` that the script cannot replace.
+        receipt: The text of the receipt, or of an initial model's manifest, as it leaves the site.
+        files: The size and modification time of each other file that leaves, by name.
+    """
+
+    root: Path
+    folder: Path
+    receipt_name: str
+    receipt: str
+    files: Mapping[str, tuple[int, int]]
+
+    @classmethod
+    def read(cls, root: Path, folder: Path, offer: Offer, metrics: Container[str] | None) -> Self:
+        """Read the output in `folder`, keeping only the named metrics, or all for None. Raises
+        OSError, and ValueError for an invalid receipt."""
+        role = offer.task.role
+        receipt = nofollow.read_text(root, folder / offer.receipt_name, RECEIPT_LIMIT)
+        if role is Role.INIT:
+            names = [MODEL_FILE, SCHEMA_FILE, *_list_texts(receipt)]
+        else:
+            names = [UPDATE_FILE] if role in (Role.TRAIN, Role.OPEN) else []
+            receipt = filter_metrics(receipt, metrics)
+        files = {}
+        for name in sorted(names):
+            with nofollow.open_file(root, folder / name) as file:
+                files[name] = _read_version(file)
+        return cls(
+            root=root, folder=folder, receipt_name=offer.receipt_name, receipt=receipt, files=files
+        )
+
+    @property
+    def sizes(self) -> dict[str, int]:
+        return {name: size for name, (size, _) in self.files.items()}
+
+    @property
+    def size(self) -> int:
+        """The number of bytes that leave the site, including the receipt."""
+        return sum(self.sizes.values()) + len(self.receipt.encode())
+
+    @contextlib.contextmanager
+    def open(self, name: str) -> Iterator[FileIO]:
+        """Open one of the files. Raises OSError, and ValueError if the file has changed."""
+        with nofollow.open_file(self.root, self.folder / name) as file:
+            if _read_version(file) != self.files[name]:
+                raise ValueError(f"{self.folder / name} has changed since the task ended")
+            yield file
+
+
+def filter_metrics(text: str, allowed: Container[str] | None) -> str:
+    """Remove the metrics that may not leave the site from a receipt; None allows all. Raises
+    ValueError if `text` is not a receipt."""
+    receipt = Receipt.from_json(text)
+    for measured in (receipt.metrics, receipt.before):
+        if not isinstance(measured, dict) or not all(map(_is_number, measured.values())):
+            raise ValueError("not a receipt: metrics must be numbers")
+    if allowed is None:
+        return text
+    metrics, before = (
+        {name: value for name, value in measured.items() if name in allowed}
+        for measured in (receipt.metrics, receipt.before)
+    )
+    return replace(receipt, metrics=metrics, before=before).to_json()
+
+
+def _is_number(value: object) -> bool:
+    return isinstance(value, int | float)
+
+
+def _list_texts(manifest: str) -> list[str]:
+    """The names of the text files that a manifest lists. Raises ValueError."""
+    try:
+        names = list(json.loads(manifest).get("files", {}).keys())
+    except (AttributeError, RecursionError) as error:
+        raise ValueError(f"not a manifest: {error}") from error
+    if not all(map(is_model_file, names)):
+        raise ValueError("not a manifest: it lists a file that is not part of a model")
+    return names
+
+
+def _read_version(file: FileIO) -> tuple[int, int]:
+    status = os.fstat(file.fileno())
+    return status.st_size, status.st_mtime_ns
