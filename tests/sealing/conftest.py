@@ -48,7 +48,7 @@ class SealedFederation:
 
     shapes: name → shape of each tensor of the model. sealed: whether updates are sealed, or only
     signed. holders: the number of key holders, who are the first participants. bound: the
-    training's strategy.normBound.
+    training's strategy.normBound. minimum: the roster's and the quorum's.
     """
 
     folder: Path
@@ -58,6 +58,7 @@ class SealedFederation:
     sealed: bool = True
     holders: int = 3
     bound: float = BOUND
+    minimum: int = 3
     model: ModelRef = field(init=False)
     roster: Roster = field(init=False)
     identities: dict[str, ParticipantIdentity] = field(init=False)
@@ -65,7 +66,7 @@ class SealedFederation:
     def __post_init__(self) -> None:
         keys = {name: SecretKey.make(name) for name in self.names}
         holders = self.names[: self.holders] if self.sealed else ()
-        self.roster = Roster.of([key.public for key in keys.values()], holders)
+        self.roster = Roster.of([key.public for key in keys.values()], holders, self.minimum)
         self.identities = {
             name: ParticipantIdentity(key, self.roster) for name, key in keys.items()
         }
@@ -84,7 +85,7 @@ class SealedFederation:
     def sealing(self) -> dict[str, Any] | None:
         if not self.sealed:
             return None
-        rules = {"holders": list(self.roster.holders), "minimum": 3}
+        rules = {"holders": list(self.roster.holders), "minimum": self.minimum}
         return {"bound": self.bound, "parties": len(self.names), **rules}
 
     def arrays(self, delta: Arrays | None = None) -> Arrays:

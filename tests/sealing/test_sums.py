@@ -111,6 +111,13 @@ def test_a_key_holder_opens_one_set_of_a_round(federation):
     assert refused.value.reason == "SetChanged"
 
 
+def test_key_holders_keep_to_the_minimum_of_their_roster(federation):
+    one, given = federation(NAMES[:4], SHAPES, holders=2, minimum=4), updates(NAMES[:3], SHAPES)
+    with pytest.raises(ContractError) as refused:
+        one.run_round(given)
+    assert refused.value.reason == "TooFewUpdates"
+
+
 def test_a_key_holder_opens_no_set_of_two(federation):
     one, given = federation(NAMES[:4], SHAPES), updates(NAMES[:4], SHAPES)
     for name in NAMES[:2]:
