@@ -106,6 +106,7 @@ nav:
   - FederatedTraining: reference/training.md
   - FederatedRound: reference/round.md
   - FederatedConsent: reference/consent.md
+  - FederatedAllowlist: reference/allowlist.md
   - Strategies: reference/strategies.md
   - Formulas: reference/formulas.md
   - Failures and reasons: reference/failures.md

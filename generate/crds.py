@@ -8,7 +8,7 @@ from typing import Any
 
 import yaml
 
-from fedoperator.api import consent, crd, policy
+from fedoperator.api import allowlist, consent, crd, policy
 from generate import HEADER
 
 Definition = dict[str, Any]
@@ -17,15 +17,19 @@ _HEADER = f"# {HEADER}\n"
 
 
 def files() -> dict[str, str]:
-    definitions = (crd.training_crd(), crd.round_crd(), crd.site_crd(), crd.consent_crd())
+    definitions = (
+        *(crd.training_crd(), crd.round_crd(), crd.site_crd()),
+        *(crd.consent_crd(), crd.allowlist_crd()),
+    )
     plain = {
         f"manifests/crds/{one['spec']['names']['plural']}.yaml": _HEADER + _dump(one)
         for one in definitions
     }
     policies = _HEADER + "".join(f"---\n{_dump(document)}" for document in policy.documents())
-    start, _, text = policies.partition("---\n")
+    # The policy belongs to the CRD, which other releases may use, so Helm keeps both or neither.
+    text = "".join(map(_keep, policy.documents()))
     condition = "and .Values.crds.enabled (not .Values.site.name)"
-    guarded = f"{start}{{{{- if {condition} }}}}\n---\n{text}{{{{- end }}}}\n"
+    guarded = f"{_HEADER}{{{{- if {condition} }}}}\n{text}{{{{- end }}}}\n"
     return {
         **plain,
         "manifests/policy.yaml": policies,
@@ -45,23 +49,26 @@ def _dump(document: Definition) -> str:
     return yaml.dump(document, Dumper=_Dumper, sort_keys=False, width=96, allow_unicode=True)
 
 
-def _chart(definitions: tuple[Definition, ...]) -> str:
-    """The CRDs as one template of the chart. If the chart's value `crds.keep` is true, Helm keeps
-    the CRDs when the chart is uninstalled. For a site, the chart installs only the CRD
-    FederatedConsent; for a coordinator, all other CRDs.
-    """
+def _keep(document: Definition) -> str:
+    """A template of the document, which survives an uninstall if the value `crds.keep` is true."""
     keep = (
         "  {{- if .Values.crds.keep }}\n"
         "  annotations:\n"
         "    helm.sh/resource-policy: keep\n"
         "  {{- end }}\n"
     )
+    text = _dump(document).replace("{{", '{{ "{{" }}')
+    head, name, rest = text.partition(f"  name: {document['metadata']['name']}\n")
+    return f"---\n{head}{name}{keep}{rest}"
+
+
+def _chart(definitions: tuple[Definition, ...]) -> str:
+    """The CRDs as one template of the chart: FederatedConsent and FederatedAllowlist for a site,
+    and the others for a coordinator."""
     documents: dict[bool, str] = {True: "", False: ""}
     for definition in definitions:
-        text = _dump(definition).replace("{{", '{{ "{{" }}')
-        head, name, rest = text.partition(f"  name: {definition['metadata']['name']}\n")
-        is_consent = definition["spec"]["names"]["kind"] == consent.KIND
-        documents[is_consent] += f"---\n{head}{name}{keep}{rest}"
+        is_of_site = definition["spec"]["names"]["kind"] in (consent.KIND, allowlist.KIND)
+        documents[is_of_site] += _keep(definition)
     return (
         f"{_HEADER}{{{{- if .Values.crds.enabled }}}}\n{{{{- if .Values.site.name }}}}\n"
         f"{documents[True]}{{{{- else }}}}\n{documents[False]}{{{{- end }}}}\n{{{{- end }}}}\n"

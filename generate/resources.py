@@ -1,11 +1,11 @@
-"""Writes the pages with the fields of trainings, rounds and consents, from their models."""
+"""Writes the pages with the fields of fedtrain's resources, from their models."""
 
 import json
 import re
 from collections.abc import Iterator
 from typing import Any
 
-from fedoperator.api import base, changes, consent, crd, round, rules, status, training
+from fedoperator.api import allowlist, base, changes, consent, crd, round, rules, status, training
 from generate.text import FRONT_MATTER, cell, code, flowing, plain, table
 
 Schema = dict[str, Any]
@@ -41,6 +41,14 @@ The owner of data answers a training in a `FederatedConsent` (short name `fedc`)
 participant. [Consent](../explanation/consent.md) explains what it protects. Without Kubernetes, the
 same object is the file `consents/TRAINING.PARTICIPANT.yaml` of `fedtrain site run`.
 """
+ALLOWLIST = f"""{FRONT_MATTER}
+# FederatedAllowlist
+
+At a site with Kubernetes, the API server accepts a Job of the agent only if it uses what the
+`FederatedAllowlist` named `fedtrain-allowed` (short name `feda`) lists for the Job's
+[consent](consent.md). `fedtrain consent` and `fedtrain allowlist` write it for you; with GitOps,
+you can [write it yourself](../../charts/fedtrain/README.md#the-allowlist).
+"""
 
 
 def files() -> dict[str, str]:
@@ -48,6 +56,9 @@ def files() -> dict[str, str]:
         "docs/reference/training.md": training_page(),
         "docs/reference/round.md": round_page(),
         "docs/reference/consent.md": consent_page(),
+        "docs/reference/allowlist.md": "\n".join(
+            [ALLOWLIST, *sections(allowlist.AllowlistSpec, "spec")]
+        ),
     }
 
 

@@ -4106,12 +4106,15 @@ spec:
                       title: name of lower-case letters, digits and -
                       type: string
                     maxItems: 3
-                    minItems: 3
+                    minItems: 2
                     type: array
                     x-kubernetes-list-type: set
-                    description: 'Three participants that hold the keys of sealed updates. With key
-                      holders, random masks hide every update, and any two key holders together can
-                      open the sum of a round''s updates. Default: updates are not sealed.'
+                    description: 'The roster''s two or three key holders. With key holders, updates
+                      are sealed (secure aggregation): the coordinator sees only the sum of a round''s
+                      updates. Two are recommended: both must open the sum, so one honest holder protects
+                      the updates, and a round waits for both. Of three, any two open the sum, so
+                      one may be absent, but a dishonest coordinator with one holder''s key can read
+                      a single update. Default: updates are not sealed.'
                 type: object
                 x-kubernetes-validations:
                 - message: protects nothing; add a budget, a roster, or both
@@ -5825,6 +5828,14 @@ spec:
                 maxLength: 253
                 title: text
                 type: string
+              abandonedRounds:
+                items:
+                  type: integer
+                maxItems: 100
+                type: array
+                description: Numbers of the rounds that made no model, because key holders could not
+                  open their sealed updates. Abandoned rounds count towards spec.rounds.
+                x-kubernetes-list-type: atomic
               reported:
                 description: Number of participants that reported in this round and of those invited,
                   like 1/2.
@@ -6352,7 +6363,6 @@ spec:
           message: 'existing participants can change only while the training is suspended; set suspend:
             true with the change, then false'
           fieldPath: .spec.participants
-
 ---
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
@@ -6508,7 +6518,7 @@ spec:
               round makes.
             properties:
               phase:
-                description: Phase of the round. The phase Published is final.
+                description: Phase of the round. The phases Published and Abandoned are final.
                 enum:
                 - Preparing
                 - Initialising
@@ -6517,7 +6527,26 @@ spec:
                 - Opening
                 - Aggregating
                 - Published
+                - Abandoned
                 type: string
+              abandoned:
+                description: Why the round is in the phase Abandoned. The next round starts from the
+                  same global model.
+                properties:
+                  reason:
+                    description: 'Why the key holders cannot open the round''s sum: SetChanged, TasksDiffer,
+                      TooFewUpdates or SetInvalid.'
+                    maxLength: 253
+                    title: text
+                    type: string
+                  message:
+                    description: Why the key holders cannot open the round's sum, in a sentence.
+                    maxLength: 2048
+                    title: text
+                    type: string
+                required:
+                - reason
+                type: object
               startedAt:
                 format: date-time
                 type: string
@@ -6559,6 +6588,25 @@ spec:
                 type: string
                 description: When quorum.minimum participants had reported. The deadline of participants
                   that have not started counts from quorumAt.
+              quorum:
+                description: The values of spec.quorum in all training tasks of a round with sealed
+                  updates. They stay the same if you edit spec.quorum, because key holders refuse
+                  updates whose tasks differ.
+                properties:
+                  minimum:
+                    description: The quorum.minimum that participants compare with their roster.
+                    type: integer
+                  deadline:
+                    example: 1h30m
+                    maxLength: 24
+                    minLength: 2
+                    pattern: ^([0-9]{1,5}h)?([0-9]{1,6}m)?([0-9]{1,8}s)?$
+                    title: duration
+                    type: string
+                    description: The quorum.deadline that training scripts see.
+                required:
+                - minimum
+                type: object
               misses:
                 description: Number of times that the round missed its quorum, or lacked key holders.
                 type: integer
@@ -7132,8 +7180,9 @@ spec:
                       additionalProperties:
                         type: number
                     seeds:
-                      description: Names of the masks that the key holder sums. A mask is named after
-                        the one key holder that must not know the mask.
+                      description: Names of the masks that the key holder sums. With two key holders,
+                        a mask is named after the holder that knows it; with three, after the one
+                        that must not know it.
                       items:
                         maxLength: 253
                         title: text
@@ -7306,6 +7355,18 @@ spec:
                     - median
                     - most
                     type: object
+                  meanNorm:
+                    type: number
+                    description: Norm of the opened mean of sealed updates. The norms of single sealed
+                      updates are unknown.
+                  normBound:
+                    type: number
+                    description: The strategy.normBound to which participants shortened their sealed
+                      updates.
+                  roundingError:
+                    type: number
+                    description: Expected norm of the error that rounding to integers adds to the
+                      mean of sealed updates. It grows with normBound and with the size of the model.
                   exchangeFree:
                     type: integer
                     description: Free bytes on the exchange volume, which holds the models and updates.
@@ -7711,7 +7772,6 @@ spec:
             type: object
         required:
         - spec
-
 ---
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
@@ -7806,6 +7866,12 @@ spec:
                 maxLength: 253
                 title: text
                 type: string
+              secondAgent:
+                description: Time at which the gateway last refused a second agent with the site's
+                  key.
+                maxLength: 253
+                title: text
+                type: string
               work:
                 description: The site's tasks, as a short text for a column of `kubectl get`.
                 maxLength: 253
@@ -7860,7 +7926,6 @@ rules:
 - apiGroups: [""]
   resources: [events]
   verbs: [list, create]
-
 ---
 # Permissions of users. Kubernetes adds them to its default roles.
 apiVersion: rbac.authorization.k8s.io/v1
@@ -7880,7 +7945,6 @@ rules:
 - apiGroups: [fedtrain.dev]
   resources: [federatedtrainings]
   verbs: [create, update, patch, delete]
-
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -7919,7 +7983,6 @@ subjects:
 - kind: ServiceAccount
   name: "fedtrain"
   namespace: "fedtrain-system"
-
 ---
 # The lease by which replicas choose their leader. RBAC cannot limit `create` to one name.
 apiVersion: rbac.authorization.k8s.io/v1
@@ -7942,7 +8005,6 @@ rules:
   resources: [leases]
   resourceNames: [fedtrain]
   verbs: [get, update]
-
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -8016,7 +8078,6 @@ spec:
     app.kubernetes.io/component: operator
   ports:
   - {name: metrics, port: 8080, targetPort: metrics}
-
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -8118,15 +8179,15 @@ spec:
 
 ---
 # Generated by `python -m generate`; do not edit.
-
 ---
 # Generated by `python -m generate`; do not edit.
-
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
   name: federatedtrainings.fedtrain.dev
+  annotations:
+    helm.sh/resource-policy: keep
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -8151,7 +8212,6 @@ spec:
     message: 'spec.personalization.fineTune.parameters: is fixed once the training has started; undo
       the change, or create a new training'
     reason: Invalid
-
 ---
 # kubectl apply warns users if a training asks for a tracker that this release does not run.
 apiVersion: admissionregistration.k8s.io/v1
@@ -8182,12 +8242,13 @@ spec:
     message: >-
       spec.tracking.tensorboard: nothing is written, as no volume is set up here; have the chart
       installed with tracking.enabled and tracking.tensorboard.claimName, or use `fedtrain track`
-
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
   name: federatedtrainings.fedtrain.dev
+  annotations:
+    helm.sh/resource-policy: keep
 spec:
   policyName: federatedtrainings.fedtrain.dev
   validationActions:

@@ -39,6 +39,11 @@ annotations:
       name: federatedconsents.fedtrain.dev
       displayName: Federated consent
       description: The decision of an owner of data about one participant of a training.
+    - kind: FederatedAllowlist
+      version: v1alpha1
+      name: federatedallowlists.fedtrain.dev
+      displayName: Federated allowlist
+      description: The images, claims and Secrets that the Jobs of a site's agent may use.
   artifacthub.io/crdsExamples: |
     - apiVersion: fedtrain.dev/v1alpha1
       kind: FederatedTraining

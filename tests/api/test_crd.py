@@ -17,7 +17,10 @@ from fedoperator.api.round import Record
 from fedoperator.api.training import Training
 
 ROOT = pathlib.Path(__file__).parent.parent.parent
-DEFINITIONS = [crd.training_crd(), crd.round_crd(), crd.site_crd(), crd.consent_crd()]
+DEFINITIONS = [
+    *(crd.training_crd(), crd.round_crd(), crd.site_crd()),
+    *(crd.consent_crd(), crd.allowlist_crd()),
+]
 EACH = pytest.mark.parametrize(
     "definition", DEFINITIONS, ids=lambda one: one["spec"]["names"]["kind"]
 )
@@ -44,14 +47,14 @@ def test_the_chart_holds_the_same_definitions_behind_its_switches() -> None:
     lines = [line for line in text.splitlines() if "{{-" in line]
     assert [line for line in lines if not line.startswith(" ")] == [
         "{{- if .Values.crds.enabled }}",
-        # The chart gives a site only the CRD FederatedConsent, and a coordinator all other CRDs.
+        # The chart gives a site the CRDs of consents and allowlists, and a coordinator the others.
         "{{- if .Values.site.name }}",
         "{{- else }}",
         "{{- end }}",
         "{{- end }}",
     ]
     inner = [line for line in lines if line.startswith(" ")]
-    assert inner == ["  {{- if .Values.crds.keep }}", "  {{- end }}"] * 4
+    assert inner == ["  {{- if .Values.crds.keep }}", "  {{- end }}"] * len(DEFINITIONS)
     plain = "".join(line for line in text.splitlines(True) if "{{-" not in line)
     documents = list(yaml.safe_load_all(plain))
     for document in documents:
@@ -80,7 +83,7 @@ def test_nothing_in_a_schema_is_unbounded_or_unstructured(definition) -> None:
 
 @EACH
 def test_status_lists_are_atomic_and_only_conditions_are_keyed(definition) -> None:
-    status = root_of(definition)["properties"]["status"]
+    status = root_of(definition)["properties"].get("status", {})
     for path, node in nodes(status):
         if node.get("type") == "array":
             expected = "map" if path == ".conditions" else "atomic"

@@ -723,6 +723,157 @@ spec:
                     description: Time at which the site began to send its last task output.
                 type: object
             type: object
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: federatedallowlists.fedtrain.dev
+  {{- if .Values.crds.keep }}
+  annotations:
+    helm.sh/resource-policy: keep
+  {{- end }}
+spec:
+  group: fedtrain.dev
+  names:
+    kind: FederatedAllowlist
+    listKind: FederatedAllowlistList
+    plural: federatedallowlists
+    singular: federatedallowlist
+    shortNames:
+    - feda
+    categories:
+    - fedtrain
+  scope: Namespaced
+  versions:
+  - name: v1alpha1
+    served: true
+    storage: true
+    additionalPrinterColumns:
+    - name: Age
+      type: date
+      jsonPath: .metadata.creationTimestamp
+    schema:
+      openAPIV3Schema:
+        type: object
+        description: The images, claims and Secrets that the Jobs of a site's agent may use. Only
+          the owner of the data writes the allowlist, usually with `fedtrain consent`.
+        properties:
+          apiVersion:
+            type: string
+            description: The version of the API this object is written in.
+          kind:
+            type: string
+            description: The kind of this object.
+          metadata:
+            type: object
+          spec:
+            description: The images, claims and Secrets that the Jobs of a site's agent may use. Only
+              the owner of the data writes the allowlist, usually with `fedtrain consent`.
+            properties:
+              consents:
+                default: []
+                description: One entry for each consent that allows work. A Job may use only what
+                  the entry of its own consent lists.
+                items:
+                  description: What the Jobs of one FederatedConsent may use.
+                  properties:
+                    name:
+                      description: 'Name of the FederatedConsent: TRAINING.PARTICIPANT.'
+                      example: hospital-a-data
+                      maxLength: 253
+                      minLength: 1
+                      pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                      title: name of a Kubernetes object
+                      type: string
+                    uid:
+                      maxLength: 64
+                      minLength: 1
+                      type: string
+                      description: Uid of the FederatedConsent. An entry with a uid counts only while
+                        the allowlist has an owner reference to that consent, which Kubernetes removes
+                        when you delete the consent. Leave it out if you write the allowlist yourself;
+                        the entry then counts until you remove it.
+                    image:
+                      description: Image of the Jobs, as in spec.allow.image of the consent.
+                      maxLength: 512
+                      minLength: 1
+                      type: string
+                    readOnlyClaims:
+                      default: []
+                      description: 'PersistentVolumeClaims that the Jobs may read: the consent''s
+                        data and base model.'
+                      items:
+                        example: hospital-a-data
+                        maxLength: 253
+                        minLength: 1
+                        pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                        title: name of a Kubernetes object
+                        type: string
+                      maxItems: 16
+                      type: array
+                      x-kubernetes-list-type: atomic
+                    writableClaims:
+                      default: []
+                      description: 'PersistentVolumeClaims that the Jobs may read and write: the consent''s
+                        scratch.'
+                      items:
+                        example: hospital-a-data
+                        maxLength: 253
+                        minLength: 1
+                        pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                        title: name of a Kubernetes object
+                        type: string
+                      maxItems: 16
+                      type: array
+                      x-kubernetes-list-type: atomic
+                    secrets:
+                      default: []
+                      description: 'Secrets that the Jobs may mount: the consent''s identity.'
+                      items:
+                        example: hospital-a-data
+                        maxLength: 253
+                        minLength: 1
+                        pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                        title: name of a Kubernetes object
+                        type: string
+                      maxItems: 16
+                      type: array
+                      x-kubernetes-list-type: atomic
+                    imagePullSecrets:
+                      default: []
+                      description: Secrets with which the Jobs may pull their image. The Jobs cannot
+                        mount them.
+                      items:
+                        example: hospital-a-data
+                        maxLength: 253
+                        minLength: 1
+                        pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                        title: name of a Kubernetes object
+                        type: string
+                      maxItems: 16
+                      type: array
+                      x-kubernetes-list-type: atomic
+                    runtimeClassName:
+                      example: hospital-a-data
+                      maxLength: 253
+                      minLength: 1
+                      pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                      title: name of a Kubernetes object
+                      type: string
+                      description: 'RuntimeClass that the Jobs must use. Default: the Jobs must not
+                        name one.'
+                  required:
+                  - name
+                  - image
+                  type: object
+                maxItems: 1000
+                type: array
+                x-kubernetes-list-map-keys:
+                - name
+                x-kubernetes-list-type: map
+            type: object
+        required:
+        - spec
 {{- else }}
 ---
 apiVersion: apiextensions.k8s.io/v1

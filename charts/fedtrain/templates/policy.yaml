@@ -5,6 +5,10 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
   name: federatedtrainings.fedtrain.dev
+  {{- if .Values.crds.keep }}
+  annotations:
+    helm.sh/resource-policy: keep
+  {{- end }}
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -34,6 +38,10 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
   name: federatedtrainings.fedtrain.dev
+  {{- if .Values.crds.keep }}
+  annotations:
+    helm.sh/resource-policy: keep
+  {{- end }}
 spec:
   policyName: federatedtrainings.fedtrain.dev
   validationActions:

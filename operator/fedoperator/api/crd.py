@@ -17,6 +17,7 @@ from pydantic_core import core_schema
 from fedoperator.api import (
     GROUP,
     VERSION,
+    allowlist,
     base,
     changes,
     consent,
@@ -158,6 +159,12 @@ def consent_crd() -> Schema:
     return _definition(consent.KIND, consent.PLURAL, "fedc", root, _CONSENT_COLUMNS)
 
 
+def allowlist_crd() -> Schema:
+    root = {**_root(allowlist.AllowlistSpec.__doc__), "required": ["spec"]}
+    root["properties"]["spec"] = _schema_of(allowlist.AllowlistSpec)
+    return _definition(allowlist.KIND, allowlist.PLURAL, "feda", root, (_AGE,))
+
+
 def _schema_of(model: type[pydantic.BaseModel], description: str = "") -> Schema:
     generated = model.model_json_schema(by_alias=True, schema_generator=Generator)
     written = issubclass(model, base.StatusModel)
@@ -260,7 +267,7 @@ def _definition(
         "name": VERSION,
         "served": True,
         "storage": True,
-        "subresources": {"status": {}},
+        **({"subresources": {"status": {}}} if "status" in root["properties"] else {}),
         "additionalPrinterColumns": [
             {"name": name, "type": kind, "jsonPath": path} for name, path, kind in columns
         ],
