@@ -212,6 +212,7 @@ CASES: dict[str, Values] = {
         site__gateway="https://fed.example.org",
         site__secretName="ours",
         site__fsGroup=None,
+        site__dns=False,
         crds__keep=False,
     ),
     "a site without a private CA": put_all(

@@ -1,18 +1,17 @@
-"""Tests the chart as a site installs it: the agent, its key, and its permissions on a real API
-server.
-"""
+"""Tests the chart as a site installs it: the agent, its key, its network and its permissions."""
 
 import uuid
-from collections.abc import Callable
 from typing import Any
 
 import pytest
 import yaml
 
+from fedoperator.api import allowlist
 from fedoperator.sites import keys
 from fedoperator.sites.agent import __main__ as agent
-from fedoperator.sites.agent import namespace, workloads
+from fedoperator.sites.agent import workloads
 from tests.chart.conftest import CHART, HelmError, only
+from tests.chart.hospital import Hospital
 from tests.chart.test_rbac import granted, used
 from tests.cluster import rbac
 from tests.support.policies import Pod, may_connect
@@ -24,7 +23,6 @@ VALUES = {
     "site.exchange.size": "200Gi",
 }
 SET = [f"--set={name}={value}" for name, value in VALUES.items()]
-IMAGE = f"registry.example.com/digits@sha256:{'a' * 64}"
 
 
 def definitions(documents: list[Any]) -> set[str]:
@@ -34,7 +32,7 @@ def definitions(documents: list[Any]) -> set[str]:
 
 def test_a_site_has_an_agent_and_consents_in_place_of_the_operator(rendered):
     site, coordinator = rendered(VALUES), rendered()
-    assert definitions(site) == {"fedc"}
+    assert definitions(site) == {"fedc", "feda"}
     assert definitions(coordinator) == {"fedt", "fedr", "feds"}
     (deployment,) = (d for d in site if d["kind"] == "Deployment")
     assert deployment["metadata"]["name"] == NAME
@@ -69,7 +67,7 @@ def test_agent_and_chart_use_the_same_names(rendered):
     documents = rendered(VALUES)
     assert only(documents, "PersistentVolumeClaim", workloads.CLAIM)
     assert only(documents, "Service", workloads.SERVICE)
-    assert only(documents, "ConfigMap", namespace.ALLOWED)
+    assert only(documents, "ConfigMap", allowlist.NAME)
 
 
 def test_the_notes_have_the_digest_of_the_sites_key(helm):
@@ -94,7 +92,7 @@ def test_values_that_exclude_each_other_are_refused(helm):
             helm("template", "fedtrain", CHART, *SET, f"--set={more}")
 
 
-def test_pods_at_a_site_have_no_way_out(rendered):
+def test_pods_at_a_site_reach_only_each_other_and_dns(rendered):
     policies = [only(rendered(VALUES), "NetworkPolicy", workloads.SERVICE)]
     home = "fedtrain-system"
     north = Pod(home, {"fedtrain.dev/site": "hospital-a", "fedtrain.dev/training": "digits"})
@@ -107,86 +105,26 @@ def test_pods_at_a_site_have_no_way_out(rendered):
     assert not may_connect(policies, stranger, north, 29500)
 
 
+def test_without_dns_pods_at_a_site_reach_only_each_other(rendered):
+    policies = [only(rendered({**VALUES, "site.dns": False}), "NetworkPolicy", workloads.SERVICE)]
+    north = Pod("fedtrain-system", {"fedtrain.dev/site": "hospital-a"})
+    assert may_connect(policies, north, north, 29500)
+    for server in (Pod("kube-system", {"k8s-app": "kube-dns"}), Pod("", None, "169.254.20.10")):
+        for port in (53, 5353):
+            assert not may_connect(policies, north, server, port, "UDP")
+            assert not may_connect(policies, north, server, port)
+
+
 def test_the_role_grants_exactly_what_the_agent_uses(rendered):
-    named = {("", "configmaps", "get", "")}
-    wanted = used(rbac.AGENT) - named | {("", "configmaps", "get", namespace.ALLOWED)}
+    of_old_agents = {("", "configmaps", "get", allowlist.NAME)}
+    wanted = used(rbac.AGENT) | of_old_agents
     assert granted(only(rendered(VALUES), "Role", NAME)) == wanted
 
 
-@pytest.fixture
-def site(kubectl, helm) -> Callable[..., tuple[int, str]]:
-    """Install and upgrade a site's chart; return kubectl with the agent's namespace and account."""
-    home = f"site-{uuid.uuid4().hex[:8]}"
-    # The test's API server has the CRDs already.
-    where = (
-        f"--kubeconfig={kubectl.kubeconfig}",
-        f"--namespace={home}",
-        "--set=crds.enabled=false",
-    )
-    helm("install", "fedtrain", CHART, *where, *SET, "--create-namespace")
-    before = kubectl.read("secret", NAME, "-n", home)["data"]
-    helm("upgrade", "fedtrain", CHART, *where, *SET, "--set=logLevel=DEBUG")
-    assert kubectl.read("secret", NAME, "-n", home)["data"] == before, "an upgrade keeps the key"
-
-    def run(*words: str, document: Any = None, owner: bool = False) -> tuple[int, str]:
-        account = [] if owner else [f"--as=system:serviceaccount:{home}:{NAME}"]
-        return kubectl(*words, "-n", home, *account, document=document)
-
-    return run
-
-
 @pytest.mark.apiserver
-def test_the_agent_can_neither_consent_nor_start_another_image(site):
-    consent = {"apiVersion": "fedtrain.dev/v1alpha1", "kind": "FederatedConsent"}
-    consent["metadata"] = {"name": "digits.north"}
-    answered = {**consent, "spec": {"refuse": "1a2b3c4d-0000"}}
-    create = ("create", "-f", "-")
-    for _ in range(100):  # a new admission policy takes effect after a moment
-        code, said = site(*create, "--dry-run=server", document=answered)
-        if code != 0:
-            break
-    assert "spec: only the owner of the data writes it" in said
-    assert site(*create, document=consent) == (
-        0,
-        "federatedconsent.fedtrain.dev/digits.north created\n",
-    )
-    assert site("replace", "-f", "-", document=answered, owner=True)[0] == 0
-
-    def job(image: str, site_name: str = "hospital-a") -> Any:
-        pod = {"restartPolicy": "Never", "containers": [{"name": "train", "image": image}]}
-        labels = {"fedtrain.dev/site": site_name}
-        template = {"metadata": {"labels": labels}, "spec": pod}
-        metadata = {"generateName": "digits-"}
-        spec = {"template": template}
-        return {"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": spec}
-
-    for _ in range(100):
-        code, said = site(*create, "--dry-run=server", document=job(IMAGE))
-        if code != 0:
-            break
-    assert f"the ConfigMap fedtrain-allowed does not have the image {IMAGE}" in said
-    change = f'{{"data": {{"digits.north": "{IMAGE}"}}}}'
-    patch = ("patch", "configmap", "fedtrain-allowed", "--type=merge", f"--patch={change}")
-    assert "cannot patch resource" in site(*patch)[1]
-    assert site(*patch, owner=True)[0] == 0
-    for _ in range(100):  # the admission policy sees the changed ConfigMap after a moment
-        code, said = site(*create, document=job(IMAGE))
-        if code == 0:
-            break
-    assert code == 0, said
-    assert "does not have the image other" in site(*create, document=job("other"))[1]
-    assert "is not the name of this site" in site(*create, document=job(IMAGE, "elsewhere"))[1]
-    assert site(*create, document=job("other"), owner=True)[0] == 0, "others may start any image"
-
-
-@pytest.mark.apiserver
-def test_without_its_parameter_the_policy_refuses_no_job_of_another_namespace(site, kubectl):
-    create = ("create", "job", "backup", "--image=backup", "--dry-run=server")
-    assert site("delete", "configmap", "fedtrain-allowed", owner=True)[0] == 0
-    for _ in range(100):  # the admission policy misses the ConfigMap after a moment
-        code, said = site(*create)
-        if "no params found" in said:
-            break
-    assert "no params found" in said
-    code, said = kubectl(*create, "--namespace=default")
-    assert code == 0, said
+def test_an_upgrade_keeps_the_sites_key(kubectl, helm, tmp_path):
+    hospital = Hospital(kubectl, helm, f"site-{uuid.uuid4().hex[:8]}", tmp_path)
+    hospital.install("--set=crds.enabled=false")  # the tests' API server has the CRDs already
+    before = kubectl.read("secret", NAME, "-n", hospital.namespace)["data"]
+    hospital.upgrade("--set=logLevel=DEBUG")
+    assert kubectl.read("secret", NAME, "-n", hospital.namespace)["data"] == before

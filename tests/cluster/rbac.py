@@ -22,7 +22,7 @@ AGENT = [
     ("batch", "jobs", "get list watch create delete"),
     ("", "pods", "list"),
     ("", "events", "list"),
-    ("", "configmaps", "get"),
+    ("fedtrain.dev", "federatedallowlists", "get list watch"),
 ]
 
 

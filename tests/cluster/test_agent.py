@@ -17,12 +17,13 @@ import pytest
 
 from devcluster import played
 from fedoperator import errors
+from fedoperator.cli import allowlist
 from fedoperator.cli.consents import OwnersConsents
 from fedoperator.cli.server import Server
 from fedoperator.cluster.api import Api, configuration
 from fedoperator.objects.remote import Offer, Progress
 from fedoperator.sites import consent
-from fedoperator.sites.agent import question
+from fedoperator.sites.agent import question, steps
 from tests.cluster import rbac
 from tests.cluster.stage import Object, Stage
 from tests.cluster.test_gateway import until
@@ -277,7 +278,7 @@ async def test_a_changed_request_needs_new_consent(agent):
     assert job["spec"]["template"]["spec"]["containers"][0]["args"] == ["--all"]
 
 
-async def test_an_image_needs_a_digest_and_a_place_on_the_owners_list(agent):
+async def test_an_image_needs_a_digest(agent):
     model = agent.coordinator.model()
     without = agent.coordinator.offer("north", model, number=2)
     said = "image: the request has none, and this site runs containers"
@@ -288,13 +289,22 @@ async def test_an_image_needs_a_digest_and_a_place_on_the_owners_list(agent):
         return progress is not None and sentence in progress.message
 
     await until(lambda: is_refused(without, said))
-    agent.coordinator.withdraw(without)
-    listed = agent.coordinator.offer("north", model, image=IMAGE)
-    await agent.allow(listed)
-    path = agent.stage.path("configmaps", "fedtrain-allowed")
-    allowed = await agent.stage.api.request("GET", path)
-    assert allowed["data"] == {NAME: IMAGE}
+
+
+async def test_work_waits_for_the_allowlist_but_does_not_end_without_it(agent):
+    model = agent.coordinator.model()
+    first = agent.coordinator.offer("north", model, image=IMAGE)
+    await agent.allow(first)
     await until(agent.job)
+    await agent.stage.ready(TRAIN)
+    await agent.told(first, "Ready")
+    await agent.stage.delete("federatedallowlists", "fedtrain-allowed")
+    await until(lambda: agent.is_in("Asked"))
+    second = agent.coordinator.offer("north", model, number=2, image=IMAGE)
+    assert "fedtrain allowlist" in (await agent.told(second, steps.NOT_READY)).message
+    assert list(await agent.stage.jobs()) == [TRAIN]
+    allowlist.update(Server(agent.stage.namespace, agent.admin))
+    await until(lambda: agent.job(second.workload_name))
 
 
 async def test_the_message_of_a_failed_pod_stays_at_the_site(agent):

@@ -1,4 +1,4 @@
-"""Tests `fedtrain consent` and `fedtrain site add` on a cluster."""
+"""Tests `fedtrain consent`, `fedtrain allowlist` and `fedtrain site add` on a cluster."""
 
 import json
 import uuid
@@ -56,10 +56,28 @@ def test_the_owner_allows_with_a_claim_and_then_refuses(kubectl, home, monkeypat
     assert spec["give"]["data"]["claimName"] == "ct-scans"
     allowed = kubectl.read("configmap", "fedtrain-allowed", home[1])
     assert allowed["data"] == {NAME: asked["image"]}
+    (entry,) = kubectl.read("feda", "fedtrain-allowed", home[1])["spec"]["consents"]
+    assert (entry["name"], entry["image"]) == (NAME, asked["image"])
+    assert (entry["readOnlyClaims"], entry["writableClaims"]) == (["ct-scans"], [])
 
     assert main.main(["consent", NAME, *home, "--refuse"]) == 0
     spec = kubectl.read("fedc", NAME, home[1])["spec"]
     assert ("allow" in spec, spec["refuse"]) == (False, asked["training"])
+    assert "data" not in kubectl.read("configmap", "fedtrain-allowed", home[1])
+    assert kubectl.read("feda", "fedtrain-allowed", home[1])["spec"]["consents"] == []
+
+
+@pytest.mark.parametrize("end", ["deleted", "over"])
+def test_an_update_removes_a_consent_that_is(kubectl, home, monkeypatch, end):
+    ask(kubectl, home)
+    answers(monkeypatch, "y\n")
+    assert main.main(["consent", NAME, *home]) == 0
+    assert kubectl.read("feda", "fedtrain-allowed", home[1])["spec"]["consents"]
+    over = json.dumps({"spec": {"allow": {"until": "2020-06-30T00:00:00Z"}}})
+    verb = ("delete",) if end == "deleted" else ("patch", "--type=merge", f"--patch={over}")
+    assert kubectl(*verb, "fedc", NAME, home[1])[0] == 0
+    assert main.main(["allowlist", *home]) == 0
+    assert kubectl.read("feda", "fedtrain-allowed", home[1])["spec"]["consents"] == []
     assert "data" not in kubectl.read("configmap", "fedtrain-allowed", home[1])
 
 

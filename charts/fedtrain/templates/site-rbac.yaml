@@ -1,7 +1,5 @@
 {{- if .Values.site.name }}
 {{- $name := printf "%s-agent" (include "fedtrain.fullname" .) }}
-{{- $policy := printf "%s-%s" .Release.Namespace $name }}
-{{- $account := printf "system:serviceaccount:%s:%s" .Release.Namespace $name }}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -11,8 +9,8 @@ metadata:
     {{- include "fedtrain.siteLabels" . | nindent 4 }}
 automountServiceAccountToken: false
 ---
-# The images that the agent may start. Only the owner of the data writes them; `fedtrain consent` adds
-# them.
+# Agents of version 0.1 look up their images here, so `fedtrain consent` still writes them. The API
+# server enforces the FederatedAllowlist of the same name.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -36,6 +34,9 @@ rules:
 - apiGroups: [fedtrain.dev]
   resources: [federatedconsents/status]
   verbs: [update]
+- apiGroups: [fedtrain.dev]
+  resources: [federatedallowlists]
+  verbs: [get, list, watch]
 - apiGroups: [batch]
   resources: [jobs]
   verbs: [get, list, watch, create, delete]
@@ -62,87 +63,5 @@ subjects:
 - kind: ServiceAccount
   name: {{ $name }}
   namespace: {{ .Release.Namespace | quote }}
----
-# The agent creates consents, but only their owner answers them.
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicy
-metadata:
-  name: {{ $policy }}-consents
-  labels:
-    {{- include "fedtrain.siteLabels" . | nindent 4 }}
-spec:
-  failurePolicy: Fail
-  matchConstraints:
-    resourceRules:
-    - apiGroups: [fedtrain.dev]
-      apiVersions: [v1alpha1]
-      operations: [CREATE, UPDATE]
-      resources: [federatedconsents]
-  matchConditions:
-  - name: agent
-    expression: request.userInfo.username == '{{ $account }}'
-  validations:
-  - expression: "!has(object.spec) || (oldObject != null && object.spec == oldObject.?spec.orValue(null))"
-    message: "spec: only the owner of the data writes it; the owner can use `fedtrain consent`"
----
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicyBinding
-metadata:
-  name: {{ $policy }}-consents
-  labels:
-    {{- include "fedtrain.siteLabels" . | nindent 4 }}
-spec:
-  policyName: {{ $policy }}-consents
-  validationActions: [Deny]
----
-# The agent starts only images of the owner's list, and only pods that the NetworkPolicy selects.
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicy
-metadata:
-  name: {{ $policy }}-jobs
-  labels:
-    {{- include "fedtrain.siteLabels" . | nindent 4 }}
-spec:
-  failurePolicy: Fail
-  paramKind: {apiVersion: v1, kind: ConfigMap}
-  matchConstraints:
-    # Kubernetes fetches the parameter before it evaluates matchConditions, so a missing parameter
-    # refuses every request that matchConstraints selects.
-    namespaceSelector:
-      matchLabels: {kubernetes.io/metadata.name: {{ .Release.Namespace | quote }}}
-    resourceRules:
-    - apiGroups: [batch]
-      apiVersions: [v1]
-      operations: [CREATE, UPDATE]
-      resources: [jobs]
-  matchConditions:
-  - name: agent
-    expression: request.userInfo.username == '{{ $account }}'
-  variables:
-  - name: pod
-    expression: object.spec.template.spec
-  - name: images
-    expression: (variables.pod.containers + variables.pod.?initContainers.orValue([])).map(c, c.image)
-  - name: allowed
-    expression: "has(params.data) ? params.data.map(name, params.data[name]) : []"
-  validations:
-  - expression: variables.images.all(image, image in variables.allowed)
-    messageExpression: >-
-      'the ConfigMap fedtrain-allowed does not have the image ' +
-      variables.images.filter(image, !(image in variables.allowed))[0] +
-      '; the owner of the data can use `fedtrain consent`'
-  - expression: object.spec.template.metadata.?labels[?'fedtrain.dev/site'].orValue('') == '{{ .Values.site.name }}'
-    message: "spec.template.metadata.labels: fedtrain.dev/site is not the name of this site"
----
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicyBinding
-metadata:
-  name: {{ $policy }}-jobs
-  labels:
-    {{- include "fedtrain.siteLabels" . | nindent 4 }}
-spec:
-  policyName: {{ $policy }}-jobs
-  paramRef: {name: fedtrain-allowed, namespace: {{ .Release.Namespace | quote }}, parameterNotFoundAction: Deny}
-  validationActions: [Deny]
 {{- end }}
 {{- end }}

@@ -3,7 +3,7 @@
 {{- $written := "federatedtrainings" }}
 {{- $read := "federatedtrainings, federatedrounds" }}
 {{- if .Values.site.name }}
-{{- $written = "federatedconsents" }}
+{{- $written = "federatedconsents, federatedallowlists" }}
 {{- $read = $written }}
 {{- end }}
 # Permissions of users. Kubernetes adds them to its default roles.

@@ -26,6 +26,7 @@ subcommand runs.
                    cluster.
     `consent`      asks the owner of a site's data whether a training may use the data; `consents`
                    reads and writes the FederatedConsents on a cluster.
+    `allowlist`    rewrites a site's FederatedAllowlist from its consents.
     `federation`   reads the file of a training and its sites.
     `source`       reads a training from the folder of a run, or through `server` from a cluster.
     `completion`   prints completion scripts for shells; `complete` completes words for kubectl.

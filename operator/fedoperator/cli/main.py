@@ -62,6 +62,7 @@ def parser(*, plugin: bool = False) -> argparse.ArgumentParser:
     """The parser of the command line. plugin: whether kubectl runs the program; this changes only
     the program's name in the help."""
     from fedoperator.cli import (
+        allowlist,
         apply,
         completion,
         consent,
@@ -83,7 +84,8 @@ def parser(*, plugin: bool = False) -> argparse.ArgumentParser:
     )
 
     verbs = [validate, plan, run, apply, watch, describe, logs]
-    verbs += [report, models, track, export, suspend, diff, site, consent, privacy, keys]
+    verbs += [report, models, track, export, suspend, diff, site, consent, allowlist]
+    verbs += [privacy, keys]
     result = argparse.ArgumentParser(
         prog="kubectl fedtrain" if plugin else "fedtrain",
         description=PROLOGUE,

@@ -5,4 +5,5 @@
 `keys`      makes and checks the key with which a site's agent authenticates itself.
 `pieces`    says which files a site and the gateway exchange, and divides files into pieces.
 `consent`   compares the request of a coordinator with the consent of the owner of the data.
+`allowlist` derives from the consents what the API server lets the Jobs of an agent use.
 """

@@ -1,4 +1,4 @@
-"""Lists the Jobs, FederatedConsents and allowed images in the namespace of a site's agent.
+"""Lists the Jobs, FederatedConsents and FederatedAllowlist in the namespace of a site's agent.
 
 The agent's main thread is synchronous. Requests to the API server run in the event loop of another
 thread. Events only say that something has changed: the agent then lists all objects again.
@@ -14,15 +14,12 @@ from typing import Any, TypeVar
 
 from fedoperator import errors
 from fedoperator.api import GROUP, VERSION
+from fedoperator.api import allowlist as allowlist_api
 from fedoperator.api import consent as consent_api
 from fedoperator.cluster.api import Api, Object, configuration
 from fedoperator.cluster.client import Kubernetes
 from fedoperator.cluster.events import Events, Stream
 from fedoperator.objects.labels import SITE_LABEL, TRAINING_LABEL, WORK, is_copy
-
-ALLOWED = "fedtrain-allowed"
-"""Name of the ConfigMap with the images that the agent may start. Only the owner of the data writes
-this ConfigMap."""
 
 REPEAT = 30.0
 """Seconds after which the agent lists all objects again, also without an event. Without this
@@ -33,8 +30,8 @@ T = TypeVar("T")
 
 class SiteNamespace:
     """The objects in the agent's namespace, as the API server last listed them. jobs: all Jobs of
-    this agent. consents: the FederatedConsents by name. images: the images in the ConfigMap
-    `fedtrain-allowed`.
+    this agent. consents: the FederatedConsents by name. allowlist: the FederatedAllowlist, or None
+    if it does not exist.
 
     All methods raise ClusterError if a request to the API server fails."""
 
@@ -44,7 +41,7 @@ class SiteNamespace:
         self.name = name
         self.jobs: list[Object] = []
         self.consents: dict[str, Object] = {}
-        self.images: frozenset[str] = frozenset()
+        self.allowlist: Object | None = None
         self._label = f"{SITE_LABEL}={site}"
         self._listed_at = -REPEAT
         self._has_changed = threading.Event()
@@ -58,6 +55,7 @@ class SiteNamespace:
         streams = (
             Stream("batch", "v1", "jobs", self._on_event, self._label),
             Stream(GROUP, VERSION, consent_api.PLURAL, self._on_event),
+            Stream(GROUP, VERSION, allowlist_api.PLURAL, self._on_event),
         )
         events = Events(found, self._loop, self.name, streams)
         return Kubernetes(Api(found)), events
@@ -95,11 +93,11 @@ class SiteNamespace:
 
     async def _list(self) -> None:
         consents = await self.cluster.objects(consent_api.KIND, self.name)
-        allowed = await self.cluster.object("ConfigMap", self.name, ALLOWED)
+        allowlist = await self.cluster.object(allowlist_api.KIND, self.name, allowlist_api.NAME)
         jobs = await self.cluster.objects("Job", self.name, self._label)
         self.jobs = [job for job in jobs if _is_own(job)]
         self.consents = {consent["metadata"]["name"]: consent for consent in consents}
-        self.images = frozenset(((allowed or {}).get("data") or {}).values())
+        self.allowlist = allowlist
 
     def _check_watch(self) -> None:
         """Raise an error if the watch has ended or is stuck. The error ends the agent, and the

@@ -1,0 +1,260 @@
+{{- if and .Values.site.name .Values.rbac.create }}
+{{- $name := printf "%s-agent" (include "fedtrain.fullname" .) }}
+{{- $policy := printf "%s-%s" .Release.Namespace $name }}
+{{- $account := printf "system:serviceaccount:%s:%s" .Release.Namespace $name }}
+# These policies limit an agent that somebody has taken over. They outlive a deleted namespace, so
+# each one selects that namespace and nothing else.
+#
+# The agent creates consents, but only their owner answers them.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: {{ $policy }}-consents
+  labels:
+    {{- include "fedtrain.siteLabels" . | nindent 4 }}
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    namespaceSelector:
+      matchLabels: {kubernetes.io/metadata.name: {{ .Release.Namespace | quote }}}
+    resourceRules:
+    - apiGroups: [fedtrain.dev]
+      apiVersions: [v1alpha1]
+      operations: [CREATE, UPDATE]
+      resources: [federatedconsents]
+  matchConditions:
+  - name: agent
+    expression: request.userInfo.username == '{{ $account }}'
+  validations:
+  - expression: "!has(object.spec) || (oldObject != null && object.spec == oldObject.?spec.orValue(null))"
+    message: "spec: only the owner of the data writes it; the owner can use `fedtrain consent`"
+  - expression: "!has(object.metadata.finalizers)"
+    message: "metadata.finalizers: the agent must not delay the deletion of a consent"
+---
+# The agent's pods have only the fields that fedtrain gives them. Fields that are not listed here,
+# including those of future Kubernetes versions, are refused.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: {{ $policy }}-pods
+  labels:
+    {{- include "fedtrain.siteLabels" . | nindent 4 }}
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    namespaceSelector:
+      matchLabels: {kubernetes.io/metadata.name: {{ .Release.Namespace | quote }}}
+    resourceRules:
+    - apiGroups: [batch]
+      apiVersions: [v1]
+      operations: [CREATE, UPDATE]
+      resources: [jobs]
+  matchConditions:
+  - name: agent
+    expression: request.userInfo.username == '{{ $account }}'
+  variables:
+  - name: template
+    expression: dyn(object.spec.template)
+  - name: pod
+    expression: variables.template.spec
+  - name: container
+    expression: variables.pod.containers[0]
+  # The paths of the fields that are not allowed. Labels are limited because another NetworkPolicy
+  # could select them, and NetworkPolicies add up.
+  - name: refused
+    expression: >-
+      variables.template.metadata.filter(f, !(f in ['labels', 'creationTimestamp'
+      ])).map(f, 'metadata.' + f) +
+      variables.template.metadata.?labels.orValue({}).filter(f, !(f in [
+        'app.kubernetes.io/managed-by', 'fedtrain.dev/site', 'fedtrain.dev/training',
+        'fedtrain.dev/role', 'fedtrain.dev/round', 'fedtrain.dev/attempt', 'fedtrain.dev/participant',
+        'batch.kubernetes.io/controller-uid', 'batch.kubernetes.io/job-name', 'controller-uid', 'job-name'
+      ])).map(f, 'metadata.labels.' + f) +
+      variables.pod.filter(f, !(f in [
+        'containers', 'volumes', 'securityContext', 'automountServiceAccountToken', 'imagePullSecrets',
+        'runtimeClassName', 'priorityClassName', 'nodeSelector', 'tolerations', 'schedulerName',
+        'restartPolicy', 'terminationGracePeriodSeconds', 'enableServiceLinks', 'subdomain', 'dnsPolicy'
+      ])).map(f, 'spec.' + f) +
+      variables.pod.?securityContext.orValue({}).filter(f, !(f in [
+        'runAsNonRoot', 'seccompProfile', 'runAsUser', 'runAsGroup', 'fsGroup', 'fsGroupChangePolicy'
+      ])).map(f, 'spec.securityContext.' + f) +
+      variables.container.filter(f, !(f in [
+        'name', 'image', 'imagePullPolicy', 'command', 'args', 'env', 'resources', 'volumeMounts',
+        'securityContext', 'terminationMessagePath', 'terminationMessagePolicy'
+      ])).map(f, 'spec.containers[0].' + f) +
+      variables.container.?securityContext.orValue({}).filter(f, !(f in [
+        'allowPrivilegeEscalation', 'capabilities', 'readOnlyRootFilesystem'
+      ])).map(f, 'spec.containers[0].securityContext.' + f)
+  validations:
+  - expression: size(variables.refused) == 0
+    messageExpression: "'spec.template.' + variables.refused[0] + ': the agent must not set this field'"
+  # The policy with the allowlist selects Jobs by this label, and the NetworkPolicy selects pods by it.
+  - expression: object.metadata.?labels[?'fedtrain.dev/site'].orValue('') == '{{ .Values.site.name }}'
+    message: "metadata.labels: fedtrain.dev/site is not the name of this site"
+  - expression: variables.template.metadata.?labels[?'fedtrain.dev/site'].orValue('') == '{{ .Values.site.name }}'
+    message: "spec.template.metadata.labels: fedtrain.dev/site is not the name of this site"
+  - expression: >-
+      size(object.metadata.?ownerReferences.orValue([])) == 1 &&
+      object.metadata.ownerReferences[0].apiVersion == 'fedtrain.dev/v1alpha1' &&
+      object.metadata.ownerReferences[0].kind == 'FederatedConsent'
+    message: "metadata.ownerReferences: the Job must belong to one FederatedConsent, and end with it"
+  - expression: "!has(object.metadata.finalizers)"
+    message: "metadata.finalizers: the agent must not delay the deletion of a Job"
+  - expression: "!object.spec.?manualSelector.orValue(false)"
+    message: "spec.manualSelector: the Job must not adopt other pods"
+  - expression: size(variables.pod.containers) == 1
+    message: "spec.template.spec.containers: the pod must have one container"
+  - expression: "!variables.pod.?automountServiceAccountToken.orValue(true)"
+    message: "spec.template.spec.automountServiceAccountToken: must be false"
+  - expression: variables.pod.dnsPolicy == 'ClusterFirst'
+    message: "spec.template.spec.dnsPolicy: must be ClusterFirst"
+  - expression: >-
+      variables.pod.?securityContext.?runAsNonRoot.orValue(false) &&
+      variables.pod.securityContext.?runAsUser.orValue(1) != 0 &&
+      variables.pod.securityContext.?seccompProfile.?type.orValue('') == 'RuntimeDefault'
+    message: "spec.template.spec.securityContext: needs runAsNonRoot, a user other than 0, and the seccomp profile RuntimeDefault"
+  - expression: >-
+      !variables.container.?securityContext.?allowPrivilegeEscalation.orValue(true) &&
+      variables.container.securityContext.?capabilities.?drop.orValue([]) == ['ALL'] &&
+      !has(variables.container.securityContext.capabilities.add)
+    message: "spec.template.spec.containers[0].securityContext: must forbid privilege escalation and drop all capabilities"
+  - expression: >-
+      variables.pod.?volumes.orValue([]).all(volume,
+        volume.all(f, f in ['name', 'emptyDir', 'persistentVolumeClaim', 'secret']))
+    message: "spec.template.spec.volumes: only emptyDir, persistentVolumeClaim and secret are allowed"
+  - expression: >-
+      variables.container.?volumeMounts.orValue([]).all(mount,
+        mount.all(f, f in ['name', 'mountPath', 'subPath', 'readOnly']))
+    message: "spec.template.spec.containers[0].volumeMounts: only name, mountPath, subPath and readOnly are allowed"
+  - expression: >-
+      variables.container.?env.orValue([]).all(variable,
+        variable.?valueFrom.orValue({}).all(f, f == 'fieldRef'))
+    message: "spec.template.spec.containers[0].env: valueFrom may only be a fieldRef"
+---
+# A Job of the agent uses only what the owner's allowlist has for the Job's consent.
+#
+# Kubernetes fetches the parameter before it evaluates matchConditions, so a missing allowlist or
+# CRD refuses every request that matchConstraints selects, whoever sends it. They therefore select
+# only new Jobs with the site's label, which spares the owner's Jobs and the garbage collector.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: {{ $policy }}-jobs
+  labels:
+    {{- include "fedtrain.siteLabels" . | nindent 4 }}
+spec:
+  failurePolicy: Fail
+  # Not a ConfigMap: the API server stops updating its cache of a built-in kind once the last policy
+  # that uses it is removed (kubernetes/kubernetes#130887).
+  paramKind: {apiVersion: fedtrain.dev/v1alpha1, kind: FederatedAllowlist}
+  matchConstraints:
+    namespaceSelector:
+      matchLabels: {kubernetes.io/metadata.name: {{ .Release.Namespace | quote }}}
+    objectSelector:
+      matchLabels: {fedtrain.dev/site: {{ .Values.site.name | quote }}}
+    resourceRules:
+    - apiGroups: [batch]
+      apiVersions: [v1]
+      operations: [CREATE]
+      resources: [jobs]
+  matchConditions:
+  - name: agent
+    expression: request.userInfo.username == '{{ $account }}'
+  variables:
+  - name: pod
+    expression: object.spec.template.spec
+  - name: volumes
+    expression: variables.pod.?volumes.orValue([])
+  # The entry of the Job's consent, as a list of one or none. When a consent is deleted, the garbage
+  # collector removes it from the owners of the allowlist, which voids its entry.
+  - name: entries
+    expression: >-
+      params.spec.consents.filter(entry,
+        object.metadata.?ownerReferences.orValue([]).exists(owner,
+          owner.name == entry.name && owner.uid == entry.?uid.orValue(owner.uid)) &&
+        (!has(entry.uid) ||
+          dyn(params.metadata).?ownerReferences.orValue([]).exists(owner, owner.uid == entry.uid)))
+  validations:
+  - expression: size(variables.entries) == 1
+    message: "metadata.ownerReferences: the allowlist has no entry for the Job's consent; the owner of the data can run `fedtrain allowlist`"
+  - expression: variables.entries.all(entry, variables.pod.containers.all(c, c.image == entry.image))
+    message: "spec.template.spec.containers[0].image: the allowlist has another image for the Job's consent"
+  - expression: >-
+      variables.entries.all(entry,
+        variables.volumes.filter(v, has(v.persistentVolumeClaim)).map(v, v.persistentVolumeClaim).all(claim,
+          claim.claimName == 'fedtrain-site' || claim.claimName in entry.writableClaims ||
+          (claim.claimName in entry.readOnlyClaims && claim.?readOnly.orValue(false))))
+    message: "spec.template.spec.volumes: the allowlist does not have this claim for the Job's consent, or only for reading"
+  - expression: >-
+      variables.entries.all(entry,
+        variables.volumes.all(v, !has(v.secret) || v.secret.secretName in entry.secrets))
+    message: "spec.template.spec.volumes: the allowlist does not have this Secret for the Job's consent"
+  - expression: >-
+      variables.entries.all(entry,
+        variables.pod.?imagePullSecrets.orValue([]).all(s, s.name in entry.imagePullSecrets))
+    message: "spec.template.spec.imagePullSecrets: the allowlist does not have this Secret for the Job's consent"
+  - expression: >-
+      variables.entries.all(entry,
+        variables.pod.?runtimeClassName.orValue('') == entry.?runtimeClassName.orValue(''))
+    message: "spec.template.spec.runtimeClassName: must be the one that the allowlist has for the Job's consent"
+  # A consent is named TRAINING.PARTICIPANT. `scratch` and `ledgers` hold the site's privacy ledgers.
+  - expression: >-
+      variables.entries.all(entry,
+        'fedtrain-site' in entry.readOnlyClaims + entry.writableClaims ||
+        variables.volumes.filter(v, v.?persistentVolumeClaim.?claimName.orValue('') == 'fedtrain-site').all(v,
+          variables.pod.containers.all(c, c.?volumeMounts.orValue([]).all(mount,
+            mount.name != v.name || mount.?subPath.orValue('').matches(
+              '^(scratch|ledgers/[a-z0-9][-a-z0-9]*|exchange/' + entry.name.split('.')[0] +
+              '-[0-9a-f]{8}/(global|global/0|updates/' + entry.name.split('.')[1] + '))$')))))
+    message: "spec.template.spec.containers[0].volumeMounts: of the claim fedtrain-site, a Job may mount only its training's models, its own updates and a ledger"
+---
+# The agent deletes only the site's Jobs, and their pods with them: orphaned pods would outlive the
+# consent.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: {{ $policy }}-deletions
+  labels:
+    {{- include "fedtrain.siteLabels" . | nindent 4 }}
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    namespaceSelector:
+      matchLabels: {kubernetes.io/metadata.name: {{ .Release.Namespace | quote }}}
+    resourceRules:
+    - apiGroups: [batch]
+      apiVersions: [v1]
+      operations: [DELETE]
+      resources: [jobs]
+  matchConditions:
+  - name: agent
+    expression: request.userInfo.username == '{{ $account }}'
+  validations:
+  - expression: oldObject.metadata.?labels[?'fedtrain.dev/site'].orValue('') == '{{ .Values.site.name }}'
+    message: "metadata.labels: fedtrain.dev/site is not the name of this site"
+  - expression: request.options.?propagationPolicy.orValue('Orphan') != 'Orphan'
+    message: "propagationPolicy: must be Background or Foreground"
+{{- range list "consents" "pods" "deletions" }}
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: {{ $policy }}-{{ . }}
+  labels:
+    {{- include "fedtrain.siteLabels" $ | nindent 4 }}
+spec:
+  policyName: {{ $policy }}-{{ . }}
+  validationActions: [Deny]
+{{- end }}
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: {{ $policy }}-jobs
+  labels:
+    {{- include "fedtrain.siteLabels" . | nindent 4 }}
+spec:
+  policyName: {{ $policy }}-jobs
+  paramRef: {name: fedtrain-allowed, namespace: {{ .Release.Namespace | quote }}, parameterNotFoundAction: Deny}
+  validationActions: [Deny]
+{{- end }}

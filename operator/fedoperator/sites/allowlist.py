@@ -1,0 +1,83 @@
+"""Derives a site's FederatedAllowlist from its consents, and checks that it covers a consent.
+
+The chart's `_allowlist.tpl` derives the same entries when it upgrades a site of version 0.1.
+"""
+
+from collections.abc import Iterable
+from datetime import datetime
+from typing import Any
+
+from fedoperator.api import API_VERSION
+from fedoperator.api import consent as consent_api
+from fedoperator.api.allowlist import KIND, NAME, AllowlistSpec, Entry
+from fedoperator.api.consent import ConsentSpec
+from fedoperator.sites import consent
+
+Object = dict[str, Any]
+
+_LISTS = ("readOnlyClaims", "writableClaims", "secrets", "imagePullSecrets")
+
+
+def derive_entries(consents: Iterable[Object], now: datetime) -> list[Entry]:
+    """An entry for each FederatedConsent that allows an image at the time `now`."""
+    entries = []
+    for document in consents:
+        metadata = document["metadata"]
+        spec = consent.read(metadata["name"], document)[0].spec  # empty if it has a mistake
+        if spec.allow is None or spec.allow.image == "none" or "deletionTimestamp" in metadata:
+            continue
+        if spec.allow.until is None or now < spec.allow.until:
+            entries.append(_make_entry(metadata, spec))
+    return entries
+
+
+def make_allowlist(entries: list[Entry]) -> Object:
+    """The FederatedAllowlist with these entries. Their consents own it, so that Kubernetes' garbage
+    collector voids the entry of a deleted consent."""
+    owner = {"apiVersion": API_VERSION, "kind": consent_api.KIND}
+    owners = [{**owner, "name": entry.name, "uid": entry.uid} for entry in entries]
+    return {
+        "apiVersion": API_VERSION,
+        "kind": KIND,
+        "metadata": {"name": NAME, "ownerReferences": owners},
+        "spec": AllowlistSpec(consents=entries).to_dict(),
+    }
+
+
+def is_listed(allowlist: Object | None, metadata: Object, spec: ConsentSpec) -> bool:
+    """Whether the admission policy accepts the Jobs of the consent with this metadata and spec."""
+    if allowlist is None:
+        return False
+    wanted = _make_entry(metadata, spec).to_dict()
+    owners = {owner["uid"] for owner in allowlist["metadata"].get("ownerReferences", [])}
+    return any(
+        entry["name"] == wanted["name"]
+        and ("uid" not in entry or (entry["uid"] == wanted["uid"] and entry["uid"] in owners))
+        and _has_all(entry, wanted)
+        for entry in allowlist["spec"]["consents"]
+    )
+
+
+def _has_all(entry: Object, wanted: Object) -> bool:
+    listed = {name: set(entry[name]) for name in _LISTS}
+    listed["readOnlyClaims"] |= listed["writableClaims"]
+    return (
+        entry["image"] == wanted["image"]
+        and entry.get("runtimeClassName") == wanted.get("runtimeClassName")
+        and all(listed[name].issuperset(wanted[name]) for name in _LISTS)
+    )
+
+
+def _make_entry(metadata: Object, spec: ConsentSpec) -> Entry:
+    assert spec.allow is not None
+    give = spec.give
+    return Entry(
+        name=metadata["name"],
+        uid=metadata["uid"],
+        image=spec.allow.image,
+        read_only_claims=[one.claim_name for one in (give.data, give.base) if one is not None],
+        writable_claims=[] if give.scratch is None else [give.scratch.claim_name],
+        secrets=[] if give.identity is None else [give.identity.secret_name],
+        image_pull_secrets=[secret.name for secret in give.trainer.image_pull_secrets or []],
+        runtime_class_name=give.trainer.runtime_class_name,
+    )

@@ -1,0 +1,122 @@
+"""Upgrades, uninstalls and deletes a site, each time on an API server of its own: the chart of
+0.1.0 has a policy that can refuse the Jobs of all namespaces."""
+
+import copy
+from pathlib import Path
+
+import pytest
+
+from devcluster import apiserver, binaries, played
+from fedoperator.cli import allowlist as command
+from tests.chart.conftest import Document, HelmError
+from tests.chart.hospital import NAME, Hospital, a_backup, try_job, wait_for
+from tests.conftest import Kubectl
+from tests.nightly import nightly
+from tests.sites.test_consent import PINNED
+
+pytestmark = pytest.mark.apiserver
+
+RELEASED = Path(__file__).with_name("fedtrain-0.1.0.tgz")
+"""The chart as it was released, from `helm package`."""
+
+UNLISTED = f"registry.example.com/unlisted@sha256:{'5' * 64}"
+IMAGES = {NAME: PINNED, "bare.hospital-a": PINNED, "deleted.hospital-a": "left-behind"}
+
+
+def install_released(helm, kubeconfig: Path, folder: Path) -> Hospital:
+    """A site of 0.1.0, whose consents in force are digits.hospital-a and bare.hospital-a."""
+    hospital = Hospital(Kubectl(binaries.built("kubectl"), kubeconfig), helm, "fedtrain", folder)
+    hospital.install(chart=RELEASED)
+    owner = hospital.owner
+    wait_for(lambda: owner.read(owner.ours("federatedconsents")))
+    hospital.write_consent(until="2999-06-30T00:00:00+02:00")
+    hospital.write_consent("bare.hospital-a", {})
+    hospital.write_consent("over.hospital-a", until="2020-06-30T00:00:00Z")
+    kind = {"apiVersion": "fedtrain.dev/v1alpha1", "kind": "FederatedConsent"}
+    for name, more in (("asked.a", {}), ("refused.a", {"spec": {"refuse": "1a2b3c4d-0000"}})):
+        owner.post(owner.ours("federatedconsents"), {**kind, "metadata": {"name": name}, **more})
+    owner.merge(owner.core("configmaps", "fedtrain-allowed"), {"data": IMAGES})
+    return hospital
+
+
+def read_images(hospital: Hospital) -> Document:
+    """The images that an agent of 0.1.0 finds."""
+    return hospital.agent.read(hospital.agent.core("configmaps", "fedtrain-allowed"))["data"]
+
+
+def test_an_upgrade_carries_the_consents_over(helm, tmp_path):
+    with apiserver.api_server() as kubeconfig:
+        hospital = install_released(helm, kubeconfig, tmp_path)
+        expected = hospital.derive_allowlist()
+        assert [entry["name"] for entry in expected["spec"]["consents"]] == [
+            "bare.hospital-a",
+            NAME,
+        ]
+        hospital.write_consent("unlisted.hospital-a", image=UNLISTED)  # 0.1.0 does not start it
+        with pytest.raises(HelmError, match=r"federatedallowlists\.yaml"):
+            hospital.upgrade("--set=crds.enabled=false")
+
+        hospital.upgrade()
+        carried = hospital.read_allowlist()
+        assert carried["spec"] == expected["spec"]
+        assert carried["metadata"]["ownerReferences"] == expected["metadata"]["ownerReferences"]
+        assert read_images(hospital) == IMAGES
+
+        hospital.upgrade("--set=logLevel=DEBUG")
+        assert hospital.read_allowlist() == carried, "from now on, only the owner writes it"
+
+
+def check_limits(hospital: Hospital, job: Document) -> None:
+    """The agent can start `job`, but no other image, claim or Secret; others can start any Job."""
+    hospital.wait_for_policies(job)
+    for source in (
+        {"persistentVolumeClaim": {"claimName": "pacs"}},
+        {"secret": {"secretName": "a"}},
+    ):
+        changed = copy.deepcopy(job)
+        changed["spec"]["template"]["spec"]["volumes"].append({"name": "more", **source})
+        assert "spec.volumes: the allowlist" in try_job(hospital.agent, changed)
+    assert try_job(hospital.owner, a_backup()) == ""
+    assert try_job(hospital.owner.within("default"), a_backup()) == ""
+
+
+# Kubernetes needs up to 30 s to notice each new CRD. For `make test`, test_admission.py does by
+# hand what the garbage collector and the namespace controller do here.
+@nightly
+def test_a_site_harms_no_other_jobs_and_keeps_its_limits_whatever_is_deleted(helm, tmp_path):
+    audit = {"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": [{"level": "None"}]}
+    with played.control_plane([], audit, tmp_path) as cluster:
+        hospital = install_released(helm, cluster.kubeconfig, tmp_path)
+        owner, kubectl = hospital.owner, hospital.kubectl
+        command.update(owner)  # a new command line with the old chart
+        assert read_images(hospital) == {NAME: PINNED, "bare.hospital-a": PINNED}
+        job = hospital.make_job()
+        hospital.upgrade()
+        check_limits(hospital, job)
+
+        hospital.run_helm("uninstall")
+        assert try_job(owner.within("default"), a_backup()) == ""
+        hospital.install()
+        check_limits(hospital, job)
+
+        # Deleting a consent voids its entry, and deleting the last one deletes the allowlist.
+        owner.remove(owner.ours("federatedconsents", NAME))
+        wait_for(lambda: "has no entry" in try_job(hospital.agent, job))
+        owner.remove(owner.ours("federatedconsents", "bare.hospital-a"))
+        wait_for(lambda: hospital.read_allowlist() is None)
+
+        owner.remove("/api/v1/namespaces/fedtrain")
+        wait_for(lambda: owner.read("/api/v1/namespaces/fedtrain") is None)
+        assert kubectl.read("validatingadmissionpolicy", "fedtrain-fedtrain-agent-jobs")
+        assert try_job(owner.within("default"), a_backup()) == ""
+
+        hospital.install()
+        hospital.write_consent()
+        hospital.update_allowlist()
+        job = hospital.make_job()
+        check_limits(hospital, job)
+
+        assert kubectl("delete", "crd", "federatedallowlists.fedtrain.dev")[0] == 0
+        wait_for(lambda: try_job(hospital.agent, job))
+        assert try_job(owner, a_backup()) == ""
+        assert try_job(owner.within("default"), a_backup()) == ""
