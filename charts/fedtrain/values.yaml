@@ -198,6 +198,9 @@ site:
   # Secret with a random key. Tools that render the chart without a cluster, such as Argo CD, need a
   # Secret of yours.
   secretName: ""
+  # Let the participants' pods use the cluster's DNS, through which a script can send data out. If
+  # false, only participants with one node can run.
+  dns: true
   # The claim `fedtrain-site`, with the models and outputs of the site.
   exchange:
     # Size of the claim, like 200Gi; if empty, you create the claim yourself.

@@ -126,7 +126,8 @@ spec:
   ports:
   - {name: rendezvous, port: 29500}
 ---
-# The participants' pods have no way out. They may connect to each other, and to DNS in the cluster.
+# The participants' pods may connect only to each other and, with site.dns, to the DNS ports in the
+# cluster. DNS is a way out for data, because name servers usually forward queries to the internet.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -146,6 +147,8 @@ spec:
   - to:
     - podSelector:
         matchLabels: {fedtrain.dev/site: {{ .Values.site.name | quote }}}
+  {{- /* `helm upgrade --reuse-values` from 0.1 leaves site.dns unset. */}}
+  {{- if ne (toString .Values.site.dns) "false" }}
   # Name servers on nodes have addresses in 169.254.0.0/16.
   - to:
     - namespaceSelector: {}
@@ -155,4 +158,5 @@ spec:
     - {protocol: TCP, port: 53}
     - {protocol: UDP, port: 5353}
     - {protocol: TCP, port: 5353}
+  {{- end }}
 {{- end }}

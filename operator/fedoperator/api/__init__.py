@@ -14,6 +14,7 @@ reference pages are generated.
     `tracking`     Defines the field spec.tracking.
     `site`         Defines FederatedSite, and validation rules for participants at a site.
     `consent`      Defines FederatedConsent, in which an owner of data allows a training.
+    `allowlist`    Defines FederatedAllowlist, which limits the Jobs of a site's agent.
     `status`       Defines the status of a FederatedTraining.
     `round`        Defines FederatedRound, the record of one round.
     `base`         Defines the base class of all pydantic models, and types that resources share.

@@ -4,10 +4,10 @@ or refuses trainings."""
 from dataclasses import replace
 
 from fedoperator.api.consent import PLURAL, ConsentSpec
+from fedoperator.cli import allowlist
 from fedoperator.cli.server import Document, Server, Unserved
 from fedoperator.local.folder import Refused
 from fedoperator.sites import consent
-from fedoperator.sites.agent.namespace import ALLOWED
 from fedoperator.sites.consent import Consent
 
 
@@ -35,23 +35,14 @@ class OwnersConsents:
         return read
 
     def save(self, name: str, spec: ConsentSpec) -> None:
-        """Write the answer of the data's owner into the FederatedConsent that `read` returned last.
-        Raises Refused if the consent has changed since that read."""
-        self._allow_image(name, spec.allow.image if spec.allow else None)
+        """Write the answer of the data's owner into the FederatedConsent that `read` returned last,
+        and update the allowlist. Raises Refused, also if the consent has changed since then."""
         answered = replace(Consent(name=name), spec=spec).to_object()
         self._server.replace({**self._read, "spec": answered["spec"]}, PLURAL)
-
-    def _allow_image(self, name: str, image: str | None) -> None:
-        """Allow the site's agent to run the container image `image` for the consent `name`, or no
-        image if `image` is None. An admission policy refuses the agent's Jobs if they use another
-        image."""
-        path, change = self._server.core("configmaps", ALLOWED), {"data": {name: image}}
         try:
-            self._server.merge(path, change)
+            allowlist.update(self._server)
         except Unserved as unserved:
-            if unserved.status != 404:
-                raise
-            if image is not None:
-                self._server.post(
-                    self._server.core("configmaps"), {"metadata": {"name": ALLOWED}, **change}
-                )
+            remedy = f"run `fedtrain allowlist -n {self._server.namespace}`"
+            raise Refused(
+                f"the answer is saved, but the allowlist is not updated ({unserved}); {remedy}"
+            ) from unserved

@@ -11,6 +11,7 @@ from typing import Any
 
 from fedoperator import errors
 from fedoperator.api import API_VERSION, GROUP, VERSION
+from fedoperator.api import allowlist as allowlist_api
 from fedoperator.api import consent as consent_api
 from fedoperator.api import round as round_api
 from fedoperator.api import site as site_api
@@ -47,13 +48,13 @@ _COLLECTIONS = {
     "Job": ("/apis/batch/v1", "jobs"),
     "Service": ("/api/v1", "services"),
     "PersistentVolumeClaim": ("/api/v1", "persistentvolumeclaims"),
-    "ConfigMap": ("/api/v1", "configmaps"),
     "PodGroup": ("/apis/scheduling.k8s.io/v1beta1", "podgroups"),
     "NetworkPolicy": ("/apis/networking.k8s.io/v1", "networkpolicies"),
     training_api.KIND: (f"/apis/{GROUP}/{VERSION}", training_api.PLURAL),
     round_api.KIND: (f"/apis/{GROUP}/{VERSION}", round_api.PLURAL),
     site_api.KIND: (f"/apis/{GROUP}/{VERSION}", site_api.PLURAL),
     consent_api.KIND: (f"/apis/{GROUP}/{VERSION}", consent_api.PLURAL),
+    allowlist_api.KIND: (f"/apis/{GROUP}/{VERSION}", allowlist_api.PLURAL),
 }
 
 

@@ -10,7 +10,8 @@ from fedoperator.cluster.api import Object
 from fedoperator.local.folder import Refused
 from fedoperator.local.machine import NO_IMAGE
 from fedoperator.objects.remote import Offer, Unfit
-from fedoperator.sites.agent.namespace import ALLOWED, SiteNamespace
+from fedoperator.sites import allowlist
+from fedoperator.sites.agent.namespace import SiteNamespace
 from fedoperator.sites.agent.workplace import Answer
 from fedoperator.sites.consent import name_for, read, refusals
 from fedtrain.contract import Role
@@ -38,6 +39,7 @@ class ConsentObjects:
             images = self._image_refusals(offer.trainer.image)
             refused = refusals(consent, offer, now) or images
             lacks = [] if refused else list(_lacks(offer, consent.spec))
+            lacks += [] if refused else self._allowlist_lacks(document, consent.spec)
             new = consent.asked(offer, now, [*refused, *lacks])
         except Unfit as unfit:
             return Answer(consent, [str(unfit)])
@@ -67,9 +69,14 @@ class ConsentObjects:
         """Why the site's cluster would refuse a Job with this image."""
         if image in (None, NO_IMAGE):
             return ["image: the request has none, and this site runs containers"]
-        if image in self._site.images:
+        return []
+
+    def _allowlist_lacks(self, document: Object, spec: ConsentSpec) -> list[str]:
+        """Why the API server would refuse the consent's Jobs. This ends no running Job, because the
+        allowlist is written a moment after the consent, or after the upgrade that brings it."""
+        if allowlist.is_listed(self._site.allowlist, document["metadata"], spec):
             return []
-        return [f"image: the ConfigMap {ALLOWED} does not have {image}; use `fedtrain consent`"]
+        return ["the site's allowlist does not match the consent; run `fedtrain allowlist`"]
 
     def _create(self, name: str) -> None:
         metadata = {"name": name, "namespace": self._site.name}
