@@ -100,7 +100,7 @@ TRAINING: Mapping[str, tuple[Panel, ...]] = {
         ),
         Panel(
             "Rounds published",
-            "Published rounds out of spec.rounds. A stop rule may end the training earlier.",
+            "Newest model's round out of spec.rounds. A stop rule may end the training earlier.",
             {f"{best('global_model_round')} / {best('training_rounds')}": "published"},
             "percentunit",
             kind="gauge",
@@ -123,11 +123,12 @@ TRAINING: Mapping[str, tuple[Panel, ...]] = {
         ),
         Panel(
             "Rounds",
-            "Rounds in progress, published and evaluated.",
+            "Rounds in progress, published and evaluated, and the number of abandoned rounds.",
             {
                 best("training_round"): "in progress",
                 best("global_model_round"): "published",
                 best("global_metric_round"): "evaluated",
+                best("training_abandoned_rounds"): "abandoned",
             },
         ),
         Panel(

@@ -54,3 +54,13 @@ def test_an_edit_reaches_the_next_attempt_if_updates_are_not_sealed():
     world.fails(world.identity("north"))
     world.edited(quorum={"minimum": 2, "deadline": "2h"}).settle().passes(minutes=1)
     assert world.made[world.settle().identity("north")].task.deadline == 7200
+
+
+def test_a_round_that_an_earlier_version_began_is_pinned_without_new_attempts():
+    world = a_world(**sealed(quorum=BEFORE)).in_round(1)
+    world.records[world.record().name] = world.record().with_status(quorum=None)
+    running = world.live()
+    assert world.settle().live() == running
+    world.fails(world.identity("west"))
+    world.edited(quorum=AFTER).settle().passes(minutes=1)
+    assert told_quorum(world.settle(), "west") == (3, 3600)
