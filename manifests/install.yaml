@@ -1283,7 +1283,7 @@ data:
         }
        ],
        "title": "Rounds published",
-       "description": "Published rounds out of spec.rounds. A stop rule may end the training earlier.",
+       "description": "Newest model's round out of spec.rounds. A stop rule may end the training earlier.",
        "datasource": {
         "type": "prometheus",
         "uid": "${datasource}"
@@ -1480,10 +1480,17 @@ data:
          "instant": false,
          "range": true,
          "legendFormat": "evaluated"
+        },
+        {
+         "expr": "max(fedtrain_training_abandoned_rounds{namespace=\"$namespace\",training=\"$training\"})",
+         "refId": "D",
+         "instant": false,
+         "range": true,
+         "legendFormat": "abandoned"
         }
        ],
        "title": "Rounds",
-       "description": "Rounds in progress, published and evaluated.",
+       "description": "Rounds in progress, published and evaluated, and the number of abandoned rounds.",
        "datasource": {
         "type": "prometheus",
         "uid": "${datasource}"
