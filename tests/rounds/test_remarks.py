@@ -82,8 +82,8 @@ def test_the_estimated_rounding_error_is_that_of_real_integers():
     bound, parties, count, elements = 1e4, 5, 3, 10**5
     updates = np.random.default_rng(0).normal(0, 1e-3, (count, elements)).astype(np.float32)
     factor = fixedpoint.factor(bound, parties)
-    whole = fixedpoint.integers(updates.copy(), np.float32(factor), np.empty_like(updates, "u4"))
-    error = np.linalg.norm(whole.view(np.int32).mean(0) / factor - updates.mean(0))
+    rounded = [fixedpoint.quantize(update.copy(), np.float32(factor))[0] for update in updates]
+    error = np.linalg.norm(np.stack(rounded).view(np.int32).mean(0) / factor - updates.mean(0))
     changes = {"strategy": {"normBound": bound}, "selection": {"fraction": count / parties}}
     world = open_mean(a_world(**sealed(parties, **changes)).in_round(1), elements=elements)
     assert world.record(1).status.measured.rounding_error == pytest.approx(error, rel=0.02)
