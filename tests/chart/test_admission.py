@@ -3,9 +3,11 @@
 import copy
 import uuid
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
+import yaml
 
 from fedoperator.api import API_VERSION
 from fedoperator.cli.server import Unserved
@@ -176,6 +178,13 @@ def test_the_agent_cannot_start_a_job_with(hospital, job, way):
 def test_the_agent_can_start_the_jobs_that_it_makes(hospital, role):
     offer = an_offer({"role": role}, terminationGracePeriodSeconds=60, hangTimeout="10m")
     assert try_job(hospital.agent, hospital.make_job(offer)) == ""
+
+
+def test_an_agent_of_the_first_release_can_start_its_jobs(hospital, job):
+    text = Path(__file__).with_name("job-0.1.0.yaml").read_text()
+    old = yaml.safe_load(text.replace("NAMESPACE", hospital.namespace))
+    old["metadata"]["ownerReferences"][0]["uid"] = job["metadata"]["ownerReferences"][0]["uid"]
+    assert try_job(hospital.agent, old) == ""
 
 
 def test_the_agent_writes_neither_answers_nor_the_allowlist(hospital):

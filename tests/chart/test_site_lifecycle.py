@@ -28,7 +28,7 @@ def install_released(helm, kubeconfig: Path, folder: Path) -> Hospital:
     hospital = Hospital(Kubectl(binaries.built("kubectl"), kubeconfig), helm, "fedtrain", folder)
     hospital.install(chart=RELEASED)
     owner = hospital.owner
-    wait_for(lambda: owner.read(owner.ours("federatedconsents")))
+    wait_for(lambda: hospital.kubectl("get", "federatedconsents")[0] == 0)
     hospital.write_consent(until="2999-06-30T00:00:00+02:00")
     hospital.write_consent("bare.hospital-a", {})
     hospital.write_consent("over.hospital-a", until="2020-06-30T00:00:00Z")
@@ -64,6 +64,21 @@ def test_an_upgrade_carries_the_consents_over(helm, tmp_path):
 
         hospital.upgrade("--set=logLevel=DEBUG")
         assert hospital.read_allowlist() == carried, "from now on, only the owner writes it"
+
+
+@nightly
+def test_an_upgrade_after_a_failed_hook_or_a_rollback_makes_the_allowlist_again(helm, tmp_path):
+    with apiserver.api_server() as kubeconfig:
+        hospital = install_released(helm, kubeconfig, tmp_path)
+        hospital.upgrade("--no-hooks")
+        hospital.upgrade()
+        assert hospital.read_allowlist()["spec"] == hospital.derive_allowlist()["spec"]
+
+        hospital.run_helm("rollback", "1")
+        for name in (NAME, "bare.hospital-a"):
+            hospital.owner.remove(hospital.owner.ours("federatedconsents", name))
+        hospital.upgrade()
+        assert hospital.read_allowlist()["spec"]["consents"] == []
 
 
 def check_limits(hospital: Hospital, job: Document) -> None:
