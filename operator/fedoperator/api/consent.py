@@ -17,6 +17,7 @@ from fedoperator.api.base import (
     KEYED_BY_NAME,
     UID_PATTERN,
     Model,
+    Name,
     Rule,
     Sentence,
     Short,
@@ -35,6 +36,12 @@ PLURAL = "federatedconsents"
 
 REFUSALS_LIMIT = 64
 """Largest number of refusals in the status of a FederatedConsent."""
+
+DEFAULT_LEDGER = "default"
+"""Name of the privacy ledger in which a training counts unless its consent names another."""
+
+LEDGERS_LIMIT = 64
+"""Largest number of privacy ledgers in the status of a FederatedConsent."""
 
 RoleName = Literal["Init", "Train", "Evaluate", "Personalize", "Open"]
 Text = Annotated[str, Field(max_length=8192)]
@@ -219,6 +226,11 @@ class Given(Model):
     scratch: Scratch | None = None
     """PersistentVolumeClaim for files that stay at the site from round to round."""
 
+    ledger: Name | None = None
+    """Privacy ledger in which the training counts, if you keep separate ledgers for separate groups
+    of patients. It needs a limit, which `fedtrain privacy limit` sets. Default: the ledger named
+    default, which all participants at the site share."""
+
     base: BaseCopy | None = None
     """PersistentVolumeClaim with the base model, if the training has one."""
 
@@ -302,5 +314,8 @@ class ConsentStatus(StatusModel):
     refusals: Annotated[list[Sentence], Field(max_length=REFUSALS_LIMIT)] = []
     """The reasons why the site does not start the work, one sentence for each field that the
     consent does not cover."""
+
+    ledgers: Annotated[dict[str, Sentence], Field(max_length=LEDGERS_LIMIT)] = {}
+    """What each privacy ledger of the site had spent when the training last asked for work."""
 
     sent: Sent = Sent()

@@ -86,6 +86,11 @@ class Consent:
         changes = {"asked": wanted, "state": state, "refusals": list(found)}
         return dataclasses.replace(self, status=self.status.model_copy(update=changes))
 
+    def with_ledgers(self, ledgers: Mapping[str, str]) -> Self:
+        """The consent with a status that says what each privacy ledger has spent."""
+        status = self.status.model_copy(update={"ledgers": dict(ledgers)})
+        return dataclasses.replace(self, status=status)
+
     def counted(self, size: int, now: datetime) -> ConsentStatus:
         """The status after another output, of `size` bytes, has left the site."""
         old = self.status.sent

@@ -1,9 +1,11 @@
 """Asks the owner of the data on a terminal, and makes the spec of a consent from the answer."""
 
 import json
+import sys
+import termios
 from datetime import datetime, timedelta
 
-from fedoperator.api.consent import Allowed, ConsentSpec
+from fedoperator.api.consent import DEFAULT_LEDGER, Allowed, ConsentSpec
 from fedoperator.local import visible
 from fedoperator.local.folder import Refused
 from fedoperator.sites.consent import Consent
@@ -24,10 +26,18 @@ def ask(consent: Consent, spec: ConsentSpec, site: str) -> bool:
     """Ask the owner of the data whether `spec`, which allows the last request, may replace the
     consent's spec. Raises EOFError if the terminal is closed."""
     try:
+        _discard_input()
         print("\n".join(shown(consent, spec, site)), flush=True)
         return input("Allow? [y/N] ").strip().lower() in ("y", "yes")
-    except OSError as error:
+    except (OSError, termios.error) as error:
         raise EOFError("the terminal does not answer") from error
+
+
+def _discard_input() -> None:
+    """Drop the keys that were pressed before the question, so that they cannot answer it. An answer
+    from a pipe or a file stays, because whoever redirects the input means it."""
+    if sys.stdin.isatty():
+        termios.tcflush(sys.stdin, termios.TCIFLUSH)
 
 
 def shown(consent: Consent, spec: ConsentSpec, site: str) -> list[str]:
@@ -41,6 +51,12 @@ def shown(consent: Consent, spec: ConsentSpec, site: str) -> list[str]:
     for name in names:
         text = json.dumps(values[name], ensure_ascii=False) if name in values else _WITHOUT[name]
         lines.append(f"  {name:{width}}  {text}")
+    if spec.allow.roster is not None:
+        lines += ["", "Updates are signed. They are sealed only if this roster names key holders."]
+    if consent.status.ledgers:
+        ledger = spec.give.ledger or DEFAULT_LEDGER
+        spent = consent.status.ledgers.get(ledger, "It does not exist; a limit creates it.")
+        lines += ["", f"Privacy ledger {ledger}: {spent}"]
     if consent.spec.allow is not None and not consent.status.refusals:
         lines += ["", "The present consent covers this request."]
     elif consent.spec.allow is not None:
