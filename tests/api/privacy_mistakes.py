@@ -35,7 +35,7 @@ OF_PRIVACY = (
             "spec.strategy.name: FedProx, SCAFFOLD and FedNova change the participants' steps, for "
             "which privacy.budget fixes the noise; use another strategy, such as FedAvg",
             "spec.weight.by: Tokens does not work with privacy.budget, with which participants "
-            "report only a rounded number of patients; use Samples or Uniform",
+            "report only a noisy number of patients; use Samples or Uniform",
             "spec.optimizerState: Keep does not work with privacy.budget, with which each round "
             "has a new private optimizer; use Reset",
             "spec.personalization: trains models without the noise that privacy.budget needs; "

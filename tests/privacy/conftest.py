@@ -6,8 +6,23 @@ from collections.abc import Iterator
 
 import pytest
 
+from fedtrain.privacy import budget
 from tests.privacy.hospital import BUDGET, Hospital
 from tests.trainer.conftest import Exchange, Federation
+
+
+@pytest.fixture(autouse=True)
+def exact_count(request, monkeypatch):
+    """Draw 0 as the noise of the patient count, so that tests know the number of steps, unless the
+    test asks for `noisy_count`.
+    """
+    if "noisy_count" not in request.fixturenames:
+        monkeypatch.setattr(budget, "draw_noise", lambda _: 0.0)
+
+
+@pytest.fixture
+def noisy_count():
+    """Keep the real noise of the patient count."""
 
 
 @pytest.fixture

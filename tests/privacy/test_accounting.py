@@ -72,33 +72,34 @@ def test_the_noise_is_the_least_that_suffices(epsilon, rate, steps):
         assert accounting.epsilon([(less, rate, steps)], 1e-5) > epsilon
 
 
-def test_a_plan_has_room_for_a_tenth_more_rounds():
+def test_a_plan_has_room_for_the_count_and_a_tenth_more_rounds():
     budget = {"epsilon": 3, "delta": 1e-5, "rounds": 50}
-    plan = accounting.plan(budget, 2049, 64, 1)
+    plan = accounting.plan(budget, 2000, 64, 1)
     assert (plan.patients, plan.rate, plan.steps, plan.rounds) == (2000, 0.032, 32, 50)
-    assert plan.epsilon(55, 1e-5) <= 3 < plan.epsilon(56, 1e-5)
+    count = (accounting.count_noise(3, 1e-5), 1.0, 1)
+    after = [
+        accounting.epsilon([count, (plan.noise, plan.rate, 32 * rounds)], 1e-5)
+        for rounds in (55, 56)
+    ]
+    assert after[0] <= 3 < after[1]
+    assert plan.noise < 1.03 * accounting.noise_for(3, 1e-5, plan.rate, 32 * 55)
 
 
-def test_a_plan_depends_on_the_rounded_number_of_patients_alone():
-    budget = {"epsilon": 3, "delta": 1e-5, "rounds": 5}
-    assert accounting.plan(budget, 1200, 64, 0.5) == accounting.plan(budget, 1299, 64, 0.5)
-
-
-@pytest.mark.parametrize(
-    ("patients", "rounded"), [(100, 100), (109, 100), (999, 990), (1000, 1000), (123456, 120000)]
-)
-def test_patients_are_rounded_down_to_two_digits(patients, rounded):
-    assert accounting.rounded(patients) == rounded
+def test_a_batch_of_a_third_of_the_patients_survives_a_count_that_is_too_low():
+    assert accounting.plan({"epsilon": 3, "delta": 1e-5, "rounds": 1}, 270, 100, 1).steps == 3
 
 
 @pytest.mark.parametrize(
     ("change", "sentence"),
     [
         ({"patients": 99}, "99 patients are too few for a privacy budget; a participant needs 100"),
-        ({"batch": 667}, "batch=667 does not fit 2000 patients; use a batch from 1 to 666"),
+        ({"batch": 1001}, "batch=1001 does not fit about 2000 patients; use a batch from 1 to 666"),
         ({"epochs": math.inf}, "epochs=inf is not a number of epochs"),
         ({"epochs": math.nan}, "epochs=nan is not a number of epochs"),
-        ({"patients": 100_000}, "delta 1e-05 is too large for 100000 patients; use a delta below"),
+        (
+            {"patients": 100_000},
+            "delta 1e-05 is too large for about 100000 patients; use a delta below",
+        ),
     ],
 )
 def test_a_plan_that_cannot_be_names_the_number_to_change(change, sentence):

@@ -101,7 +101,7 @@ SPEC = (
         "weight.by",
         "self.weight.by != 'Tokens'",
         lambda spec: spec.weight.by != "Tokens",
-        "Tokens does not work with privacy.budget, with which participants report only a rounded "
+        "Tokens does not work with privacy.budget, with which participants report only a noisy "
         "number of patients; use Samples or Uniform",
     ),
     _with_budget(

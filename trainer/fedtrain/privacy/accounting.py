@@ -5,7 +5,8 @@ adds Gaussian noise with the standard deviation `noise` to the sum. `epsilon` ad
 divergences of all steps at each whole order (Mironov, Talwar and Zhang 2019, "Rényi differential
 privacy of the sampled Gaussian mechanism", section 3.3). Then `epsilon` converts the sum of
 divergences as Canonne, Kamath and Steinke do (2020, "The discrete Gaussian for differential
-privacy", proposition 12). Two data sets are neighbours if one has one more patient.
+privacy", proposition 12). Two data sets are neighbours if one has one more patient. That also moves
+the number of patients by 1, so a count with Gaussian noise costs as much as one step with rate 1.
 
 `accounting` imports the standard library only, because `fedtrain plan` imports it, too.
 """
@@ -15,8 +16,8 @@ import functools
 import math
 import operator
 from collections import Counter
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
 from typing import Any
 
 ORDERS = (*range(2, 64), *range(64, 256, 8), *range(256, 1025, 64))
@@ -26,7 +27,11 @@ CLIP = 1.0
 """Largest norm of one patient's gradient in a step; longer gradients are scaled down."""
 
 FEWEST_PATIENTS = 100
-"""Fewest patients that a privacy budget needs; `rounded` would not hide one patient among fewer."""
+"""Fewest patients, by the noisy count, that a privacy budget needs."""
+
+COUNT_NOISE = 5
+"""The patient count gets this many times the noise with which it would spend the whole budget. So
+it takes 1/25 of the budget's divergence, and the steps need about 2 % more noise."""
 
 NOISE = range(200, 1_000_001)
 """The noise levels from which `noise_for` chooses, in thousandths."""
@@ -52,14 +57,17 @@ def epsilon(events: Iterable[Event], delta: float) -> float:
     return max(0.0, best)
 
 
-def noise_for(epsilon: float, delta: float, rate: float, steps: int) -> float:
-    """The least noise (a multiple of 0.001) that keeps `steps` steps within `epsilon` at `delta`.
+def noise_for(
+    epsilon: float, delta: float, rate: float, steps: int, spent: Sequence[Event] = ()
+) -> float:
+    """The least noise (a multiple of 0.001) that keeps `steps` steps, together with the events
+    `spent`, within `epsilon` at `delta`.
 
     Raises ValueError if no noise in `NOISE` suffices.
     """
 
     def saved(thousandths: int) -> float:
-        return -_spent(thousandths / 1000, rate, steps, delta)
+        return -_spent([*spent, (thousandths / 1000, rate, steps)], delta)
 
     # More noise gives a lower epsilon, so a binary search finds the least sufficient noise.
     index = bisect.bisect_left(NOISE, -epsilon, key=saved)
@@ -69,13 +77,30 @@ def noise_for(epsilon: float, delta: float, rate: float, steps: int) -> float:
     return NOISE[index] / 1000
 
 
+def whole_budget(epsilon: float, delta: float) -> Event:
+    """One step that spends a whole budget. It stands for a training whose steps are not known yet.
+
+    Raises ValueError if the budget is too small for any noise.
+    """
+    try:
+        return noise_for(epsilon, delta, 1.0, 1), 1.0, 1
+    except ValueError:
+        sentence = f"epsilon {epsilon:g} at delta {delta:g} is too small for any noise"
+        raise ValueError(f"{sentence}; raise epsilon") from None
+
+
+def count_noise(epsilon: float, delta: float) -> float:
+    """The standard deviation of the noise in the patient count of a training with this budget."""
+    return COUNT_NOISE * whole_budget(epsilon, delta)[0]
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NoisePlan:
     """The noisy steps of a participant in each round of a training.
 
     noise: standard deviation of the noise in the sum of the clipped gradients. rate: probability
-    with which a step draws a patient. steps: number of noisy steps in each round. patients: number
-    of the participant's patients, rounded down to two significant digits. rounds: `spec.rounds`.
+    with which a step draws a patient. steps: number of noisy steps in each round. patients: the
+    participant's noisy patient count. rounds: `spec.rounds`.
     """
 
     noise: float
@@ -84,51 +109,50 @@ class NoisePlan:
     patients: int
     rounds: int
 
-    def epsilon(self, rounds: int, delta: float) -> float:
-        """The epsilon that a participant spends in `rounds` rounds."""
-        return epsilon([(self.noise, self.rate, self.steps * rounds)], delta)
+    @property
+    def total_steps(self) -> int:
+        """The steps of all rounds and of a tenth more, because attempts may be repeated."""
+        return self.steps * -(-self.rounds * 11 // 10)
 
 
-def plan(budget: Mapping[str, Any], patients: int, batch: int, epochs: float) -> NoisePlan:
+def plan(
+    budget: Mapping[str, Any], patients: int, batch: int, epochs: float, count: float | None = None
+) -> NoisePlan:
     """Plan the noisy steps with which a participant stays within a training's privacy budget.
 
-    budget: the training's {"epsilon", "delta", "rounds"}. patients: number of patients, exact or
-    rounded. batch: mean number of patients in a step. epochs: how often a round draws each patient,
-    in the mean. The noise suffices for a tenth more rounds than the budget names, because attempts
-    may be repeated. Raises ValueError with a sentence that names the number to change.
+    budget: the training's {"epsilon", "delta", "rounds"}. patients: the noisy patient count; never
+    the exact one, which the result and the errors would reveal. batch: mean number of patients in a
+    step. epochs: how often a round draws each patient, in the mean. count: the noise in `patients`,
+    by default `count_noise`. Raises ValueError with a sentence that names the number to change.
     """
-    rounds, delta = operator.index(budget["rounds"]), float(budget["delta"])
-    patients = rounded(patients)
+    rounds, patients = operator.index(budget["rounds"]), operator.index(patients)
+    limit, delta = float(budget["epsilon"]), float(budget["delta"])
     if patients < FEWEST_PATIENTS:
         raise ValueError(
-            f"{patients} patients are too few for a privacy budget; a participant needs "
+            f"about {patients} patients are too few for a privacy budget; a participant needs "
             f"{FEWEST_PATIENTS} or more"
         )
-    if not 1 <= batch <= patients / 3:
+    # The advice leaves room for the noise, with which the next training counts fewer patients.
+    if not 1 <= batch <= patients / 2:
         raise ValueError(
-            f"batch={batch} does not fit {patients} patients; use a batch from 1 to "
+            f"batch={batch} does not fit about {patients} patients; use a batch from 1 to "
             f"{patients // 3}, a third of the patients"
         )
     if not 0 < epochs < math.inf:
         raise ValueError(f"epochs={epochs} is not a number of epochs; use a positive number")
     if delta * patients >= 1:
         raise ValueError(
-            f"delta {delta:g} is too large for {patients} patients; use a delta below "
+            f"delta {delta:g} is too large for about {patients} patients; use a delta below "
             f"{1 / (10 * patients):.1g}"
         )
     rate, steps = batch / patients, math.ceil(epochs * patients / batch)
-    noise = noise_for(float(budget["epsilon"]), delta, rate, steps * -(-rounds * 11 // 10))
-    return NoisePlan(noise=noise, rate=rate, steps=steps, patients=patients, rounds=rounds)
+    planned = NoisePlan(noise=0, rate=rate, steps=steps, patients=patients, rounds=rounds)
+    counted = (count or count_noise(limit, delta), 1.0, 1)
+    return replace(planned, noise=noise_for(limit, delta, rate, planned.total_steps, [counted]))
 
 
-def rounded(patients: int) -> int:
-    """`patients`, rounded down to two significant digits, so that one patient seldom changes it."""
-    unit = int(10 ** max(0, len(str(operator.index(patients))) - 2))
-    return patients // unit * unit
-
-
-def _spent(noise: float, rate: float, steps: int, delta: float) -> float:
-    return epsilon([(noise, rate, steps)], delta)
+_spent = epsilon
+"""`epsilon`, for functions that have a parameter of that name."""
 
 
 @functools.lru_cache(maxsize=1024)

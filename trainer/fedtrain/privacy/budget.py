@@ -2,21 +2,28 @@
 
 `plan` refuses a round that would exceed the privacy budget, before the participant trains. `spend`
 writes the round into the privacy ledger before the first byte of the update reaches the exchange
-volume.
+volume. `check_limit` guards the owner's limit against tasks that have no budget.
 """
 
 import contextlib
 import os
+import random
 from collections.abc import Iterator
 from dataclasses import replace
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from fedtrain.contract import BUDGET_SPENT, SCRATCH_ENV, ParticipantTask, Role
+from fedtrain.contract import BUDGET_SPENT, LEDGER_ENV, SCRATCH_ENV, ParticipantTask, Role
 from fedtrain.errors import ContractError, DataError, TryAgain, is_disk_full
+from fedtrain.log import say
 from fedtrain.privacy import accounting, ledger
-from fedtrain.privacy.ledger import Ledger, LedgerLine
+from fedtrain.privacy.ledger import Ledger, LedgerLine, Limit, PatientCount
 from fedtrain.steps.correction import COUNTING
+
+LEAST_SHARE = 0.9
+"""A training starts only if the limit leaves this share of its epsilon. With less it would need so
+much more noise than its spec suggests that the coordinator should decide."""
 
 
 class AttemptBudget:
@@ -29,35 +36,42 @@ class AttemptBudget:
         assert task.budget is not None, "the caller has a budget"
         self._task = task
         self._given = task.budget
+        self._budget = Limit(
+            epsilon=float(task.budget["epsilon"]), delta=float(task.budget["delta"])
+        )
         self._accepted = accepted
 
     def plan(self, patients: int, batch: int, epochs: float) -> LedgerLine:
         """Plan this round's private steps, and return the round's line for the privacy ledger.
 
-        The first round of a training chooses the noise, and rounds `patients`. Later rounds use the
-        numbers of the first round. Raises DataError (BudgetSpent, BudgetUnusable, LedgerMissing,
-        LedgerDamaged) and ContractError (BudgetChanged, NoScratch).
+        The first attempt of a training adds noise to the exact number `patients`, and records the
+        result; nothing else depends on the exact number. Later rounds use the numbers of the first
+        round. Raises DataError (BudgetSpent, BudgetUnusable, LedgerMissing, LedgerDamaged) and
+        ContractError (BudgetChanged, NoScratch).
         """
-        with self._explained():
-            known = ledger.read(self._folder)
+        task = self._task
+        with _explained(task):
+            known = ledger.read(self._open())
             self._check_history(known)
             numbers: dict[str, Any] = {
-                "round": self._task.round,
-                "attempt": self._task.attempt,
-                "epsilon": float(self._given["epsilon"]),
-                "delta": float(self._given["delta"]),
+                "round": task.round,
+                "attempt": task.attempt,
+                "epsilon": self._budget.epsilon,
+                "delta": self._budget.delta,
                 "rounds": int(self._given["rounds"]),
                 "batch": batch,
                 "epochs": epochs,
             }
-            before = known.of(self._task.uid)
-            if before:
+            if before := known.of(task.uid):
                 line = replace(before[0], **numbers)
             else:
-                steps = accounting.plan(self._given, patients, batch, epochs)
+                if known.is_new:
+                    say(f"the privacy ledger in {known.folder} is new; nothing is spent yet")
+                known = ledger.change(known.folder, lambda now: self._with_count(now, patients))
+                steps = self._plan_steps(known, batch, epochs)
                 line = LedgerLine(
-                    training=self._task.training,
-                    uid=self._task.uid,
+                    training=task.training,
+                    uid=task.uid,
                     patients=steps.patients,
                     noise=steps.noise,
                     rate=steps.rate,
@@ -72,45 +86,153 @@ class AttemptBudget:
 
         Raises DataError (BudgetSpent) if another process has spent the budget meanwhile.
         """
-        with self._explained():
-            spent = ledger.record(self._folder, line).epsilon(line.delta, line.uid)
+        with _explained(self._task):
+            spent = ledger.record(self._open(), line).epsilon(line.delta, line.uid)
             return max(spent, 1e-6)  # a receipt's epsilon must be positive
 
-    @property
-    def _folder(self) -> Path:
-        """The root of the scratch volume, which holds the ledger of all trainings."""
-        folder = os.environ.get(SCRATCH_ENV)
-        if not folder:
+    def _open(self) -> Path:
+        folder = _open_ledger()
+        if folder is None:
             sentence = "a privacy budget needs a scratch volume for its ledger"
             raise ContractError("NoScratch", f"{sentence}; give {self._task.participant} a scratch")
-        return Path(folder)
+        return folder
 
     def _check_history(self, known: Ledger) -> None:
         """Raises DataError if the privacy ledger lacks the participant's last accepted update."""
-        lines = ((line.round, line.attempt) for line in known.of(self._task.uid))
-        if self._accepted is not None and self._accepted not in lines:
-            raise DataError(
-                "LedgerMissing",
-                f"{self._task.participant} took part in round {self._accepted[0]}, and its scratch "
-                "volume has no ledger of this; nothing is trained; mount the volume of that round",
+        task = self._task
+        if self._accepted is None or known.has_attempt(task.uid, *self._accepted):
+            return
+        number, attempt = self._accepted
+        remedy = "give it the ledger of that round, or see `fedtrain privacy recover --help`"
+        if known.of(task.uid):
+            remedy = (
+                "if the ledger is from a backup, add the missing rounds with `fedtrain privacy "
+                f"recover {task.uid} --round {number} --attempt {attempt} --folder {known.folder}`"
             )
+        sentence = f"{task.participant} took part in round {number}, which its ledger lacks"
+        raise DataError("LedgerMissing", f"{sentence}; nothing is trained; {remedy}")
 
-    @contextlib.contextmanager
-    def _explained(self) -> Iterator[None]:
-        try:
-            yield
-        except ledger.Spent as error:
-            sentence = f"one more round would take {self._task.participant} to {error}"
-            raise DataError(BUDGET_SPENT, sentence) from error
-        except ledger.Changed as error:
-            raise ContractError("BudgetChanged", f"rnd.private: {error}") from error
-        except ledger.LedgerError as error:
-            raise DataError("LedgerDamaged", str(error)) from error
-        except ValueError as error:
-            raise DataError("BudgetUnusable", f"rnd.private: {error}") from error
-        except OSError as error:
-            reason = "ScratchFull" if is_disk_full(error) else "LedgerFailed"
-            raise TryAgain(reason, f"the ledger on {SCRATCH_ENV}: {error}") from error
+    def _with_count(self, known: Ledger, patients: int) -> Ledger:
+        """The ledger with this training's noisy patient count, if the limit has room for the whole
+        training. The check comes first, so that a refused training spends nothing."""
+        self._check_room(known)
+        if known.count_of(self._task.uid) is not None:
+            return known
+        noise = accounting.count_noise(self._budget.epsilon, self._budget.delta)
+        count = PatientCount(
+            training=self._task.training,
+            uid=self._task.uid,
+            epsilon=self._budget.epsilon,
+            delta=self._budget.delta,
+            patients=max(1, round(patients + draw_noise(noise))),
+            noise=noise,
+            time=datetime.now(UTC).isoformat(timespec="microseconds"),
+        )
+        return replace(known, counts=(*known.counts, count))
+
+    def _check_room(self, known: Ledger) -> None:
+        """Raises DataError (BudgetSpent) if a limit leaves too little for this training."""
+        for limit in known.limits_for(self._task.uid):
+            spent = self._spent_by_others(known)
+            least = accounting.whole_budget(LEAST_SHARE * self._budget.epsilon, self._budget.delta)
+            if accounting.epsilon([*spent, least], limit.delta) > limit.epsilon:
+                left = _epsilon_left(limit, spent, self._budget.delta)
+                lower = f"lower privacy.budget.epsilon to {left:.2f}, or " if left else ""
+                raise DataError(
+                    BUDGET_SPENT,
+                    f"the limit of all trainings with the data of {self._task.participant}, "
+                    f"epsilon {limit.epsilon:g}, leaves {left:.2f} for this training, which asks "
+                    f"for {self._budget.epsilon:g}; {lower}ask the owner to raise the limit",
+                )
+
+    def _spent_by_others(self, known: Ledger) -> list[accounting.Event]:
+        """What other trainings have spent, and what the site's other participants in this training
+        are going to spend."""
+        uid = self._task.uid
+        events = [event for one in known.site for event in one.events(lambda other: other != uid)]
+        for other in known.others:
+            entry = other.count_of(uid) or next(iter(other.of(uid)), None)
+            if entry is not None:
+                events.append(accounting.whole_budget(entry.epsilon, entry.delta))
+        return events
+
+    def _plan_steps(self, known: Ledger, batch: int, epochs: float) -> accounting.NoisePlan:
+        """The steps whose noise lets all rounds fit into the budget and into every limit."""
+        count = known.count_of(self._task.uid)
+        assert count is not None, "the patients are counted first"
+        steps = accounting.plan(self._given, count.patients, batch, epochs, count.noise)
+        spent = [*self._spent_by_others(known), count.event]
+        needed = (
+            accounting.noise_for(limit.epsilon, limit.delta, steps.rate, steps.total_steps, spent)
+            for limit in known.limits_for(self._task.uid)
+        )
+        return replace(steps, noise=max([steps.noise, *needed]))
+
+
+def draw_noise(deviation: float) -> float:
+    """Gaussian noise from the operating system's generator."""
+    return random.SystemRandom().gauss(0, deviation)
+
+
+def _epsilon_left(limit: Limit, spent: list[accounting.Event], delta: float) -> float:
+    """The largest budget at `delta`, in hundredths, that fits into `limit` after `spent`."""
+    try:
+        noise = accounting.noise_for(limit.epsilon, limit.delta, 1.0, 1, spent)
+    except ValueError:  # no noise is enough
+        return 0.0
+    return int(accounting.epsilon([(noise, 1.0, 1)], delta) * 100) / 100
+
+
+def check_limit(task: ParticipantTask) -> None:
+    """Refuse a task that works with the patients without a budget if their owner has set a limit.
+
+    If the task may run, and the patients have a ledger, record there that no epsilon bounds it.
+    Raises DataError (BudgetRequired, LedgerDamaged) and TryAgain.
+    """
+    if task.budget is not None or task.role not in (Role.TRAIN, Role.EVALUATE, Role.PERSONALIZE):
+        return
+    with _explained(task):
+        folder = _open_ledger()
+        if folder is None:
+            return
+        known = ledger.read(folder)
+        if not known.allows_unbounded(task.uid):
+            raise DataError(
+                "BudgetRequired",
+                f"the owner of the data of {task.participant} has set a privacy limit, and the "
+                f"task to {task.role} has no budget; the owner can allow it with `fedtrain privacy "
+                f"allow {task.uid} --folder {folder}`",
+            )
+        if known.owners_limits or not known.is_new:
+            ledger.change(folder, lambda now: now.with_unbounded(task.uid, training=task.training))
+
+
+def _open_ledger() -> Path | None:
+    """The folder of the participant's ledger, or None if it has none. A site's ledger first gets
+    what earlier versions left on the scratch volume."""
+    scratch, own = os.environ.get(SCRATCH_ENV), os.environ.get(LEDGER_ENV)
+    if scratch and own:
+        ledger.carry_over(Path(scratch), Path(own))
+    folder = own or scratch
+    return Path(folder) if folder else None
+
+
+@contextlib.contextmanager
+def _explained(task: ParticipantTask) -> Iterator[None]:
+    try:
+        yield
+    except ledger.Spent as error:
+        sentence = f"one more round would take {task.participant} to {error}"
+        raise DataError(BUDGET_SPENT, sentence) from error
+    except ledger.Changed as error:
+        raise ContractError("BudgetChanged", f"rnd.private: {error}") from error
+    except ledger.LedgerError as error:
+        raise DataError("LedgerDamaged", str(error)) from error
+    except ValueError as error:
+        raise DataError("BudgetUnusable", f"rnd.private: {error}") from error
+    except OSError as error:
+        reason = "ScratchFull" if is_disk_full(error) else "LedgerFailed"
+        raise TryAgain(reason, f"the privacy ledger: {error}") from error
 
 
 def check_task(task: ParticipantTask, *, arrays: bool, sharded: bool, personal: bool) -> None:
