@@ -69,7 +69,10 @@ def add(commands: common.Commands) -> None:
         type=claim,
         action="append",
         default=[],
-        help="the folder that stands for a claim in spec.model or in participants[].base",
+        help=(
+            "the folder that stands for a claim in spec.model, or in a participant's base or "
+            "scratch; runs with the same scratch share its privacy ledger"
+        ),
     )
     run.add_argument(
         "--secret",

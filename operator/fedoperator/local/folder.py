@@ -4,7 +4,7 @@
 `status.yaml` has the status of the training, where globalModel.path is relative to exchange/.
 `rounds/<name>.yaml` has a FederatedRound.
 `exchange/` has the models and updates, in place of the exchange volume of a cluster.
-`scratch/<participant>/` has the files that a participant keeps between rounds.
+`scratch/<participant>/` has the files that a participant keeps between rounds, and its ledger.
 `children/<workload>/` has child.json and the termination messages of the workload's nodes.
 `logs/<workload>.log` has the output of the workload's processes.
 

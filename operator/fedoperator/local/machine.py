@@ -12,6 +12,7 @@ from pathlib import Path
 
 from fedoperator.api.trainer import EnvVar, TrainerFields
 from fedoperator.api.training import TrainingSpec
+from fedoperator.local import scratch
 from fedoperator.local.folder import Folder
 from fedoperator.local.processes import Command
 from fedoperator.objects import jobs
@@ -84,9 +85,11 @@ class Machine:
         if self.whole:
             environment[contract.FLUSH_ENV] = "0"
         if workload.has_scratch:
-            scratch = self.folder.scratch(workload.identity.participant)
-            scratch.mkdir(parents=True, exist_ok=True)
-            environment[contract.SCRATCH_ENV] = str(scratch)
+            name = workload.identity.participant
+            own = scratch.make(self.folder, name, workload.scratch, self.claims)
+            environment[contract.SCRATCH_ENV] = str(own)
+            if workload.ledger is not None:
+                environment[contract.LEDGER_ENV] = str(self.folder.root / workload.ledger)
         if workload.base is not None:
             folder = self.claims[workload.base.claim_name] / (workload.base.path or "")
             environment[contract.BASE_ENV] = str(folder)
@@ -119,6 +122,7 @@ class Machine:
 
     def refusals(self, spec: TrainingSpec) -> Iterator[str]:
         """The reasons why a training cannot run on this machine, each with its remedy."""
+        yield from scratch.refusals(self.folder, spec, self.claims)
         for name, claim in _models(spec):
             if claim not in self.claims:
                 yield f"{name}: {claim} is not on this machine; add --claim {claim}=FOLDER"
@@ -157,6 +161,7 @@ class Machine:
                 "data claims are not mounted: scripts read this machine's own files; "
                 "pass the path of the data in args or env"
             )
+        yield from scratch.remarks(self.folder, spec, self.claims)
 
     def _here(self, workload: Workload) -> contract.Task:
         """The workload's task. If the task imports a checkpoint, it gets the checkpoint's path on
