@@ -201,7 +201,8 @@ site:
   # Let the participants' pods use the cluster's DNS, through which a script can send data out. If
   # false, only participants with one node can run.
   dns: true
-  # The claim `fedtrain-site`, with the models and outputs of the site.
+  # The claim `fedtrain-site`, with the site's models, outputs and privacy ledger. Helm keeps it
+  # when you uninstall the release.
   exchange:
     # Size of the claim, like 200Gi; if empty, you create the claim yourself.
     size: ""

@@ -303,6 +303,17 @@ spec:
                     - claimName
                     type: object
                     x-kubernetes-map-type: atomic
+                  ledger:
+                    example: hospital-a
+                    maxLength: 40
+                    minLength: 1
+                    pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
+                    title: name of lower-case letters, digits and -
+                    type: string
+                    description: 'Privacy ledger in which the training counts, if you keep separate
+                      ledgers for separate groups of patients. It needs a limit, which `fedtrain privacy
+                      limit` sets. Default: the ledger named default, which all participants at the
+                      site share.'
                   base:
                     description: PersistentVolumeClaim with the base model, if the training has one.
                     properties:
@@ -699,6 +710,14 @@ spec:
                 maxItems: 64
                 type: array
                 x-kubernetes-list-type: atomic
+              ledgers:
+                description: What each privacy ledger of the site had spent when the training last
+                  asked for work.
+                maxProperties: 64
+                type: object
+                additionalProperties:
+                  maxLength: 2048
+                  type: string
               sent:
                 description: Counters of the task outputs that have left the site. The agent counts
                   an output before it sends the first byte, and again if it continues the upload after

@@ -2889,7 +2889,7 @@ spec:
               fieldPath: .strategy.name
             - rule: '!has(self.privacy) || !has(self.privacy.budget) || self.weight.by != ''Tokens'''
               message: Tokens does not work with privacy.budget, with which participants report only
-                a rounded number of patients; use Samples or Uniform
+                a noisy number of patients; use Samples or Uniform
               fieldPath: .weight.by
             - rule: '!has(self.privacy) || !has(self.privacy.budget) || self.optimizerState == ''Reset'''
               message: Keep does not work with privacy.budget, with which each round has a new private

@@ -9,6 +9,9 @@ import pytest
 import yaml
 
 from fedoperator.cli import main
+from fedoperator.local import applied
+from fedoperator.local.folder import Folder
+from fedoperator.sites.agent import storage
 from fedtrain.privacy import accounting, ledger
 from tests.api.privacy_mistakes import BUDGET
 
@@ -50,7 +53,7 @@ def test_a_plan_has_the_noise_that_a_participant_would_choose(federation, capsys
 
 def test_a_plan_refuses_numbers_that_a_participant_would_refuse(federation, capsys) -> None:
     assert main.main(["plan", str(federation), "--patients", "20"]) == 1
-    assert capsys.readouterr().err.startswith("20 patients are too few for a privacy budget")
+    assert capsys.readouterr().err.startswith("about 20 patients are too few for a privacy budget")
     document = yaml.safe_load(federation.read_text())
     del document["spec"]["privacy"]
     federation.write_text(yaml.safe_dump(document))
@@ -99,7 +102,7 @@ def test_a_ledger_is_shown_with_a_row_for_each_training(tmp_path, capsys) -> Non
 def test_a_limit_holds_for_all_trainings_together(tmp_path, capsys) -> None:
     assert main.main(["privacy", "show", str(tmp_path)]) == 0
     assert capsys.readouterr().out == "No training has spent anything, and no limit is set.\n"
-    assert main.main(["privacy", "limit", "0.5", "--folder", str(tmp_path)]) == 0
+    assert main.main(["privacy", "limit", "0.5", "--claim", "--folder", str(tmp_path)]) == 0
     told = "All trainings together have spent epsilon 0.00 of 0.5 for each patient, at delta 1e-05."
     assert capsys.readouterr().out == f"{told}\n"
     with pytest.raises(ledger.Spent, match="the limit of all trainings"):
@@ -108,13 +111,39 @@ def test_a_limit_holds_for_all_trainings_together(tmp_path, capsys) -> None:
 
 def test_a_wrong_folder_or_limit_writes_nothing(tmp_path, capsys) -> None:
     for epsilon, folder, sentence in (
-        ("8", tmp_path / "none", "none is no folder; name the root of the participant's scratch"),
+        ("8", tmp_path / "none", "none is not a folder"),
         ("0", tmp_path, "the limit was not written: epsilon is 0.0; it must be a number above 0"),
     ):
-        assert main.main(["privacy", "limit", epsilon, "--folder", str(folder)]) == 1
+        assert main.main(["privacy", "limit", epsilon, "--claim", "--folder", str(folder)]) == 1
         assert sentence in capsys.readouterr().err
     assert not list(tmp_path.iterdir())
     (tmp_path / "privacy").mkdir()
     (tmp_path / "privacy" / "ledger.json").write_text("{")
     assert main.main(["privacy", "show", str(tmp_path)]) == 1
     assert "ledger.json is damaged" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("name", "is_read"),
+    [
+        *(
+            (name, True)
+            for name in ("agent/scratch", "agent/scratch/any", "agent/ledgers/children")
+        ),
+        *((name, True) for name in ("run/scratch/north", "new/scratch", "new/scratch/north")),
+        *((name, False) for name in ("agent", "agent/logs", "agent/ledgers", "elsewhere")),
+        *((name, False) for name in ("agent/ledgers/default", "agent/scratch/any/deeper")),
+        *((name, False) for name in ("run", "run/scratch", "run/scratch/nort", "scratch")),
+    ],
+)
+def test_a_limit_is_refused_where_no_training_would_read_it(
+    federation, tmp_path, name, is_read
+) -> None:
+    agent, run = Folder(tmp_path / "agent"), Folder(tmp_path / "run")
+    with agent.held(), run.held():
+        storage.prepare(agent)
+        run.write_training(applied.checked(yaml.safe_load(federation.read_text()), None))
+    folder = tmp_path / name
+    folder.mkdir(parents=True, exist_ok=True)
+    assert main.main(["privacy", "limit", "1", "--folder", str(folder)]) == (0 if is_read else 1)
+    assert (folder / "privacy" / "limit.json").exists() == is_read

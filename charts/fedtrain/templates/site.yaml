@@ -95,12 +95,15 @@ stringData:
 {{- end }}
 {{- if .Values.site.exchange.size }}
 ---
-# The agent's files: models from the coordinator, and outputs for it.
+# The agent's files: models from the coordinator, outputs for it, and the site's privacy ledger.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   name: fedtrain-site
   namespace: {{ .Release.Namespace | quote }}
+  annotations:
+    # Without the ledger, the site would forget its limit and what its patients have spent.
+    helm.sh/resource-policy: keep
   labels:
     {{- include "fedtrain.siteLabels" . | nindent 4 }}
 spec:

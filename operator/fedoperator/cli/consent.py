@@ -1,10 +1,12 @@
 """`fedtrain consent NAME`: answer a coordinator that asks to work with your data."""
 
 import argparse
+import re
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from fedoperator.api.base import NAME_LIMIT, NAME_PATTERN
 from fedoperator.cli import options as common
 from fedoperator.local import visible
 from fedoperator.local.folder import Refused
@@ -57,6 +59,12 @@ def add(commands: common.Commands) -> None:
         metavar="SECRET",
         help="Secret with the participant's identity, if the training has a roster",
     )
+    parser.add_argument(
+        "--ledger",
+        metavar="NAME",
+        type=_ledger,
+        help="privacy ledger of a separate group of patients; `default` is the site's common one",
+    )
     common.cluster(parser)
     parser.add_argument(
         "--out", metavar="DIR", type=Path, help="folder of `fedtrain site run`, without Kubernetes"
@@ -82,6 +90,9 @@ def act(options: argparse.Namespace) -> int:
         if options.data is not None:
             wanted = _with_data(wanted, options.data, is_claim=options.out is None)
         wanted = _with_volumes(wanted, options)
+        if options.ledger is not None:
+            give = wanted.give.model_copy(update={"ledger": options.ledger})
+            wanted = wanted.model_copy(update={"give": give})
         try:
             agreed = question.ask(consent, wanted, consents.site)
         except EOFError as error:
@@ -158,6 +169,13 @@ def _said(spec: "ConsentSpec", *, changed: bool) -> str:
     if not changed:
         return "keeps its present consent; --refuse withdraws it"
     return f"is allowed until {spec.allow.until:%Y-%m-%d}"
+
+
+def _ledger(text: str) -> str:
+    if len(text) > NAME_LIMIT or not re.fullmatch(NAME_PATTERN, text):
+        sentence = f"use at most {NAME_LIMIT} lower-case letters, digits and -"
+        raise argparse.ArgumentTypeError(f"{text!r} is not the name of a ledger; {sentence}")
+    return text
 
 
 def _time(text: str) -> datetime:

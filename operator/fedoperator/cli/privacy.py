@@ -1,25 +1,47 @@
-"""`fedtrain privacy show | limit`: show and limit how much privacy budget patients spend."""
+"""`fedtrain privacy show | limit | allow | recover`: the commands of a privacy ledger's owner."""
 
 import argparse
+import contextlib
 import dataclasses
 import itertools
-import math
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
+from fedoperator.api.base import UID_PATTERN
 from fedoperator.cli import options as common
 from fedoperator.cli import table
 from fedoperator.local.folder import Refused
 from fedtrain.privacy import ledger
 from fedtrain.privacy.ledger import Ledger, LedgerLine
 
-SHOW = """\
-List what each training has spent of the privacy budget of a participant's patients. FOLDER is the
-root of the participant's scratch volume, or the folder scratch/PARTICIPANT of a run."""
-LIMIT = """\
-Limit the epsilon that all trainings together may spend for each patient of a participant. Each
-training still keeps its own budget. Without a limit, the budget of the first training limits all
-later ones. A limit below what is spent already stops all trainings with these patients."""
+_FOLDER = """\
+FOLDER is scratch/ or ledgers/NAME in the folder of a site's agent, scratch/PARTICIPANT of a run, or
+the root of a participant's scratch volume."""
+SHOW = f"""\
+List what each training has spent of the patients' privacy budget.
+
+{_FOLDER}"""
+LIMIT = f"""\
+Limit the epsilon that all trainings together may spend for each patient. Each training still keeps
+its own budget, and work without a budget needs `fedtrain privacy allow`. At a site, all
+participants count together, and the smallest limit applies. If you set no limit, the budget of the
+first training limits all later ones.
+
+{_FOLDER}"""
+ALLOW = f"""\
+Let one training work with your patients without a privacy budget, although you have set a limit.
+No epsilon bounds what its updates and metrics reveal, and the ledger records that. The message
+that refuses the work has the training's UID.
+
+{_FOLDER}"""
+RECOVER = """\
+Add the rounds of a training that a ledger lacks after you have restored it from a backup. Each
+missing round up to --round counts once, and that round as often as --attempt says. Repeat the
+command for earlier rounds that took several attempts. The failure LedgerMissing prints the command.
+
+If the backup has no round of a training, its noise is unknown. Then lower your limit by that
+training's epsilon, and ask the coordinator to start a new training."""
 
 _HEADS = ("training", "uid", "rounds", "attempts", "patients", "epsilon", "budget", "delta")
 
@@ -30,68 +52,170 @@ def add(commands: common.Commands) -> None:
     )
     verbs = privacy.add_subparsers(title="commands", metavar="COMMAND", required=True)
     show = common.command(verbs, "show", help="show what is spent", description=SHOW)
-    show.add_argument("folder", metavar="FOLDER", type=Path, help="root of a scratch volume")
+    show.add_argument("folder", metavar="FOLDER", type=Path, help="folder of the ledger")
     common.output(show)
     show.set_defaults(act=_show)
+
     limit = common.command(verbs, "limit", help="limit all trainings together", description=LIMIT)
     limit.add_argument(
-        "epsilon", metavar="EPSILON", type=float, help="the most for each patient, such as 8"
+        "epsilon", metavar="EPSILON", type=float, help="maximum epsilon per patient, e.g. 8"
     )
     limit.add_argument(
         "--delta", metavar="D", type=float, default=1e-5, help="delta of the limit; default: 1e-5"
     )
-    limit.add_argument(
-        "--folder", metavar="FOLDER", type=Path, required=True, help="root of a scratch volume"
-    )
     limit.set_defaults(act=_limit)
+
+    allow = common.command(
+        verbs, "allow", help="allow a training without a budget", description=ALLOW
+    )
+    allow.set_defaults(act=_allow)
+
+    recover = common.command(
+        verbs, "recover", help="add rounds that a restored ledger lacks", description=RECOVER
+    )
+    recover.add_argument(
+        "--round", metavar="N", type=int, required=True, help="last round that you took part in"
+    )
+    recover.add_argument(
+        "--attempt", metavar="N", type=int, default=1, help="last attempt of that round; default: 1"
+    )
+    recover.set_defaults(act=_recover)
+
+    for verb in (allow, recover):
+        verb.add_argument("uid", metavar="UID", type=_uid, help="UID of the training")
+    for verb in (limit, allow, recover):
+        verb.add_argument(
+            "--folder", metavar="FOLDER", type=Path, required=True, help="folder of the ledger"
+        )
+    limit.add_argument(
+        "--claim",
+        action="store_true",
+        help="FOLDER is a scratch claim that no training has used yet, e.g. for `run --claim`",
+    )
 
 
 def _show(options: argparse.Namespace) -> int:
-    known = _ledger(options.folder)
+    from fedoperator.cli import ledgerfolder
+
+    with _explained():
+        known = ledger.read(ledgerfolder.existing(options.folder))
     if options.output == "json":
-        common.print_json(dataclasses.asdict(known))
+        common.print_json(_document(known))
         return 0
-    if known.lines:
-        table.print_table(_HEADS, list(_rows(known)))
+    is_site = ledger.site_of(known.folder) is not None
+    rows = [
+        (*row, one.folder.name)[: len(row) + is_site] for one in known.site for row in _rows(one)
+    ]
+    if rows:
+        table.print_table((*_HEADS, "folder") if is_site else _HEADS, rows)
         print()
     print("\n".join(_sentences(known)))
     return 0
 
 
 def _limit(options: argparse.Namespace) -> int:
-    _ledger(options.folder)
-    try:
-        ledger.set_limit(options.folder, options.epsilon, options.delta)
-    except (ValueError, OSError) as error:
-        raise Refused(f"the limit was not written: {error}") from error
-    print("\n".join(_sentences(_ledger(options.folder))))
+    from fedoperator.cli import ledgerfolder
+
+    with _explained():
+        folder = ledgerfolder.for_limit(options.folder, is_claim=options.claim)
+        try:
+            ledger.set_limit(folder, options.epsilon, options.delta)
+        except (ValueError, OSError) as error:
+            raise Refused(f"the limit was not written: {error}") from error
+        print("\n".join(_sentences(ledger.read(folder))))
     return 0
 
 
-def _ledger(folder: Path) -> Ledger:
-    if not folder.is_dir():
-        raise Refused(f"{folder} is no folder; name the root of the participant's scratch volume")
+def _allow(options: argparse.Namespace) -> int:
+    from fedoperator.cli import ledgerfolder
+
+    def allowed(known: Ledger) -> Ledger:
+        return known.with_unbounded(options.uid, allowed=True)
+
+    with _explained():
+        folder = ledgerfolder.existing(options.folder)
+        if not ledger.read(folder).owners_limits:
+            raise Refused(f"the ledger in {options.folder} has no limit, so it refuses nothing")
+        ledger.change(folder, allowed)
+    print(
+        f"The training {options.uid} may work without a budget; no epsilon bounds what it reveals."
+    )
+    return 0
+
+
+def _recover(options: argparse.Namespace) -> int:
+    from fedoperator.cli import ledgerfolder
+
+    def recovered(known: Ledger) -> Ledger:
+        lines = known.of(options.uid)
+        if not lines:
+            sentence = f"the ledger in {options.folder} has no round of the training {options.uid}"
+            raise Refused(f"{sentence}; see `fedtrain privacy recover --help`")
+        if not (1 <= options.round <= lines[0].rounds and options.attempt >= 1):
+            raise Refused(f"--round must be from 1 to {lines[0].rounds}, and --attempt 1 or more")
+        missing = _missing_lines(lines, options.round, options.attempt)
+        return dataclasses.replace(known, lines=(*known.lines, *missing))
+
+    with _explained():
+        known = ledger.change(ledgerfolder.existing(options.folder), recovered)
+    print("\n".join(_sentences(known)))
+    return 0
+
+
+def _missing_lines(lines: tuple[LedgerLine, ...], last: int, attempts: int) -> list[LedgerLine]:
+    """Lines for the rounds after those in `lines` up to `last`, and for the attempts of `last`."""
+    known = {(line.round, line.attempt) for line in lines}
+    wanted = [(number, 1) for number in range(max(known)[0] + 1, last)]
+    wanted += [(last, attempt) for attempt in range(1, attempts + 1)]
+    return [
+        dataclasses.replace(lines[0], round=number, attempt=attempt)
+        for number, attempt in wanted
+        if (number, attempt) not in known
+    ]
+
+
+@contextlib.contextmanager
+def _explained() -> Iterator[None]:
     try:
-        return ledger.read(folder)
+        yield
     except (ledger.LedgerError, OSError) as error:
         raise Refused(str(error)) from error
 
 
+def _uid(text: str) -> str:
+    if not re.fullmatch(UID_PATTERN, text):
+        raise argparse.ArgumentTypeError(f"{text!r} is not the UID of a training")
+    return text
+
+
+def _document(known: Ledger) -> dict[str, object]:
+    """The entries of the whole site, and the smallest limit of its owner."""
+    document: dict[str, object] = {
+        kind: [dataclasses.asdict(entry) for one in known.site for entry in getattr(one, kind)]
+        for kind in ("lines", "counts", "unbounded")
+    }
+    limits = known.owners_limits
+    return {**document, "own_limit": dataclasses.asdict(limits[0]) if limits else None}
+
+
 def _rows(known: Ledger) -> Iterator[tuple[object, ...]]:
-    """A row for each training, in the order in which the trainings began."""
-    for uid in dict.fromkeys(line.uid for line in known.lines):
-        lines = known.of(uid)
-        first = lines[0]
+    """A row for each training in one folder."""
+    firsts: list[LedgerLine | ledger.PatientCount] = [*known.lines, *known.counts]
+    for uid in dict.fromkeys(entry.uid for entry in firsts):
+        lines, first = known.of(uid), next(entry for entry in firsts if entry.uid == uid)
         yield (
             first.training,
             uid,
-            f"{_ranges(lines)} of {first.rounds}",
+            f"{_ranges(lines)} of {lines[0].rounds}" if lines else "none",
             len(lines),
             first.patients,
-            _rounded(known.epsilon(first.delta, uid)),
+            ledger.format_epsilon(known.epsilon(first.delta, uid)),
             f"{first.epsilon:g}",
             f"{first.delta:g}",
         )
+    for entry in known.unbounded:
+        budget = "none, allowed" if entry.allowed else "none"
+        yield (entry.training or "-", entry.uid, "-", "-", "-", "unbounded", budget, "-")
 
 
 def _ranges(lines: tuple[LedgerLine, ...]) -> str:
@@ -103,19 +227,9 @@ def _ranges(lines: tuple[LedgerLine, ...]) -> str:
 
 
 def _sentences(known: Ledger) -> Iterator[str]:
-    limit = known.limit
-    if limit is None:
-        yield "No training has spent anything, and no limit is set."
-        return
-    spent = _rounded(known.epsilon(limit.delta))
-    yield (
-        f"All trainings together have spent epsilon {spent} of {limit.epsilon:g} for each patient, "
-        f"at delta {limit.delta:g}."
-    )
-    if known.own_limit is None:
+    yield known.summary()
+    if known.limit is not None and not known.owners_limits:
         yield "The budget of the first training is the limit; `fedtrain privacy limit` changes it."
-
-
-def _rounded(epsilon: float) -> str:
-    """Epsilon with two decimals, rounded up, so that it never looks smaller than it is."""
-    return f"{math.ceil(epsilon * 100) / 100:.2f}"
+    for other in known.others:
+        if other.own_limit is not None:
+            yield f"The limit of {other.own_limit.epsilon:g} in {other.folder} applies, too."

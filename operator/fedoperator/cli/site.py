@@ -18,7 +18,8 @@ The first start prints a FederatedSite. Add it to the training's file, so that t
 this site.
 
 After Ctrl-C or a crash, the same command continues the work. OUT contains key (which no other user
-may read), consents/, logs/ (output of the scripts), scratch/ and exchange/ (models and updates)."""
+may read), consents/, logs/ (output of the scripts), scratch/ (with the privacy ledger) and
+exchange/ (models and updates)."""
 
 EXITS = {1: "refused", 130: "stopped by Ctrl-C"}
 
@@ -65,7 +66,9 @@ def add(commands: common.Commands) -> None:
         help="folder of `fedtrain keys accept`, with which this site signs its updates",
     )
     run.add_argument(
-        "--yes", action="store_true", help="allow all requests of the coordinator without asking"
+        "--yes",
+        action="store_true",
+        help="allow all requests of the coordinator without asking; a privacy limit still applies",
     )
     run.set_defaults(act=_run)
 

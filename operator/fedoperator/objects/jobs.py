@@ -454,6 +454,9 @@ def environment(workload: Workload, root: str) -> dict[str, str]:
             variables[contract.HANG_ENV] = f"{timeout.total_seconds():g}"
     if workload.has_scratch:
         variables[contract.SCRATCH_ENV] = SCRATCH_PATH
+        if workload.ledger is not None:
+            part = workload.ledger.rpartition("/")[2]
+            variables[contract.LEDGER_ENV] = f"{contract.LEDGER_MOUNT}/{part}"
     if workload.base is not None:
         variables[contract.BASE_ENV] = workload.base.folder
     if workload.secret is not None:

@@ -100,6 +100,12 @@ def _own_volumes(workload: Workload, volumes: list[Object], mounts: list[Object]
             scratch = {"persistentVolumeClaim": {"claimName": workload.scratch.claim_name}}
         volumes.append({"name": "scratch", **scratch})
         mounts.append({"name": "scratch", "mountPath": SCRATCH_PATH})
+        if workload.ledger is not None:
+            # The parts of all participants count towards the limit, so the pod needs them all.
+            whole = workload.ledger.rpartition("/")[0]
+            mounts.append(
+                {"name": "exchange", "mountPath": contract.LEDGER_MOUNT, "subPath": whole}
+            )
     for volume in trainer.to_dict().get("volumes", []):
         name = f"user-{volume['name']}"
         source = {

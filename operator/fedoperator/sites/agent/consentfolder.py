@@ -14,9 +14,9 @@ from pathlib import Path
 
 from fedoperator.api.consent import Allowed, ConsentSpec
 from fedoperator.local import visible
-from fedoperator.local.folder import Refused
+from fedoperator.local.folder import Folder, Refused
 from fedoperator.objects.remote import Offer, Unfit
-from fedoperator.sites.agent import consentfile, question
+from fedoperator.sites.agent import consentfile, ledgers, question
 from fedoperator.sites.agent.consentfile import ConsentFile
 from fedoperator.sites.agent.workplace import Answer
 from fedoperator.sites.consent import Consent, name_for, refusals
@@ -53,14 +53,17 @@ class ConsentFolder:
 
     def _compared(self, offer: Offer, now: datetime, is_newest: bool) -> Answer:
         name = name_for(offer)
-        file = self._settled(name)
+        file, site = self._settled(name), Folder(self.folder.parent)
         if file.mistakes:
             first = "the file with the owner's consent has a mistake"
             return Answer(file.consent, [first, *file.mistakes])
         try:
             refused = refusals(file.consent, offer, now)
             lacks = [] if refused else list(self._lacks(offer))
+            if not refused:
+                lacks += ledgers.obstacles(site, offer, file.consent.spec.give)
             consent = file.consent.asked(offer, now, [*refused, *lacks])
+            consent = consent.with_ledgers(ledgers.describe(site))
         except Unfit as unfit:
             return Answer(file.consent, [str(unfit)])
         is_news = is_newest and consent.status != file.consent.status

@@ -7,10 +7,11 @@ from datetime import datetime
 from fedoperator.api import API_VERSION
 from fedoperator.api.consent import KIND, ConsentSpec, ConsentStatus
 from fedoperator.cluster.api import Object
-from fedoperator.local.folder import Refused
+from fedoperator.local.folder import Folder, Refused
 from fedoperator.local.machine import NO_IMAGE
 from fedoperator.objects.remote import Offer, Unfit
 from fedoperator.sites import allowlist
+from fedoperator.sites.agent import ledgers
 from fedoperator.sites.agent.namespace import SiteNamespace
 from fedoperator.sites.agent.workplace import Answer
 from fedoperator.sites.consent import name_for, read, refusals
@@ -21,8 +22,9 @@ class ConsentObjects:
     """The FederatedConsents in the agent's namespace. The agent makes a FederatedConsent for each
     participant, and writes its status."""
 
-    def __init__(self, site: SiteNamespace) -> None:
+    def __init__(self, site: SiteNamespace, folder: Folder) -> None:
         self._site = site
+        self._folder = folder
 
     def answer(self, offer: Offer, now: datetime, *, is_newest: bool = True) -> Answer:
         name = name_for(offer)
@@ -40,7 +42,11 @@ class ConsentObjects:
             refused = refusals(consent, offer, now) or images
             lacks = [] if refused else list(_lacks(offer, consent.spec))
             lacks += [] if refused else self._allowlist_lacks(document, consent.spec)
+            if not refused:
+                everyone = (read(*item)[0] for item in self._site.consents.items())
+                lacks += ledgers.obstacles(self._folder, offer, consent.spec.give, everyone)
             new = consent.asked(offer, now, [*refused, *lacks])
+            new = new.with_ledgers(ledgers.describe(self._folder))
         except Unfit as unfit:
             return Answer(consent, [str(unfit)])
         if is_newest and new.status != consent.status:

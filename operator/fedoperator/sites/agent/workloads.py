@@ -12,6 +12,7 @@ from fedoperator.local.folder import NAMESPACE
 from fedoperator.local.machine import Machine
 from fedoperator.objects.remote import Offer
 from fedoperator.rounds.workloads import Workload, without_script
+from fedoperator.sites.agent import ledgers
 
 CLAIM = "fedtrain-site"
 """Name of the PersistentVolumeClaim with the agent's folder; the Helm chart makes the claim."""
@@ -65,6 +66,7 @@ def workload(offer: Offer, given: Given) -> SiteWorkload:
         trainer=_trainer(offer, given),
         base=None if given.base_folder is None else BaseCopy(claim_name=_BASE),
         secret=None if offer.task.roster is None else IDENTITY,
+        ledger=str(ledgers.participant_path(offer, given)),
     )
     return without_script(found)
 
@@ -81,6 +83,7 @@ def pod_workload(offer: Offer, given: Given, namespace: str, security: Security)
         scratch=given.scratch,
         base=given.base,
         secret=None if given.identity is None else given.identity.secret_name,
+        ledger=str(ledgers.participant_path(offer, given)),
     )
     return without_script(found)
 

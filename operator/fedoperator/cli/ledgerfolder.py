@@ -1,0 +1,81 @@
+"""Decides whether a folder that the user names is a privacy ledger that trainings read."""
+
+import os
+import re
+from pathlib import Path
+
+from fedoperator.api.base import NAME_PATTERN
+from fedoperator.api.consent import DEFAULT_LEDGER
+from fedoperator.api.fields import SCRATCH_PATH
+from fedoperator.local.folder import Folder, Refused
+from fedoperator.sites.agent.ledgers import NAMED
+from fedtrain.privacy import ledger
+
+
+def existing(given: Path) -> Path:
+    """The ledger's folder. Raises Refused if it is missing, or only contains ledgers."""
+    folder = Path(os.path.abspath(given))
+    if _is_out(folder) or (folder.name == "scratch" and _is_run(folder.parent)):
+        out = folder if _is_out(folder) else folder.parent
+        right = out / "scratch" / "PARTICIPANT" if _is_run(out) else out / "scratch"
+        raise Refused(f"no training reads a ledger in {given}; name {right}")
+    if not folder.is_dir() and not (folder.name == "scratch" and _is_site_ledger(folder)):
+        raise Refused(f"{given} is not a folder; name a scratch folder or a site's ledger")
+    for root in filter(_is_site_ledger, (folder, folder.parent)):
+        ledger.mark_site(root)  # the agent marks a ledger only when it first needs it
+    return folder
+
+
+def for_limit(given: Path, *, is_claim: bool) -> Path:
+    """The folder for a limit, which is made if it is a site's new ledger. Raises Refused if no
+    training would read it.
+
+    is_claim: whether the user says that the folder is, or will stand for, a scratch claim.
+    """
+    if _is_site_ledger(new := Path(os.path.abspath(given))):
+        ledger.mark_site(new)
+    folder = existing(given)
+    has_trained = any((folder / ledger.FOLDER / n).exists() for n in _WRITTEN_BY_TRAININGS)
+    if is_claim or has_trained or folder == Path(SCRATCH_PATH) or ledger.site_of(folder):
+        return folder
+    if folder.name == "scratch" and _is_unused(folder.parent):
+        ledger.mark_site(folder)
+        return folder
+    if folder.parent.name == "scratch":
+        out = folder.parent.parent
+        training = Folder(out).read()
+        if _is_unused(out) or (training is not None and training.spec.party(folder.name)):
+            return folder
+    raise Refused(
+        f"no training reads a ledger in {given}; name scratch/ in the folder of a site's agent, or "
+        "scratch/PARTICIPANT of a run; for a scratch claim that no training has used, add --claim"
+    )
+
+
+_WRITTEN_BY_TRAININGS = (ledger.LEDGER_FILE, ledger.COUNTS_FILE)
+
+
+def _is_out(folder: Path) -> bool:
+    """Whether an agent or `fedtrain run` keeps its files in the folder."""
+    return Folder(folder).children.is_dir() and Folder(folder).exchange.is_dir()
+
+
+def _is_run(folder: Path) -> bool:
+    return (folder / "training.yaml").exists()
+
+
+def _is_site_ledger(folder: Path) -> bool:
+    """Whether an agent keeps a ledger in the folder, or will once a consent names it."""
+    is_named = folder.parent.name == NAMED and re.fullmatch(NAME_PATTERN, folder.name) is not None
+    if is_named and folder.name != DEFAULT_LEDGER:
+        out = folder.parent.parent
+    elif folder.name == "scratch":
+        out = folder.parent
+    else:
+        return False
+    return _is_out(out) and (out / "sent").is_dir()
+
+
+def _is_unused(folder: Path) -> bool:
+    """Whether the folder is being prepared for the first start of an agent or a run."""
+    return {path.name for path in folder.iterdir()} <= {"scratch", "key"}
