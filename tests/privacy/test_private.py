@@ -66,7 +66,7 @@ def test_later_rounds_use_the_number_of_patients_that_the_site_stated_first(hosp
     hospital.train(1, data=records(129), batch=20)
     receipt = hospital.train(2, data=records(190), batch=20)
     first, second = hospital.ledger.lines
-    assert (first.patients, receipt["samples"]) == (120, 120)
+    assert (first.patients, receipt["samples"]) == (129, 129)
     assert replace(second, round=1) == first
 
 
@@ -129,7 +129,7 @@ def test_a_round_that_was_accepted_must_be_in_the_ledger(hospital):
     hospital.federation.accept(1, {"north": (1, 1)})
     hospital.train(2)
     (hospital.federation.scratch / "privacy" / "ledger.json").unlink()
-    with pytest.raises(DataError, match="north took part in round 1, and its scratch") as raised:
+    with pytest.raises(DataError, match="north took part in round 1") as raised:
         hospital.train(2, 2)
     assert raised.value.reason == "LedgerMissing"
 

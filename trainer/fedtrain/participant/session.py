@@ -18,7 +18,7 @@ from fedtrain.participant.round import Round
 from fedtrain.participant.scaffold import Control, remembered
 from fedtrain.participant.store import Store, Submission
 from fedtrain.participant.submission import agree, checked_metrics, measured, submitted_twice
-from fedtrain.privacy.budget import AttemptBudget, check_task
+from fedtrain.privacy.budget import AttemptBudget, check_limit, check_task
 from fedtrain.privacy.metrics import keep_metrics
 from fedtrain.ranks import sync_steps
 from fedtrain.ranks.meeting import Meeting
@@ -77,6 +77,7 @@ class Session:
             sharded=self.home.whole.sharded,
             personal=self.home.personal is not None,
         )
+        self.together(lambda: check_limit(task))
         base = self.together(self.store.check_base_model)
         if task.role is Role.INIT:
             self.publish(lambda: self.store.publish_untrained(self.weights, self.files, base))

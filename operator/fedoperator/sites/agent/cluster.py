@@ -63,7 +63,7 @@ def run(site: ClusterSite) -> None:
             folder=folder,
             workplace=SiteJobs(namespace, site.name, site.security),
             client=client,
-            consents=ConsentObjects(namespace),
+            consents=ConsentObjects(namespace, folder),
             terminal=LogTerminal(),
             requests=Requests(signals.wake),
             transfers=Transfers(client, folder),

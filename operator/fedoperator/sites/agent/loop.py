@@ -7,20 +7,21 @@ agent can continue from there.
 
 import functools
 import json
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import Future
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import NoReturn, TypeVar
 
 from fedoperator import errors
+from fedoperator.api.consent import ConsentSpec
 from fedoperator.local import visible
 from fedoperator.local.folder import Folder, Refused
 from fedoperator.local.signals import Signals
 from fedoperator.objects.remote import Offer, Progress
 from fedoperator.report import markup
 from fedoperator.rounds.observed import Child, Trouble
-from fedoperator.sites.agent import lines, nofollow, offered, storage, transfers
+from fedoperator.sites.agent import ledgers, lines, nofollow, offered, storage, transfers
 from fedoperator.sites.agent.answers import Response, read_json
 from fedoperator.sites.agent.client import Client
 from fedoperator.sites.agent.errors import (
@@ -196,7 +197,7 @@ class Agent:
         if step.action is Action.FETCH:
             self._fetch(offer, work.files)
         elif step.action is Action.SEND:
-            self._send(offer, None if spec.leaves is None else spec.leaves.metrics)
+            self._send(offer, spec)
         elif step.action is Action.ASK:
             self._ask(offer)
         return False
@@ -240,7 +241,7 @@ class Agent:
             self.terminal.say(f"{lines.title(offer)} fetches {what}, {size}")
             self._begin(name, self.transfers.fetch(offer, files), fetched, offer.id)
 
-    def _send(self, offer: Offer, metrics: Sequence[str] | None) -> None:
+    def _send(self, offer: Offer, spec: ConsentSpec) -> None:
         """Count the output in the consent's status, and only then begin to send it."""
 
         def sent(_: None) -> None:
@@ -249,6 +250,10 @@ class Agent:
 
         if not self.requests.is_free(offer.id):
             return
+        if (trouble := ledgers.withholding(self.folder, offer, spec.give)) is not None:
+            self.troubles[offer.id] = trouble
+            return
+        metrics = None if spec.leaves is None else spec.leaves.metrics
         try:
             path = storage.output_folder(self.folder, offer)
             output = Output.read(self.folder.exchange, path, offer, metrics)
