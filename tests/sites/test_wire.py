@@ -8,6 +8,8 @@ from pathlib import Path
 import pytest
 import yaml
 
+from fedoperator.api.consent import ConsentSpec, Given, Leaving
+from fedoperator.sites.agent.consentfolder import ConsentFolder
 from tests.sites.relay import Recorder
 from tests.sites.test_agent import SCRIPT, Agent, over, reason
 from tests.support.coordinator import Coordinator, coordinating, until
@@ -91,7 +93,9 @@ def test_no_path_error_text_or_linked_file_leaves_the_site(agent: Agent) -> None
     if rnd.number == 3:
         (update.parent / "receipt.json").write_text("secret-receipt")
 """
-    (agent.home / "scripts/train.py").write_text(script)
+    (agent.home / "scripts/train.py").write_text(script.replace('"ada"', '"secret-metric"'))
+    spec = ConsentSpec(give=Given(env={"WARD": "secret-given"}), leaves=Leaving(metrics=["loss"]))
+    ConsentFolder(agent.out / "consents").save("digits.north", spec)
     gateway = agent.coordinator
     model, damaged = gateway.model(), gateway.model(7)
     file = gateway.root / damaged.path / "model.safetensors"
@@ -105,6 +109,7 @@ def test_no_path_error_text_or_linked_file_leaves_the_site(agent: Agent) -> None
         assert over(agent, linked).state == over(agent, invalid).state == "Failed"
         assert reason(agent, linked) == "OutputInvalid"
         until(lambda: reason(agent, unfetched) == "ModelDamaged", 60)
+    assert b'"loss"' in wire.recorded
     assert b"ModelDamaged" in wire.recorded
     assert b"secret-" not in wire.recorded
     # The owner of the data gets the details.
