@@ -48,8 +48,8 @@ for rnd in rounds(model, evaluate=evaluate):
     rnd.submit(samples=len(data), metrics={"loss": 1.0})
 """
 NAMES = ("north", "south", "west")
-ONE_ROUND = "5"
-"""A privacy budget (epsilon) that is enough for one round, but not for two."""
+LIMIT = "5"
+"""A limit (epsilon) that has no room for the training's budget of 8."""
 
 
 def a_scratch(name: str) -> dict[str, Any]:
@@ -91,13 +91,13 @@ def privacy(controller: str, claim: str, *words: str) -> str:
     return printed
 
 
-def test_a_hospital_leaves_at_its_own_limit_and_the_others_go_on(installed: str) -> None:
+def test_a_hospital_whose_limit_is_too_low_stays_out_and_the_others_train(installed: str) -> None:
     images = stack.load_images()
     publish_script("private", SCRIPT)
     for name in NAMES:
         stack.apply(a_scratch(name))
-    limit = ("limit", ONE_ROUND, "--delta", "1e-4", "--folder", "/scratch")
-    assert f"epsilon 0.00 of {ONE_ROUND} " in privacy(images.controller, "north", *limit)
+    limit = ("limit", LIMIT, "--delta", "1e-4", "--folder", "/scratch")
+    assert f"epsilon 0.00 of {LIMIT} " in privacy(images.controller, "north", *limit)
     stack.apply(
         a_federation(
             "private",
@@ -110,16 +110,16 @@ def test_a_hospital_leaves_at_its_own_limit_and_the_others_go_on(installed: str)
     )
     status = reaches("private", "Succeeded", seconds=900)
     assert (status["reason"], status["progress"]) == ("AllRoundsDone", "3/3")
-    assert status["epsilon"] == "7.0 / 8"
+    # The noise suffices for four rounds, and the noisy patient count varies the rest.
+    assert re.fullmatch(r"[67]\.\d / 8", status["epsilon"])
     assert status["metrics"].keys() == {"accuracy"}
-    second, third = record_of("private", 2), record_of("private", 3)
-    north, south, _ = sorted(second["status"]["participants"], key=lambda p: p["name"])
+    first, third = record_of("private", 1), record_of("private", 3)
+    north, south, _ = sorted(first["status"]["participants"], key=lambda p: p["name"])
     assert (north["state"], north["reason"]) == ("Dropped", "BudgetSpent")
-    assert re.search(
-        r"would take north to epsilon 5\.\d\d of 5, the limit of all", north["message"]
-    )
-    assert (south["state"], south["samples"]) == ("Accepted", 200)
+    assert re.search(r"leaves 4\.9\d for this training", north["message"])
+    assert south["state"] == "Accepted"
+    assert south["samples"] == pytest.approx(200, abs=20), "seven standard deviations"
     assert "metrics" not in south, "what the script measures stays at the hospital"
     assert (third["spec"]["invited"], third["spec"]["spent"]) == (["south", "west"], ["north"])
     shown = privacy(images.controller, "south", "show", "/scratch")
-    assert re.search(r"private +\S+ +1-3 of 3 +3 +200 +6\.91 +8 +0\.0001\n", shown)
+    assert re.search(rf"private +\S+ +1-3 of 3 +3 +{south['samples']} +[67]\.\d\d +8 ", shown)

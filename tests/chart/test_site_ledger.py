@@ -1,0 +1,10 @@
+"""A site's privacy ledger outlives its Helm release."""
+
+from fedoperator.sites.agent import workloads
+from tests.chart.conftest import only
+from tests.chart.test_site import VALUES
+
+
+def test_helm_keeps_the_claim_with_the_ledger(rendered):
+    claim = only(rendered(VALUES), "PersistentVolumeClaim", workloads.CLAIM)
+    assert claim["metadata"]["annotations"] == {"helm.sh/resource-policy": "keep"}
