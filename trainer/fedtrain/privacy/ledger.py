@@ -17,35 +17,51 @@ images may share the folder. This module needs no packages, because the command 
 of a site import it, too.
 """
 
-import contextlib
 import dataclasses
-import fcntl
-import json
 import math
-import os
-import stat
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Self, TypeVar
 
-from fedtrain.files import publication
-from fedtrain.privacy import accounting
+from fedtrain.privacy import accounting, ledgerfiles
+from fedtrain.privacy.entries import LedgerLine, Limit, PatientCount, Unbounded
+from fedtrain.privacy.ledgerfiles import (
+    COUNTS_FILE,
+    FOLDER,
+    LEDGER_FILE,
+    LIMIT_FILE,
+    UNBOUNDED_FILE,
+    LedgerError,
+    mark_site,
+    site_of,
+)
 
-FOLDER = "privacy"
-LEDGER_FILE = "ledger.json"
-COUNTS_FILE = "counts.json"
-UNBOUNDED_FILE = "unbounded.json"
-LIMIT_FILE = "limit.json"
-SITE_FILE = "site"
-VERSION = 1
+__all__ = [
+    "COUNTS_FILE",
+    "FOLDER",
+    "LEDGER_FILE",
+    "LIMIT_FILE",
+    "Changed",
+    "Ledger",
+    "LedgerError",
+    "LedgerLine",
+    "Limit",
+    "PatientCount",
+    "Spent",
+    "Unbounded",
+    "carry_over",
+    "change",
+    "format_epsilon",
+    "mark_site",
+    "read",
+    "record",
+    "set_limit",
+    "site_of",
+]
 
 T = TypeVar("T")
-
-
-class LedgerError(ValueError):
-    """A file of the ledger is damaged; the message names the file and the remedy."""
 
 
 class Changed(Exception):
@@ -63,101 +79,6 @@ class Spent(Exception):
         super().__init__(f"epsilon {format_epsilon(epsilon)} of {limit:g}, {whose}")
         self.epsilon = epsilon
         self.limit = limit
-
-
-@dataclass(frozen=True, slots=True, kw_only=True, order=True)
-class Limit:
-    """The largest epsilon, at `delta`, that all trainings with the same patients may spend."""
-
-    epsilon: float
-    delta: float
-
-    def __post_init__(self) -> None:
-        _check("epsilon", self.epsilon, 0, math.inf)
-        _check("delta", self.delta, 0, 1)
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class LedgerLine:
-    """A line of the ledger, for an attempt whose update others may have seen.
-
-    training, uid: the training's name and UID. epsilon, delta, rounds: the training's privacy
-    budget. patients: the participant's noisy patient count. batch, epochs: the arguments of
-    `rnd.private`. noise, rate, steps: the noisy steps of the attempt, see
-    `fedtrain.privacy.accounting`.
-    """
-
-    training: str
-    uid: str
-    round: int
-    attempt: int
-    epsilon: float
-    delta: float
-    rounds: int
-    patients: int
-    batch: int
-    epochs: float
-    noise: float
-    rate: float
-    steps: int
-
-    def __post_init__(self) -> None:
-        _check_texts(self, "training", "uid")
-        _check_whole(self, "round", "attempt", "rounds", "patients", "batch", "steps")
-        for name in ("epsilon", "epochs", "noise"):
-            _check(name, getattr(self, name), 0, math.inf)
-        _check("delta", self.delta, 0, 1)
-        _check("rate", self.rate, 0, 1)
-
-    @property
-    def event(self) -> accounting.Event:
-        return self.noise, self.rate, self.steps
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class PatientCount:
-    """The one noisy count of a participant's patients that a training gets.
-
-    epsilon, delta: the training's privacy budget. noise: the standard deviation of the Gaussian
-    noise in `patients`. time: when the patients were counted, in ISO 8601 and UTC.
-    """
-
-    training: str
-    uid: str
-    epsilon: float
-    delta: float
-    patients: int
-    noise: float
-    time: str
-
-    def __post_init__(self) -> None:
-        _check_texts(self, "training", "uid", "time")
-        _check_whole(self, "patients")
-        for name in ("epsilon", "noise"):
-            _check(name, getattr(self, name), 0, math.inf)
-        _check("delta", self.delta, 0, 1)
-
-    @property
-    def event(self) -> accounting.Event:
-        return self.noise, 1.0, 1
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Unbounded:
-    """A training without a privacy budget, so that no epsilon bounds what it reveals.
-
-    training: its name, once it has begun to work with the patients. allowed: whether the owner
-    lets it work in spite of a limit.
-    """
-
-    uid: str
-    training: str = ""
-    allowed: bool = False
-
-    def __post_init__(self) -> None:
-        _check_texts(self, "training", "uid")
-        if not isinstance(self.allowed, bool):
-            raise ValueError(f"allowed is {self.allowed!r}, not true or false")
 
 
 _FIXED = [
@@ -308,23 +229,6 @@ def read(folder: Path) -> Ledger:
     return replace(own, others=tuple(_read_folder(other) for other in others))
 
 
-def site_of(folder: Path) -> Path | None:
-    """The site's folder that `folder` is or lies in, or None if its ledger stands alone. A link
-    belongs to a site both if it lies in one and if it leads into one."""
-    around = (folder, Path(os.path.abspath(folder)).parent, folder.resolve().parent)
-    return next((one.resolve() for one in around if (one / FOLDER / SITE_FILE).exists()), None)
-
-
-def mark_site(folder: Path) -> None:
-    """Make the ledgers in `folder` and its subfolders count together. Raises OSError."""
-    path = folder / FOLDER / SITE_FILE
-    if not path.exists():
-        publication.make_folder(path.parent)
-        with contextlib.suppress(FileExistsError), open(path, "x", encoding="utf-8") as file:
-            file.write("The ledgers in all subfolders count towards one limit.\n")
-        publication.sync_folder(path.parent)
-
-
 def change(folder: Path, decide: Callable[[Ledger], Ledger]) -> Ledger:
     """Replace the entries in `folder` by those that `decide` returns; return the new ledger.
 
@@ -332,7 +236,7 @@ def change(folder: Path, decide: Callable[[Ledger], Ledger]) -> Ledger:
     processes cannot pass a limit together. If `decide` raises, nothing is written. Raises
     LedgerError, and OSError, after which the ledger may contain the change.
     """
-    with _locked(folder):
+    with ledgerfiles.locked(folder):
         old = read(folder)
         new = decide(old)
         for name, before, after in (
@@ -341,9 +245,11 @@ def change(folder: Path, decide: Callable[[Ledger], Ledger]) -> Ledger:
             (UNBOUNDED_FILE, old.unbounded, new.unbounded),
         ):
             if after != before:
-                _write(folder, name, {"lines": [dataclasses.asdict(entry) for entry in after]})
+                ledgerfiles.write_document(
+                    folder, name, {"lines": [dataclasses.asdict(entry) for entry in after]}
+                )
         if new.own_limit is not None and new.own_limit != old.own_limit:
-            _write(folder, LIMIT_FILE, dataclasses.asdict(new.own_limit))
+            ledgerfiles.write_document(folder, LIMIT_FILE, dataclasses.asdict(new.own_limit))
     return new
 
 
@@ -358,8 +264,8 @@ def set_limit(folder: Path, epsilon: float, delta: float) -> None:
     Raises ValueError if `epsilon` or `delta` is out of range, and OSError.
     """
     limit = Limit(epsilon=float(epsilon), delta=float(delta))
-    with _locked(folder):
-        _write(folder, LIMIT_FILE, dataclasses.asdict(limit))
+    with ledgerfiles.locked(folder):
+        ledgerfiles.write_document(folder, LIMIT_FILE, dataclasses.asdict(limit))
 
 
 def carry_over(source: Path, folder: Path) -> None:
@@ -390,100 +296,13 @@ def _union(known: tuple[T, ...], found: Iterable[T]) -> tuple[T, ...]:
 
 
 def _read_folder(folder: Path) -> Ledger:
-    limit = _document(folder, LIMIT_FILE)
-    with _damaged(folder, LIMIT_FILE):
+    limit = ledgerfiles.read_document(folder, LIMIT_FILE)
+    with ledgerfiles.checking(folder, LIMIT_FILE):
         own_limit = None if limit is None else Limit(**limit)
     return Ledger(
         folder=folder,
-        lines=_entries(folder, LEDGER_FILE, LedgerLine),
-        counts=_entries(folder, COUNTS_FILE, PatientCount),
-        unbounded=_entries(folder, UNBOUNDED_FILE, Unbounded),
+        lines=ledgerfiles.read_entries(folder, LEDGER_FILE, LedgerLine),
+        counts=ledgerfiles.read_entries(folder, COUNTS_FILE, PatientCount),
+        unbounded=ledgerfiles.read_entries(folder, UNBOUNDED_FILE, Unbounded),
         own_limit=own_limit,
     )
-
-
-def _entries(folder: Path, name: str, kind: Callable[..., T]) -> tuple[T, ...]:
-    document = _document(folder, name)
-    with _damaged(folder, name):
-        return () if document is None else tuple(kind(**entry) for entry in document["lines"])
-
-
-def _check(name: str, value: float, low: float, high: float) -> None:
-    if type(value) not in (int, float) or not low < value < high:
-        upper = "" if high == math.inf else f" and below {high}"
-        raise ValueError(f"{name} is {value!r}; it must be a number above {low}{upper}")
-
-
-def _check_texts(entry: object, *names: str) -> None:
-    for name in names:
-        if not isinstance(getattr(entry, name), str):
-            raise ValueError(f"{name} is not a text")
-
-
-def _check_whole(entry: object, *names: str) -> None:
-    for name in names:
-        value = getattr(entry, name)
-        if type(value) is not int or value < 1:
-            raise ValueError(f"{name} is {value!r}, not a whole number from 1")
-
-
-def _document(folder: Path, name: str) -> dict[str, Any] | None:
-    """Read a file of the privacy ledger; return None if the file does not exist."""
-    try:
-        # A site's agent reads what scripts may write, so it must not wait for a pipe.
-        descriptor = os.open(folder / FOLDER / name, os.O_RDONLY | os.O_NONBLOCK)
-    except FileNotFoundError:
-        return None
-    with open(descriptor, "rb") as file, _damaged(folder, name):
-        if not stat.S_ISREG(os.fstat(descriptor).st_mode):
-            raise ValueError("it is not a regular file")
-        document = json.loads(file.read())
-        if not isinstance(document, dict) or document.pop("version", None) != VERSION:
-            raise ValueError(f"it has no version {VERSION}")
-        return document
-
-
-@contextlib.contextmanager
-def _damaged(folder: Path, name: str) -> Iterator[None]:
-    try:
-        yield
-    except (ValueError, TypeError, KeyError, RecursionError) as error:
-        remedy = "restore it from a backup, then see `fedtrain privacy recover --help`"
-        if name == LIMIT_FILE:
-            remedy = "write it again with fedtrain privacy limit"
-        path = folder / FOLDER / name
-        raise LedgerError(f"{path} is damaged: {error}; {remedy}") from error
-
-
-@contextlib.contextmanager
-def _locked(folder: Path) -> Iterator[None]:
-    """Lock the site, then the folder, which is the only lock that version 0.1.0 takes. The kernel
-    unlocks both if this process dies."""
-    with contextlib.ExitStack() as stack:
-        for locked in dict.fromkeys((site_of(folder) or folder.resolve(), folder.resolve())):
-            publication.make_folder(locked / FOLDER)
-            publication.sync_folder(locked)
-            lock = stack.enter_context(open(locked / FOLDER / "lock", "a"))
-            _share(locked / FOLDER / "lock")
-            fcntl.flock(lock, fcntl.LOCK_EX)
-        yield
-
-
-def _write(folder: Path, name: str, document: dict[str, Any]) -> None:
-    """Replace a file of the locked ledger in one step, and flush file and folder to the disk."""
-    path = folder / FOLDER / name
-    new = path.with_name(f".{name}.new")
-    with open(new, "w", encoding="utf-8") as file:
-        _share(new)
-        json.dump({"version": VERSION, **document}, file, indent=1)
-        file.write("\n")
-        file.flush()
-        publication.sync(file)
-    os.replace(new, path)
-    publication.sync_folder(path.parent)
-
-
-def _share(path: Path) -> None:
-    """Let pods of the same group write the file; only the file's owner may change its mode."""
-    with contextlib.suppress(PermissionError):
-        path.chmod(0o660)
