@@ -34,7 +34,11 @@ def hospital(kubectl, helm, tmp_path_factory) -> Iterator[Hospital]:
     made = Hospital(kubectl, helm, f"site-{uuid.uuid4().hex[:8]}", tmp_path_factory.mktemp("site"))
     made.install("--set=crds.enabled=false")  # the tests' API server has the CRDs already
     made.write_consent()
-    give = {"data": {"claimName": "genomes"}, "identity": {"secretName": "other"}}
+    give = {
+        "data": {"claimName": "genomes"},
+        "identity": {"secretName": "other"},
+        "ledger": "genomes",
+    }
     made.write_consent("other.hospital-a", give, image=OTHER)
     made.update_allowlist()
     made.wait_for_policies(made.make_job())
@@ -178,6 +182,14 @@ def test_the_agent_cannot_start_a_job_with(hospital, job, way):
 def test_the_agent_can_start_the_jobs_that_it_makes(hospital, role):
     offer = an_offer({"role": role}, terminationGracePeriodSeconds=60, hangTimeout="10m")
     assert try_job(hospital.agent, hospital.make_job(offer)) == ""
+
+
+def test_the_agent_can_mount_the_default_ledger_and_a_named_one(hospital):
+    other = hospital.make_job(an_offer({"training": "other"}, image=OTHER), "other.hospital-a")
+    for job, ledger in ((hospital.make_job(), "scratch"), (other, "ledgers/genomes")):
+        mounts = job["spec"]["template"]["spec"]["containers"][0]["volumeMounts"]
+        assert ledger in [mount.get("subPath") for mount in mounts]
+        assert try_job(hospital.agent, job) == ""
 
 
 def test_an_agent_of_the_first_release_can_start_its_jobs(hospital, job):

@@ -234,7 +234,8 @@ def test_the_owner_of_the_data_decides_what_runs_at_the_site(hospital, entrance)
 def test_a_site_leaves_after_its_owner_has_deleted_the_consents(hospital, entrance):
     code, said = hospital("delete", "fedc", "--all", "-n", SITE)
     assert code == 0, said
+    wait_until("the allowlist is gone", lambda: not hospital.read("feda", "-n", SITE)["items"])
     at_site(hospital, "uninstall", "--wait", "--timeout=120s")
     claims = hospital.read("pvc", "-n", SITE)["items"]
-    assert [claim["metadata"]["name"] for claim in claims] == ["ct-scans"]
+    assert [claim["metadata"]["name"] for claim in claims] == ["ct-scans", "fedtrain-site"]
     stack.kubectl("delete", "feds", "hospital-a", "-n", NAMESPACE)
