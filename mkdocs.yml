@@ -121,6 +121,7 @@ nav:
   - Limits: explanation/limits.md
   - Privacy of patients: explanation/privacy.md
   - Threat model: explanation/threats.md
+  - Report a vulnerability: SECURITY.md
   - Consent: explanation/consent.md
   - Signed and sealed updates: explanation/sealed.md
   - Comparison: explanation/comparison.md

@@ -13,7 +13,7 @@ from mkdocs.structure.files import File, Files
 
 ROOT = Path(__file__).parents[1]
 DOCS = ROOT / "docs"
-ELSEWHERE = ("CHANGELOG.md", "charts/fedtrain/README.md", "devcluster/README.md")
+ELSEWHERE = ("CHANGELOG.md", "SECURITY.md", "charts/fedtrain/README.md", "devcluster/README.md")
 FOLDERS = ("examples/*/README.md", "examples/*/*.png", "benchmarks/results/*.md")
 LINK = re.compile(r"(?<!!)\[((?:`[^`]*`|[^\]`])*)\]\((?![a-z]+:|#)([^)\s#]+)(#[^)\s]*)?\)")
 FENCE = re.compile(r"^(```.*?^```$)", re.M | re.S)

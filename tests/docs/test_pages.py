@@ -15,7 +15,7 @@ PAGES = sorted(
     page
     for folder in ("docs", "examples", "charts", "benchmarks/results", "devcluster")
     for page in (ROOT / folder).rglob("*.md")
-) + [ROOT / name for name in ("README.md", "CONTRIBUTING.md", "CHANGELOG.md")]
+) + [ROOT / name for name in ("README.md", "CONTRIBUTING.md", "CHANGELOG.md", "SECURITY.md")]
 
 
 def slug(heading: str) -> str:
