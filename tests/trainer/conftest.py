@@ -47,6 +47,13 @@ assert "torch" not in sys.modules
 """
 
 
+def inherited_environment() -> dict[str, str]:
+    """The variables that a test's processes inherit. They must use the same kernels of torch as
+    the test, which draw other random numbers for each instruction set."""
+    names = ("PATH", "ATEN_CPU_CAPABILITY")
+    return {name: os.environ[name] for name in names if name in os.environ}
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ended:
     """The results of a simulated container: exit code, termination message, log."""
@@ -135,7 +142,7 @@ class Exchange:
             command = [*self.launcher(processes), path, *arguments]
         else:
             command = list(script)
-        environment = {name: os.environ[name] for name in ("PATH",) if name in os.environ}
+        environment = inherited_environment()
         environment |= {"PYTHONPATH": str(TRAINER), "HOME": "/tmp", TASK_ENV: encode_task(task)}
         environment |= {ROOT_ENV: str(self.root), MESSAGE_ENV: str(folder / "message")}
         environment |= {"PET_NPROC_PER_NODE": str(processes)} if processes else {}

@@ -24,6 +24,7 @@ from fedtrain.files.tensorfile import TensorFile
 from fedtrain.models.choice import weights_of
 from tests.nightly import nightly
 from tests.trainer import failing_ranks, random_models
+from tests.trainer.conftest import inherited_environment
 
 pytestmark = pytest.mark.processes
 
@@ -35,7 +36,7 @@ ROOT = Path(__file__).resolve().parents[2]
 def run(command: list[str]) -> None:
     """Run a command that starts its own ranks."""
     paths = os.pathsep.join(str(ROOT / name) for name in ("trainer", ""))
-    environment = {"PATH": os.environ["PATH"], "PYTHONPATH": paths, "OMP_NUM_THREADS": "1"}
+    environment = {**inherited_environment(), "PYTHONPATH": paths, "OMP_NUM_THREADS": "1"}
     done = subprocess.run(
         command, env=environment, capture_output=True, text=True, timeout=240, check=False
     )
