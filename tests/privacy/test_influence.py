@@ -95,6 +95,11 @@ def centred(net, x, y):
     return (out - out.mean()).square().mean()
 
 
+def weighted(reduce):
+    """A loss that reduces the records' losses and their class weights."""
+    return lambda net, x, y: reduce(first(net, x, y, reduction="none"), WEIGHTS[y[:, 0]])
+
+
 LONG, UNLABELLED = patient(tokens=200), patient(label=-100)
 LOSSES = {
     # name: (loss, the added patient, what happens in batches of several records)
@@ -102,6 +107,30 @@ LOSSES = {
     "class weights": (lambda *a: first(*a, weight=WEIGHTS), patient(), REFUSED),
     "class weights by record": (
         lambda *a: first(*a, weight=WEIGHTS, reduction="none").mean(),
+        patient(),
+        None,
+    ),
+    "class weights by a product": (weighted(lambda v, w: v @ w / w.sum()), patient(), REFUSED),
+    "class weights by Python": (weighted(lambda v, w: sum(v * w) / w.sum()), patient(), REFUSED),
+    "class weights in a column": (
+        weighted(lambda v, w: (v * w)[:, None].sum(0) / w.sum()),
+        patient(),
+        REFUSED,
+    ),
+    "class weights as a factor": (
+        weighted(lambda v, w: (v * w).mean() * (len(w) / w.sum())),
+        patient(),
+        REFUSED,
+    ),
+    "a factor from the batch": (weighted(lambda v, w: v.mean() * (len(w) / 7)), patient(), REFUSED),
+    "a sum times one over the records": (
+        weighted(lambda v, w: (1 / len(w)) * (v * w).sum()),
+        patient(),
+        None,
+    ),
+    "a mask that hides nobody": (weighted(lambda v, w: v[w > 0].mean()), patient(), REFUSED),
+    "squeezed outputs": (
+        lambda net, x, y: (logits(net, x)[:, :1, 0].squeeze() - 1).square().mean(),
         patient(),
         None,
     ),

@@ -6,15 +6,15 @@ does not hold if the loss is divided by something that depends on the batch, suc
 class weights or the number of its tokens, or if it is a sum, because Opacus assumes a mean.
 
 `LossCheck` watches the torch calls of the script's loop, and follows each scalar from the call that
-reduced the batch to `backward()`. It decides from arguments and shapes, never from values, because
-a refusal that depends on a value would show that a certain patient was drawn. It cannot see
-coupling before the reduction (contrastive losses), or inside compiled code and custom autograd
-functions. With `microbatch=1` no check is needed, since every record has a pass of its own.
+reduced the batch to `backward()`. It refuses what it cannot follow. It decides from arguments and
+shapes, never from values, because a refusal that depends on a value would show that a certain
+patient was drawn. It cannot see coupling before the reduction, as in contrastive losses. A batch of
+one record needs no check.
 """
 
 import math
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Iterator, Mapping, MutableMapping, Sequence
+from dataclasses import dataclass
 from typing import Any
 
 import torch
@@ -27,20 +27,22 @@ from fedtrain.errors import ContractError
 _CLASS_LOSSES = {"cross_entropy", "nll_loss"}
 _IGNORING_LABELS = {*_CLASS_LOSSES, "linear_cross_entropy"}
 _DIVIDED_BY_WEIGHTS = {*_IGNORING_LABELS, "l1_loss", "mse_loss"}
-_SUMS = {"sum", "nansum", "dot", "trace"}
-_NONLINEAR_REDUCTIONS = {
-    *("nanmean", "norm", "linalg_norm", "linalg_vector_norm", "dist", "prod", "logsumexp"),
-    *("max", "min", "amax", "amin", "median", "quantile", "std", "var"),
-}
+_SUMS = {"sum", "nansum", "dot", "inner", "matmul"}
 _DIVISIONS = {"div", "divide", "true_divide", "truediv", "itruediv"}
 _PRODUCTS = {"mul", "multiply", "rmul", "imul"}
 _LINEAR = {
     *("add", "radd", "iadd", "sub", "rsub", "isub", "neg", "stack", "cat", "sum", "mean"),
     *("to", "float", "double", "cpu", "cuda", "clone", "view", "reshape", "squeeze", "unsqueeze"),
 }
-_SUM = "it is a sum over the batch, or is divided by something other than the number of records"
+_SUM = "it is a sum over the batch, or is not divided by the number of records"
 _SCALE = "its scale changes from batch to batch, as with a mean over padded tokens"
-_TOKENS = "it is a mean over the tokens of the whole batch, whose number depends on every record"
+_TOKENS = "it is a mean over something other than the records, such as all tokens of the batch"
+_WEIGHTS = (
+    "`{}` with weight= divides by the batch's sum of weights (to keep their effect, pass "
+    "reduction='none' and call .mean())"
+)
+_SELECTION = "it selects records or tokens with a mask, so its divisor depends on the whole batch"
+_UNKNOWN = "fedtrain cannot tell that it is the mean of one loss per record"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -67,12 +69,13 @@ class LossCheck(TorchFunctionMode):
         super().__init__()
         self.fault: str | None = None
         self._records = 0
-        self._reductions = WeakTensorKeyDictionary()
+        self._reductions: MutableMapping[Tensor, _Reduction] = WeakTensorKeyDictionary()
         self._scales: dict[int, tuple[float, ...]] = {}
 
     def begin(self, records: int) -> None:
-        self._records = records
-        self.__enter__()  # type: ignore[no-untyped-call]
+        if records > 1:
+            self._records = records
+            self.__enter__()  # type: ignore[no-untyped-call]
 
     def end(self) -> None:
         if self._records:
@@ -85,8 +88,7 @@ class LossCheck(TorchFunctionMode):
             raise ContractError(
                 "LossUnsupported",
                 f"rnd.private: the privacy budget does not cover this loss, because {self.fault}; "
-                "pass microbatch=1, which works with every loss, or use the mean of one loss per "
-                "record",
+                "use the mean of one loss per record, or pass microbatch=1, which covers any loss",
             )
 
     def __torch_function__(
@@ -101,19 +103,22 @@ class LossCheck(TorchFunctionMode):
             self._check_backward(args[0], kwargs.get("gradient", kwargs.get("grad_tensors")))
         elif name == "batch_norm" and kwargs.get("training"):
             self.fault = "batch normalization in training mode mixes the records of a batch"
-        elif name in _CLASS_LOSSES and self._has_labels_by_record(args, kwargs):
+        operands = list(_tensors([*args, *kwargs.values()]))
+        is_reduced = any(operand in self._reductions for operand in operands)
+        if name in _CLASS_LOSSES and not is_reduced and self._has_labels_by_record(args, kwargs):
             result = _average_by_record(func, args, kwargs)
             self._reductions[result] = _Reduction(scales=(1,))
             return result
         result = func(*args, **kwargs)
-        if isinstance(result, Tensor) and result.requires_grad:
-            operands = list(_tensors([*args, *kwargs.values()]))
-            if any(operand in self._reductions for operand in operands):
-                self._reductions[result] = self._combine(name, args, operands)
-            elif result.ndim == 0 and operands:
-                reduction = self._reduce(name, operands, kwargs)
-                if reduction is not None and _comes_from_layers(result):
-                    self._reductions[result] = reduction
+        if not (isinstance(result, Tensor) and result.requires_grad and operands):
+            return result
+        if is_reduced:
+            self._reductions[result] = self._combine(name, args, operands)
+        elif _is_selection(name, operands) and _comes_from_layers(result):
+            # Refuse it whatever it selects, since its shape comes from the records' values.
+            self._reductions[result] = _Reduction(fault=_SELECTION)
+        elif result.numel() == 1 and _comes_from_layers(result):
+            self._reductions[result] = self._reduce(name, operands, kwargs)
         return result
 
     def _has_labels_by_record(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bool:
@@ -126,22 +131,16 @@ class LossCheck(TorchFunctionMode):
             and labels.shape[:1] == (self._records,)
         )
 
-    def _reduce(
-        self, name: str, operands: list[Tensor], kwargs: Mapping[str, Any]
-    ) -> _Reduction | None:
-        """Classify a call that returned a scalar, or return None if the call reduces nothing."""
+    def _reduce(self, name: str, operands: list[Tensor], kwargs: Mapping[str, Any]) -> _Reduction:
+        """Classify a call that made a single number from the batch."""
         how = _reduction_of(kwargs)
-        if operands[0].ndim == 0:
-            return None
         if name in _SUMS or how == "sum":
             return _Reduction(is_sum=True, scales=(self._records,))
-        if name in _NONLINEAR_REDUCTIONS:
-            return _Reduction(fault=f"it takes `{name}` over the whole batch")
         if name != "mean" and how not in ("mean", "batchmean"):
-            return None
+            return _Reduction(fault=_UNKNOWN)
         has_soft_labels = name in _CLASS_LOSSES and operands[1].is_floating_point()
         if name in _DIVIDED_BY_WEIGHTS and kwargs.get("weight") is not None and not has_soft_labels:
-            return _Reduction(fault=f"`{name}` with weight= divides by the batch's sum of weights")
+            return _Reduction(fault=_WEIGHTS.format(name))
         if name in _IGNORING_LABELS and not has_soft_labels:
             return _Reduction(fault=_TOKENS)
         if name == "ctc_loss":  # it divides each record by its own length
@@ -161,29 +160,33 @@ class LossCheck(TorchFunctionMode):
         )
         if joined.fault:
             return joined
-        if any(one.numel() > 1 and one not in self._reductions for one in operands):
-            return _Reduction(fault="a statistic of the whole batch enters the loss of each record")
-        number = next((one for one in args if isinstance(one, int | float)), None)
-        if name in _DIVISIONS and len(operands) > 1:
-            return _Reduction(fault="it is divided by a tensor, such as a count of tokens")
-        if name in _DIVISIONS and number:
-            is_sum = joined.is_sum and number % self._records != 0
-            return _Reduction(is_sum=is_sum, scales=tuple(one / number for one in joined.scales))
-        if name in _PRODUCTS and isinstance(number, int):
-            return replace(joined, scales=tuple(one * number for one in joined.scales))
-        if name in _PRODUCTS and len(known) == 1:
-            # Other factors are weights of terms, which a schedule may change from step to step.
-            is_mean = joined.is_sum and math.isclose((number or 0) * self._records, 1)
-            return _Reduction() if is_mean else joined
+        others = [one for one in operands if one not in self._reductions]
+        if any(one.numel() > 1 for one in others):
+            return _Reduction(fault="it combines a value of the whole batch with another tensor")
+        if any(map(_comes_from_layers, others)):
+            return _Reduction(fault=_UNKNOWN)
+        if name in _DIVISIONS | _PRODUCTS:
+            number = next((one for one in args if isinstance(one, int | float)), None)
+            if number is None:
+                return _Reduction(fault="it is scaled by a tensor, such as a count of tokens")
+            factor = number if name in _PRODUCTS else 1 / number if number else math.inf
+            return self._scale(joined, factor)
         if name in _LINEAR:
             return joined
-        return replace(joined, fault=f"it applies `{name}` to a value of the whole batch")
+        return _Reduction(fault=f"it applies `{name}` to a value of the whole batch")
+
+    def _scale(self, known: _Reduction, factor: float) -> _Reduction:
+        """Multiply by a number; dividing by a multiple of the records turns a sum into a mean."""
+        length = 1 / abs(factor * self._records) if factor else 0.0
+        divides = length >= 0.5 and math.isclose(length, round(length))
+        scales = tuple(scale * factor for scale in known.scales)
+        return _Reduction(is_sum=known.is_sum and not divides, scales=scales)
 
     def _check_backward(self, losses: Any, gradient: Any) -> None:
         if gradient is not None:
             self.fault = "backward() got gradients in place of a scalar loss"
         for loss in _tensors([losses]):
-            known = self._reductions[loss] if loss in self._reductions else _Reduction()
+            known = self._reductions.setdefault(loss, _Reduction(fault=_UNKNOWN))
             first = self._scales.setdefault(len(known.scales), known.scales)
             if not all(map(math.isclose, first, known.scales)):
                 self.fault = _SCALE
@@ -202,6 +205,11 @@ def _average_by_record(
     losses = loss(*args, **{**kwargs, "size_average": None, "reduce": None, "reduction": "none"})
     counts = (labels != kwargs["ignore_index"]).reshape(len(labels), -1).sum(1)
     return torch.mean(losses.reshape(len(labels), -1).sum(1) / counts.clamp(min=1))
+
+
+def _is_selection(name: str, operands: list[Tensor]) -> bool:
+    has_mask = any(one.dtype == torch.bool for one in operands[1:])
+    return has_mask and name in ("getitem", "masked_select")
 
 
 def _reduction_of(kwargs: Mapping[str, Any]) -> str | None:
