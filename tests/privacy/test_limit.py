@@ -8,7 +8,7 @@ import pytest
 
 from fedoperator.cli import main
 from fedtrain.contract import LEDGER_ENV, SCRATCH_ENV, Role
-from fedtrain.errors import DataError
+from fedtrain.errors import ContractError, DataError
 from fedtrain.privacy import accounting, ledger
 from fedtrain.privacy.budget import AttemptBudget, check_limit
 from tests.privacy import forks
@@ -197,3 +197,30 @@ def test_the_command_in_the_failure_completes_a_restored_ledger(site):
         assert main.main(str(refusal).split("`")[1].split()[1:]) == 0
         assert site.spent == spent
     site.train("north", FIRST, [5], accepted=(4, 2), budget=budget)
+
+
+def test_a_limit_on_an_old_claim_does_not_replace_a_lower_one_of_the_site(site, tmp_path):
+    claim = tmp_path / "claim"
+    ledger.set_limit(claim, 20, 1e-5)
+    site.train("north", FIRST, rounds=(1,), scratch=claim)
+    ledger.set_limit(site.folder / "claim", site.spent, 1e-5)
+    assert site.refusal("north", FIRST, rounds=(2,), scratch=claim).reason == "BudgetSpent"
+
+
+def test_a_separate_ledger_does_not_take_over_what_the_default_one_has_spent(
+    site, tmp_path, monkeypatch
+):
+    site.train("north", FIRST)
+    children = Site(tmp_path / "ledgers" / "children", monkeypatch)
+    ledger.set_limit(children.folder, 8, 1e-5)
+    children.train("north", SECOND, scratch=site.folder / "north")
+    assert ledger.read(children.folder / "north").of(FIRST) == ()
+
+
+def test_the_uid_of_the_first_training_brings_no_larger_budget_under_another_name(site):
+    site.train("north", FIRST, budget={**BUDGET, "epsilon": 1.0})
+    before = site.spent
+    with pytest.raises(ContractError) as raised:
+        site.train("north-clinic", FIRST)
+    assert raised.value.reason == "BudgetChanged"
+    assert site.spent == before

@@ -115,6 +115,7 @@ class AttemptBudget:
     def _with_count(self, known: Ledger, patients: int) -> Ledger:
         """The ledger with this training's noisy patient count, if the limit has room for the whole
         training. The check comes first, so that a refused training spends nothing."""
+        known.check_budget(self._task.uid, self._budget)
         self._check_room(known)
         if known.count_of(self._task.uid) is not None:
             return known

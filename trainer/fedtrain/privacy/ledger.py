@@ -169,6 +169,17 @@ class Ledger:
             if (spent := self.epsilon(limit.delta)) > limit.epsilon:
                 raise Spent(spent, limit.epsilon, "the limit of all trainings with these data")
 
+    def check_budget(self, uid: str, budget: Limit) -> None:
+        """Raises Changed if another participant of the site has another budget under this uid.
+
+        The coordinator chooses the uid, and could otherwise pass a new training off as the first.
+        """
+        for one in self.others:
+            for first in one.of(uid)[:1]:
+                if Limit(epsilon=first.epsilon, delta=first.delta) != budget:
+                    began = f"epsilon {first.epsilon:g} at delta {first.delta:g}"
+                    raise Changed(f"the budget has changed; this training began with {began}")
+
     def with_line(self, line: LedgerLine) -> Self:
         """Return the ledger with `line` added.
 
@@ -180,6 +191,7 @@ class Ledger:
                 before, now = getattr(first, name), getattr(line, name)
                 if before != now:
                     raise Changed(f"{name} is {now:g}; this training began with {before:g}")
+        self.check_budget(line.uid, Limit(epsilon=line.epsilon, delta=line.delta))
         longer = replace(self, lines=(*self.lines, line))
         spent = longer.epsilon(line.delta, line.uid)
         if spent > line.epsilon:
@@ -269,13 +281,16 @@ def set_limit(folder: Path, epsilon: float, delta: float) -> None:
 
 
 def carry_over(source: Path, folder: Path) -> None:
-    """Copy to the ledger in `folder` what it lacks of the ledger in `source`, and that limit.
+    """Copy to the ledger in `folder` what it lacks of the one in `source`; keep the lower limit.
 
     A site cannot see the ledger on a scratch claim unless a pod copies it. `source` stays as it is,
-    and copying twice adds nothing. Raises LedgerError and OSError.
+    and copying twice adds nothing. A `source` that belongs to a site, as on a machine, counts there
+    already, and may be about other patients. Raises LedgerError and OSError.
     """
+    if source.resolve() == folder.resolve() or site_of(source) is not None:
+        return
     found = _read_folder(source)
-    if source.resolve() == folder.resolve() or (found.is_new and found.own_limit is None):
+    if found.is_new and found.own_limit is None:
         return
     change(
         folder,
@@ -285,7 +300,7 @@ def carry_over(source: Path, folder: Path) -> None:
             counts=_union(known.counts, found.counts),
             unbounded=known.unbounded
             + tuple(e for e in found.unbounded if all(e.uid != k.uid for k in known.unbounded)),
-            own_limit=found.own_limit or known.own_limit,
+            own_limit=min(filter(None, (found.own_limit, known.own_limit)), default=None),
         ),
     )
 
