@@ -5,6 +5,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
+from fedoperator.api.strategy import StrategySpec
 from fedtrain import rounds
 from fedtrain.contract import (
     IDENTITY_ENV,
@@ -89,3 +90,10 @@ def test_a_buffer_cannot_be_sealed(federation):
     with pytest.raises(DataError) as refused:
         one.train("west", updates(NAMES, SHAPES)["west"])
     assert refused.value.reason == "NotSealable"
+
+
+def test_a_receipt_can_name_the_widest_bound_that_a_training_may_have():
+    bound = StrategySpec.model_validate({"normBound": 1e15}).norm_bound
+    about = {"training": "uid", "round": 1, "participant": "north", "attempt": 1, "base": None}
+    receipt = Receipt(**about, digest=None, size=0, samples=1, bound=bound)
+    assert Receipt.from_json(receipt.to_json()) == receipt

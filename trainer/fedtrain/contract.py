@@ -549,11 +549,13 @@ class Receipt:
         whole = [getattr(receipt, name) for name in names]
         if any(type(number) is not int or number < 0 for number in whole):
             raise ValueError(f"not a receipt: {', '.join(names)} must be whole numbers from 0")
-        for number in (receipt.learning_rate, receipt.norm, receipt.epsilon, receipt.bound):
+        # The bound's limit is above the largest strategy.normBound, which is 1e15.
+        limits = {"learning_rate": 1e12, "norm": 1e12, "epsilon": 1e12, "bound": 1e16}
+        for name, limit in limits.items():
+            number = getattr(receipt, name)
             # The checks of a number's type and range also refuse a bool, infinity and NaN.
-            if number is not None and not (type(number) in (int, float) and 0 < number < 1e12):
-                sentence = "learning_rate, norm, epsilon and bound must be positive numbers"
-                raise ValueError(f"not a receipt: {sentence}")
+            if number is not None and not (type(number) in (int, float) and 0 < number < limit):
+                raise ValueError(f"not a receipt: {name} must be a positive number below {limit:g}")
         texts = [receipt.roster, receipt.signature, receipt.task, *(receipt.seeds or {}).values()]
         if any(not isinstance(text, str | None) for text in texts):
             raise ValueError("not a receipt: roster, signature, task and seeds must be texts")
