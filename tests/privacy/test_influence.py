@@ -264,6 +264,20 @@ def test_single_passes_give_the_clipped_sum_also_with_gradient_checkpointing(mea
     torch.testing.assert_close(by_pass, wanted)
 
 
+@pytest.mark.parametrize(
+    ("name", "warnings"), [("class weights", 1), ("class weights by record", 0)]
+)
+def test_class_weights_that_cancel_in_single_passes_get_a_warning(measure, capfd, name, warnings):
+    measure(*LOSSES[name][:2], 1)
+    assert capfd.readouterr().err.count("class weights") == warnings
+
+
+def test_the_remedy_for_class_weights_keeps_their_effect(measure):
+    with pytest.raises(ContractError, match="reduction='none'") as raised:
+        measure(*LOSSES["class weights"][:2], None)
+    assert "microbatch" not in str(raised.value)
+
+
 def test_the_check_ends_with_the_round_also_after_an_exception(hospital):
     def fails(net, optimizer, loader):
         fails.batches = iter(loader)

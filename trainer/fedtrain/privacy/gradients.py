@@ -6,6 +6,7 @@ faster for small models, but need Opacus' hooks and a loss that keeps the record
 (`fedtrain.privacy.samples`).
 """
 
+from contextlib import ExitStack
 from typing import Protocol
 
 import torch
@@ -13,6 +14,7 @@ from torch import Tensor, nn
 from torch.nn.modules.batchnorm import _NormBase
 
 from fedtrain.errors import ContractError
+from fedtrain.privacy.losses import CancelledWeights
 
 
 class Gradients(Protocol):
@@ -44,6 +46,7 @@ class SingleRecordGradients:
         self._parameters = list(model.parameters())
         self._norms = RunningStatistics(model)
         self._passes = self._backward_passes = 0
+        self._watching = ExitStack()
 
     def begin_batch(self, records: int) -> None:
         assert records == 1, "the loader has microbatch=1"
@@ -51,9 +54,11 @@ class SingleRecordGradients:
         # The script may leave out zero_grad(), and the gradient of the last patient must not stay.
         for parameter in self._parameters:
             parameter.grad = None
+        if not self._passes:
+            self._watching.enter_context(CancelledWeights())
 
     def end_batch(self) -> None:
-        pass
+        self._watching.close()
 
     def take(self, parameters: list[Tensor], records: int) -> list[Tensor]:
         self._norms.check()
@@ -75,7 +80,7 @@ class SingleRecordGradients:
             )
 
     def remove(self) -> None:
-        pass
+        self.end_batch()
 
 
 class RunningStatistics:

@@ -23,6 +23,7 @@ from torch.overrides import TorchFunctionMode
 from torch.utils.weak import WeakTensorKeyDictionary
 
 from fedtrain.errors import ContractError
+from fedtrain.log import say
 
 _CLASS_LOSSES = {"cross_entropy", "nll_loss"}
 _IGNORING_LABELS = {*_CLASS_LOSSES, "linear_cross_entropy"}
@@ -37,10 +38,8 @@ _LINEAR = {
 _SUM = "it is a sum over the batch, or is not divided by the number of records"
 _SCALE = "its scale changes from batch to batch, as with a mean over padded tokens"
 _TOKENS = "it is a mean over something other than the records, such as all tokens of the batch"
-_WEIGHTS = (
-    "`{}` with weight= divides by the batch's sum of weights (to keep their effect, pass "
-    "reduction='none' and call .mean())"
-)
+_WEIGHTS = "its weight= makes it divide by the batch's sum of weights"
+_KEEP_WEIGHTS = "pass reduction='none' to the loss, and call .mean() on the result"
 _SELECTION = "it selects records or tokens with a mask, so its divisor depends on the whole batch"
 _UNKNOWN = "fedtrain cannot tell that it is the mean of one loss per record"
 
@@ -85,10 +84,11 @@ class LossCheck(TorchFunctionMode):
     def raise_fault(self) -> None:
         """Raises ContractError (LossUnsupported) if a loss of this round coupled its records."""
         if self.fault is not None:
+            remedy = "use the mean of one loss per record, or pass microbatch=1"
             raise ContractError(
                 "LossUnsupported",
                 f"rnd.private: the privacy budget does not cover this loss, because {self.fault}; "
-                "use the mean of one loss per record, or pass microbatch=1, which covers any loss",
+                f"{_KEEP_WEIGHTS if self.fault == _WEIGHTS else remedy}",
             )
 
     def __torch_function__(
@@ -140,7 +140,7 @@ class LossCheck(TorchFunctionMode):
             return _Reduction(fault=_UNKNOWN)
         has_soft_labels = name in _CLASS_LOSSES and operands[1].is_floating_point()
         if name in _DIVIDED_BY_WEIGHTS and kwargs.get("weight") is not None and not has_soft_labels:
-            return _Reduction(fault=_WEIGHTS.format(name))
+            return _Reduction(fault=_WEIGHTS)
         if name in _IGNORING_LABELS and not has_soft_labels:
             return _Reduction(fault=_TOKENS)
         if name == "ctc_loss":  # it divides each record by its own length
@@ -191,6 +191,23 @@ class LossCheck(TorchFunctionMode):
             if not all(map(math.isclose, first, known.scales)):
                 self.fault = _SCALE
             self.fault = known.fault or (_SUM if known.is_sum else self.fault)
+
+
+class CancelledWeights(TorchFunctionMode):
+    """Warns if a pass over one record has class weights, which torch's mean divides out again."""
+
+    def __torch_function__(
+        self,
+        func: Callable[..., Any],
+        types: Any,
+        args: Sequence[Any] = (),
+        kwargs: Mapping[str, Any] | None = None,
+    ) -> Any:
+        name, kwargs = getattr(func, "__name__", ""), kwargs or {}
+        is_weighted = name in _CLASS_LOSSES and kwargs.get("weight") is not None
+        if is_weighted and _reduction_of(kwargs) == "mean" and args[1].numel() == 1:
+            say(f"with microbatch=1, the class weights of {name} have no effect; {_KEEP_WEIGHTS}")
+        return func(*args, **kwargs)
 
 
 def _average_by_record(
