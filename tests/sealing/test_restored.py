@@ -2,16 +2,20 @@
 
 import json
 import shutil
+import subprocess
 
 import numpy as np
 import pytest
 import yaml
 from safetensors.numpy import load_file
 
+from fedoperator.local import machine
+from fedoperator.sites import keys as site_keys
 from fedtrain.identity.folder import ParticipantIdentity, written
 from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.roster import Roster
-from tests.sealing.test_run import ABOUT, ended
+from tests.sealing.test_run import ABOUT, command, ended
+from tests.support.coordinator import until
 
 pytestmark = pytest.mark.processes
 
@@ -82,6 +86,70 @@ def test_a_restored_coordinator_abandons_the_round_that_was_opened_since_its_bac
     page = (tmp_path / "report.html").read_text()
     assert "SetChanged" in page
     assert "round 1 + 3 updates" in page
+
+
+WAITING = SCRIPT.replace(
+    'assert not os.path.exists(f"stop-at-{rnd.number}")',
+    """open(f"in-{rnd.number}-{rnd.participant}", "w").close()
+    while os.path.exists(f"stop-at-{rnd.number}"):
+        time.sleep(0.1)""",
+).replace("import os", "import os, time")
+
+
+@pytest.mark.nightly
+def test_key_holders_at_sites_tell_a_restored_coordinator_that_the_set_has_changed(tmp_path):
+    holders, out, backup = NAMES[:2], tmp_path / "out", tmp_path / "backup"
+    here = {"name": "c", "identity": {"secretName": "c"}, "scratch": {"claimName": "c"}}
+    participants = [*({"name": n, "site": n} for n in holders), here]
+    quorum = {"minimum": 3, "deadline": "1h"}
+    prepare(tmp_path, rounds=3, retries=2, quorum=quorum, participants=participants)
+    (tmp_path / "train.py").write_text(WAITING)
+    for name in holders:
+        key = site_keys.new_key()
+        (tmp_path / f"at-{name}").mkdir()
+        (tmp_path / f"at-{name}/key").write_text(key)
+        site = {**ABOUT, "kind": "FederatedSite", "metadata": {"name": name}}
+        site["spec"] = {"keys": [site_keys.digest_of(key)]}
+        with (tmp_path / "federation.yaml").open("a") as file:
+            file.write("---\n" + yaml.safe_dump(site))
+    address, started = f"127.0.0.1:{machine.free_port()}", []
+
+    def start(name, *words):
+        with (tmp_path / f"{name}.log").open("a") as log:
+            streams = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
+            started.append(subprocess.Popen(command(*words), cwd=tmp_path, **streams))
+        return started[-1]
+
+    def coordinate():
+        words = "federation.yaml", "--out=out", "--secret=c=c", f"--listen={address}"
+        return start("run", "run", *words)
+
+    try:
+        for number in (2, 3):
+            (tmp_path / f"stop-at-{number}").touch()
+        coordinator = coordinate()
+        for n in holders:
+            words = f"--name={n}", f"--out=at-{n}", f"--identity={n}", "--scripts=.", "--yes"
+            start(n, "site", "run", f"http://{address}", *words)
+        until(lambda: len(list(tmp_path.glob("in-2-*"))) == 3, 120)
+        shutil.copytree(out, backup, symlinks=True, ignore=shutil.ignore_patterns("*.sock"))
+        (tmp_path / "stop-at-2").unlink()
+        until(lambda: len(list(tmp_path.glob("in-3-*"))) == 3, 120)
+        coordinator.terminate()
+        coordinator.wait(30)
+        shutil.rmtree(out)
+        backup.rename(out)
+        (tmp_path / "stop-at-3").unlink()
+        assert coordinate().wait(120) == 0
+    finally:
+        for process in started:
+            process.terminate()
+        for process in started:
+            process.wait(30)
+    assert "KeyHoldersAway" not in (tmp_path / "run.log").read_text()
+    found = json.loads(ended(tmp_path, "describe", "out", "-o", "json")[1])
+    assert found["status"]["abandonedRounds"] == [2]
+    assert found["rounds"][2]["status"]["abandoned"]["reason"] == "SetChanged"
 
 
 def test_the_coordinator_is_told_of_a_bound_so_wide_that_rounding_matters(tmp_path):

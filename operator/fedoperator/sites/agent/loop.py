@@ -72,7 +72,8 @@ class Agent:
     and the agent only ends work that the owner no longer allows. reported: id of each piece of work
     → the last progress that the gateway has confirmed. troubles: id of a piece of work → why a
     transfer of its files failed, or why its Job was refused. refusal: the gateway's message that
-    the site has another agent, or "".
+    the site has another agent, or "". fetched: ids of the work for which this agent has downloaded
+    a model or a set of updates.
     """
 
     folder: Folder
@@ -88,6 +89,7 @@ class Agent:
     reported: dict[str, Progress] = field(default_factory=dict)
     troubles: dict[str, Trouble] = field(default_factory=dict)
     refusal: str = ""
+    fetched: set[str] = field(default_factory=set)
 
     def run(self, signals: Signals) -> None:
         """Work until a signal asks to stop. Raises Refused if the site has another agent."""
@@ -144,6 +146,7 @@ class Agent:
     def _learn(self, answer: tuple[str, dict[str, OfferedWork], str]) -> None:
         """Store the list of work from the gateway's answer, and delete the files of work that the
         answer does not name."""
+        ended = {id for id, work in (self.work or {}).items() if work.is_over}
         self.mark, self.work, second_agent = answer
         self.terminal.show(_GATEWAY, f"connected to the gateway as {self.client.site}")
         if second_agent:
@@ -152,8 +155,11 @@ class Agent:
         storage.remove_unneeded(self.folder, [w.offer for w in self.work.values() if w.offer])
         self.reported = {id: last for id, last in self.reported.items() if id in self.work}
         self.troubles = {id: why for id, why in self.troubles.items() if id in self.work}
+        self.fetched &= self.work.keys()
         self.terminal.keep(self.work.keys() | {_GATEWAY, _CLUSTER, _TWIN})
         for id, work in self.work.items():
+            if id in ended and not work.is_over:  # a restored coordinator has forgotten the result
+                self.reported.pop(id, None)
             if work.state == "Ready":
                 self.reported.setdefault(id, Progress(state="Ready"))
 
@@ -172,7 +178,7 @@ class Agent:
             refusals=answer.refusals,
             lacks=answer.lacks,
             is_refused=answer.is_final,
-            has_model=offer is None or child is not None or storage.has_model(self.folder, offer),
+            has_model=offer is None or child is not None or self._has_model(offer),
             child=child,
             reported=self.reported.get(id),
             trouble=self.troubles.get(id),
@@ -202,6 +208,16 @@ class Agent:
             self._ask(offer)
         return False
 
+    def _has_model(self, offer: Offer) -> bool:
+        """Whether the work's global model or set of updates is at the site.
+
+        An offer has no digest of its set, and a restored coordinator reuses the names of sets, so a
+        set counts only if it was fetched for this very work.
+        """
+        if offer.task.role is Role.OPEN and offer.id not in self.fetched:
+            return False
+        return storage.has_model(self.folder, offer)
+
     def _report(self, id: str, progress: Progress) -> None:
         """Report the progress of a piece of work to the gateway, unless the gateway knows it
         already."""
@@ -218,6 +234,7 @@ class Agent:
         if not self.requests.is_free(name):
             return False
         try:
+            storage.remove_opening(self.folder, offer)
             storage.make_folders(self.folder, offer)
             self.workplace.start(offer, consent)
         except (errors.Refused, errors.NameTaken, nofollow.NotRegular) as error:
@@ -233,9 +250,12 @@ class Agent:
 
         def fetched(_: None) -> None:
             self.troubles.pop(offer.id, None)
+            self.fetched |= waiting
 
         name = storage.model_name(offer)
         if self.requests.is_free(name):
+            offers = (work.offer for work in (self.work or {}).values() if work.offer)
+            waiting = {one.id for one in offers if storage.model_name(one) == name}
             size = markup.size(sum(files.values()))
             what = "the list of updates" if offer.task.role is Role.OPEN else "the global model"
             self.terminal.say(f"{lines.title(offer)} fetches {what}, {size}")

@@ -90,6 +90,13 @@ def remove_model(folder: Folder, offer: Offer) -> None:
         nofollow.remove(folder.exchange, path)
 
 
+def remove_opening(folder: Folder, offer: Offer) -> None:
+    """Delete what a key holder has published for earlier work of the same name, which it would
+    otherwise report again, although a restored coordinator asks about another set."""
+    if offer.task.role is Role.OPEN:
+        nofollow.remove(folder.exchange, output_folder(folder, offer))
+
+
 def make_folders(folder: Folder, offer: Offer) -> None:
     """Make the folders in which the work's processes expect models and publish updates."""
     root = training_folder(folder, offer)
