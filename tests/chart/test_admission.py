@@ -164,6 +164,7 @@ REFUSED = {
         "metadata.ownerReferences", {"apiVersion": "v1", "kind": "Secret", "uid": "1", **KEY}
     ),
     "a finalizer": put("metadata.finalizers", ["example.com/stay"]),
+    "a grace period of more than a day": put(f"{POD}.terminationGracePeriodSeconds", 86401),
 }
 """For each way out: the field to change, its value, and the field that the refusal names."""
 
@@ -180,7 +181,7 @@ def test_the_agent_cannot_start_a_job_with(hospital, job, way):
     "role", [Role.INIT, Role.TRAIN, Role.EVALUATE, Role.PERSONALIZE, Role.OPEN]
 )
 def test_the_agent_can_start_the_jobs_that_it_makes(hospital, role):
-    offer = an_offer({"role": role}, terminationGracePeriodSeconds=60, hangTimeout="10m")
+    offer = an_offer({"role": role}, terminationGracePeriodSeconds=86400, hangTimeout="10m")
     assert try_job(hospital.agent, hospital.make_job(offer)) == ""
 
 

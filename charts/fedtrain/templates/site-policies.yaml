@@ -100,6 +100,10 @@ spec:
     message: "metadata.ownerReferences: the Job must belong to one FederatedConsent, and end with it"
   - expression: "!has(object.metadata.finalizers)"
     message: "metadata.finalizers: the agent must not delay the deletion of a Job"
+  # A process that ignores SIGTERM outlives its consent by this long. The limit is that of the field
+  # in a FederatedTraining.
+  - expression: variables.pod.?terminationGracePeriodSeconds.orValue(30) <= 86400
+    message: "spec.template.spec.terminationGracePeriodSeconds: must be at most 86400"
   - expression: "!object.spec.?manualSelector.orValue(false)"
     message: "spec.manualSelector: the Job must not adopt other pods"
   - expression: size(variables.pod.containers) == 1
