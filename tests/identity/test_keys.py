@@ -3,7 +3,9 @@ keys.
 """
 
 import json
+import os
 import stat
+import sys
 
 import pytest
 
@@ -80,6 +82,21 @@ def test_a_participant_accepts_the_roster_after_a_telephone_call(three, capsys, 
     assert refused.value.reason == "RosterMismatch"
     with pytest.raises(ContractError, match="belongs to hospital-a, not to university"):
         of_this_process("university", identity.roster.fingerprint)
+
+
+@pytest.mark.parametrize(("early", "answer", "code"), [("y", "no", 1), ("no", "y", 0)])
+def test_keys_pressed_before_the_question_do_not_answer_it(three, monkeypatch, early, answer, code):
+    keyboard, terminal = os.openpty()
+
+    def ask(question):
+        os.write(keyboard, f"{answer}\n".encode())
+        return input(question)
+
+    with open(keyboard, "rb"), open(terminal) as stdin:
+        monkeypatch.setattr(sys, "stdin", stdin)
+        os.write(keyboard, f"{early}\n".encode())
+        assert main(["accept", "roster.json", "--key=hospital-a.key"], ask=ask) == code
+    assert (three / "hospital-a.identity").exists() == (code == 0)
 
 
 def test_a_roster_with_another_key_of_the_participant_is_refused(three, capsys):

@@ -3,6 +3,7 @@
 import argparse
 import os
 import sys
+import termios
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
@@ -119,14 +120,22 @@ def _accept(options: argparse.Namespace, ask: Callable[[str], str]) -> None:
     else:
         question = "Have the others read the same fingerprint to you, by telephone? (yes/no) "
         try:
+            _discard_input()
             answer = ask(question)
-        except EOFError:
+        except (EOFError, termios.error):
             raise KeysRefused("nobody has answered; use a terminal, or --fingerprint") from None
         if answer.strip().lower() not in ("yes", "y"):
             raise KeysRefused("the roster is not accepted, and nothing was written")
     out = options.out or options.key.with_suffix(".identity")
     written(ParticipantIdentity(key, roster), out)
     print(f"{out}  the identity of {key.name}; keep this folder secret")
+
+
+def _discard_input() -> None:
+    """Drop the keys that were pressed before the question, so that they cannot answer it. An answer
+    from a pipe or a file stays, because whoever redirects the input means it."""
+    if sys.stdin.isatty():
+        termios.tcflush(sys.stdin, termios.TCIFLUSH)
 
 
 def _text(path: Path) -> str:
