@@ -10,7 +10,7 @@ import pytest
 
 from fedtrain import verify
 from fedtrain.contract import MANIFEST_FILE, MODEL_FILE
-from fedtrain.files.manifest import Manifest
+from fedtrain.files.manifest import Manifest, Rejected
 from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.lineage import Broken, followed
 from fedtrain.identity.roster import Roster
@@ -180,6 +180,17 @@ def test_a_round_whose_sum_was_refused_signs_no_model(federation, monkeypatch, c
     said = capsys.readouterr().out
     assert "round 2: no signed updates" in said
     assert "Nobody has signed the model of round 3 or round 1." in said
+
+
+def test_a_lineage_in_which_every_sum_is_called_refused_proves_nothing(federation, capsys):
+    one = federation(NAMES, SHAPES, holders=2)
+    one.run_round(updates(NAMES, SHAPES))
+    refusal = Rejected(participant="north", attempt=1, reason="SumOutOfBound")
+    forged = replace(read_manifest(one, 1), accepted=(), rejected=(refusal,))
+    (one.root / "global/1/1" / MANIFEST_FILE).write_text(forged.to_json())
+    assert run_verify(one) == 1
+    assert "signed update" in capsys.readouterr().err
+    assert verify.main([str(one.root / "global/0/1"), f"--roster={roster_file(one)}"]) == 0
 
 
 def test_an_exchanged_key_is_noticed(trained):

@@ -94,12 +94,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def _follow(folder: Path, file: Path) -> None:
     """Print a line for each round, from the model back to the initial model.
 
-    Raises ValueError if a file was changed or an update is not signed.
+    Raises ValueError if a file was changed, if an update is not signed, or if no trained round has
+    a signed update.
     """
     from fedtrain.identity import lineage  # only `lineage` needs the package `cryptography`
     from fedtrain.identity.roster import Roster
 
     unsigned, is_signed = [], False
+    is_trained = has_updates = False
     for step in lineage.followed(folder, Roster.from_json(read_text(file))):
         manifest, models = step.manifest, step.file.parent
         if step.file.name == MANIFEST_FILE and models != folder:
@@ -111,6 +113,13 @@ def _follow(folder: Path, file: Path) -> None:
         if not is_signed:
             unsigned.append(f"round {manifest.round}")
         is_signed = bool(manifest.accepted)  # these updates name the model that comes next here
+        is_trained |= manifest.base is not None
+        has_updates |= is_signed
+    if is_trained and not has_updates:
+        raise ValueError(
+            "no round has a signed update, so nothing ties this model to the roster; anybody can "
+            "write manifests that call every sum refused"
+        )
     print(f"Nobody has signed the model of {' or '.join(unsigned)}.")
     print("Signatures prove who took part, not that the updates were aggregated correctly.")
 
