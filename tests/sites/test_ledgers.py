@@ -2,8 +2,10 @@
 
 import os
 import pty
+import select
 import shutil
 import sys
+import threading
 from dataclasses import replace
 from pathlib import Path
 
@@ -183,3 +185,33 @@ def test_keys_that_were_pressed_before_the_question_do_not_answer_it(
         agreed = question.ask(consent, question.allowing(consent, NOW), "hospital-a")
     os.close(keyboard)
     assert agreed == (answer == b"y\n")
+
+
+def test_an_open_question_ends_when_it_is_answered_elsewhere(
+    folder: Folder, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    consents = ConsentFolder(folder.root / "consents")
+    consents.answer(offer(), NOW)
+    keyboard, terminal = pty.openpty()
+
+    def shows(text: bytes) -> bool:
+        seen = b""
+        while text not in seen and select.select([keyboard], [], [], 20)[0]:
+            seen += os.read(keyboard, 4096)
+        return text in seen
+
+    with open(terminal) as stdin, open(os.dup(terminal), "w") as stdout:
+        monkeypatch.setattr("sys.stdin", stdin)
+        monkeypatch.setattr("sys.stdout", stdout)
+        asking = threading.Thread(target=consents.ask, args=[offer()], daemon=True)
+        asking.start()
+        try:
+            assert shows(b"Allow?")
+            ConsentFolder(consents.folder).allow(offer())
+            assert shows(b"answered elsewhere")
+        finally:
+            os.write(keyboard, b"\n")  # ends a question that is still open
+            asking.join(20)
+            monkeypatch.undo()
+    os.close(keyboard)
+    assert not consents.answer(offer(), NOW).refusals

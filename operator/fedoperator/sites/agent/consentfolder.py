@@ -81,12 +81,20 @@ class ConsentFolder:
         if not file.is_usable or asked is None or self._declined.get(name) == asked:
             return
         spec = question.allowing(consent, datetime.now(UTC) + question.TERM)
+
+        def has_changed() -> bool:
+            current = consentfile.load(self._path(name), file)
+            return current.is_usable and current.consent.spec != consent.spec
+
         try:
-            agreed = question.ask(consent, spec, self.site)
+            agreed = question.ask(consent, spec, self.site, has_changed)
             if consentfile.load(self._path(name)).consent.spec != consent.spec:
                 print(f"the consent {name} has a newer answer; yours is not saved")
                 return
             self.save(name, spec if agreed else question.declining(consent))
+        except question.AnsweredElsewhere:
+            print(f"the question about {name} was answered elsewhere", flush=True)
+            return
         except EOFError:  # the terminal was closed; the owner can still run `fedtrain consent`
             agreed = False
         except Refused as refused:  # the owner has just broken the consent's file

@@ -1,8 +1,10 @@
 """Asks the owner of the data on a terminal, and makes the spec of a consent from the answer."""
 
 import json
+import select
 import sys
 import termios
+from collections.abc import Callable
 from datetime import datetime, timedelta
 
 from fedoperator.api.consent import DEFAULT_LEDGER, Allowed, ConsentSpec
@@ -13,6 +15,10 @@ from fedoperator.sites.consent import Consent
 TERM = timedelta(days=365)
 """Time until a consent ends, unless the owner chooses another time."""
 
+_PROMPT = "Allow? [y/N] "
+_POLL = 0.2
+"""Seconds between two checks whether an open question was answered elsewhere."""
+
 _WITHOUT = {
     "tensors": "all tensors of the model may leave the site",
     "budget": "no privacy budget protects the patients",
@@ -22,15 +28,33 @@ _WITHOUT = {
 """For each field that a request may leave out: what its absence means for the owner of the data."""
 
 
-def ask(consent: Consent, spec: ConsentSpec, site: str) -> bool:
+class AnsweredElsewhere(Exception):
+    """The consent changed while the question was open."""
+
+
+def ask(
+    consent: Consent, spec: ConsentSpec, site: str, has_changed: Callable[[], bool] | None = None
+) -> bool:
     """Ask the owner of the data whether `spec`, which allows the last request, may replace the
-    consent's spec. Raises EOFError if the terminal is closed."""
+    consent's spec. Raises EOFError if the terminal is closed, and AnsweredElsewhere if
+    `has_changed` returns True before the owner answers."""
     try:
         _discard_input()
         print("\n".join(shown(consent, spec, site)), flush=True)
-        return input("Allow? [y/N] ").strip().lower() in ("y", "yes")
+        return _read_answer(has_changed).strip().lower() in ("y", "yes")
     except (OSError, termios.error) as error:
         raise EOFError("the terminal does not answer") from error
+
+
+def _read_answer(has_changed: Callable[[], bool] | None) -> str:
+    if has_changed is None or not sys.stdin.isatty():
+        return input(_PROMPT)
+    print(_PROMPT, end="", flush=True)
+    while not select.select([sys.stdin], [], [], _POLL)[0]:
+        if has_changed():
+            print(flush=True)
+            raise AnsweredElsewhere
+    return input()
 
 
 def _discard_input() -> None:
