@@ -92,8 +92,8 @@ def test_a_site_without_privacy_budget_is_named_without_the_text_of_its_script()
     world = World(training=training, affords=1).in_round(2)
     world.succeeds(world.identity("north"))
     assert world.settle().training.status.message == (
-        "stopped after round 1 of 2: the patients of north have no privacy budget left; the model "
-        "of round 1 is the result"
+        "stopped after round 1 of 2: the patients of north have too little privacy budget left for "
+        "this training's epsilon of 3; ask the owner of the data; the model of round 1 is the result"
     )
 
 

@@ -25,10 +25,14 @@ def says_spent(spec: TrainingSpec, role: Role, failure: Failure, trouble: Troubl
 
 
 def dropped(spec: TrainingSpec, task: Assignment, trouble: Trouble) -> Assignment:
-    """Drop the task of a participant whose patients have no privacy budget left."""
+    """Drop the task of a participant whose patients have too little privacy budget left."""
     message = trouble.message
     if spec.site_of(task.name) is not None:  # a script's messages do not leave its site
-        message = f"the patients of {task.name} have no privacy budget left"
+        assert spec.budget is not None, "only a training with a budget can spend it"
+        message = (
+            f"the patients of {task.name} have too little privacy budget left for this training's "
+            f"epsilon of {spec.budget.epsilon:g}; ask the owner of the data"
+        )
     return task.becomes("Dropped", BUDGET_SPENT, message)
 
 

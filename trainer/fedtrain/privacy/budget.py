@@ -138,7 +138,7 @@ class AttemptBudget:
             least = accounting.whole_budget(LEAST_SHARE * self._budget.epsilon, self._budget.delta)
             if accounting.epsilon([*spent, least], limit.delta) > limit.epsilon:
                 left = _epsilon_left(limit, spent, self._budget.delta)
-                lower = f"lower privacy.budget.epsilon to {left:.2f}, or " if left else ""
+                lower = f"start a new training with epsilon {left:.2f} or less, or " if left else ""
                 raise DataError(
                     BUDGET_SPENT,
                     f"the limit of all trainings with the data of {self._task.participant}, "
