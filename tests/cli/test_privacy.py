@@ -2,6 +2,7 @@
 budget that patients have spent.
 """
 
+import dataclasses
 import json
 from pathlib import Path
 
@@ -112,6 +113,7 @@ def test_a_limit_holds_for_all_trainings_together(tmp_path, capsys) -> None:
 def test_a_wrong_folder_or_limit_writes_nothing(tmp_path, capsys) -> None:
     for epsilon, folder, sentence in (
         ("8", tmp_path / "none", "none is not a folder"),
+        ("8", tmp_path / "site" / "scratch", "start the agent once"),
         ("0", tmp_path, "the limit was not written: epsilon is 0.0; it must be a number above 0"),
     ):
         assert main.main(["privacy", "limit", epsilon, "--claim", "--folder", str(folder)]) == 1
@@ -147,3 +149,30 @@ def test_a_limit_is_refused_where_no_training_would_read_it(
     folder.mkdir(parents=True, exist_ok=True)
     assert main.main(["privacy", "limit", "1", "--folder", str(folder)]) == (0 if is_read else 1)
     assert (folder / "privacy" / "limit.json").exists() == is_read
+
+
+def test_counting_the_patients_is_shown_as_spent(tmp_path, capsys) -> None:
+    count = ledger.PatientCount(
+        training="sepsis", uid="1a2b3c4d", epsilon=3.0, delta=1e-5, patients=9, noise=7.0, time="1"
+    )
+    known = ledger.change(tmp_path, lambda new: dataclasses.replace(new, counts=(count,)))
+    assert main.main(["privacy", "show", str(tmp_path)]) == 0
+    total = capsys.readouterr().out.splitlines()[-1]
+    assert f"epsilon {ledger.format_epsilon(known.epsilon(1e-5))}" in total
+
+
+@pytest.mark.parametrize(("limit", "is_reached"), [("0.1", True), ("8", False)])
+def test_a_limit_below_what_is_spent_says_so(tmp_path, capsys, limit, is_reached) -> None:
+    spend(tmp_path, "1a2b3c4d", 1)
+    assert main.main(["privacy", "limit", limit, "--folder", str(tmp_path)]) == 0
+    assert ("No further work" in capsys.readouterr().out) == is_reached
+
+
+def test_an_allowed_training_without_a_budget_has_one_row(tmp_path, capsys) -> None:
+    ledger.mark_site(tmp_path)
+    (tmp_path / "north").mkdir()
+    ledger.change(tmp_path, lambda known: known.with_unbounded("1a2b3c4d", allowed=True))
+    ledger.change(tmp_path / "north", lambda known: known.with_unbounded("1a2b3c4d", training="ct"))
+    assert main.main(["privacy", "show", str(tmp_path)]) == 0
+    (row,) = (line for line in capsys.readouterr().out.splitlines() if "1a2b3c4d" in line)
+    assert row.startswith("ct") and "allowed" in row

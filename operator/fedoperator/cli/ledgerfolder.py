@@ -18,9 +18,12 @@ def existing(given: Path) -> Path:
     if _is_out(folder) or (folder.name == "scratch" and _is_run(folder.parent)):
         out = folder if _is_out(folder) else folder.parent
         right = out / "scratch" / "PARTICIPANT" if _is_run(out) else out / "scratch"
-        raise Refused(f"no training reads a ledger in {given}; name {right}")
+        raise Refused(f"{given} is not where trainings keep their ledger; use {right}")
     if not folder.is_dir() and not (folder.name == "scratch" and _is_site_ledger(folder)):
-        raise Refused(f"{given} is not a folder; name a scratch folder or a site's ledger")
+        raise Refused(
+            f"{given} is not a folder; name a scratch folder or a site's ledger. At a new site, "
+            "start the agent once to create it; without --yes, the agent allows nothing"
+        )
     for root in filter(_is_site_ledger, (folder, folder.parent)):
         ledger.mark_site(root)  # the agent marks a ledger only when it first needs it
     return folder
@@ -47,8 +50,9 @@ def for_limit(given: Path, *, is_claim: bool) -> Path:
         if _is_unused(out) or (training is not None and training.spec.party(folder.name)):
             return folder
     raise Refused(
-        f"no training reads a ledger in {given}; name scratch/ in the folder of a site's agent, or "
-        "scratch/PARTICIPANT of a run; for a scratch claim that no training has used, add --claim"
+        f"{given} is not where trainings keep their ledger; use scratch/ in the folder of a site's "
+        "agent, or scratch/PARTICIPANT of a run; for a scratch claim that no training has used, "
+        "add --claim"
     )
 
 

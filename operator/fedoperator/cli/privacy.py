@@ -104,7 +104,9 @@ def _show(options: argparse.Namespace) -> int:
         return 0
     is_site = ledger.site_of(known.folder) is not None
     rows = [
-        (*row, one.folder.name)[: len(row) + is_site] for one in known.site for row in _rows(one)
+        (*row, one.folder.name)[: len(row) + is_site]
+        for one in known.site
+        for row in _rows(one, known.site)
     ]
     if rows:
         table.print_table((*_HEADS, "folder") if is_site else _HEADS, rows)
@@ -198,8 +200,8 @@ def _document(known: Ledger) -> dict[str, object]:
     return {**document, "own_limit": dataclasses.asdict(limits[0]) if limits else None}
 
 
-def _rows(known: Ledger) -> Iterator[tuple[object, ...]]:
-    """A row for each training in one folder."""
+def _rows(known: Ledger, site: tuple[Ledger, ...]) -> Iterator[tuple[object, ...]]:
+    """A row for each training in one folder of the site."""
     firsts: list[LedgerLine | ledger.PatientCount] = [*known.lines, *known.counts]
     for uid in dict.fromkeys(entry.uid for entry in firsts):
         lines, first = known.of(uid), next(entry for entry in firsts if entry.uid == uid)
@@ -214,7 +216,11 @@ def _rows(known: Ledger) -> Iterator[tuple[object, ...]]:
             f"{first.delta:g}",
         )
     for entry in known.unbounded:
-        budget = "none, allowed" if entry.allowed else "none"
+        # The owner's permission has no name, and may be in another folder than the work.
+        same = [other for one in site for other in one.unbounded if other.uid == entry.uid]
+        if not entry.training and any(other.training for other in same):
+            continue
+        budget = "none, allowed" if any(other.allowed for other in same) else "none"
         yield (entry.training or "-", entry.uid, "-", "-", "-", "unbounded", budget, "-")
 
 

@@ -214,6 +214,16 @@ class Ledger:
                 f"All trainings together have spent epsilon {spent} of {limit.epsilon:g} for each "
                 f"patient, at delta {limit.delta:g}."
             )
+            if self.epsilon(limit.delta) >= limit.epsilon:
+                # Without a limit of the owner's, the first training may still use its own budget.
+                what = "further work" if self.owners_limits else "new training"
+                text += f" No {what} with a budget will start."
+        elif counts := [count for one in self.site for count in one.counts]:
+            delta = min(count.delta for count in counts)
+            text = (
+                f"Counting the patients has spent epsilon {format_epsilon(self.epsilon(delta))} at "
+                f"delta {delta:g}. No update was sent within a budget, and no limit is set."
+            )
         elif self.is_new:
             text = "No training has spent anything, and no limit is set."
         else:
