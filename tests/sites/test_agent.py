@@ -272,7 +272,7 @@ def test_nothing_runs_before_consent_and_withdrawn_consent_ends_it(agent: Agent)
     offer = agent.coordinator.offer("north", agent.coordinator.model())
     agent.start(SLEEP="60")
     until(lambda: reason(agent, offer) == "ConsentMissing")
-    assert f"answer by `fedtrain consent digits.north --out {agent.out}`" in agent.said
+    assert f"to answer, run `fedtrain consent digits.north --out {agent.out}`" in agent.said
     assert agent.processes == []
     assert not list(agent.out.glob("exchange/*"))
     consent(agent)

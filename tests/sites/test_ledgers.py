@@ -164,6 +164,9 @@ def test_the_question_shows_what_is_spent(
     assert "ledger is new" in asked()
     spent = ledger.record(folder.scratch("another-name"), LINE).epsilon(1e-5)
     assert f"epsilon {ledger.format_epsilon(spent)} of 3" in asked()
+    assert "fedtrain privacy allow" not in asked()
+    privacy("limit", 8, "--folder", folder.root / "scratch")
+    assert "fedtrain privacy allow" in asked()
 
 
 @pytest.mark.parametrize(("early", "answer"), [(b"y\n", b"n\n"), (b"\n", b"y\n"), (b"y", b"\n")])

@@ -46,6 +46,8 @@ def describe(folder: Folder) -> dict[str, str]:
             found[name] = f"The ledger cannot be read: {error}"[:2000]
         else:
             found[name] = ("The ledger is new. " if known.is_new else "") + known.summary()
+            if known.owners_limits:
+                found[name] += " Work without a budget also needs `fedtrain privacy allow`."
     return found
 
 

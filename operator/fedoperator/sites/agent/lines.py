@@ -34,7 +34,7 @@ def line(id: str, work: WorkState, step: NextStep, command: str) -> str:
         return f"{title(offer)} does not take part: the owner of the data refuses the training"
     if work.refusals and step.action in (Action.ASK, Action.END):
         why = "; ".join(work.refusals[:_REFUSALS])
-        return f"{title(offer)} waits for consent: {why}; answer by `{command}`"
+        return f"{title(offer)} waits for consent: {why}; to answer, run `{command}`"
     if child is None and work.lacks:
         return f"{title(offer)} cannot start: {'; '.join(work.lacks)}"
     if step.action is Action.FETCH and work.trouble is not None:

@@ -79,8 +79,10 @@ def shown(consent: Consent, spec: ConsentSpec, site: str) -> list[str]:
         lines += ["", "Updates are signed. They are sealed only if this roster names key holders."]
     if consent.status.ledgers:
         ledger = spec.give.ledger or DEFAULT_LEDGER
-        spent = consent.status.ledgers.get(ledger, "It does not exist; a limit creates it.")
-        lines += ["", f"Privacy ledger {ledger}: {spent}"]
+        spent = consent.status.ledgers.get(
+            ledger, "The ledger does not exist until it has a limit."
+        )
+        lines += ["", f'This training counts in the privacy ledger "{ledger}".', spent]
     if consent.spec.allow is not None and not consent.status.refusals:
         lines += ["", "The present consent covers this request."]
     elif consent.spec.allow is not None:
