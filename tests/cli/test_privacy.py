@@ -175,4 +175,5 @@ def test_an_allowed_training_without_a_budget_has_one_row(tmp_path, capsys) -> N
     ledger.change(tmp_path / "north", lambda known: known.with_unbounded("1a2b3c4d", training="ct"))
     assert main.main(["privacy", "show", str(tmp_path)]) == 0
     (row,) = (line for line in capsys.readouterr().out.splitlines() if "1a2b3c4d" in line)
-    assert row.startswith("ct") and "allowed" in row
+    assert row.startswith("ct")
+    assert "allowed" in row

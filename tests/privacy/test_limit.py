@@ -104,7 +104,7 @@ def test_a_new_training_is_refused_with_an_epsilon_that_lasts_for_all_its_rounds
     site.train("north", FIRST, [1, 2])
     refusal = site.refusal("north", SECOND)
     assert ledger.read(site.folder / "north").of(SECOND) == ()
-    left = float(str(refusal).split("privacy.budget.epsilon to ")[1].split(",")[0])
+    left = float(str(refusal).split("a new training with epsilon ")[1].split()[0])
     site.train("north", SECOND, budget=BUDGET | {"epsilon": left})
     assert 7 < site.spent <= 8
 

@@ -55,7 +55,7 @@ def test_describe_names_who_has_no_budget_left(world: World) -> None:
     said = list(describe.sentences(world.training, records, "in lab", "digits", False))
     budget = "Each patient has a budget of epsilon 3 at delta 1e-05"
     assert f"{budget}; spent so far: north 3.0, south 2.3." in said
-    assert "No later round invites north, whose patients have no budget left." in said
+    assert "No later round invites north, whose patients have too little budget left." in said
 
 
 def test_a_run_ends_with_the_reason_and_the_model(world: World, tmp_path) -> None:

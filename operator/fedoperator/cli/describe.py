@@ -153,7 +153,8 @@ def _of_budget(spec: TrainingSpec, last: Record) -> Iterator[str]:
     more = f" and {len(most) - _MOST} more with less" if len(most) > _MOST else ""
     yield f"Each patient has a budget of {limit}; spent so far: {each or 'nothing'}{more}."
     if spent := budget.spent(spec, last):
-        yield f"No later round invites {', '.join(spent)}, whose patients have no budget left."
+        names = ", ".join(spent)
+        yield f"No later round invites {names}, whose patients have too little budget left."
 
 
 def _phase(training: Training) -> str:
