@@ -4562,8 +4562,8 @@ spec:
                   type: number
               spent:
                 default: []
-                description: Participants whose patients have no privacy budget left. No later round
-                  invites participants whose budget is spent.
+                description: Participants with too little privacy budget left. No later round invites
+                  participants whose budget is spent.
                 items:
                   example: hospital-a
                   maxLength: 40

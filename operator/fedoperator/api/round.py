@@ -306,7 +306,7 @@ class RoundSpec(Model):
     when the round began."""
 
     spent: Annotated[list[Name], Field(max_length=1000)] = []
-    """Participants whose patients have no privacy budget left. No later round invites participants
+    """Participants with too little privacy budget left. No later round invites participants
     whose budget is spent."""
 
     @model_serializer(mode="wrap")
