@@ -54,7 +54,7 @@ def read_document(folder: Path, name: str) -> dict[str, Any] | None:
     try:
         # A site's agent reads what scripts may write, so it must not wait for a pipe.
         descriptor = os.open(folder / FOLDER / name, os.O_RDONLY | os.O_NONBLOCK)
-    except FileNotFoundError:
+    except (FileNotFoundError, NotADirectoryError):
         return None
     with open(descriptor, "rb") as file, checking(folder, name):
         if not stat.S_ISREG(os.fstat(descriptor).st_mode):
