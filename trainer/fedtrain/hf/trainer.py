@@ -1,24 +1,7 @@
-"""Run the `Trainer` of Transformers, also with PEFT, as a participant of a federation.
+"""Drives a `Trainer` through the rounds of a federation; see `fedtrain.hf`."""
 
-    from fedtrain import hf
-
-    hf.train_each_round(trainer)                 # one trainer.train() per round
-    hf.train_across_rounds(trainer, every=50)    # one long train(), which exchanges every 50 steps
-
-`train_each_round` restarts the learning rate's schedule, the order of the data and the count of
-steps in each round. `train_across_rounds` continues the learning rate's schedule, the order of the
-data and the count of steps over the whole training. With `train_across_rounds`, each round trains
-the next `every` steps of one schedule over `max_steps`; round n begins after step (n-1)·every.
-`train_each_round` and `train_across_rounds` give the same result in one process for all rounds as
-in a new process for each round. `spec.optimizerState` decides whether the optimizer's state is
-kept, as for any script that passes its optimizer to `rounds`.
-"""
-
-import copy
-import tempfile
 import warnings
 from collections.abc import Callable, Iterator, Mapping
-from pathlib import Path
 from typing import Any
 
 from torch.optim.lr_scheduler import LambdaLR
@@ -35,8 +18,7 @@ from transformers import (
 from transformers.trainer_utils import align_special_tokens, has_length
 
 from fedtrain.errors import ContractError, DataError
-from fedtrain.files import modeltexts
-from fedtrain.models.peftmodel import peft_model
+from fedtrain.hf.texts import collect_texts
 from fedtrain.participant.loop import rounds
 from fedtrain.participant.round import Round
 from fedtrain.participant.session import Evaluate
@@ -249,7 +231,7 @@ def _rounds(trainer: Trainer, evaluate: Evaluate | None) -> Iterator[Round]:
         trainer.model, "config"
     ):
         align_special_tokens(trainer.model, texts)  # type: ignore[no-untyped-call]
-    files = _texts(trainer)
+    files = collect_texts(trainer)
     # `rounds` resets or restores the optimizer's state, so create the optimizer before `rounds`.
     optimizer = trainer.create_optimizer()
     if trainer.is_fsdp_enabled:
@@ -259,29 +241,6 @@ def _rounds(trainer: Trainer, evaluate: Evaluate | None) -> Iterator[Round]:
     if evaluate is None and trainer.eval_dataset is not None:
         evaluate = lambda _: measured(trainer)  # noqa: E731
     return rounds(trainer.model, optimizer=optimizer, evaluate=evaluate, files=files)
-
-
-def _texts(trainer: Trainer) -> dict[str, str]:
-    """The model's config and tokenizer files, so that Transformers can load the global model."""
-    adapted = peft_model(trainer.model)
-    whole: Any = trainer.model
-    with tempfile.TemporaryDirectory() as folder:
-        if adapted is not None:
-            adapted.peft_config[adapted.active_adapter].save_pretrained(folder)
-        elif hasattr(whole, "save_pretrained"):
-            config = copy.deepcopy(whole.config)
-            config.architectures = [type(whole).__name__]
-            config.save_pretrained(folder)
-            if getattr(whole, "generation_config", None) is not None:
-                whole.generation_config.save_pretrained(folder)
-        if trainer.processing_class is not None:
-            trainer.processing_class.save_pretrained(folder)
-        files = sorted(Path(folder).iterdir())
-        return {
-            file.name: file.read_text(encoding="utf-8")
-            for file in files
-            if file.name.endswith(modeltexts.ENDINGS)
-        }
 
 
 def measured(trainer: Trainer) -> dict[str, Any]:

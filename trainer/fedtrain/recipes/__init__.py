@@ -1,0 +1,1 @@
+"""Training scripts that come with fedtrain, so that `spec.recipe` needs no code."""
