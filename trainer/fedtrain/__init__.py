@@ -29,6 +29,7 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from fedtrain.files.basemodel import base_model as base_model
+    from fedtrain.files.datafolder import data_dir as data_dir
     from fedtrain.models.adapters import adapter_rank as adapter_rank
     from fedtrain.participant.loop import rounds as rounds
     from fedtrain.participant.round import Round as Round
@@ -36,12 +37,13 @@ if TYPE_CHECKING:
 from fedtrain.contract import VERSION
 
 __version__ = VERSION
-__all__ = ["Round", "__version__", "adapter_rank", "base_model", "rounds"]
+__all__ = ["Round", "__version__", "adapter_rank", "base_model", "data_dir", "rounds"]
 
 _HOMES = {
     "Round": "participant.round",
     "adapter_rank": "models.adapters",
     "base_model": "files.basemodel",
+    "data_dir": "files.datafolder",
     "rounds": "participant.loop",
 }
 

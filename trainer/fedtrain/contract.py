@@ -52,6 +52,16 @@ chooses. If it is not set, the ledger is in FEDTRAIN_SCRATCH.
 BASE_ENV = "FEDTRAIN_BASE"
 """Path of the read-only folder with the frozen base model; set if `spec.model.base` is set."""
 
+DATA_CLAIM_ENV = "FEDTRAIN_DATA"
+"""Folder of the participant's data claim, which `fedtrain.data_dir()` returns. Not set without a
+claim, and empty if `fedtrain run` has no `--claim` for it.
+"""
+
+DATA_ENV = "DATA"
+"""Folder with the participant's data: that of its data claim, unless `env` or the image sets the
+variable. At a site without Kubernetes, `fedtrain consent --data` sets it.
+"""
+
 IDENTITY_ENV = "FEDTRAIN_IDENTITY"
 """Folder with the participant's secret key, and its roster of all participants' public keys; see
 `fedtrain.identity`.

@@ -20,6 +20,8 @@ from collections.abc import Callable, MutableMapping, Sequence
 from pathlib import Path
 
 from fedtrain.contract import (
+    DATA_CLAIM_ENV,
+    DATA_ENV,
     DEFAULT_MESSAGE_PATH,
     HANG_ENV,
     HUB_ENV,
@@ -137,6 +139,9 @@ def prepare_environment(environment: MutableMapping[str, str], nodes: int) -> No
     """
     environment.setdefault("OMP_NUM_THREADS", "1")
     environment.setdefault("PYTHONUNBUFFERED", "1")
+    if environment.get(DATA_CLAIM_ENV):
+        # Not in the pod's env, where it would override a DATA that the image sets.
+        environment.setdefault(DATA_ENV, environment[DATA_CLAIM_ENV])
     environment.setdefault("PET_NNODES", "1")
     if nodes == 1:
         for name in ("PET_MASTER_ADDR", "PET_MASTER_PORT", "PET_NODE_RANK"):

@@ -28,9 +28,9 @@ With --listen, the participants that name a site train there. FILE contains the 
 run."""
 
 EPILOG = """\
-Images, resources, volumes and the like have no effect here. Data claims are not mounted: scripts
-see the files of this machine, so pass the path of the data by args or env. An environment
-variable from a Secret or ConfigMap is taken from your shell."""
+Images, resources, volumes and the like have no effect here. Give each data claim a folder with
+--claim; scripts get it from fedtrain.data_dir() or the variable DATA. An environment variable
+from a Secret or ConfigMap is taken from your shell."""
 
 EXITS = {0: "succeeded", 1: "failed or refused", 3: "suspended or blocked"}
 
@@ -70,8 +70,8 @@ def add(commands: common.Commands) -> None:
         action="append",
         default=[],
         help=(
-            "the folder that stands for a claim in spec.model, or in a participant's base or "
-            "scratch; runs with the same scratch share its privacy ledger"
+            "the folder that stands for a claim in spec.model, or in a participant's data, base "
+            "or scratch; runs with the same scratch share its privacy ledger"
         ),
     )
     run.add_argument(

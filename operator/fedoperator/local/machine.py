@@ -90,6 +90,7 @@ class Machine:
             environment[contract.SCRATCH_ENV] = str(own)
             if workload.ledger is not None:
                 environment[contract.LEDGER_ENV] = str(self.folder.root / workload.ledger)
+        self._give_data(workload, environment)
         if workload.base is not None:
             folder = self.claims[workload.base.claim_name] / (workload.base.path or "")
             environment[contract.BASE_ENV] = str(folder)
@@ -156,12 +157,26 @@ class Machine:
         if ignored:
             names = ", ".join(sorted(ignored))
             yield f"these fields have no effect on this machine: {names}"
-        if any(party.data for party in spec.parties):
-            yield (
-                "data claims are not mounted: scripts read this machine's own files; "
-                "pass the path of the data in args or env"
-            )
+        claims = {party.data.claim_name for party in spec.parties if party.data}
+        if missing := sorted(claims - set(self.claims)):
+            options = " ".join(f"--claim {claim}=FOLDER" for claim in missing)
+            yield f"data claims without a folder; if your script calls data_dir(), add {options}"
         yield from scratch.remarks(self.folder, spec, self.claims)
+
+    def _give_data(self, workload: Workload, environment: dict[str, str]) -> None:
+        """Replace the mount path of the workload's data claim by its folder on this machine."""
+        if workload.data is None or workload.trainer is None:
+            return
+        folder = self.claims.get(workload.data.claim_name)
+        sets_data = any(one.name == contract.DATA_ENV for one in workload.trainer.env or [])
+        if folder is not None:
+            environment[contract.DATA_CLAIM_ENV] = str(folder)
+            if not sets_data:
+                environment[contract.DATA_ENV] = str(folder)  # in place of the shell's
+        elif sets_data:
+            del environment[contract.DATA_CLAIM_ENV]
+        else:
+            environment[contract.DATA_CLAIM_ENV] = ""
 
     def _here(self, workload: Workload) -> contract.Task:
         """The workload's task. If the task imports a checkpoint, it gets the checkpoint's path on

@@ -457,6 +457,8 @@ def environment(workload: Workload, root: str) -> dict[str, str]:
         if workload.ledger is not None:
             part = workload.ledger.rpartition("/")[2]
             variables[contract.LEDGER_ENV] = f"{contract.LEDGER_MOUNT}/{part}"
+    if workload.data is not None:
+        variables[contract.DATA_CLAIM_ENV] = workload.data.mount_path
     if workload.base is not None:
         variables[contract.BASE_ENV] = workload.base.folder
     if workload.secret is not None:
