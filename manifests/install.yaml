@@ -6249,8 +6249,8 @@ spec:
           messageExpression: '"metadata.name: %s is not a valid name for a training; use at most 40
             lower-case letters, digits and -, beginning with a letter".format([self.metadata.name])'
         - rule: '[(has(self.spec.exchange.claimName) ? self.spec.exchange.claimName : self.metadata.name
-            + ''-exchange'')].all(claim, !has(self.spec.model.base) || self.spec.model.base.claimName
-            != claim)'
+            + ''-exchange'')].all(claim, !has(self.spec.model.base) || !has(self.spec.model.base.claimName)
+            || self.spec.model.base.claimName != claim)'
           messageExpression: '"%s is the claim of the exchange, which holds the updates of all participants;
             use another claim".format([(has(self.spec.exchange.claimName) ? self.spec.exchange.claimName
             : self.metadata.name + ''-exchange'')])'

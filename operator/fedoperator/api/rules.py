@@ -297,7 +297,8 @@ ROOT = (
     name_of("training"),
     _no_exchange(
         "spec.model.base.claimName",
-        "!has(self.spec.model.base) || self.spec.model.base.claimName != claim",
+        "!has(self.spec.model.base) || !has(self.spec.model.base.claimName) || "
+        "self.spec.model.base.claimName != claim",
     ),
     _no_exchange("spec.trainer.volumes", _volumes("self.spec.trainer")),
     _no_exchange(
