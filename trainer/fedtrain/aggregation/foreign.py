@@ -3,6 +3,7 @@
 from pathlib import Path
 
 from fedtrain.contract import MODEL_FILE, MODEL_INDEX_FILE
+from fedtrain.files import lfs
 from fedtrain.files.basemodel import UNREADABLE
 from fedtrain.files.layout import TensorFileError
 
@@ -13,7 +14,6 @@ _SAVED_BY_TORCH = (
     "was written by torch.save; save its state_dict with safetensors.torch.save_file instead"
 )
 _FORMATS = (
-    (b"version https://git-lfs", "is a Git LFS pointer, not the file: run git lfs pull"),
     (b"GGUF", "is a GGUF file with quantised weights; use the model's safetensors files"),
     (b"\x89HDF", "is an HDF5 file (Keras); save the weights as safetensors"),
     (b"PK\x03\x04", _SAVED_BY_TORCH),
@@ -38,7 +38,11 @@ def explained(path: Path, error: TensorFileError) -> str:
     """Say why a checkpoint cannot be imported; name its format, if known, and the remedy."""
     if error.reason == "FileForbidden":
         return f"{error}; {UNREADABLE.format(path)}"
+    if error.reason == "LfsPointer":
+        return str(error)
     if path.is_dir():
+        if (path / MODEL_INDEX_FILE).exists() and not (path / MODEL_FILE).exists():
+            return str(error)  # It names the shard, whatever other formats the folder has.
         files = [file for file in path.iterdir() if file.suffix in (".safetensors", *_SUFFIXES)]
         whole = path / MODEL_FILE
         if len(files) > 1 and not whole.exists() and error.reason == "FileMissing":
@@ -47,7 +51,7 @@ def explained(path: Path, error: TensorFileError) -> str:
         path = whole if whole.exists() or not files else files[0]
     if path.is_file() and (what := _what_it_is(path)) is not None:
         return f"{path.name} {what}"
-    return str(error)
+    return lfs.explain_pointer(path) or str(error)
 
 
 def _what_it_is(file: Path) -> str | None:

@@ -59,13 +59,13 @@ def _publish(task: ImportTask, folder: Path, algorithm: str) -> str:
             if not any(spec.kind == "parameter" for spec in schema.tensors):
                 what = "" if len(schema.tensors) == len(model.tensors) else " that is exchanged"
                 raise TensorFileError("NoParameters", f"it holds no floating tensor{what}")
+            files = modeltexts.beside(Path(task.source))
             with Publication(folder, MANIFEST_FILE) as publication:
                 path = publication.path / MODEL_FILE
                 layout, marks = schema.layout(), {"format": "pt"}
                 with TensorWriter(path, layout, marks, algorithm=algorithm) as writer:
                     for spec in schema.tensors:
                         _copy(model, sources[spec.name], writer, spec.name)
-                    files = modeltexts.beside(Path(task.source))
                     manifest = _manifest(task, schema, writer, files)
                 say(f"imported {len(schema.tensors)} tensors: {watch.rate(model.size)}")
                 return publication.commit(

@@ -17,6 +17,7 @@ from types import MappingProxyType
 from typing import Any, Self
 
 from fedtrain.contract import MODEL_FILE, MODEL_INDEX_FILE
+from fedtrain.files import lfs
 from fedtrain.files.layout import Array, TensorFileError, TensorInfo
 from fedtrain.files.tensorfile import TensorFile, read_text
 
@@ -82,13 +83,12 @@ def open_model(path: str | os.PathLike[str], *, links: bool = False) -> ModelFil
             sentence = f"{MODEL_FILE} and {MODEL_INDEX_FILE} do not exist"
             raise TensorFileError("FileMissing", sentence)
     if not place.name.endswith(INDEX_SUFFIX):
-        return ModelFiles([TensorFile.open(_followed(place, links), one_name=not links)])
-    weight_map = _weight_map(_followed(place, links))
+        return ModelFiles([_open_file(place, links)])
+    weight_map = _weight_map(place, links)
     with ExitStack() as opened:
         files: dict[str, TensorFile] = {}
         for name in sorted(set(weight_map.values())):
-            file = TensorFile.open(_followed(place.parent / name, links), one_name=not links)
-            files[name] = opened.enter_context(file)
+            files[name] = opened.enter_context(_open_file(place.parent / name, links))
         _agree(weight_map, files)
         opened.pop_all()
     return ModelFiles(files.values())
@@ -122,14 +122,27 @@ def _followed(path: Path, links: bool) -> Path:
     return Path(os.path.realpath(path)) if links else path
 
 
-def _weight_map(path: Path) -> dict[str, str]:
+def _open_file(path: Path, links: bool) -> TensorFile:
+    """Open one file of a model. Raises TensorFileError with the file's name."""
+    try:
+        return TensorFile.open(_followed(path, links), one_name=not links)
+    except TensorFileError as error:
+        if error.reason in ("NotARegularFile", "HardLinked"):
+            raise
+        named = str(error) if str(error).startswith(path.name) else f"{path.name}: {error}"
+        raise TensorFileError(error.reason, lfs.explain_pointer(path) or named) from None
+
+
+def _weight_map(path: Path, links: bool) -> dict[str, str]:
     """Read the file name of each tensor from an index. Raises TensorFileError."""
     try:
-        document = json.loads(read_text(path, INDEX_LIMIT), object_pairs_hook=_once)
+        text = read_text(_followed(path, links), INDEX_LIMIT)
+        document = json.loads(text, object_pairs_hook=_once)
     except TensorFileError:
         raise
     except (ValueError, RecursionError) as error:
-        raise TensorFileError("IndexInvalid", f"{path.name} is not JSON: {error}") from None
+        sentence = lfs.explain_pointer(path) or f"{path.name} is not JSON: {error}"
+        raise TensorFileError("IndexInvalid", sentence) from None
     weight_map = document.get("weight_map") if isinstance(document, dict) else None
     if not isinstance(weight_map, dict) or not weight_map:
         raise TensorFileError("IndexInvalid", f"{path.name} has no weight_map")

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from fedtrain.contract import MANIFEST_FILE, RECEIPT_FILE, SCHEMA_FILE
+from fedtrain.files import lfs
 from fedtrain.files.tensorfile import TensorFileError, read_text
 
 LIMIT = 64 * 1024 * 1024
@@ -76,7 +77,8 @@ def read(folder: Path, wanted: Mapping[str, str]) -> dict[str, str]:
     found = digests(files)
     for name, sha256 in found.items():
         if sha256 != wanted[name]:
-            raise ValueError(f"{name} has the sha256 {sha256}, the manifest says {wanted[name]}")
+            changed = f"{name} has the sha256 {sha256}, the manifest says {wanted[name]}"
+            raise ValueError(lfs.explain_pointer(folder / name) or changed)
     check(files)
     return files
 
@@ -84,7 +86,8 @@ def read(folder: Path, wanted: Mapping[str, str]) -> dict[str, str]:
 def beside(checkpoint: Path) -> dict[str, str]:
     """Read the config, tokenizer and other `WELL_KNOWN` text files beside a checkpoint.
 
-    checkpoint: a file or a folder. `beside` leaves out files that `check` refuses.
+    checkpoint: a file or a folder. `beside` leaves out files that `check` refuses. Raises
+    TensorFileError if a file is a Git LFS pointer.
     """
     folder = checkpoint if checkpoint.is_dir() else checkpoint.parent
     files: dict[str, str] = {}
@@ -92,6 +95,8 @@ def beside(checkpoint: Path) -> dict[str, str]:
         path = folder / name
         if not path.exists():
             continue
+        if (pointer := lfs.explain_pointer(path)) is not None:
+            raise TensorFileError("LfsPointer", pointer)
         try:
             # Follow symbolic links, because the cache of Hugging Face consists of them. Following
             # links is safe, since the owner of the volume claim chose the checkpoint's path.
