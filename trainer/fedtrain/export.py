@@ -3,27 +3,28 @@
 DIR is the folder of a global model, global/<round>/<n>. The export writes the model's text files,
 and one safetensors file with all tensors, to the folder OUT. The safetensors file has the name that
 `from_pretrained` looks for: adapter_model.safetensors if the model has an adapter_config.json, else
-model.safetensors.
+model.safetensors. A model of sentence-transformers gets a subfolder for each further module.
 """
 
 import argparse
 import json
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Container, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 
-from fedtrain.contract import MANIFEST_FILE, MODEL_FILE, parted_digest
-from fedtrain.files import modeltexts
+from fedtrain.contract import MANIFEST_FILE, MODEL_FILE, SCHEMA_FILE, parted_digest
+from fedtrain.files import adapterbase, modeltexts, subfolders
 from fedtrain.files.codecs import BFloat16
 from fedtrain.files.digest import algorithm_of
 from fedtrain.files.layout import FLOATING, numpy_dtype, plan
 from fedtrain.files.manifest import Manifest
 from fedtrain.files.modelfiles import ModelFiles, open_model
 from fedtrain.files.pairs import CONFIG_FILE
+from fedtrain.files.schema import Schema
 from fedtrain.files.tensorfile import PIECE_BYTES, TensorWriter, read_text
 from fedtrain.verify import digest_of, must_match
 
@@ -31,34 +32,71 @@ ADAPTER_FILE = "adapter_model.safetensors"
 DTYPES = ("fp32", "bf16")
 
 
-def export(folder: Path, out: Path, dtype: str = "fp32") -> Path:
-    """Write the global model in `folder` to `out`, and return the path of the safetensors file.
+def export(folder: Path, out: Path, dtype: str = "fp32", base: str | None = None) -> Path:
+    """Write the global model in `folder` to `out`, and return the path of its safetensors file.
 
-    out: a folder without a model, which is created if it does not exist. Raises ValueError
-    (TensorFileError) if `folder` holds no global model, or one with another digest than its
-    manifest's, and OSError if a file cannot be read or written.
+    Args:
+        folder: The folder of a global model.
+        out: A folder without a model, which is created if it does not exist.
+        dtype: "fp32" or "bf16".
+        base: The base model for an adapter's config: NAME[@REVISION] on the Hub, or a folder.
+
+    Raises:
+        ValueError: `folder` holds no global model, or one with another digest than its manifest's,
+            or `base` is given for a model that is not an adapter.
+        OSError: A file cannot be read or written.
     """
     manifest = Manifest.from_json(read_text(folder / MANIFEST_FILE))
     texts = modeltexts.read(folder, manifest.files)
+    is_adapter, narrow = CONFIG_FILE in texts, dtype == "bf16"
+    if base is not None:
+        if not is_adapter:
+            raise ValueError(f"--base is for adapters, and this model has no {CONFIG_FILE}")
+        texts[CONFIG_FILE] = adapterbase.set_base(texts[CONFIG_FILE], *adapterbase.parse(base))
     with open_model(folder) as model:
         wanted, _ = parted_digest(manifest.digest)
         must_match(digest_of(model, algorithm_of(wanted)), wanted)
-        out.mkdir(parents=True, exist_ok=True)
-        path = out / (ADAPTER_FILE if CONFIG_FILE in texts else MODEL_FILE)
-        narrow = dtype == "bf16"
-        layout = plan(
-            (info.name, "BF16" if narrow and info.dtype in FLOATING else info.dtype, info.shape)
-            for info in model.tensors.values()
-        )
-        marks = {"format": "pt"}
-        with TensorWriter(path, layout, marks, mode=0o666, algorithm=None) as writer:
-            for name in model.tensors:
-                _copy(model, name, writer, narrow)
+        names = {name: name for name in model.tensors}
+        if is_adapter:
+            files = {ADAPTER_FILE: names | _read_aliases(folder, names)}
+        elif subfolders.has_subfolders(texts):
+            files, texts = subfolders.unpack(texts, names)
+        else:
+            files = {MODEL_FILE: names}
+        for file, sources in files.items():
+            _write_tensors(model, sources, out / file, narrow)
     for name, text in texts.items():
-        if name == "config.json":
+        path = out / name
+        if path.name == "config.json":
             text = _with_dtype(text, "bfloat16" if narrow else "float32")
-        (out / name).write_text(text, encoding="utf-8")
-    return path
+        path.parent.mkdir(exist_ok=True)
+        path.write_text(text, encoding="utf-8")
+    return out / min(files, key=len)
+
+
+def _read_aliases(folder: Path, stored: Container[str]) -> dict[str, str]:
+    """The stored name for each other name of a tied tensor. PEFT looks up all of them."""
+    schema = Schema.from_json(read_text(folder / SCHEMA_FILE))
+    tied = (spec for spec in schema.tensors if spec.name in stored)
+    return {alias: spec.name for spec in tied for alias in spec.aliases if alias not in stored}
+
+
+def _write_tensors(model: ModelFiles, sources: Mapping[str, str], path: Path, narrow: bool) -> None:
+    """Write a safetensors file. `sources` maps each name in the file to its name in `model`."""
+    infos = {name: model.tensors[source] for name, source in sorted(sources.items())}
+    layout = plan(
+        (name, "BF16" if narrow and info.dtype in FLOATING else info.dtype, info.shape)
+        for name, info in infos.items()
+    )
+    path.parent.mkdir(parents=True, exist_ok=True)
+    with TensorWriter(path, layout, {"format": "pt"}, mode=0o666, algorithm=None) as writer:
+        for name, info in infos.items():
+            step = PIECE_BYTES // numpy_dtype(info.dtype).itemsize
+            for start in range(0, info.count, step):
+                piece: Any = model.read(info.name, start, min(start + step, info.count))
+                if narrow and info.dtype in FLOATING:
+                    (piece,) = BFloat16().encode(piece.astype(np.float32, copy=False))
+                writer.write(name, start, piece)
 
 
 def _with_dtype(text: str, dtype: str) -> str:
@@ -79,9 +117,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("folder", metavar="DIR", type=Path)
     parser.add_argument("out", metavar="OUT", type=Path)
     parser.add_argument("--dtype", choices=DTYPES, default=DTYPES[0])
+    parser.add_argument("--base")
     options = parser.parse_args(arguments)
     try:
-        path = export(options.folder, options.out, options.dtype)
+        path = export(options.folder, options.out, options.dtype, options.base)
     except FileExistsError as error:
         print(f"{error.filename} exists already; remove it, or use another OUT", file=sys.stderr)
         return 1
@@ -89,17 +128,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
         print(f"cannot export {options.folder}: {error}", file=sys.stderr)
         return 1
     print(path)
+    config = options.out / CONFIG_FILE
+    if path.name == ADAPTER_FILE and adapterbase.get_base(config.read_text("utf-8")) is None:
+        note = "the adapter names no base model; for AutoPeftModel, export it with --base NAME"
+        print(note, file=sys.stderr)
     return os.EX_OK
-
-
-def _copy(model: ModelFiles, name: str, writer: TensorWriter, narrow: bool) -> None:
-    info = model.tensors[name]
-    step = PIECE_BYTES // numpy_dtype(info.dtype).itemsize
-    for start in range(0, info.count, step):
-        piece: Any = model.read(name, start, min(start + step, info.count))
-        if narrow and info.dtype in FLOATING:
-            (piece,) = BFloat16().encode(piece.astype(np.float32, copy=False))
-        writer.write(name, start, piece)
 
 
 if __name__ == "__main__":

@@ -39,18 +39,25 @@ def add(commands: common.Commands) -> None:
         default="fp32",
         help="data type of the tensors; default: %(default)s",
     )
+    export.add_argument(
+        "--base",
+        metavar="NAME",
+        help="an adapter's base model: NAME or NAME@REVISION on the Hugging Face Hub, or a folder; "
+        "default: spec.model.base.hub, or the name that the script loaded",
+    )
     export.set_defaults(act=act)
 
 
 def act(options: argparse.Namespace) -> int:
     """Run `fedtrain export` and return its exit code."""
-    return export(model_folder(options.folder), options.out, options.dtype)
+    return export(model_folder(options.folder), options.out, options.dtype, options.base)
 
 
-def export(folder: Path, out: Path, dtype: str = "fp32") -> int:
+def export(folder: Path, out: Path, dtype: str = "fp32", base: str | None = None) -> int:
     """Run the SDK's program fedtrain.export and return its exit code. folder: the model's folder
     global/<round>/<n>."""
-    return sdk("fedtrain.export", str(folder), str(out), "--dtype", dtype)
+    named = [] if base is None else [f"--base={base}"]
+    return sdk("fedtrain.export", str(folder), str(out), "--dtype", dtype, *named)
 
 
 def sdk(program: str, *arguments: str) -> int:

@@ -10,6 +10,10 @@
     `codecs`       encodes updates in fewer bytes, and decodes them.
     `manifest`     reads and writes manifest.json, which describes a global model.
     `modeltexts`   reads the text files of a model, such as its config and tokenizer.
+    `textchanges`  compares a script's text files with those of the global model.
+    `adapterbase`  names the base model in an adapter's config.
+    `subfolders`   lays out the files of a sentence-transformers model.
+    `lfs`          recognises Git LFS pointers.
     `basemodel`    checks that all participants have the same frozen base model for adapters.
     `pagecache`    advises Linux which bytes of a file to keep in memory.
     `publication`  publishes a folder with all its files by one rename.
