@@ -111,14 +111,18 @@ def _with_dtype(text: str, dtype: str) -> str:
     return json.dumps({**config, **changed}, indent=2, sort_keys=True) + "\n"
 
 
-def main(arguments: Sequence[str] | None = None) -> int:
-    """Run `fedtrain export` and return its exit code; an error is printed in one line."""
+def parse_arguments(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="fedtrain export")
     parser.add_argument("folder", metavar="DIR", type=Path)
     parser.add_argument("out", metavar="OUT", type=Path)
     parser.add_argument("--dtype", choices=DTYPES, default=DTYPES[0])
     parser.add_argument("--base")
-    options = parser.parse_args(arguments)
+    return parser.parse_args(arguments)
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Run `fedtrain export` and return its exit code; an error is printed in one line."""
+    options = parse_arguments(arguments)
     try:
         path = export(options.folder, options.out, options.dtype, options.base)
     except FileExistsError as error:

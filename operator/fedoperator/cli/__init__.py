@@ -16,7 +16,7 @@ subcommand runs.
     `logs`         prints the logs of a round.
     `report`       writes a training and its rounds as an HTML page.
     `suspend`      suspends and resumes a training on a cluster.
-    `export`       writes a global model for Transformers and PEFT.
+    `export`       writes a global model for Transformers and PEFT; `modelcard` describes it.
     `models`       lists and verifies global models; `download` copies them from a cluster.
     `keys`         makes and compares the keys with which participants sign updates.
     `privacy`      shows and limits the privacy budget that patients spend.

@@ -4,17 +4,21 @@ global model, or the --out folder of `fedtrain run`."""
 import argparse
 import subprocess
 import sys
+from importlib.util import find_spec
 from pathlib import Path
 
 import yaml
 
+from fedoperator.api.training import Training
+from fedoperator.cli import modelcard
 from fedoperator.cli import options as common
-from fedoperator.local.folder import Refused
+from fedoperator.local.folder import Folder, Refused
 from fedtrain.contract import MANIFEST_FILE
 
 DESCRIPTION = """\
 Write a global model into OUT, for from_pretrained(OUT). OUT gets one safetensors file with the
-model's config and tokenizer, or an adapter with its adapter_config.json."""
+model's config and tokenizer, or an adapter with its adapter_config.json, and a model card in
+README.md."""
 
 
 def add(commands: common.Commands) -> None:
@@ -33,31 +37,57 @@ def add(commands: common.Commands) -> None:
     export.add_argument(
         "out", metavar="OUT", type=Path, help="output folder, created if it does not exist"
     )
-    export.add_argument(
+    add_options(export)
+    export.set_defaults(act=act)
+
+
+def add_options(parser: argparse.ArgumentParser) -> None:
+    """Add the options that `export` and `models push` share."""
+    parser.add_argument(
         "--dtype",
         choices=("fp32", "bf16"),
         default="fp32",
         help="data type of the tensors; default: %(default)s",
     )
-    export.add_argument(
+    parser.add_argument(
         "--base",
         metavar="NAME",
         help="an adapter's base model: NAME or NAME@REVISION on the Hugging Face Hub, or a folder; "
         "default: spec.model.base.hub, or the name that the script loaded",
     )
-    export.set_defaults(act=act)
+    parser.add_argument(
+        "--merge",
+        action="store_true",
+        help="merge an adapter into its base model, and write the whole model",
+    )
 
 
 def act(options: argparse.Namespace) -> int:
     """Run `fedtrain export` and return its exit code."""
-    return export(model_folder(options.folder), options.out, options.dtype, options.base)
+    folder = model_folder(options.folder)
+    is_run = folder != options.folder
+    return export(folder, options, Folder(options.folder).read() if is_run else None)
 
 
-def export(folder: Path, out: Path, dtype: str = "fp32", base: str | None = None) -> int:
-    """Run the SDK's program fedtrain.export and return its exit code. folder: the model's folder
-    global/<round>/<n>."""
-    named = [] if base is None else [f"--base={base}"]
-    return sdk("fedtrain.export", str(folder), str(out), "--dtype", dtype, *named)
+def export(folder: Path, options: argparse.Namespace, training: Training | None) -> int:
+    """Export the global model in `folder` with its model card, and return the exit code.
+
+    Args:
+        folder: The model's folder, global/<round>/<n>.
+        options: `out`, and the options of `add_options`.
+        training: The model's training, or None if it is unknown.
+    """
+    if options.merge and not all(map(find_spec, ("torch", "transformers", "peft"))):
+        raise Refused("--merge needs more packages: pip install torch transformers peft")
+    program = "fedtrain.hf.merge" if options.merge else "fedtrain.export"
+    named = [] if options.base is None else [f"--base={options.base}"]
+    code = sdk(program, str(folder), str(options.out), "--dtype", options.dtype, *named)
+    if code == 0:
+        try:
+            modelcard.write_card(folder, options.out, training, options.base)
+        except OSError as error:
+            raise Refused(f"cannot write the model card: {error}") from error
+    return code
 
 
 def sdk(program: str, *arguments: str) -> int:

@@ -61,12 +61,7 @@ def add(commands: common.Commands) -> None:
             "--image", help="image of the temporary pod; default: one of the training"
         )
         common.cluster(parser)
-    push.add_argument(
-        "--dtype",
-        choices=("fp32", "bf16"),
-        default="fp32",
-        help="data type of the tensors; default: %(default)s",
-    )
+    export.add_options(push)
     download.set_defaults(act=_download)
     push.set_defaults(act=_push)
     verify = common.command(
@@ -148,11 +143,11 @@ def _push(options: argparse.Namespace) -> int:
     found = source.of(options.name, options)
     if isinstance(found, InFolder):
         folder = _in_folder(found, _model(found, options.round))
-        return export.export(folder, options.out, options.dtype)
+        return export.export(folder, options, found.training())
     with tempfile.TemporaryDirectory(prefix="fedtrain-") as place:
         folder = Path(place) / "model"
         code = fetched(found, options, folder)
-        return code or export.export(folder, options.out, options.dtype)
+        return code or export.export(folder, options, found.training())
 
 
 def _verify(options: argparse.Namespace) -> int:

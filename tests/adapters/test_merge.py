@@ -1,0 +1,109 @@
+"""`fedtrain export --merge` writes a whole model that computes what the adapter did."""
+
+import json
+import shutil
+import subprocess
+import sys
+
+import pytest
+import torch
+
+from fedoperator.cli import main
+from fedtrain.contract import BASE_ENV
+from tests.adapters.test_export import TOKENS, a_language_model
+from tests.adapters.test_hf_export import a_checkpoint, a_tokenizer, adapt, an_encoder, train
+
+pytestmark = pytest.mark.thorough
+
+OPEN = """
+import sys, torch
+from transformers import AutoModelForCausalLM
+
+model = AutoModelForCausalLM.from_pretrained(sys.argv[1])
+print(model(torch.tensor([[1, 2, 3, 4]])).logits.tolist())
+"""
+
+
+@pytest.fixture
+def mount(tmp_path, monkeypatch):
+    monkeypatch.setenv(BASE_ENV, str(tmp_path / "mount"))
+    return a_checkpoint(tmp_path / "mount")
+
+
+def merge(folder, out, base, dtype="fp32"):
+    from fedtrain.hf import merge
+
+    return merge.merge(folder, out, dtype, base and str(base))
+
+
+@pytest.mark.nightly
+def test_the_command_writes_a_model_that_a_new_process_opens(a_training, tmp_path, mount):
+    model, out = adapt(mount), tmp_path / "out"
+    folder = train(a_training(), model, tmp_path)
+    assert main.main(["export", str(folder), str(out), "--merge", "--base", str(mount)]) == 0
+    printed = subprocess.check_output([sys.executable, "-c", OPEN, out], timeout=300)
+    torch.testing.assert_close(torch.tensor(json.loads(printed)), model(TOKENS).logits)
+    assert (out / "README.md").exists()
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {},
+        {"modules_to_save": ["lm_head"]},
+        {"modules_to_save": ["embed_tokens"], "ensure_weight_tying": True},
+    ],
+    ids=["lora", "an untied head", "tied embeddings"],
+)
+@pytest.mark.filterwarnings("ignore:.*tie:UserWarning")
+def test_a_merged_model_has_the_trained_logits_and_texts(a_training, tmp_path, mount, options):
+    from transformers import AutoModelForCausalLM, AutoTokenizer
+
+    model, tokenizer = adapt(mount, **options), a_tokenizer()
+    tokenizer.chat_template, model.generation_config.eos_token_id = "{{ messages }}", 9
+    folder = train(a_training(), model, tmp_path, tokenizer)
+    out = merge(folder, tmp_path / "out", shutil.copytree(mount, tmp_path / "copy"))
+    opened = AutoModelForCausalLM.from_pretrained(out)
+    torch.testing.assert_close(opened(TOKENS).logits, model(TOKENS).logits)
+    assert not torch.allclose(opened(TOKENS).logits, a_language_model()(TOKENS).logits, atol=1e-4)
+    assert not list(out.glob("adapter_*"))
+    assert opened.generation_config.eos_token_id == 9
+    assert AutoTokenizer.from_pretrained(out).chat_template == "{{ messages }}"
+    narrow = merge(folder, tmp_path / "narrow", mount, "bf16")
+    assert AutoModelForCausalLM.from_pretrained(narrow).dtype == torch.bfloat16
+
+
+def test_a_merged_classifier_keeps_its_new_head_and_labels(a_training, tmp_path):
+    from peft import LoraConfig, get_peft_model
+    from transformers import AutoModelForSequenceClassification as Classifier
+
+    labels = {0: "heart", 1: "lung", 2: "skin"}
+    base = Classifier.from_pretrained(a_checkpoint(tmp_path / "b", an_encoder()), id2label=labels)
+    model = get_peft_model(base, LoraConfig(r=2, task_type="SEQ_CLS")).eval()
+    out = merge(train(a_training(), model, tmp_path), tmp_path / "out", None)
+    opened = Classifier.from_pretrained(out)
+    torch.testing.assert_close(opened(TOKENS).logits, model(TOKENS).logits)
+    assert opened.config.id2label == labels
+
+
+def test_a_merge_needs_the_base_model_of_the_training(a_training, tmp_path, mount):
+    folder = train(a_training(), adapt(mount), tmp_path)
+    other = a_checkpoint(tmp_path / "other", a_language_model(seed=1))
+    for base, named in ((None, "--base"), (other, "other")):
+        with pytest.raises(ValueError, match=named):
+            merge(folder, tmp_path / "out", base)
+    assert not (tmp_path / "out").exists()
+    with pytest.raises(ValueError, match="exists already"):
+        merge(folder, mount, mount)
+
+
+@pytest.mark.filterwarnings("ignore::UserWarning")
+def test_a_merge_that_changes_the_outputs_is_refused(a_training, tmp_path, mount):
+    folder = train(a_training(), adapt(mount, target_modules=["lm_head"]), tmp_path)
+    with pytest.raises(ValueError, match="tied"):
+        merge(folder, tmp_path / "out", mount)
+
+
+def test_a_whole_model_cannot_be_merged(a_training, tmp_path, mount):
+    with pytest.raises(ValueError, match="--merge"):
+        merge(train(a_training(), a_language_model(), tmp_path), tmp_path / "out", mount)

@@ -1,0 +1,152 @@
+"""Merges an adapter into its base model, for `fedtrain export --merge`.
+
+The result is a whole model, which `from_pretrained` and inference servers open without PEFT. The
+merge runs on the CPU in fp32, so it needs four bytes of memory for each parameter.
+"""
+
+import json
+import os
+import shutil
+import sys
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import peft
+import torch
+import transformers
+
+from fedtrain import export
+from fedtrain.contract import MANIFEST_FILE
+from fedtrain.files import basemodel, lfs
+from fedtrain.files.adapterbase import BASE_CONFIG_FILE
+from fedtrain.files.manifest import Manifest
+from fedtrain.files.modelfiles import open_model
+from fedtrain.files.pairs import CONFIG_FILE
+from fedtrain.files.tensorfile import read_text
+
+_PREFIX = "base_model.model."
+_TOLERANCE = 1e-3
+"""The largest change of the outputs, relative to their norm, that counts as rounding."""
+
+
+def merge(folder: Path, out: Path, dtype: str = "fp32", base: str | None = None) -> Path:
+    """Write the adapter in the global model `folder`, merged into its base model, to `out`.
+
+    The arguments are those of `fedtrain.export.export`. Raises ValueError if the result would not
+    be the trained model, and OSError if a file cannot be read or written.
+    """
+    manifest = Manifest.from_json(read_text(folder / MANIFEST_FILE))
+    if CONFIG_FILE not in manifest.files:
+        raise ValueError(f"--merge is for adapters, and this model has no {CONFIG_FILE}")
+    # save_pretrained would delete another model's shards, and an adapter would be loaded on top.
+    if (taken := next(out.glob("*.safetensors"), None)) is not None:
+        raise ValueError(f"{taken} exists already; remove it, or use another OUT")
+    with tempfile.TemporaryDirectory(prefix="fedtrain-") as place:
+        adapter = Path(place)
+        export.export(folder, adapter, base=base)
+        merged = _merge_layers(_load(adapter, manifest))
+        merged.to(torch.bfloat16 if dtype == "bf16" else torch.float32).save_pretrained(out)
+        for name in manifest.files.keys() - {CONFIG_FILE, BASE_CONFIG_FILE, "config.json"}:
+            shutil.copyfile(adapter / name, out / name)
+    return out
+
+
+def _load(adapter: Path, manifest: Manifest) -> Any:
+    """The PeftModel for an exported adapter. Raises ValueError if its base model is another one."""
+    config: Any = peft.PeftConfig.from_pretrained(str(adapter))
+    name = config.base_model_name_or_path
+    if not name:
+        raise ValueError("the adapter names no base model; add --base FOLDER or --base NAME")
+    if config.is_prompt_learning:
+        raise ValueError(f"an adapter of type {config.peft_type.value} cannot be merged")
+    if (pointer := lfs.find_pointer(Path(name))) is not None:
+        raise ValueError(f"{name}: {pointer}")
+    model, random = _load_base(adapter, config)
+    with open_model(adapter / export.ADAPTER_FILE) as file:
+        trained = set(file.tensors)
+    if lost := sorted(tensor for tensor in random if _PREFIX + tensor not in trained):
+        raise ValueError(f"neither {name} nor the adapter has {lost[0]!r} in the trained shape")
+    adapted = peft.PeftModel.from_pretrained(model, adapter, torch_device="cpu").eval()
+    expected = peft.get_peft_model_state_dict(adapted, save_embedding_layers=False)
+    if odd := sorted(trained ^ expected.keys()):
+        raise ValueError(f"the adapter does not fit {name}: only one of them has {odd[0]!r}")
+    _check_base(name, manifest)
+    return adapted
+
+
+def _load_base(adapter: Path, config: Any) -> tuple[Any, set[str]]:
+    """The base model as the script configured it, and the tensors that its files do not have."""
+    name, options = config.base_model_name_or_path, {"revision": config.revision}
+    settings = transformers.AutoConfig.from_pretrained(name, trust_remote_code=False, **options)
+    if getattr(settings, "quantization_config", None) is not None:
+        raise ValueError(f"{name} is quantized; name the unquantized model with --base")
+    if (adapter / BASE_CONFIG_FILE).exists():
+        trained = json.loads((adapter / BASE_CONFIG_FILE).read_text(encoding="utf-8"))
+        trained.pop("quantization_config", None)
+        trained.pop("use_cache", None)  # Training turns it off, which makes generating slow.
+        settings = transformers.CONFIG_MAPPING[trained["model_type"]].from_dict(trained)
+    kind = getattr(transformers, (settings.architectures or [""])[0], None)
+    if kind is None:
+        raise ValueError(f"Transformers has no class for the architecture {settings.architectures}")
+    model, report = kind.from_pretrained(
+        name,
+        config=settings,
+        dtype=torch.float32,
+        ignore_mismatched_sizes=True,
+        output_loading_info=True,
+        **options,
+    )
+    return model, {*report["missing_keys"], *(tensor for tensor, *_ in report["mismatched_keys"])}
+
+
+def _check_base(name: str, manifest: Manifest) -> None:
+    if manifest.base_model is None or not os.path.isdir(name):
+        print(f"{name} was not compared with the base model of the training", file=sys.stderr)
+    elif (found := basemodel.digest(Path(name))) != manifest.base_model:
+        raise ValueError(f"{name} has the digest {found}, not {manifest.base_model} as in training")
+
+
+def _merge_layers(adapted: Any) -> Any:
+    """Merge the adapter. Raises ValueError if that changes what a text model computes."""
+    before = _probe(adapted.get_base_model())
+    merged = adapted.merge_and_unload(safe_merge=True)
+    after = _probe(merged)
+    if not torch.dist(before, after) <= _TOLERANCE * before.norm():
+        raise ValueError(
+            "merging changes the model's outputs, as it does if an adapter is on only one of two "
+            "tied layers; export the adapter without --merge"
+        )
+    inputs, outputs = merged.get_input_embeddings(), merged.get_output_embeddings()
+    if outputs is not None and inputs.weight is not outputs.weight:
+        # The adapter has replaced one of them, and loading must not tie them again.
+        for config in (merged.config, merged.config.get_text_config()):
+            config.tie_word_embeddings = torch.equal(inputs.weight, outputs.weight)
+    return merged
+
+
+def _probe(model: Any) -> torch.Tensor:
+    """The model's output for a few tokens, or zero if it does not read text."""
+    if model.main_input_name != "input_ids":
+        return torch.zeros(1)
+    tokens = torch.arange(3, 7).unsqueeze(0)
+    decoder = {"decoder_input_ids": tokens} if model.config.is_encoder_decoder else {}
+    with torch.no_grad():
+        output: torch.Tensor = model(input_ids=tokens, **decoder)[0]
+    return output
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Run `fedtrain export --merge` and return its exit code."""
+    options = export.parse_arguments(arguments)
+    try:
+        print(merge(options.folder, options.out, options.dtype, options.base))
+    except (ValueError, OSError) as error:
+        print(f"cannot merge {options.folder}: {error}", file=sys.stderr)
+        return 1
+    return os.EX_OK
+
+
+if __name__ == "__main__":
+    sys.exit(main())
