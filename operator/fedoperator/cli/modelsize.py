@@ -85,6 +85,8 @@ def _header(path: Path) -> dict[str, Any]:
     with path.open("rb") as file:
         (length,) = struct.unpack("<Q", file.read(8))
         if length > _HEADER_LIMIT:
+            if file.read(15) == b"https://git-lfs":  # A pointer begins with "version " and this.
+                raise ValueError(f"{path.name} is a Git LFS pointer: run git lfs pull")
             raise ValueError("not a safetensors file")
         header = json.loads(file.read(length))
     if not isinstance(header, dict):

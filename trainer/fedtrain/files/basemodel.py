@@ -17,6 +17,7 @@ from pathlib import Path
 
 from fedtrain.contract import BASE_ENV, SCRATCH_ENV
 from fedtrain.errors import ContractError, DataError
+from fedtrain.files import lfs
 
 UNREADABLE = "save_pretrained() lets only the owner read its files: run chmod -R a+rX {}"
 """Remedy for an unreadable base model: pods run as another user than the owner of its files."""
@@ -29,12 +30,14 @@ def base_model(default: str | os.PathLike[str] | None = None) -> Path:
 
     default: the folder to use if the script runs without fedtrain, or if `spec.model.base` is not
     set. Raises ContractError (NoBaseModel) if neither `spec.model.base` nor `default` names a
-    folder.
+    folder, and DataError (BaseModelMissing) if its weights are only Git LFS pointers.
     """
     folder = os.environ.get(BASE_ENV) or default
     if folder is None:
         sentence = "there is no base model; set spec.model.base, or pass a path to base_model(PATH)"
         raise ContractError("NoBaseModel", sentence)
+    if (pointer := lfs.find_pointer(Path(folder))) is not None:
+        raise DataError("BaseModelMissing", f"the base model in {folder}: {pointer}")
     return Path(folder)
 
 

@@ -7,6 +7,7 @@
 `store`         reads the global model from the exchange volume, and publishes updates there.
 `globalmodel`   reads the global model, and compares its digest with the digest in the task.
 `submission`    checks the samples and metrics that a script submits.
+`texts`         checks that the export will have the tokenizer that the script trains with.
 `seeds`         derives the random seed of each rank.
 `midround`      saves the progress of a round, and continues an interrupted round.
 `sigterm`       remembers a SIGTERM, so that the process can end between two steps.

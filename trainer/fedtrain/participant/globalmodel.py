@@ -157,20 +157,21 @@ def check_schema(schema: Schema, weights: Weights) -> None:
         mine = own[names[spec.name]]
         if mine.shape != spec.shape:
             sentence = f"{list(spec.shape)} in the global model, {list(mine.shape)} in the script's"
-            raise _mismatch(f"{spec.name!r} is {sentence}")
+            raise _mismatch(f"{spec.name!r} is {sentence}", _ELSEWHERE)
         if (mine.kind == "integer") != (spec.kind == "integer"):
             sentence = f"{spec.dtype} in the global model, {mine.dtype} in the script's"
             raise _mismatch(f"{spec.name!r} is {sentence}")
         covered.add(mine.name)
     missing = sorted(own.keys() - covered)
     if missing:
-        raise _mismatch(f"the script's model has {missing[0]!r}, the global model has not")
+        sentence = f"the script's model has {missing[0]!r}, the global model has not"
+        raise _mismatch(sentence, _ELSEWHERE)
 
 
 _SAME = "build the same model in every role"
 _ELSEWHERE = (
-    f"{_SAME}; if the checkpoint in spec.model.claimName has other tensor names, load it in the "
-    "script"
+    f"{_SAME}; for a Hugging Face model, replace spec.model.claimName by spec.model.base with "
+    "init: {}, and load fedtrain.base_model()"
 )
 
 

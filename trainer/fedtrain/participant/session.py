@@ -18,6 +18,7 @@ from fedtrain.participant.round import Round
 from fedtrain.participant.scaffold import Control, remembered
 from fedtrain.participant.store import Store, Submission
 from fedtrain.participant.submission import agree, checked_metrics, measured, submitted_twice
+from fedtrain.participant.texts import check_texts
 from fedtrain.privacy.budget import AttemptBudget, check_limit, check_task
 from fedtrain.privacy.metrics import keep_metrics
 from fedtrain.ranks import sync_steps
@@ -113,6 +114,7 @@ class Session:
     def train(self) -> Iterator[Round]:
         """Yield the round to the script. Raises ContractError if the script does not submit."""
         task = self.store.task
+        self.together(lambda: check_texts(self.store, self.files))
         # Rank 0 reads the saved state for all ranks, because other nodes may have other volumes.
         self.state = self.together(lambda: self.store.memory().state())
         self.accepted = self.together(lambda: self.store.memory().accepted)

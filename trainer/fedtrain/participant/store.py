@@ -32,7 +32,7 @@ from fedtrain.contract import (
     Role,
 )
 from fedtrain.errors import ContractError, DataError, ExchangeError, TryAgain, is_disk_full
-from fedtrain.files import basemodel, codecs, modeltexts, pagecache, publication
+from fedtrain.files import adapterbase, basemodel, codecs, modeltexts, pagecache, publication
 from fedtrain.files.digest import algorithm_of
 from fedtrain.files.layout import Array
 from fedtrain.files.manifest import Manifest
@@ -363,6 +363,8 @@ class Store:
             modeltexts.check(files)
         except ValueError as error:
             raise ContractError("BadFiles", f"rounds(model, files=...): {error}") from error
+        if CONFIG_FILE in files:
+            files[CONFIG_FILE] = adapterbase.make_portable(files[CONFIG_FILE])
         return files
 
 
