@@ -3352,6 +3352,198 @@ spec:
                   messageExpression: '"%s is zero; use 10s or more, or leave it out to wait without
                     limit".format([self.hangTimeout])'
                   rule: '!has(self.hangTimeout) || self.hangTimeout.matches(''[1-9]'')'
+              recipe:
+                description: Fine-tunes the language model in model.base without a script of your
+                  own. With spec.adapters, the recipe trains a LoRA adapter, and otherwise all weights.
+                properties:
+                  name:
+                    description: 'SFT: supervised fine-tuning on conversations, prompts with completions,
+                      or plain text.'
+                    type: string
+                    enum:
+                    - SFT
+                  data:
+                    description: The files that each participant trains and evaluates on.
+                    properties:
+                      files:
+                        description: Patterns for the training files in each participant's data folder,
+                          such as train.*.
+                        items:
+                          maxLength: 256
+                          minLength: 1
+                          pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                          title: text without $( and $$
+                          type: string
+                        maxItems: 32
+                        minItems: 1
+                        type: array
+                        x-kubernetes-list-type: atomic
+                      testFiles:
+                        items:
+                          maxLength: 256
+                          minLength: 1
+                          pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                          title: text without $( and $$
+                          type: string
+                        maxItems: 32
+                        minItems: 1
+                        type: array
+                        description: Patterns for the files on which global models are evaluated.
+                        x-kubernetes-list-type: atomic
+                      holdOut:
+                        exclusiveMinimum: true
+                        maximum: 0.5
+                        type: number
+                        description: Share of the records in `files` that is kept for evaluation.
+                          A record stays on its side when the files grow.
+                        minimum: 0
+                      columns:
+                        description: Which columns of the data hold what. You need this only for columns
+                          with other names than the usual ones.
+                        properties:
+                          messages:
+                            maxLength: 256
+                            minLength: 1
+                            pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                            title: text without $( and $$
+                            type: string
+                            description: Column with a conversation. The model learns the assistant's
+                              turns.
+                          prompt:
+                            maxLength: 256
+                            minLength: 1
+                            pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                            title: text without $( and $$
+                            type: string
+                            description: Column with the user's question.
+                          completion:
+                            maxLength: 256
+                            minLength: 1
+                            pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                            title: text without $( and $$
+                            type: string
+                            description: Column with the answer that the model learns.
+                          text:
+                            maxLength: 256
+                            minLength: 1
+                            pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                            title: text without $( and $$
+                            type: string
+                            description: Column with plain text, all of which the model learns.
+                          patient:
+                            maxLength: 256
+                            minLength: 1
+                            pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                            title: text without $( and $$
+                            type: string
+                            description: Column with the patient's id, so that holdOut never splits
+                              the records of a patient.
+                        type: object
+                        x-kubernetes-validations:
+                        - message: records have one shape; name either messages, or prompt and completion,
+                            or text
+                          rule: '(has(self.messages) ? 1 : 0) + (has(self.text) ? 1 : 0) + (has(self.prompt)
+                            || has(self.completion) ? 1 : 0) <= 1'
+                    required:
+                    - files
+                    type: object
+                    x-kubernetes-validations:
+                    - message: testFiles and holdOut exclude each other; remove one of them
+                      rule: '!has(self.testFiles) || !has(self.holdOut)'
+                  systemPrompt:
+                    maxLength: 4000
+                    minLength: 1
+                    pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                    title: text without $( and $$
+                    type: string
+                    description: System message for conversations that have none of their own.
+                  steps:
+                    maximum: 10000000
+                    minimum: 1
+                    title: number of steps
+                    type: integer
+                    description: 'Optimizer steps of each participant in each round. Default: one
+                      epoch.'
+                  epochs:
+                    exclusiveMinimum: true
+                    maximum: 1000
+                    type: number
+                    description: Passes over the participant's data in each round; may be a fraction.
+                    minimum: 0
+                  batchSize:
+                    default: 8
+                    description: Records in one optimizer step, over all processes of a participant.
+                    maximum: 65536
+                    minimum: 1
+                    title: number of records
+                    type: integer
+                  microBatchSize:
+                    maximum: 65536
+                    minimum: 1
+                    title: number of records
+                    type: integer
+                    description: 'Largest number of records that a process has in memory at once;
+                      the recipe accumulates their gradients. Default: the process''s whole share
+                      of a batch.'
+                  learningRate:
+                    exclusiveMinimum: true
+                    maximum: 1
+                    type: number
+                    description: 'Peak learning rate of AdamW. Default: 0.0002 with adapters, and
+                      0.00002 without.'
+                    minimum: 0
+                  schedule:
+                    default: Constant
+                    description: How the learning rate falls after the warm-up, over all of spec.rounds.
+                      If you change spec.rounds, later rounds follow the new schedule.
+                    enum:
+                    - Constant
+                    - Linear
+                    - Cosine
+                    type: string
+                  warmup:
+                    default: 0.0
+                    description: Share of all rounds' steps in which the learning rate rises to its
+                      peak.
+                    maximum: 1
+                    minimum: 0
+                    type: number
+                  maxLength:
+                    default: 1024
+                    description: Number of tokens at which a record is cut.
+                    maximum: 1048576
+                    minimum: 2
+                    title: number of tokens
+                    type: integer
+                  gradientCheckpointing:
+                    default: false
+                    description: Whether to save memory by computing activations twice.
+                    type: boolean
+                  loraAlpha:
+                    maximum: 65536
+                    minimum: 1
+                    type: integer
+                    description: 'LoRA''s alpha. Default: twice the rank.'
+                  targetModules:
+                    items:
+                      maxLength: 256
+                      minLength: 1
+                      pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                      title: text without $( and $$
+                      type: string
+                    maxItems: 64
+                    minItems: 1
+                    type: array
+                    description: 'Names of the layers that get a LoRA adapter, such as q_proj. Default:
+                      all linear layers except the output layer.'
+                    x-kubernetes-list-type: atomic
+                required:
+                - name
+                - data
+                type: object
+                x-kubernetes-validations:
+                - message: steps and epochs exclude each other; remove one of them
+                  rule: '!has(self.steps) || !has(self.epochs)'
               participants:
                 description: The owners of data, each with a name of its own.
                 items:
@@ -3829,6 +4021,64 @@ spec:
                         messageExpression: '"%s is zero; use 10s or more, or leave it out to wait
                           without limit".format([self.hangTimeout])'
                         rule: '!has(self.hangTimeout) || self.hangTimeout.matches(''[1-9]'')'
+                    recipe:
+                      description: The recipe's settings that differ for one participant.
+                      properties:
+                        columns:
+                          description: The participant's own columns, in place of recipe.data.columns.
+                          properties:
+                            messages:
+                              maxLength: 256
+                              minLength: 1
+                              pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                              title: text without $( and $$
+                              type: string
+                              description: Column with a conversation. The model learns the assistant's
+                                turns.
+                            prompt:
+                              maxLength: 256
+                              minLength: 1
+                              pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                              title: text without $( and $$
+                              type: string
+                              description: Column with the user's question.
+                            completion:
+                              maxLength: 256
+                              minLength: 1
+                              pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                              title: text without $( and $$
+                              type: string
+                              description: Column with the answer that the model learns.
+                            text:
+                              maxLength: 256
+                              minLength: 1
+                              pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                              title: text without $( and $$
+                              type: string
+                              description: Column with plain text, all of which the model learns.
+                            patient:
+                              maxLength: 256
+                              minLength: 1
+                              pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                              title: text without $( and $$
+                              type: string
+                              description: Column with the patient's id, so that holdOut never splits
+                                the records of a patient.
+                          type: object
+                          x-kubernetes-validations:
+                          - message: records have one shape; name either messages, or prompt and completion,
+                              or text
+                            rule: '(has(self.messages) ? 1 : 0) + (has(self.text) ? 1 : 0) + (has(self.prompt)
+                              || has(self.completion) ? 1 : 0) <= 1'
+                        microBatchSize:
+                          maximum: 65536
+                          minimum: 1
+                          title: number of records
+                          type: integer
+                          description: The participant's own value for recipe.microBatchSize, such
+                            as a smaller one for a GPU with less memory.
+                      type: object
+                      x-kubernetes-map-type: atomic
                     data:
                       description: Data that the participant trains on. The data never leaves the
                         participant's pods.
@@ -5596,14 +5846,45 @@ spec:
             - rule: has(self.model.base) || self.participants.all(p, !has(p.base))
               message: base is a copy of model.base, which is missing; add model.base, or remove base
               fieldPath: .participants
+            - rule: '!has(self.recipe) || ((!has(self.trainer) || !(has(self.trainer.command) || has(self.trainer.args)))
+                && self.participants.all(p, (!has(p.trainer) || !(has(p.trainer.command) || has(p.trainer.args))))
+                && (!has(self.evaluation) || !has(self.evaluation.evaluator) || (!has(self.evaluation.evaluator.trainer)
+                || !(has(self.evaluation.evaluator.trainer.command) || has(self.evaluation.evaluator.trainer.args)))))'
+              message: brings its own script; remove command and args from every trainer, or remove
+                the recipe
+              fieldPath: .recipe
+            - rule: '!has(self.recipe) || (has(self.model.base))'
+              message: is missing; name the pretrained model that the recipe fine-tunes
+              fieldPath: .model.base
+            - rule: '!has(self.recipe) || (self.participants.all(p, has(p.data) || has(p.site)) &&
+                (!has(self.evaluation) || !has(self.evaluation.evaluator) || has(self.evaluation.evaluator.data)))'
+              message: the recipe reads its files from a data folder; give data to the evaluator and
+                to every participant without a site
+              fieldPath: .participants
+            - rule: '!has(self.recipe) || (!has(self.evaluation) || has(self.recipe.data.testFiles)
+                || has(self.recipe.data.holdOut))'
+              message: has no records for spec.evaluation; add testFiles or holdOut
+              fieldPath: .recipe.data
+            - rule: '!has(self.recipe) || (has(self.adapters) || !(has(self.recipe.loraAlpha) || has(self.recipe.targetModules)))'
+              message: loraAlpha and targetModules are for LoRA; add spec.adapters, or remove them
+              fieldPath: .recipe
+            - rule: '!has(self.recipe) || (!has(self.privacy) || !has(self.privacy.budget))'
+              message: does not work with a recipe yet; write a script with rnd.private
+              fieldPath: .privacy.budget
+            - rule: '!has(self.recipe) || (!has(self.personalization))'
+              message: does not work with a recipe; remove it, or write a script
+              fieldPath: .personalization
+            - rule: has(self.recipe) || self.participants.all(p, !has(p.recipe))
+              message: recipe changes spec.recipe, which is missing; add it, or remove the participant's
+              fieldPath: .participants
             - rule: has(self.trainer.image) || (self.participants.all(p, has(p.trainer) && has(p.trainer.image))
                 && (!has(self.evaluation) || !has(self.evaluation.evaluator) || (has(self.evaluation.evaluator.trainer)
                 && has(self.evaluation.evaluator.trainer.image))))
               message: is missing; give it here, or in the trainer of every participant
               fieldPath: .trainer.image
-            - rule: has(self.trainer.command) || (self.participants.all(p, has(p.trainer) && has(p.trainer.command))
-                && (!has(self.evaluation) || !has(self.evaluation.evaluator) || (has(self.evaluation.evaluator.trainer)
-                && has(self.evaluation.evaluator.trainer.command))))
+            - rule: has(self.recipe) || has(self.trainer.command) || (self.participants.all(p, has(p.trainer)
+                && has(p.trainer.command)) && (!has(self.evaluation) || !has(self.evaluation.evaluator)
+                || (has(self.evaluation.evaluator.trainer) && has(self.evaluation.evaluator.trainer.command))))
               message: is missing; give it here, or in the trainer of every participant
               fieldPath: .trainer.command
             - rule: self.quorum.minimum <= size(self.participants)
@@ -6309,6 +6590,10 @@ spec:
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || self.spec.parameters == oldSelf.spec.parameters'
           message: is fixed once the training has started; undo the change, or create a new training
           fieldPath: .spec.parameters
+        - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || (has(self.spec.recipe) == has(oldSelf.spec.recipe)
+            && (!has(self.spec.recipe) || self.spec.recipe == oldSelf.spec.recipe))'
+          message: is fixed once the training has started; undo the change, or create a new training
+          fieldPath: .spec.recipe
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || self.spec.optimizerState ==
             oldSelf.spec.optimizerState'
           message: is fixed once the training has started; undo the change, or create a new training

@@ -11,6 +11,7 @@ from tests.api.aggregation_mistakes import OF_THE_AGGREGATION
 from tests.api.mistakes import MOUNTED, Mistake, a_claim, a_trainer, a_volume, participants
 from tests.api.personal_mistakes import OF_WHAT_STAYS_AT_HOME
 from tests.api.privacy_mistakes import OF_PRIVACY
+from tests.api.recipe_mistakes import OF_RECIPES
 from tests.api.sealing_mistakes import OF_SEALING
 from tests.api.site_mistakes import OF_SITES
 
@@ -150,7 +151,8 @@ MISTAKES = (
         {"participants": ["north"]},
         (
             'spec.participants[0]: "north" is not a mapping; '
-            "write a mapping of name, site, trainer, data, scratch, identity, base, adapterRank",
+            "write a mapping of name, site, trainer, recipe, data, scratch, identity, base, "
+            "adapterRank",
         ),
         theirs='spec.participants[0]: Invalid value: "string"',
     ),
@@ -456,7 +458,7 @@ MISTAKES = (
 )
 ALL = (
     *(*MISTAKES, *OF_THE_AGGREGATION, *OF_ADAPTERS),
-    *(*OF_WHAT_STAYS_AT_HOME, *OF_SITES, *OF_PRIVACY, *OF_SEALING),
+    *(*OF_WHAT_STAYS_AT_HOME, *OF_SITES, *OF_PRIVACY, *OF_SEALING, *OF_RECIPES),
 )
 EACH = pytest.mark.parametrize("mistake", ALL, ids=[mistake.says for mistake in ALL])
 

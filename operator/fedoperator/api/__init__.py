@@ -5,6 +5,7 @@ reference pages are generated.
     `trainer`      Defines the field spec.trainer, which says what runs at each participant.
     `strategy`     Defines the field spec.strategy, which says how updates become a global model.
     `aggregation`  Defines the fields spec.aggregation and spec.compression.
+    `recipe`       Defines spec.recipe, and turns it into a command and parameters.
     `adapters`     Defines the fields spec.adapters and spec.model.base.
     `personal`     Defines the field spec.personalization.
     `privacy`      Defines the field spec.privacy.

@@ -225,6 +225,9 @@ def _across(spec: TrainingSpec) -> Iterator[Problem]:
 def _parameters(spec: TrainingSpec) -> Iterator[Problem]:
     """Find mistakes in spec.parameters, which a pod gets as JSON in an environment variable."""
     yield from _free("spec.parameters", spec.parameters)
+    if spec.recipe is not None and spec.parameters:
+        sentence = "the recipe does not read them; remove them, and set the fields of spec.recipe"
+        yield Problem("spec.parameters", None, sentence, beyond=True)
     if spec.fine_tune is not None:
         yield from _free("spec.personalization.fineTune.parameters", spec.fine_tune.parameters)
 

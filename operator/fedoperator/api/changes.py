@@ -18,6 +18,7 @@ FIXED = (
     "adapters",
     "model",
     "parameters",
+    "recipe",
     "optimizer_state",
     "exchange",
     "pods",
@@ -30,7 +31,7 @@ FIXED = (
 """Fields of the spec that cannot change once the training has started, because the result would be
 a different training."""
 
-_OPTIONAL = frozenset({"compression", "adapters", "personalization", "privacy"})
+_OPTIONAL = frozenset({"compression", "adapters", "personalization", "privacy", "recipe"})
 """Optional fields of the spec that cannot change once the training has started."""
 
 IS_FIXED = "is fixed once the training has started; undo the change, or create a new training"

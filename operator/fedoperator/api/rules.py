@@ -8,7 +8,16 @@ from collections.abc import Iterator
 
 from pydantic.alias_generators import to_camel
 
-from fedoperator.api import adapters, measuring, personal, privacy, scheduling, sealing, site
+from fedoperator.api import (
+    adapters,
+    measuring,
+    personal,
+    privacy,
+    recipe,
+    scheduling,
+    sealing,
+    site,
+)
 from fedoperator.api.base import NAME_LIMIT, NAME_PATTERN, Rule
 from fedoperator.api.strategy import COORDINATEWISE, COUNTING, DEFAULTS, MINIMUMS
 from fedoperator.api.trainer import TrainerFields
@@ -29,6 +38,8 @@ def _can_be_invited(spec: TrainingSpec) -> bool:
 def _given_by_all(field: str) -> Rule:
     """A rule: spec.trainer or the trainer of every participant sets the field `field`."""
 
+    recipe = "has(self.recipe) || " if field == "command" else ""  # it brings a command
+
     def holds(spec: TrainingSpec) -> bool:
         everybody = (spec.trainer_of(party) for party in spec.parties)
         return all(getattr(trainer, field) is not None for trainer in everybody)
@@ -36,7 +47,7 @@ def _given_by_all(field: str) -> Rule:
     return Rule(
         field=f"trainer.{field}",
         cel=(
-            f"has(self.trainer.{field}) || "
+            f"{recipe}has(self.trainer.{field}) || "
             f"(self.participants.all(p, has(p.trainer) && has(p.trainer.{field})) && "
             "(!has(self.evaluation) || !has(self.evaluation.evaluator) || "
             "(has(self.evaluation.evaluator.trainer) && "
@@ -82,6 +93,7 @@ def _rule_needs() -> str:
 
 SPEC = (
     *adapters.RULES,
+    *recipe.SPEC,
     _given_by_all("image"),
     _given_by_all("command"),
     _at_most_everybody("quorum", "can never report"),

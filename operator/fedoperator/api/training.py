@@ -35,6 +35,7 @@ from fedoperator.api.fields import (
 from fedoperator.api.network import Network
 from fedoperator.api.personal import Ditto, FineTune, Personalization
 from fedoperator.api.privacy import Budget, Privacy
+from fedoperator.api.recipe import COMMAND, OwnRecipe, Recipe
 from fedoperator.api.scheduling import Scheduling
 from fedoperator.api.sealing import PartyIdentity
 from fedoperator.api.status import TrainingStatus
@@ -189,6 +190,7 @@ class Participant(Model):
     trainer: TrainerOverride | None = None
     """Fields of the participant's trainer that differ from spec.trainer."""
 
+    recipe: OwnRecipe | None = None
     data: Data | None = None
     """Data that the participant trains on. The data never leaves the participant's pods."""
 
@@ -390,6 +392,7 @@ class TrainingSpec(Model):
     """Largest number of rounds of the training."""
 
     trainer: Trainer
+    recipe: Recipe | None = None
     participants: Annotated[
         list[Participant],
         Field(min_length=1, max_length=1000, json_schema_extra=KEYED_BY_NAME),
@@ -542,7 +545,18 @@ class TrainingSpec(Model):
         return "Min" if self.less_is_better(metric) else "Max"
 
     def trainer_of(self, participant: Participant) -> TrainerFields:
-        return merged(self.trainer, participant.trainer)
+        trainer = merged(self.trainer, participant.trainer)
+        if self.recipe is None:
+            return trainer
+        args = self.recipe.build_arguments(participant.recipe, lora=self.adapters is not None)
+        return trainer.model_copy(update={"command": list(COMMAND), "args": args})
+
+    @property
+    def script_parameters(self) -> dict[str, Any]:
+        """What the script reads as rnd.parameters."""
+        if self.recipe is None:
+            return self.parameters
+        return self.recipe.build_parameters(self.rounds, lora=self.adapters is not None)
 
 
 class Training(StatusModel):

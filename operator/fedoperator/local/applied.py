@@ -16,11 +16,13 @@ def checked(document: dict[str, Any], old: Training | None) -> Training:
     """Validate a training's YAML document, and return the new or changed training. old: the
     existing training in --out. Raises Refused.
 
-    The document may lack the fields `exchange` and `trainer.image`. `fedtrain run` uses a folder in
-    --out without a size limit as the exchange, and needs no image.
+    The document may lack the fields `exchange` and `trainer.image`, and with a recipe all of
+    `trainer`. `fedtrain run` uses a folder in --out as the exchange, and needs no image.
     """
     if isinstance(document.get("spec"), dict):
         given = {"exchange": _volume(document["spec"]), **document["spec"]}
+        if "recipe" in given and given.get("trainer") is None:
+            given["trainer"] = {}
         if isinstance(given.get("trainer"), dict):
             given["trainer"] = {"image": NO_IMAGE, **given["trainer"]}
         document = {**document, "spec": given}

@@ -145,7 +145,7 @@ def _how(training: Training) -> str:
         words.append(f"updates as {spec.compression.codec}")
     if spec.stop is not None:
         words.append(f"stops by {spec.stop.metric}")
-    parameters = [f"{name} {value}" for name, value in sorted(spec.parameters.items())]
+    parameters = [f"{name} {value}" for name, value in sorted(spec.script_parameters.items())]
     words += [text[:80] for text in parameters[:_PARAMETERS]]
     if len(parameters) > _PARAMETERS:
         words.append(f"and {len(parameters) - _PARAMETERS} more parameters")

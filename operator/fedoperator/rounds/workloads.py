@@ -181,7 +181,7 @@ def _participant(
     trains = role is Role.TRAIN
     quorum = (record.status.quorum if trains else None) or spec.quorum
     deadline = quorum.deadline if trains or role is Role.PERSONALIZE else None
-    parameters = spec.parameters
+    parameters = spec.script_parameters
     if role is Role.PERSONALIZE and spec.fine_tune is not None:
         parameters = {**parameters, **spec.fine_tune.parameters}
     codec = spec.compression.document if spec.compression is not None and trains else None

@@ -1,0 +1,252 @@
+"""The field spec.recipe: fine-tuning with a script that comes with fedtrain (`fedtrain.recipes`).
+
+This is the one place where a recipe becomes a command, arguments and parameters, so rounds, Jobs
+and the agents of sites need not know recipes. What decides which data are read goes into arguments,
+which a site's consent covers by value. Tuning values go into parameters.
+"""
+
+from collections.abc import Callable
+from typing import Annotated, Any, Literal
+
+from pydantic import Field
+
+from fedoperator.api.base import ATOMIC, Model, Rule
+
+COMMAND = ("torchrun", "-m", "fedtrain.recipes.sft")
+
+# Kubernetes expands $(NAME) and $$ in a container's arguments, and would change such a text.
+_TEXT: dict[str, Any] = {
+    "pattern": r"^([^$\x00]|\$[^$(\x00])*\$?$",
+    "min_length": 1,
+    "title": "text without $( and $$",
+}
+Text = Annotated[str, Field(max_length=256, **_TEXT)]
+Globs = Annotated[list[Text], Field(min_length=1, max_length=32)]
+MicroBatchSize = Annotated[int, Field(ge=1, le=65536, title="number of records")]
+
+
+class Columns(Model):
+    """Which columns of the data hold what. You need this only for columns with other names than
+    the usual ones."""
+
+    rules = (
+        Rule(
+            cel=(
+                "(has(self.messages) ? 1 : 0) + (has(self.text) ? 1 : 0) + "
+                "(has(self.prompt) || has(self.completion) ? 1 : 0) <= 1"
+            ),
+            holds=lambda c: sum(map(bool, (c.messages, c.text, c.prompt or c.completion))) <= 1,
+            says="records have one shape; name either messages, or prompt and completion, or text",
+        ),
+    )
+
+    messages: Text | None = None
+    """Column with a conversation. The model learns the assistant's turns."""
+
+    prompt: Text | None = None
+    """Column with the user's question."""
+
+    completion: Text | None = None
+    """Column with the answer that the model learns."""
+
+    text: Text | None = None
+    """Column with plain text, all of which the model learns."""
+
+    patient: Text | None = None
+    """Column with the patient's id, so that holdOut never splits the records of a patient."""
+
+
+class RecipeData(Model):
+    """The files that each participant trains and evaluates on."""
+
+    rules = (
+        Rule(
+            cel="!has(self.testFiles) || !has(self.holdOut)",
+            holds=lambda data: data.test_files is None or data.hold_out is None,
+            says="testFiles and holdOut exclude each other; remove one of them",
+        ),
+    )
+
+    files: Globs
+    """Patterns for the training files in each participant's data folder, such as train.*."""
+
+    test_files: Globs | None = None
+    """Patterns for the files on which global models are evaluated."""
+
+    hold_out: Annotated[float, Field(gt=0, le=0.5)] | None = None
+    """Share of the records in `files` that is kept for evaluation. A record stays on its side when
+    the files grow."""
+
+    columns: Columns | None = None
+
+
+class OwnRecipe(Model):
+    """The recipe's settings that differ for one participant."""
+
+    model_config = {"json_schema_extra": ATOMIC}
+
+    columns: Columns | None = None
+    """The participant's own columns, in place of recipe.data.columns."""
+
+    micro_batch_size: MicroBatchSize | None = None
+    """The participant's own value for recipe.microBatchSize, such as a smaller one for a GPU with
+    less memory."""
+
+
+class Recipe(Model):
+    """Fine-tunes the language model in model.base without a script of your own. With spec.adapters,
+    the recipe trains a LoRA adapter, and otherwise all weights."""
+
+    rules = (
+        Rule(
+            cel="!has(self.steps) || !has(self.epochs)",
+            holds=lambda recipe: recipe.steps is None or recipe.epochs is None,
+            says="steps and epochs exclude each other; remove one of them",
+        ),
+    )
+
+    name: Literal["SFT"]
+    """SFT: supervised fine-tuning on conversations, prompts with completions, or plain text."""
+
+    data: RecipeData
+    system_prompt: Annotated[str, Field(max_length=4000, **_TEXT)] | None = None
+    """System message for conversations that have none of their own."""
+
+    steps: Annotated[int, Field(ge=1, le=10_000_000, title="number of steps")] | None = None
+    """Optimizer steps of each participant in each round. Default: one epoch."""
+
+    epochs: Annotated[float, Field(gt=0, le=1000)] | None = None
+    """Passes over the participant's data in each round; may be a fraction."""
+
+    batch_size: Annotated[int, Field(ge=1, le=65536, title="number of records")] = 8
+    """Records in one optimizer step, over all processes of a participant."""
+
+    micro_batch_size: MicroBatchSize | None = None
+    """Largest number of records that a process has in memory at once; the recipe accumulates their
+    gradients. Default: the process's whole share of a batch."""
+
+    learning_rate: Annotated[float, Field(gt=0, le=1)] | None = None
+    """Peak learning rate of AdamW. Default: 0.0002 with adapters, and 0.00002 without."""
+
+    schedule: Literal["Constant", "Linear", "Cosine"] = "Constant"
+    """How the learning rate falls after the warm-up, over all of spec.rounds. If you change
+    spec.rounds, later rounds follow the new schedule."""
+
+    warmup: Annotated[float, Field(ge=0, le=1)] = 0.0
+    """Share of all rounds' steps in which the learning rate rises to its peak."""
+
+    max_length: Annotated[int, Field(ge=2, le=1_048_576, title="number of tokens")] = 1024
+    """Number of tokens at which a record is cut."""
+
+    gradient_checkpointing: bool = False
+    """Whether to save memory by computing activations twice."""
+
+    lora_alpha: Annotated[int, Field(ge=1, le=65536)] | None = None
+    """LoRA's alpha. Default: twice the rank."""
+
+    target_modules: Annotated[list[Text], Field(min_length=1, max_length=64)] | None = None
+    """Names of the layers that get a LoRA adapter, such as q_proj. Default: all linear layers
+    except the output layer."""
+
+    def build_arguments(self, own: OwnRecipe | None, *, lora: bool) -> list[str]:
+        """The script's arguments at a participant whose own settings are `own`."""
+        own = own or OwnRecipe()
+        columns = own.columns or self.data.columns or Columns()
+        options: list[tuple[str, object]] = [
+            *(("files", pattern) for pattern in self.data.files),
+            *(("test-files", pattern) for pattern in self.data.test_files or ()),
+            ("hold-out", self.data.hold_out),
+            *(("column", f"{role}={name}") for role, name in columns.to_dict().items()),
+            ("system-prompt", self.system_prompt),
+            ("micro-batch-size", own.micro_batch_size or self.micro_batch_size),
+        ]
+        arguments = [f"--{name}={value}" for name, value in options if value is not None]
+        return [*arguments, "--lora"] if lora else arguments
+
+    def build_parameters(self, rounds: int, *, lora: bool) -> dict[str, Any]:
+        """The script's parameters, which are the same for all participants."""
+        parameters = {"rounds": rounds, "learningRate": 2e-4 if lora else 2e-5} | self.to_dict()
+        for name in ("name", "data", "systemPrompt", "microBatchSize"):
+            parameters.pop(name, None)
+        return parameters if self.steps else {"epochs": 1.0, **parameters}
+
+
+def _with_recipe(field: str, cel: str, holds: Callable[[Any], bool], says: str) -> Rule:
+    """A validation rule that applies only to trainings with a recipe."""
+    return Rule(
+        field=field,
+        cel=f"!has(self.recipe) || ({cel})",
+        holds=lambda spec: spec.recipe is None or holds(spec),
+        says=says,
+    )
+
+
+def _names_no_script(trainer: str) -> str:
+    return f"(!has({trainer}) || !(has({trainer}.command) || has({trainer}.args)))"
+
+
+_EVALUATOR = "self.evaluation.evaluator"
+_NO_EVALUATOR = f"!has(self.evaluation) || !has({_EVALUATOR})"
+
+SPEC = (
+    _with_recipe(
+        "recipe",
+        f"{_names_no_script('self.trainer')} && "
+        f"self.participants.all(p, {_names_no_script('p.trainer')}) && "
+        f"({_NO_EVALUATOR} || {_names_no_script(f'{_EVALUATOR}.trainer')})",
+        lambda spec: all(
+            trainer is None or (trainer.command is None and trainer.args is None)
+            for trainer in (spec.trainer, *(party.trainer for party in spec.parties))
+        ),
+        "brings its own script; remove command and args from every trainer, or remove the recipe",
+    ),
+    _with_recipe(
+        "model.base",
+        "has(self.model.base)",
+        lambda spec: spec.model.base is not None,
+        "is missing; name the pretrained model that the recipe fine-tunes",
+    ),
+    _with_recipe(
+        "participants",
+        "self.participants.all(p, has(p.data) || has(p.site)) && "
+        f"({_NO_EVALUATOR} || has({_EVALUATOR}.data))",
+        lambda spec: all(party.data or party.site for party in spec.parties),
+        "the recipe reads its files from a data folder; give data to the evaluator and to every "
+        "participant without a site",
+    ),
+    _with_recipe(
+        "recipe.data",
+        "!has(self.evaluation) || has(self.recipe.data.testFiles) || has(self.recipe.data.holdOut)",
+        lambda spec: bool(
+            spec.evaluation is None or spec.recipe.data.test_files or spec.recipe.data.hold_out
+        ),
+        "has no records for spec.evaluation; add testFiles or holdOut",
+    ),
+    _with_recipe(
+        "recipe",
+        "has(self.adapters) || !(has(self.recipe.loraAlpha) || has(self.recipe.targetModules))",
+        lambda spec: bool(
+            spec.adapters or not (spec.recipe.lora_alpha or spec.recipe.target_modules)
+        ),
+        "loraAlpha and targetModules are for LoRA; add spec.adapters, or remove them",
+    ),
+    _with_recipe(
+        "privacy.budget",
+        "!has(self.privacy) || !has(self.privacy.budget)",
+        lambda spec: spec.budget is None,
+        "does not work with a recipe yet; write a script with rnd.private",
+    ),
+    _with_recipe(
+        "personalization",
+        "!has(self.personalization)",
+        lambda spec: spec.personalization is None,
+        "does not work with a recipe; remove it, or write a script",
+    ),
+    Rule(
+        field="participants",
+        cel="has(self.recipe) || self.participants.all(p, !has(p.recipe))",
+        holds=lambda spec: bool(spec.recipe or not any(p.recipe for p in spec.participants)),
+        says="recipe changes spec.recipe, which is missing; add it, or remove the participant's",
+    ),
+)
+"""Validation rules between spec.recipe and other fields of the spec."""

@@ -1,0 +1,85 @@
+"""Lists invalid trainings with a recipe, and the expected error messages."""
+
+from typing import Any
+
+from tests.api.mistakes import Mistake, participants
+
+DATA = {"data": {"claimName": "records"}}
+
+
+def with_recipe(**fields: Any) -> dict[str, Any]:
+    """The fields of a valid training whose recipe has the given fields."""
+    return {
+        "recipe": {"name": "SFT", "data": {"files": ["train.*"]}, **fields},
+        "trainer": {"image": "registry.example/recipes:1"},
+        "model": {"init": {}, "base": {"claimName": "models"}},
+        "parameters": {},
+        **participants(DATA, DATA),
+    }
+
+
+OF_RECIPES = (
+    Mistake(
+        "a recipe and a participant's own arguments",
+        with_recipe() | participants(DATA, DATA | {"trainer": {"args": ["--fast"]}}),
+        (
+            "spec.recipe: brings its own script; remove command and args from every trainer, or "
+            "remove the recipe",
+        ),
+    ),
+    Mistake(
+        "a recipe without a model, data and test records",
+        with_recipe() | participants(DATA, {}) | {"model": {"init": {}}, "evaluation": {}},
+        (
+            "spec.model.base: is missing; name the pretrained model that the recipe fine-tunes",
+            "spec.participants: the recipe reads its files from a data folder; give data to the "
+            "evaluator and to every participant without a site",
+            "spec.recipe.data: has no records for spec.evaluation; add testFiles or holdOut",
+        ),
+    ),
+    Mistake(
+        "steps and epochs",
+        with_recipe(steps=10, epochs=1),
+        ("spec.recipe: steps and epochs exclude each other; remove one of them",),
+    ),
+    Mistake(
+        "columns of two shapes",
+        with_recipe(data={"files": ["a"], "columns": {"text": "note", "prompt": "question"}}),
+        (
+            "spec.recipe.data.columns: records have one shape; name either messages, or prompt and "
+            "completion, or text",
+        ),
+    ),
+    Mistake(
+        "LoRA's settings without adapters",
+        with_recipe(loraAlpha=8),
+        (
+            "spec.recipe: loraAlpha and targetModules are for LoRA; add spec.adapters, or remove "
+            "them",
+        ),
+    ),
+    Mistake(
+        "a recipe with a privacy budget",
+        with_recipe()
+        | participants(*(DATA | {"scratch": {"claimName": name}} for name in "ns"))
+        | {"privacy": {"budget": {"epsilon": 3, "delta": 1e-5}}},
+        ("spec.privacy.budget: does not work with a recipe yet; write a script with rnd.private",),
+    ),
+    Mistake(
+        "a recipe with parameters",
+        with_recipe() | {"parameters": {"steps": 5}},
+        (
+            "spec.parameters: the recipe does not read them; remove them, and set the fields of "
+            "spec.recipe",
+        ),
+        theirs=None,
+    ),
+    Mistake(
+        "a participant's recipe without one of the training",
+        participants({"recipe": {"microBatchSize": 1}}, {}),
+        (
+            "spec.participants: recipe changes spec.recipe, which is missing; add it, or remove "
+            "the participant's",
+        ),
+    ),
+)

@@ -1,0 +1,71 @@
+"""A recipe becomes a command, arguments and parameters."""
+
+import pytest
+
+from fedoperator.api import admission, changes
+from fedoperator.api.training import TrainingSpec
+from fedoperator.local import applied
+from tests.api import admitted
+from tests.api.mistakes import participants
+from tests.api.recipe_mistakes import DATA, with_recipe
+
+FILES = {"files": ["train.*", "more/*"], "holdOut": 0.1, "columns": {"prompt": "diagnosis"}}
+OWN = {"columns": {"text": "Befund = Text"}, "microBatchSize": 1}
+FULL = {
+    **with_recipe(data=FILES, systemPrompt="--be brief, for $5", steps=10, microBatchSize=4),
+    **participants(DATA, DATA | {"recipe": OWN}),
+    "adapters": {"rank": 8},
+    "evaluation": {},
+}
+
+
+def test_what_selects_the_data_becomes_arguments(a_training):
+    spec = TrainingSpec.model_validate(a_training(**FULL)["spec"])
+    north, south = (spec.trainer_of(one) for one in spec.participants)
+    assert north.command == south.command == ["torchrun", "-m", "fedtrain.recipes.sft"]
+    shared = ["--files=train.*", "--files=more/*", "--hold-out=0.1"]
+    system = "--system-prompt=--be brief, for $5"
+    own = ["--column=prompt=diagnosis", system, "--micro-batch-size=4"]
+    assert north.args == [*shared, *own, "--lora"]
+    own = ["--column=text=Befund = Text", system, "--micro-batch-size=1"]
+    assert south.args == [*shared, *own, "--lora"]
+
+
+def test_tuning_values_become_parameters_with_defaults(a_training):
+    spec = TrainingSpec.model_validate(a_training(rounds=4, **with_recipe())["spec"])
+    assert spec.script_parameters == {
+        "rounds": 4,
+        "epochs": 1.0,
+        "batchSize": 8,
+        "learningRate": 2e-5,
+        "maxLength": 1024,
+        "schedule": "Constant",
+        "warmup": 0.0,
+        "gradientCheckpointing": False,
+    }
+    lora = TrainingSpec.model_validate(a_training(**FULL)["spec"]).script_parameters
+    assert (lora["steps"], lora["learningRate"]) == (10, 2e-4)
+    assert not {"epochs", "microBatchSize", "systemPrompt"} & lora.keys()
+
+
+@pytest.mark.parametrize("text", ["see $(HOME)", "$$x$$"])
+def test_text_that_kubernetes_would_expand_is_refused(a_training, text):
+    (problem,) = admission.problems(None, a_training(**with_recipe(systemPrompt=text)))
+    assert problem.field == "spec.recipe.systemPrompt"
+
+
+def test_a_recipe_is_fixed_once_the_training_has_started(a_training):
+    old, new = (a_training(**with_recipe(steps=steps))["spec"] for steps in (1, 2))
+    found = changes.refused(*map(TrainingSpec.model_validate, (old, new)))
+    assert [field for field, _ in found] == ["spec.recipe"]
+
+
+def test_a_laptop_needs_no_trainer_beside_a_recipe(a_training):
+    document = a_training(**FULL)
+    del document["spec"]["trainer"]
+    assert applied.checked(document, None).spec.recipe is not None
+
+
+@pytest.mark.apiserver
+async def test_the_api_server_accepts_a_recipe_in_place_of_a_command(a_training, transport):
+    assert await admitted.new_one(transport, "default")(a_training(**FULL)) is None
