@@ -1,0 +1,94 @@
+"""Stores tokens in flat files, which are mapped into memory.
+
+For each split, `NAME.ids` has the tokens of all records (int32), `NAME.learned` a byte for each
+token, and `NAME.ends` the position at which each record ends (int64).
+"""
+
+import contextlib
+import fcntl
+import os
+import shutil
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from fedtrain.recipes.data.tokens import Tokens
+
+IGNORED = -100  # the label for which PyTorch's cross entropy computes no loss
+PARTS = (".ids", ".learned", ".ends")
+
+
+class TokenDataset:
+    """A map-style data set of `{"input_ids": [...], "labels": [...]}`."""
+
+    def __init__(self, stem: Path) -> None:
+        self._stem = stem
+        self._ids = _map(stem.with_suffix(".ids"), np.int32)
+        self._learned = _map(stem.with_suffix(".learned"), np.bool_)
+        self._ends = _map(stem.with_suffix(".ends"), np.int64)
+
+    def __len__(self) -> int:
+        return len(self._ends)
+
+    def __getitem__(self, index: int) -> dict[str, list[int]]:
+        index = range(len(self))[index]
+        span = slice(self._ends[index - 1] if index else 0, self._ends[index])
+        ids = self._ids[span]
+        labels = np.where(self._learned[span], ids, IGNORED)
+        return {"input_ids": ids.tolist(), "labels": labels.tolist()}
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Give a data loader's workers the path, not a copy of the tokens."""
+        return TokenDataset, (self._stem,)
+
+
+def _map(path: Path, dtype: type[np.generic]) -> NDArray[Any]:
+    return np.memmap(path, dtype, "r") if path.stat().st_size else np.empty(0, dtype)
+
+
+@contextlib.contextmanager
+def write_tokens(stem: Path) -> Iterator[Callable[[Tokens], None]]:
+    """Yield a function that appends a record to the files of `TokenDataset(stem)`."""
+    with contextlib.ExitStack() as stack:
+        files = [stack.enter_context(stem.with_suffix(part).open("wb")) for part in PARTS]
+        ids, learned, ends = files
+
+        def append(tokens: Tokens) -> None:
+            ids.write(tokens.ids.tobytes())
+            learned.write(tokens.learned.tobytes())
+            ends.write(np.int64(learned.tell()).tobytes())
+
+        yield append
+        for file in files:
+            file.flush()
+            os.fsync(file.fileno())
+
+
+@contextlib.contextmanager
+def open_entry(shelf: Path, key: str, build: Callable[[Path], None]) -> Iterator[Path]:
+    """Yield the folder `shelf/key`, which `build` fills once, however many processes ask.
+
+    Building removes the shelf's other entries, so that records which were deleted from the data
+    do not live on as tokens.
+    """
+    shelf.mkdir(parents=True, exist_ok=True)
+    with (shelf / "lock").open("a") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        entry = shelf / key
+        if not entry.is_dir():
+            for old in shelf.iterdir():
+                if old.is_dir():
+                    # The rename comes first, so that a half-deleted entry is never taken as whole.
+                    shutil.rmtree(old.rename(old.with_suffix(".old")))
+            partial = shelf / "partial"
+            partial.mkdir(mode=0o770)
+            try:
+                build(partial)
+            except BaseException:
+                shutil.rmtree(partial)
+                raise
+            partial.rename(entry)
+        yield entry

@@ -1,0 +1,78 @@
+"""Recognises the shape of a file's records by the names of its columns."""
+
+import unicodedata
+from collections.abc import Mapping, Sequence
+
+from fedtrain.errors import DataError
+from fedtrain.recipes.data.records import Place
+
+# The required and the optional columns of each shape. The first that fits wins, because published
+# data sets often have a column `text` or `prompt` beside the ones that matter.
+SHAPES = (
+    (("messages",), ("system", "tools")),
+    (("conversations",), ("system", "tools")),
+    (("prompt", "completion"), ("system", "tools")),
+    (("instruction", "output"), ("input", "system", "history")),
+    (("text",), ()),
+)
+
+
+def fold(name: str) -> str:
+    """Return a column's name without the differences of case, spacing and Unicode form."""
+    plain = unicodedata.normalize("NFKC", name).replace("\ufeff", "").replace("\u200b", "")
+    return " ".join(plain.replace("_", " ").replace("-", " ").casefold().split())
+
+
+class Columns:
+    """Finds the columns that `recipe.data.columns` names, or else those of a known shape."""
+
+    def __init__(self, mapping: Mapping[str, str]) -> None:
+        self._mapping = mapping
+        named = set(mapping) - {"patient"}
+        self._shapes = [shape for shape in SHAPES if named <= set(shape[0])]
+
+    def name(self, role: str) -> str:
+        return self._mapping.get(role, role)
+
+    def match(self, names: Sequence[str]) -> dict[str, str] | None:
+        """Return the folded name for each role of the shape that `names` have, or None."""
+        present = {fold(name) for name in names}
+        for required, optional in self._shapes:
+            needed = (*required, "patient") if "patient" in self._mapping else required
+            found = {role: fold(self.name(role)) for role in needed}
+            if present.issuperset(found.values()):
+                # Whoever names the columns gets only those, since a column `system` in a
+                # hospital's table is more likely about organs than about prompts.
+                extra = [] if set(required) & set(self._mapping) else list(optional)
+                if "patient" in present:
+                    extra.append("patient")
+                return {role: role for role in extra if role not in found.values()} | found
+        return None
+
+    def locate(self, names: Sequence[str], place: Place) -> dict[str, int]:
+        """Return the position in the header `names` for each role.
+
+        Raises:
+            DataError: A column is missing, or there are two of its name.
+        """
+        roles = self.match(names)
+        if roles is None:
+            raise self.missing(place)
+        folded = [fold(name) for name in names]
+        for role, name in roles.items():
+            if folded.count(name) > 1:
+                raise DataError(
+                    "DataUnreadable",
+                    f"{place}: two columns are named {self.name(role)}; rename one",
+                )
+        return {role: folded.index(name) for role, name in roles.items() if name in folded}
+
+    def missing(self, place: Place) -> DataError:
+        # The names that the file does have stay out, because without a header they are values.
+        wanted = ", or ".join(" and ".join(map(self.name, shape[0])) for shape in self._shapes)
+        if "patient" in self._mapping:
+            wanted += f", together with {self.name('patient')}"
+        return DataError(
+            "ColumnMissing",
+            f"{place}: expected columns named {wanted}; name yours in recipe.data.columns",
+        )

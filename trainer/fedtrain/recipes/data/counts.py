@@ -1,0 +1,66 @@
+"""Counts what became of the records, for the log and for the limit on unusable ones."""
+
+import re
+from collections import Counter
+from dataclasses import dataclass, field
+
+from fedtrain.errors import DataError
+from fedtrain.recipes.data.records import Place, Unusable
+
+POSITION = re.compile(r" at character \d+")
+
+
+def count_tolerated(read: int) -> int:
+    """Return how many unusable records are "a few": 1 %, or up to 5 if that is at most 10 %."""
+    return max(read // 100, min(5, read // 10))
+
+
+@dataclass
+class Counts:
+    """The records of the files that the field `source` names."""
+
+    source: str
+    files: int
+    used: int = 0
+    cut: int = 0
+    held_out: int = 0
+    skipped: Counter[str] = field(default_factory=Counter)
+    first: dict[str, str] = field(default_factory=dict)
+
+    @property
+    def read(self) -> int:
+        return self.used + self.skipped.total()
+
+    def skip(self, place: Place, problem: Unusable) -> None:
+        kind = POSITION.sub("", str(problem))
+        self.skipped[kind] += 1
+        self.first.setdefault(kind, f"{place}: {problem}")
+
+    def check(self) -> None:
+        """Raise a `DataError` if there are no records, or more than a few are unusable."""
+        if self.skipped.total() > count_tolerated(self.read):
+            raise DataError(
+                "UnusableRecords",
+                f"{self.source}: {self.skipped.total()} of {self.read} records are unusable: "
+                + "; ".join(self._list_causes()[:3]),
+            )
+        if not self.used:
+            raise DataError("NoSamples", f"{self.source}: the files have no records")
+        if self.used == self.held_out:
+            raise DataError("NoSamples", "recipe.data.holdOut: no record is left for training")
+
+    def describe(self, max_length: int) -> list[str]:
+        files = "1 file" if self.files == 1 else f"{self.files} files"
+        summary = (
+            f"{self.source}: read {self.read} records from {files}, "
+            f"skipped {self.skipped.total()}, cut {self.cut} at maxLength {max_length}"
+        )
+        if self.held_out:
+            summary += f", held out {self.held_out}"
+        return [summary, *(f"skipped {cause}" for cause in self._list_causes())]
+
+    def _list_causes(self) -> list[str]:
+        return [
+            self.first[kind] + (f" (and {count - 1} more like it)" if count > 1 else "")
+            for kind, count in self.skipped.most_common()
+        ]

@@ -1,0 +1,106 @@
+"""Finds the files that patterns name, and reads each in the format of its extension."""
+
+import os
+from collections.abc import Iterable, Iterator
+from pathlib import Path, PurePosixPath
+
+from fedtrain.errors import DataError
+from fedtrain.recipes.data import csvfiles, jsonfiles
+from fedtrain.recipes.data.columns import Columns
+from fedtrain.recipes.data.decoding import WINDOWS, detect_encoding, open_text
+from fedtrain.recipes.data.records import (
+    MAX_RECORD_CHARACTERS,
+    Place,
+    Record,
+    too_large,
+    unreadable,
+)
+
+JSON = (".jsonl", ".ndjson", ".json")
+DELIMITED = (".csv", ".tsv")
+TEXT = (".txt", ".md")
+EXTENSIONS = (*JSON, *DELIMITED, *TEXT)
+LITTER = {"thumbs.db", "desktop.ini", "_success", "__macosx", "lost+found"}
+
+
+def find_files(folder: Path, patterns: Iterable[str], field: str) -> list[str]:
+    """Return the sorted names, relative to `folder`, of the files that `patterns` match.
+
+    A folder stands for all files below it. `field` names the patterns in errors.
+    """
+    names: set[str] = set()
+    for pattern in patterns:
+        pure = PurePosixPath(pattern)
+        if pure.is_absolute() or ".." in pure.parts or any("**" in p != "**" for p in pure.parts):
+            raise DataError(
+                "NoDataFiles",
+                f"{field}: {pattern} is not a pattern within the data folder, such as **/*.csv",
+            )
+        matched = folder.glob(pattern) if pure.parts else [folder]
+        found = {
+            path.relative_to(folder).as_posix()
+            for match in matched
+            if not any(
+                _is_litter(p) for p in match.relative_to(folder).parts if p not in pure.parts
+            )
+            for path in _walk(match)
+        }
+        if not found:
+            raise DataError("NoDataFiles", f"{field}: no file in {folder} matches {pattern}")
+        names |= found
+    for name in sorted(names):
+        if PurePosixPath(name).suffix.lower() not in EXTENSIONS:
+            formats = ", ".join(EXTENSIONS)
+            raise unreadable(Place(name), f"the format is not one of {formats}; narrow {field}")
+    return sorted(names)
+
+
+def _is_litter(name: str) -> bool:
+    """Tell hidden files, Office's lock files and what systems leave in folders from data."""
+    return name.startswith((".", "~$")) or name.lower() in LITTER
+
+
+def _walk(path: Path) -> Iterator[Path]:
+    if not path.is_dir():
+        yield path
+        return
+    for name in os.listdir(path):
+        if not _is_litter(name):
+            yield from _walk(path / name)
+
+
+def read_file(folder: Path, name: str, columns: Columns, notes: list[str]) -> Iterator[Record]:
+    """Yield the records of a file, and add to `notes` what the log should say about it."""
+    path, place = folder / name, Place(name)
+    extension = path.suffix.lower()
+    encoding = detect_encoding(path, place)
+    if encoding == WINDOWS:
+        notes.append(f"{name} is not Unicode, and is read as Windows-1252")
+    try:
+        if extension in JSON:
+            yield from jsonfiles.read_json(path, encoding, columns, place)
+        elif extension in DELIMITED or _is_table(path, encoding, columns):
+            yield from csvfiles.read_csv(path, encoding, columns, place)
+        else:
+            yield _read_document(path, encoding, columns, place)
+    except UnicodeError:
+        raise unreadable(place, f"the file is not valid {encoding}; save it as UTF-8") from None
+
+
+def _is_table(path: Path, encoding: str, columns: Columns) -> bool:
+    """Recognise a table that was saved as .txt, as Excel does for "Unicode Text"."""
+    dialect = csvfiles.find_dialect(path, encoding, columns)
+    if dialect is None:
+        return False
+    _, (line, names) = dialect
+    return columns.match(["text"]) is None or (line == 1 and len(names) > 1)
+
+
+def _read_document(path: Path, encoding: str, columns: Columns, place: Place) -> Record:
+    if columns.match(["text"]) is None:
+        raise columns.missing(place)
+    with open_text(path, encoding) as file:
+        text = file.read(MAX_RECORD_CHARACTERS + 1)
+    if len(text) > MAX_RECORD_CHARACTERS:
+        raise too_large(place, "split the file, which is one record")
+    return Record(place, {"text": text})

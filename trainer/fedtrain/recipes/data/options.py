@@ -1,0 +1,47 @@
+"""Which files a recipe reads, and how."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from fedtrain.errors import ContractError
+
+ROLES = ("messages", "prompt", "completion", "text", "patient")
+
+
+@dataclass(frozen=True, kw_only=True)
+class DataOptions:
+    """The values of `spec.recipe` that decide what the tokens are.
+
+    Args:
+        files: Glob patterns of the training files, relative to the data folder.
+        test_files: Patterns of the test files, which are never trained on.
+        hold_out: The share of patients, or else of records, that is set aside for testing.
+        columns: The name of the column for some of `ROLES`.
+        system_prompt: The system message of conversations that have none.
+        max_length: The number of tokens after which a record is cut.
+    """
+
+    files: tuple[str, ...]
+    test_files: tuple[str, ...] = ()
+    hold_out: float = 0.0
+    columns: Mapping[str, str] = field(default_factory=dict)
+    system_prompt: str | None = None
+    max_length: int = 1024
+
+    def __post_init__(self) -> None:
+        if problem := self._find_problem():
+            raise ContractError("BadRecipe", problem)
+
+    def _find_problem(self) -> str | None:
+        roles = set(self.columns)
+        if unknown := roles - set(ROLES):
+            return f"recipe.data.columns: {min(unknown)} is not one of {', '.join(ROLES)}"
+        if sum(bool(roles & s) for s in ({"messages"}, {"prompt", "completion"}, {"text"})) > 1:
+            return "recipe.data.columns: name either messages, or prompt and completion, or text"
+        if not 0 <= self.hold_out < 1:
+            return f"recipe.data.holdOut: {self.hold_out} is not a share; use e.g. 0.05"
+        if self.hold_out and self.test_files:
+            return "recipe.data.holdOut: set either holdOut or testFiles"
+        if self.max_length < 2:
+            return f"recipe.maxLength: {self.max_length} is too short; use e.g. 1024"
+        return None

@@ -1,0 +1,54 @@
+"""Makes records of the rows of a table, whichever format it has."""
+
+from collections.abc import Iterable, Iterator, Sequence
+
+from fedtrain.recipes.data.columns import Columns
+from fedtrain.recipes.data.records import Place, Record, Unusable
+
+MAX_TITLE_ROWS = 50
+
+Row = tuple[int, Sequence[str]]  # the number of a line or row, and its cells
+
+
+def find_header(rows: Iterable[Row], columns: Columns) -> Row | None:
+    """Return the first row that names the columns; the rows above it are a title."""
+    headers = [row for row in rows if columns.match(row[1])]
+    # A title can be the one word "Text", so a later row wins if it names more columns.
+    return max(headers, key=lambda row: count_named(row[1], columns), default=None)
+
+
+def count_named(header: Sequence[str], columns: Columns) -> int:
+    return len((columns.match(header) or {}).keys() & {"prompt", "instruction"})
+
+
+def measure_width(cells: Sequence[str]) -> int:
+    """Return the number of cells up to the last one that is not empty."""
+    return next((n for n in range(len(cells), 0, -1) if cells[n - 1].strip()), 0)
+
+
+def read_rows(
+    rows: Iterable[Row], header: Row, columns: Columns, place: Place, *, delimited: bool
+) -> Iterator[Record]:
+    """Yield a record for each row below `header` that is neither empty nor the header again.
+
+    In a `delimited` file, a row of another width means that a separator or line break in a cell
+    lacks its quotes, so its cells are in the wrong columns.
+    """
+    start, names = header
+    positions = columns.locate(names, place.at(start))
+    width = measure_width(names)
+    # Spaces around the header's names show that the file is aligned, and are no part of the values.
+    padded = delimited and any(name != name.strip() for name in names[:width])
+    for number, cells in rows:
+        filled = measure_width(cells)
+        if number <= start or not filled or cells[:filled] == names[:width]:
+            continue
+        if delimited and (filled > width or len(cells) < width):
+            more = "more" if filled > width else "fewer"
+            cause = f"the row has {more} cells than the header; check its quotes"
+            yield Record(place.at(number), Unusable(cause))
+            continue
+        values = {role: cells[at] if at < len(cells) else "" for role, at in positions.items()}
+        yield Record(
+            place.at(number), {r: v.strip() for r, v in values.items()} if padded else values
+        )
