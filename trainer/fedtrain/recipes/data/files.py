@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path, PurePosixPath
 
 from fedtrain.errors import DataError
-from fedtrain.recipes.data import csvfiles, jsonfiles
+from fedtrain.recipes.data import csvfiles, jsonfiles, typedfiles
 from fedtrain.recipes.data.columns import Columns
 from fedtrain.recipes.data.decoding import WINDOWS, detect_encoding, open_text
 from fedtrain.recipes.data.records import (
@@ -19,7 +19,7 @@ from fedtrain.recipes.data.records import (
 JSON = (".jsonl", ".ndjson", ".json")
 DELIMITED = (".csv", ".tsv")
 TEXT = (".txt", ".md")
-EXTENSIONS = (*JSON, *DELIMITED, *TEXT)
+EXTENSIONS = (*JSON, *DELIMITED, ".parquet", ".xlsx", *TEXT)
 LITTER = {"thumbs.db", "desktop.ini", "_success", "__macosx", "lost+found"}
 
 
@@ -73,6 +73,12 @@ def read_file(folder: Path, name: str, columns: Columns, notes: list[str]) -> It
     """Yield the records of a file, and add to `notes` what the log should say about it."""
     path, place = folder / name, Place(name)
     extension = path.suffix.lower()
+    if extension == ".parquet":
+        yield from typedfiles.read_parquet(path, columns, place)
+        return
+    if extension == ".xlsx":
+        yield from typedfiles.read_workbook(path, columns, place, notes)
+        return
     encoding = detect_encoding(path, place)
     if encoding == WINDOWS:
         notes.append(f"{name} is not Unicode, and is read as Windows-1252")

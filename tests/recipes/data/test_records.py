@@ -1,0 +1,190 @@
+"""Files as hospitals export them give the same tokens, or an error that quotes nothing."""
+
+import csv
+import io
+import json
+import pickle
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import openpyxl
+import pyarrow
+import pyarrow.parquet
+import pytest
+import tokenizers
+import transformers
+
+from fedtrain.errors import DataError
+from fedtrain.recipes.data import DataOptions, prepare
+
+pytestmark = pytest.mark.thorough
+
+HEADER = ("prompt", "completion")
+ROWS = [('Fieber, "hoch"; Übelkeit\nseit gestern', "007"), ("NA", "Größe"), ("cough", "12")]
+RECORDS = [dict(zip(HEADER, row, strict=True)) for row in ROWS]
+GOOD = '{"prompt": "a", "completion": "b"}\n'
+
+
+def make_tokenizer():
+    alphabet = sorted(tokenizers.pre_tokenizers.ByteLevel.alphabet())
+    backend = tokenizers.Tokenizer(
+        tokenizers.models.BPE({c: n for n, c in enumerate(alphabet)}, [])
+    )
+    backend.pre_tokenizer = tokenizers.pre_tokenizers.ByteLevel(add_prefix_space=False)
+    backend.decoder = tokenizers.decoders.ByteLevel()
+    return transformers.PreTrainedTokenizerFast(tokenizer_object=backend, eos_token="<eos>")
+
+
+def load(folder: Path, name: str, content: str | bytes | None = None, **options):
+    if content is not None:
+        (folder / name).write_bytes(content.encode() if isinstance(content, str) else content)
+    return prepare(folder, DataOptions(files=(name,), **options), make_tokenizer(), folder / ".c")
+
+
+def decode(dataset) -> list[tuple[str, str]]:
+    text = make_tokenizer().decode
+    return [(text(r["input_ids"]), text([t for t in r["labels"] if t != -100])) for r in dataset]
+
+
+def table(separator=",", header=HEADER) -> str:
+    out = io.StringIO()
+    csv.writer(out, delimiter=separator).writerows([header, *ROWS])
+    return out.getvalue()
+
+
+def workbook() -> bytes:
+    book, out = openpyxl.Workbook(), io.BytesIO()
+    for row in [("Export",), (), HEADER, (ROWS[0][0], 7), ROWS[1], (), ("cough", 12)]:
+        book.active.append(row)
+    book.active["B4"].number_format = "000"
+    book.save(out)
+    return out.getvalue()
+
+
+def parquet() -> bytes:
+    pyarrow.parquet.write_table(pyarrow.Table.from_pylist(RECORDS), out := io.BytesIO())
+    return out.getvalue()
+
+
+SPELLINGS = {
+    "a.jsonl": "\n".join(map(json.dumps, RECORDS)),
+    "a.json": json.dumps(RECORDS, indent=2),
+    "wrapped.json": json.dumps({"data": RECORDS}),
+    "alpaca.csv": table(header=("instruction", "output")),
+    "windows.csv": ("Export\r\n\r\n" + table(";", ("PROMPT", "Completion")) + ";").encode("cp1252"),
+    "bom.tsv": table("\t").encode("utf-8-sig"),
+    "unicode.txt": table("\t").encode("utf-16"),
+    "sharegpt.jsonl": "\n".join(
+        json.dumps({"conversations": [{"from": "human", "value": q}, {"from": "gpt", "value": a}]})
+        for q, a in ROWS
+    ),
+    "a.xlsx": workbook(),
+    "a.parquet": parquet(),
+}
+
+
+@pytest.mark.parametrize("name", SPELLINGS)
+def test_every_format_gives_the_same_tokens(tmp_path, name):
+    train, test = load(tmp_path, name, SPELLINGS[name])
+    assert decode(train) == [(f"{q}\n{a}<eos>", f"{a}<eos>") for q, a in ROWS]
+    assert test is None
+
+
+def test_each_text_file_of_a_folder_is_a_record(tmp_path):
+    (tmp_path / "notes").mkdir()
+    for name in ("a.txt", "b.md", ".hidden"):
+        (tmp_path / "notes" / name).write_text(name)
+    assert decode(load(tmp_path, "notes")[0]) == [("a.txt<eos>",) * 2, ("b.md<eos>",) * 2]
+
+
+BROKEN = {
+    "quote.csv": ('prompt,completion\na,b\n"SECRET,b\n', "DataUnreadable", "line 3"),
+    "headless.csv": ("SECRET,SECRET\n", "ColumnMissing", "line 1"),
+    "wide.csv": ("prompt,completion\nSECRET,a,b\n", "UnusableRecords", "line 2"),
+    "cyrillic.csv": ("text\nSECRET кашель".encode("cp1251"), "DataUnreadable", "line 2"),
+    "cut.jsonl": (GOOD + '{"prompt": "SECRET', "UnusableRecords", "line 2"),
+    "empty.jsonl": (GOOD + '{"prompt": "SECRET"}', "UnusableRecords", "line 2: column completion"),
+    "cut.json": (f'[{GOOD},{{"prompt": SECRET}}]', "DataUnreadable", "line 2"),
+    "large.jsonl": (GOOD + "SECRET" * 200_000, "RecordTooLarge", "line 2"),
+    "bad.xlsx": ("SECRET", "DataUnreadable", ""),
+    "bad.parquet": ("SECRET", "DataUnreadable", ""),
+}
+
+
+@pytest.mark.parametrize("name", BROKEN)
+def test_an_error_names_the_place_and_no_value(tmp_path, capsys, name):
+    content, reason, place = BROKEN[name]
+    with pytest.raises(DataError) as caught:
+        load(tmp_path, name, content)
+    assert caught.value.reason == reason
+    assert f"{name}, {place}".removesuffix(", ") in str(caught.value)
+    assert "SECRET" not in str(caught.value) + capsys.readouterr().err
+    assert caught.value.__context__ is None
+
+
+def test_a_few_unusable_records_are_skipped_and_counted(tmp_path, capsys):
+    long = json.dumps({"prompt": "a", "completion": "b" * 20})
+    train, _ = load(tmp_path, "a.jsonl", GOOD * 60 + "SECRET\n" * 5 + long, max_length=8)
+    log = capsys.readouterr().err
+    assert (len(train), len(train[-1]["labels"])) == (61, 8)
+    assert all(part in log for part in ("read 66", "skipped 5", "cut 1", "line 61"))
+    assert "SECRET" not in log
+    with pytest.raises(DataError):
+        load(tmp_path, "a.jsonl", GOOD * 60 + "SECRET\n" * 6)
+
+
+def test_held_out_patients_stay_whole_and_the_same_when_the_file_grows(tmp_path):
+    def split(count):
+        rows = "id,note\n" + "".join(f"{n % 40},{n % 40} {n}\n" for n in range(count))
+        sets = load(
+            tmp_path, "a.csv", rows, hold_out=0.3, columns={"patient": "id", "text": "note"}
+        )
+        assert sum(map(len, sets)) == count
+        return [{text.split()[0] for text, _ in decode(each)} for each in sets]
+
+    train, test = split(40)
+    assert 4 < len(test) < 20
+    assert split(120) == [train, test]
+
+
+def test_callers_at_once_share_one_cache_that_is_reused(tmp_path):
+    (tmp_path / "a.jsonl").write_text(GOOD * 50)
+    make_tokenizer()
+    with ThreadPoolExecutor(3) as pool:
+        results = list(pool.map(lambda _: load(tmp_path, "a.jsonl")[0], range(3)))
+    (ids,) = tmp_path.rglob("train.ids")
+    written = ids.stat().st_mtime_ns
+    assert len(pickle.loads(pickle.dumps(load(tmp_path, "a.jsonl")[0]))) == 50
+    assert ([len(each) for each in results], ids.stat().st_mtime_ns) == ([50] * 3, written)
+
+
+@pytest.mark.nightly
+@pytest.mark.filterwarnings("ignore")
+@pytest.mark.parametrize("shape", ["messages", "prompt", "text"])
+def test_tokens_and_labels_are_those_of_trl(tmp_path, shape):
+    import datasets
+    import trl
+
+    tokenizer = transformers.AutoTokenizer.from_pretrained("HuggingFaceTB/SmolLM2-135M-Instruct")
+    pairs = [
+        [{"role": "user", "content": q}, {"role": "assistant", "content": a}]
+        for q, a in [*ROWS, ("long", "word " * 200)]
+    ]
+    ours = theirs = [{"messages": pairs[0] + pair} for pair in pairs]
+    if shape == "prompt":
+        ours = [{"prompt": q["content"], "completion": a["content"]} for q, a in pairs]
+        theirs = [{"messages": pair} for pair in pairs]
+    elif shape == "text":
+        ours = theirs = [{"text": q["content"] + a["content"]} for q, a in pairs]
+    (tmp_path / "a.json").write_text(json.dumps(ours))
+    train, _ = prepare(tmp_path, DataOptions(files=("a.json",), max_length=99), tokenizer, tmp_path)
+    config = transformers.GPT2Config(vocab_size=len(tokenizer), n_embd=4, n_layer=1, n_head=1)
+    oracle = trl.SFTTrainer(
+        transformers.GPT2LMHeadModel(config),
+        trl.SFTConfig(
+            str(tmp_path), max_length=99, assistant_only_loss=shape != "text", use_cpu=True
+        ),
+        train_dataset=datasets.Dataset.from_list(theirs),
+        processing_class=tokenizer,
+    )
+    assert list(train) == oracle.train_dataset.select_columns(["input_ids", "labels"]).to_list()
