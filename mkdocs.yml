@@ -107,6 +107,7 @@ nav:
   - FederatedRound: reference/round.md
   - FederatedConsent: reference/consent.md
   - FederatedAllowlist: reference/allowlist.md
+  - Training data: reference/data.md
   - Strategies: reference/strategies.md
   - Formulas: reference/formulas.md
   - Failures and reasons: reference/failures.md
