@@ -107,3 +107,12 @@ def test_a_merge_that_changes_the_outputs_is_refused(a_training, tmp_path, mount
 def test_a_whole_model_cannot_be_merged(a_training, tmp_path, mount):
     with pytest.raises(ValueError, match="--merge"):
         merge(train(a_training(), a_language_model(), tmp_path), tmp_path / "out", mount)
+
+
+def test_a_merge_says_if_nothing_pins_its_base_model(a_training, tmp_path, capsys):
+    base = a_checkpoint(tmp_path / "base")
+    folder = train(a_training(), adapt(base, revision="c0ffee"), tmp_path)
+    merge(folder, tmp_path / "pinned", None)
+    assert "not compared" not in capsys.readouterr().err
+    merge(folder, tmp_path / "named", base)
+    assert "not compared" in capsys.readouterr().err

@@ -46,14 +46,14 @@ def merge(folder: Path, out: Path, dtype: str = "fp32", base: str | None = None)
     with tempfile.TemporaryDirectory(prefix="fedtrain-") as place:
         adapter = Path(place)
         export.export(folder, adapter, base=base)
-        merged = _merge_layers(_load(adapter, manifest))
+        merged = _merge_layers(_load(adapter, manifest, base))
         merged.to(torch.bfloat16 if dtype == "bf16" else torch.float32).save_pretrained(out)
         for name in manifest.files.keys() - {CONFIG_FILE, BASE_CONFIG_FILE, "config.json"}:
             shutil.copyfile(adapter / name, out / name)
     return out
 
 
-def _load(adapter: Path, manifest: Manifest) -> Any:
+def _load(adapter: Path, manifest: Manifest, base: str | None) -> Any:
     """The PeftModel for an exported adapter. Raises ValueError if its base model is another one."""
     config: Any = peft.PeftConfig.from_pretrained(str(adapter))
     name = config.base_model_name_or_path
@@ -72,7 +72,8 @@ def _load(adapter: Path, manifest: Manifest) -> Any:
     expected = peft.get_peft_model_state_dict(adapted, save_embedding_layers=False)
     if odd := sorted(trained ^ expected.keys()):
         raise ValueError(f"the adapter does not fit {name}: only one of them has {odd[0]!r}")
-    _check_base(name, manifest)
+    if base is not None or config.revision is None:  # Otherwise the training has pinned it.
+        _check_base(name, manifest)
     return adapted
 
 
