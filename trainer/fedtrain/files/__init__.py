@@ -15,6 +15,7 @@
     `subfolders`   lays out the files of a sentence-transformers model.
     `lfs`          recognises Git LFS pointers.
     `basemodel`    checks that all participants have the same frozen base model for adapters.
+    `fingerprint`  describes that model's tensors, whatever dtype they were loaded in.
     `pagecache`    advises Linux which bytes of a file to keep in memory.
     `publication`  publishes a folder with all its files by one rename.
 

@@ -4,6 +4,7 @@
 participants' values. The strategy decides how to combine parameters; floating-point buffers take
 the weighted mean, integers and bools the maximum. Frozen tensors are never in an update, and stay
 the same in every round. An alias is another name of a tied tensor, which a file stores once.
+For an adapter, the file also holds a `fedtrain.files.fingerprint`, which is not part of `Schema`.
 """
 
 import json

@@ -71,6 +71,11 @@ def adapting(weights: Weights, adapters: Mapping[str, Any] | None) -> Weights:
     raise ContractError("BadTask", sentence)
 
 
+def has_base_layers(schema: Schema) -> bool:
+    """Whether a schema is that of a whole model with PEFT's layers in it, not of an adapter."""
+    return any(spec.name.endswith(".base_layer.weight") for spec in schema.tensors)
+
+
 def adapter_rank(default: int) -> int:
     """The LoRA rank that the federation sets for this participant's adapter.
 

@@ -228,6 +228,13 @@ class TensorProximal:
         raise ContractError("ModelUnsupported", sentence)
 
 
+def reshard(module: nn.Module) -> None:
+    """Make FSDP2 put a module's shards back in place of the parameters that it gathered."""
+    parts: Iterable[Any] = filter(_is_fully_sharded, module.modules())
+    for part in parts:
+        part.reshard()
+
+
 def _is_fully_sharded(part: nn.Module) -> bool:
     fsdp = sys.modules.get("torch.distributed.fsdp")
     return fsdp is not None and isinstance(part, fsdp.FSDPModule)

@@ -15,14 +15,19 @@ METADATA = "__metadata__"
 
 
 def weights_of(
-    model: Any, ranks: Ranks | None = None, adapters: Mapping[str, Any] | None = None
+    model: Any,
+    ranks: Ranks | None = None,
+    adapters: Mapping[str, Any] | None = None,
+    *,
+    whole: bool = False,
 ) -> Weights:
     """The tensors of a torch module, of a PeftModel's adapter, or of a mapping of numpy arrays.
 
     ranks: the ranks that share the model, if there are several ranks. adapters: how LoRA adapters
-    are exchanged, as in `ParticipantTask.adapters`. Raises ContractError.
+    are exchanged, as in `ParticipantTask.adapters`. whole: whether to take all tensors of a model
+    that has an adapter. Raises ContractError.
     """
-    weights = _weights_of(model, ranks)
+    weights = _weights_of(model, ranks, whole)
     if all(spec.kind == "integer" for spec in weights.schema.tensors):
         there = "holds only integers" if weights.schema.tensors else "has no tensors to exchange"
         raise ContractError(
@@ -38,7 +43,7 @@ def weights_of(
     return adapting(weights, adapters)
 
 
-def _weights_of(model: Any, ranks: Ranks | None) -> Weights:
+def _weights_of(model: Any, ranks: Ranks | None, whole: bool) -> Weights:
     if isinstance(model, Mapping):
         return ArrayWeights(model)
     if hasattr(model, "named_parameters"):
@@ -46,7 +51,7 @@ def _weights_of(model: Any, ranks: Ranks | None) -> Weights:
         from fedtrain.models.peftmodel import PeftWeights, peft_model
 
         adapted = peft_model(model)
-        if adapted is not None:
+        if adapted is not None and not whole:
             return PeftWeights(adapted, ranks)
         return ModuleWeights(model, ranks)
     kind = type(model).__name__

@@ -20,13 +20,32 @@ _WRAPPERS = ("module", "_orig_mod")
 """Attributes of DDP and torch.compile that hold the model that they wrap."""
 
 
+class AddedAdapter(nn.Module):
+    """A model of Transformers after `add_adapter` or `load_adapter`, laid out like a PeftModel.
+
+    Its tensors thereby get the prefix `base_model.model.`, which `save_pretrained` gives them, too.
+    """
+
+    def __init__(self, model: Any) -> None:
+        super().__init__()
+        self.base_model = nn.ModuleDict({"model": model})
+        self.peft_config = model.peft_config
+        active = model.active_adapters()
+        self.active_adapter = active[0] if len(active) == 1 else active
+
+    def get_base_model(self) -> nn.Module:
+        return self.base_model["model"]
+
+
 def peft_model(model: Any) -> Any:
-    """The PeftModel in `model`, which may be wrapped, or None if `model` contains no PeftModel."""
+    """The PeftModel or `AddedAdapter` for `model`, which may be wrapped; None for other models."""
     # Do not import peft here: a script that has a PeftModel has already imported peft.
     peft = sys.modules.get("peft")
     while peft is not None and isinstance(model, nn.Module):
         if isinstance(model, peft.PeftModel):
             return model
+        if vars(model).get("_hf_peft_config_loaded"):
+            return AddedAdapter(model)
         inner = (getattr(model, name, None) for name in _WRAPPERS)
         model = next((one for one in inner if isinstance(one, nn.Module)), None)
     return None

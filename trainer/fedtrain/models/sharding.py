@@ -177,6 +177,38 @@ def local_of(tensor: Any) -> Tensor:
     return local
 
 
+def read_held(tensor: Any, positions: Array) -> Array:
+    """The values at `positions` of the flattened tensor in fp32; NaN where other ranks hold them.
+
+    Collective for a DTensor with other placements than `Shard` and `Replicate`, which is gathered.
+    """
+    values = np.full(positions.size, np.nan, np.float32)
+    if not positions.size:
+        return values
+    shape = tuple(tensor.shape) or (1,)
+    begins, lengths = [0] * len(shape), list(shape)
+    if is_sharded(tensor):
+        from torch.distributed.tensor import Shard
+
+        mesh, placements = tensor.device_mesh, tensor.placements
+        if mesh.get_coordinate() is None:
+            return values
+        if all(one.is_replicate() or type(one) is Shard for one in placements):
+            for place, size, one in zip(mesh.get_coordinate(), mesh.shape, placements, strict=True):
+                if one.is_shard():
+                    first, last = _share(lengths[one.dim], size, place)
+                    begins[one.dim], lengths[one.dim] = begins[one.dim] + first, last - first
+            tensor = tensor.to_local()
+        else:
+            tensor = tensor.full_tensor()
+    index = np.stack(np.unravel_index(positions, shape), axis=1) - begins
+    here = ((index >= 0) & (index < lengths)).all(axis=1)
+    if here.any():
+        local = torch.from_numpy(index[here]).to(tensor.device)
+        values[here] = _numpy(tensor.reshape(lengths)[local.unbind(dim=1)].float())
+    return values
+
+
 def placed(tensor: Any) -> tuple[Any, tuple[bool, ...]]:
     """A DTensor's mesh, and whether the tensor is sharded over each dimension of the mesh."""
     return tensor.device_mesh, tuple(not one.is_replicate() for one in tensor.placements)

@@ -6,6 +6,7 @@
 `round`         defines `Round`, the object `rnd` in the loop of a training script.
 `store`         reads the global model from the exchange volume, and publishes updates there.
 `globalmodel`   reads the global model, and compares its digest with the digest in the task.
+`frozenbase`    checks that an adapter's base model is the same everywhere, and stays frozen.
 `submission`    checks the samples and metrics that a script submits.
 `texts`         checks that the export will have the tokenizer that the script trains with.
 `seeds`         derives the random seed of each rank.

@@ -29,9 +29,9 @@ from fedtrain.steps.proximal import Proximal
 class Personal:
     """The script's personal model, and the optimizer that trains it (None for arrays)."""
 
-    def __init__(self, model: Any, optimizer: Any) -> None:
+    def __init__(self, model: Any, optimizer: Any, *, whole: bool = False) -> None:
         self.model = model
-        self.weights: Weights = weights_of(model)
+        self.weights: Weights = weights_of(model, whole=whole)
         self._optimizer = optimizer
         self._arrays = isinstance(model, Mapping)
         self._kept = KeptOptimizer(model, optimizer, SingleRank())

@@ -47,8 +47,9 @@ def rounds(
     """Yield each round that this process trains; load, evaluate and publish as the task says.
 
     model: a torch module (plain, wrapped in DDP or torch.compile, or sharded by fully_shard), or a
-    mapping of names to numpy arrays, which are changed in place. If the model is a PeftModel, only
-    its adapter is exchanged. optimizer: the torch optimizer. Each round resets the optimizer's
+    mapping of names to numpy arrays, which are changed in place. If the model has an adapter
+    from `get_peft_model` or `add_adapter`, only that is exchanged, and the rest must stay frozen.
+    optimizer: the torch optimizer. Each round resets the optimizer's
     state, or continues it if `spec.optimizerState` is Keep. Hooks in the optimizer's steps add the
     strategy's terms to the gradients, see `Round.attach`. evaluate: a function that takes the model
     and returns metrics by name, and as "samples" the number of evaluated samples. files: texts by
@@ -76,6 +77,7 @@ def rounds(
     work, kept = Work(root, first, ranks), KeptOptimizer(model, optimizer, ranks)
     home: Home | None = None
     beginning: Any = None
+    frozen = None
     for task in work.tasks():
         store = Store(root=root, task=task)
         receipt = ranks.tell(store.published())  # all ranks use the receipt that rank 0 has read
@@ -84,12 +86,19 @@ def rounds(
             work.done(task, receipt)
             continue
         if home is None:
+            adapted, whole = _find_adapter(model, store, ranks)
             home = Home(
-                whole=weights_of(model, ranks, task.adapters),
+                whole=weights_of(model, ranks, task.adapters, whole=whole),
                 include=task.include,
                 exclude=task.exclude,
-                personal=None if personal is None else Personal(personal, personal_optimizer),
+                personal=None
+                if personal is None
+                else Personal(personal, personal_optimizer, whole=whole),
             )
+            if adapted is not None:
+                from fedtrain.participant.frozenbase import FrozenBase
+
+                frozen = FrozenBase(adapted, home.whole, ranks)
             if ranks.rank == 0:
                 for name, why in home.whole.left_out.items():
                     say(f"buffer {name!r} {why}: it is not exchanged")
@@ -108,10 +117,26 @@ def rounds(
             optimizer=optimizer,
             kept=kept,
             beginning=beginning,
+            frozen=frozen,
             files=files,
             done=work.done,
         )
         yield from session.carried_out(evaluate)
+
+
+def _find_adapter(model: Any, store: Store, ranks: Meeting) -> tuple[Any, bool]:
+    """The PeftModel whose adapter is exchanged, or None; and whether an adapter is passed over.
+
+    Version 0.1.0 exchanged the whole model after `add_adapter`, and its trainings continue to.
+    """
+    if not hasattr(model, "named_parameters"):
+        return None, False
+    from fedtrain.models.peftmodel import AddedAdapter, peft_model
+
+    adapted = peft_model(model)
+    if isinstance(adapted, AddedAdapter) and ranks.act(store.holds_base_layers):
+        return None, True
+    return adapted, False
 
 
 def _plain(

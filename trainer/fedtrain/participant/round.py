@@ -58,6 +58,7 @@ class Round:
     _submit: Callable[[Submission | FedtrainError], None] = field(repr=False)
     _correction: Correction = field(repr=False, default_factory=NoCorrection)
     _private: "PrivateRound | None" = field(repr=False, default=None)
+    _resumed: Callable[[], None] | None = field(repr=False, default=None)
     _entered: float = field(repr=False, default_factory=time.monotonic)
 
     def submit(
@@ -195,7 +196,10 @@ class Round:
             if not self._private.wrapped:
                 raise ContractError("ResumedTooEarly", "call rnd.private before rnd.resume")
             parts[PRIVATE] = self._private
-        return self._midround.resume(every, parts)
+        progress = self._midround.resume(every, parts)
+        if self._resumed is not None:
+            self._resumed()
+        return progress
 
     def step(self, **progress: Any) -> None:
         """Report an optimizer step; call `step` after each optimizer step, on all ranks.

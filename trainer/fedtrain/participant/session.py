@@ -30,6 +30,7 @@ from fedtrain.steps.proximal import UNUSED, Proximal
 from fedtrain.supervisor import outcome
 
 if TYPE_CHECKING:
+    from fedtrain.participant.frozenbase import FrozenBase
     from fedtrain.privacy.private import PrivateRound
 
 Evaluate = Callable[[Any], Mapping[str, Any]]
@@ -53,6 +54,8 @@ class Session:
     kept: KeptOptimizer
     beginning: Restorable | None = None
     """The model's state at the start of `rounds`, or None if the model is a mapping of arrays."""
+    frozen: "FrozenBase | None" = None
+    """The base model, if only an adapter is exchanged."""
     done: Callable[[ParticipantTask, str], None]
     """A function that gets each receipt as soon as it is published, while the script still runs."""
     optimizer: Any = None
@@ -81,10 +84,11 @@ class Session:
         self.together(lambda: check_limit(task))
         base = self.together(self.store.check_base_model)
         if task.role is Role.INIT:
-            self.publish(lambda: self.store.publish_untrained(self.weights, self.files, base))
+            self._publish_untrained(base)
             return
         self._put_back()
         self._load()
+        self._compare_frozen(has_digest=base is not None)
         self.kept.reset()
         self.secret = self.together(self.store.secret)
         rank = self.ranks.rank
@@ -96,9 +100,32 @@ class Session:
         else:
             yield from self.train()
 
+    def _publish_untrained(self, base: str | None) -> None:
+        if self.frozen is not None:
+            self.frozen.check_exportable()
+        fingerprint = None if self.frozen is None else self.frozen.fingerprint
+        self.publish(
+            lambda: self.store.publish_untrained(self.weights, self.files, base, fingerprint)
+        )
+
+    def _compare_frozen(self, *, has_digest: bool) -> None:
+        """Compare the base model with the one that the initial adapter was made for."""
+        if self.frozen is None:
+            return
+        expected = self.together(self.store.read_fingerprint)
+        if expected is not None:
+            self.frozen.compare(expected)
+        elif not has_digest and self.ranks.rank == 0:
+            say(
+                "the frozen base model is unchecked, because the initial adapter has no "
+                "fingerprint of it; set spec.model.base to compare its files"
+            )
+
     def _put_back(self) -> None:
         if self.beginning is not None:
             self.beginning.put_back()
+        if self.frozen is not None:
+            self.frozen.restore_buffers()
 
     def _load(self) -> None:
         """Load the global model, and the tensors that belong to this participant alone."""
@@ -157,11 +184,14 @@ class Session:
             _submit=submit,
             _correction=correction,
             _private=self.private,
+            _resumed=None if self.frozen is None else self.frozen.note_resume,
         )
 
     def _entered(self, rnd: Round) -> Iterator[Round]:
         """Yield the round, check that the script submits, and remove the optimizers' hooks."""
         try:
+            if self.frozen is not None:
+                self.frozen.begin_round()
             yield rnd
             if not self.submitted:
                 rnd._submit(_no_submit())
@@ -207,14 +237,17 @@ class Session:
     def _agreed(self, told: Submission | FedtrainError) -> Submission:
         """Compare the submissions of all ranks, and return the submission of rank 0.
 
-        Raises ContractError if the script submits twice.
+        Raises ContractError if the script submits twice, or has trained outside its adapter.
         """
         if self.submitted:
             raise submitted_twice()
         self.submitted = True
         told_by_all = self.ranks.gather(told)
         sync_steps.agree(told_by_all)
-        return agree(told_by_all, self.ranks.rank, private=self.private is not None)
+        submission = agree(told_by_all, self.ranks.rank, private=self.private is not None)
+        if self.frozen is not None:
+            self.frozen.check_unchanged()
+        return submission
 
     def _begin_again(self) -> None:
         """Return to the start of the round, after a snapshot turned out to be unusable."""
@@ -275,6 +308,8 @@ class Session:
 
         def submit(told: Submission | FedtrainError) -> None:
             submission = self._agreed(told)
+            if self.frozen is not None:
+                self.frozen.restore_buffers()
             after, samples = self._measured(evaluate)
             final = replace(submission, metrics=after, samples=samples)
             receipt = self.together(lambda: self._publish_personal(final, before))

@@ -34,13 +34,15 @@ from fedtrain.contract import (
 from fedtrain.errors import ContractError, DataError, ExchangeError, TryAgain, is_disk_full
 from fedtrain.files import adapterbase, basemodel, codecs, modeltexts, pagecache, publication
 from fedtrain.files.digest import algorithm_of
+from fedtrain.files.fingerprint import Fingerprint, add_to_schema, read_from_schema
 from fedtrain.files.layout import Array
 from fedtrain.files.manifest import Manifest
 from fedtrain.files.pairs import CONFIG_FILE, unscaled_config
 from fedtrain.files.schema import Schema, TensorSpec
+from fedtrain.files.tensorfile import read_text
 from fedtrain.identity.statements import digest_task
 from fedtrain.log import say
-from fedtrain.models.adapters import check_frozen
+from fedtrain.models.adapters import check_frozen, has_base_layers
 from fedtrain.models.prefixes import named_as
 from fedtrain.models.weights import Weights, runs
 from fedtrain.participant.globalmodel import Base, check_schema, opened
@@ -135,13 +137,23 @@ class Store:
         weights: Weights,
         files: Mapping[str, str] | None = None,
         base_model: str | None = None,
+        fingerprint: Fingerprint | None = None,
     ) -> str:
         """Publish the untrained model as a global model, and return the published manifest.
 
         files: texts that are published with the model. base_model: digest of the frozen base model.
-        Raises ContractError (BadFiles).
+        fingerprint: that of its tensors. Raises ContractError (BadFiles, AdapterUnsupported).
         """
         schema, files = weights.schema, self._files(files or {})
+        if has_base_layers(schema) and files.keys() & {"config.json", CONFIG_FILE}:
+            raise ContractError(
+                "AdapterUnsupported",
+                "the model has PEFT's layers inside, so from_pretrained could not open its export; "
+                "make the adapter with get_peft_model, and train the model that it returns",
+            )
+        text = schema.to_json()
+        if fingerprint is not None:
+            text = add_to_schema(text, fingerprint)
         with _told_as_ours(), SharedPublication(self.ranks, self.output, MANIFEST_FILE) as new:
             path, marks = new.path / MODEL_FILE, {"format": "pt"}
             algorithm = algorithm_of(os.environ.get(DIGESTS_ENV, ""))
@@ -160,7 +172,7 @@ class Store:
                 files=modeltexts.digests(files),
                 base_model=base_model,
             )
-            return new.commit(manifest.to_json(), {SCHEMA_FILE: schema.to_json(), **files})
+            return new.commit(manifest.to_json(), {SCHEMA_FILE: text, **files})
 
     def manifest(self) -> Manifest | None:
         """Manifest of the task's global model, or None if fedtrain did not publish the model.
@@ -181,6 +193,23 @@ class Store:
         """
         manifest = self.manifest() if self.task.model is not None else None
         return basemodel.check(self.task.base, manifest.base_model if manifest else None)
+
+    def read_fingerprint(self) -> Fingerprint | None:
+        """The fingerprint of the base model that the initial adapter was made for, or None.
+
+        Raises TryAgain (BaseUnreadable).
+        """
+        try:
+            return read_from_schema(read_text(self.root / self._model.path / SCHEMA_FILE))
+        except (OSError, ValueError) as error:
+            raise TryAgain("BaseUnreadable", f"{self._model.path}: {error}") from error
+
+    def holds_base_layers(self) -> bool:
+        """Whether the task has a global model with an adapter's base layers. Raises TryAgain."""
+        if self.task.model is None:
+            return False
+        with self.base(hashed=False) as base:
+            return has_base_layers(base.schema)
 
     def memory(self) -> Memory:
         """The files that this participant saved with its last accepted update.
