@@ -2092,17 +2092,35 @@ spec:
                     description: 'Path of the initial model on the claim: a safetensors file, the
                       index file of a sharded checkpoint, or a folder with either.'
                   base:
-                    description: The frozen model under the adapters of all participants.
+                    description: The pretrained model that all participants load. Without claimName,
+                      it implies init.
                     properties:
+                      hub:
+                        example: HuggingFaceTB/SmolLM2-135M-Instruct
+                        maxLength: 193
+                        pattern: ^([A-Za-z0-9_][-A-Za-z0-9_.]*/)?[A-Za-z0-9_][-A-Za-z0-9_.]*$
+                        title: name of a model
+                        type: string
+                        description: Name of the model on the Hugging Face Hub. `fedtrain run` fetches
+                          its safetensors, config and tokenizer, and records the commit in status.base.
+                          Clusters and sites need claimName instead.
+                      revision:
+                        example: main
+                        maxLength: 253
+                        pattern: ^[A-Za-z0-9_][-A-Za-z0-9_.+]*(/[A-Za-z0-9_][-A-Za-z0-9_.+]*)*$
+                        title: branch, tag or commit
+                        type: string
+                        description: 'Branch, tag or commit of `hub`. Default: main when the training
+                          starts.'
                       claimName:
-                        description: Name of the PersistentVolumeClaim with the base model, in the
-                          namespace of the training.
                         example: hospital-a-data
                         maxLength: 253
                         minLength: 1
                         pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
                         title: name of a Kubernetes object
                         type: string
+                        description: Name of the PersistentVolumeClaim with the base model, in the
+                          namespace of the training.
                       path:
                         example: models/base.safetensors
                         maxLength: 1024
@@ -2111,7 +2129,7 @@ spec:
                         title: relative path without . and ..
                         type: string
                         description: 'Folder of the base model on the claim `claimName`. Default:
-                          the base model is in the root folder of its claim.'
+                          the claim''s root folder.'
                       digest:
                         example: sha256:<64 hex digits>
                         maxLength: 71
@@ -2121,15 +2139,20 @@ spec:
                         description: 'Digest that the base model''s files must have at every participant.
                           Default: the digest of the first participant''s base model when the training
                           begins.'
-                    required:
-                    - claimName
                     type: object
+                    x-kubernetes-validations:
+                    - message: give either hub or claimName
+                      rule: has(self.hub) != has(self.claimName)
+                    - message: path is a folder of a claim; remove it, or use claimName
+                      rule: has(self.claimName) || !has(self.path)
+                    - message: revision belongs to hub; remove it, or use hub
+                      rule: has(self.hub) || !has(self.revision)
                 type: object
                 x-kubernetes-validations:
                 - message: claimName and path go together; give both or neither
                   rule: has(self.claimName) == has(self.path)
                 - message: give either init, or claimName and path
-                  rule: has(self.init) != has(self.claimName)
+                  rule: 'has(self.claimName) ? !has(self.init) : has(self.init) || has(self.base)'
                 default:
                   init: {}
               parameters:
@@ -3366,6 +3389,30 @@ spec:
                 required:
                 - round
                 - path
+                - digest
+                type: object
+              base:
+                description: Commit and digest of the base model, if spec.model.base.hub is set.
+                properties:
+                  hub:
+                    description: Name of the model on the Hugging Face Hub.
+                    maxLength: 253
+                    title: text
+                    type: string
+                  commit:
+                    description: The commit that was fetched, which the training keeps even if the
+                      branch moves on.
+                    maxLength: 253
+                    title: text
+                    type: string
+                  digest:
+                    description: Digest of the fetched files.
+                    maxLength: 253
+                    title: text
+                    type: string
+                required:
+                - hub
+                - commit
                 - digest
                 type: object
               folders:

@@ -115,6 +115,21 @@ OF_ADAPTERS = (
         ),
     ),
     Mistake(
+        "a base model from two places",
+        a_base(hub="gpt2"),
+        ("spec.model.base: give either hub or claimName",),
+    ),
+    Mistake(
+        "a revision of a claim",
+        a_base(revision="main"),
+        ("spec.model.base: revision belongs to hub; remove it, or use hub",),
+    ),
+    Mistake(
+        "a folder of a model on the hub",
+        {"model": {"base": {"hub": "gpt2", "path": "onnx"}}},
+        ("spec.model.base: path is a folder of a claim; remove it, or use claimName",),
+    ),
+    Mistake(
         "a digest of another kind",
         a_base(digest="md5:1"),
         (

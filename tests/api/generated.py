@@ -27,6 +27,8 @@ TEXTS: dict[str, tuple[str, ...]] = {
     "duration": ("1h30m", "90s", "0s", "99999h", "5m"),
     "key": ("token", ".x", "a" * 253),
     "name of an environment variable": ("NCCL_DEBUG", "_", "a.b-c", "A" * 128),
+    "name of a model": ("gpt2", "HuggingFaceTB/SmolLM2-135M-Instruct", "a.b/c_d"),
+    "branch, tag or commit": ("main", "refs/pr/1", "v1.0", "0" * 40),
     "digest": (f"sha256:{'0' * 64}",),
     "name of a queue": ("team-a", "0", "x" * 63),
     "name of an experiment": ("digits", "Digits 2.0_a-b", "x" * 100),

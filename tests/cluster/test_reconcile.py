@@ -328,6 +328,17 @@ async def test_a_training_that_changed_since_it_was_read_gets_no_write(stage, mo
     assert not await stage.jobs()
 
 
+async def test_a_base_model_from_the_hub_blocks_and_starts_no_pod(stage):
+    training = a_training()
+    training["spec"]["model"] = {"base": {"hub": "org/tiny"}}
+    await stage.apply(training)
+    await stage.settle()
+    status = await stage.status()
+    assert (status["phase"], status["reason"]) == ("Blocked", "InvalidSpec")
+    assert status["message"].startswith("spec.model.base.hub: ")
+    assert not await stage.jobs()
+
+
 async def test_a_spec_of_a_newer_version_blocks_with_the_field_and_a_remedy(stage, monkeypatch):
     await stage.apply(a_training())
     await stage.settle()

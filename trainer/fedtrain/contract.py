@@ -26,6 +26,7 @@ process also writes its results to the exchange volume.
 import dataclasses
 import enum
 import errno
+import hashlib
 import json
 import re
 from collections.abc import Container, Iterable, Mapping
@@ -51,6 +52,12 @@ chooses. If it is not set, the ledger is in FEDTRAIN_SCRATCH.
 
 BASE_ENV = "FEDTRAIN_BASE"
 """Path of the read-only folder with the frozen base model; set if `spec.model.base` is set."""
+
+BASE_NAME_ENV = "FEDTRAIN_BASE_NAME"
+"""Name of the base model on the Hugging Face Hub; set if `spec.model.base.hub` is set."""
+
+BASE_REVISION_ENV = "FEDTRAIN_BASE_REVISION"
+"""Commit of the base model on the Hugging Face Hub; set if `spec.model.base.hub` is set."""
 
 DATA_CLAIM_ENV = "FEDTRAIN_DATA"
 """Folder of the participant's data claim, which `fedtrain.data_dir()` returns. Not set without a
@@ -665,6 +672,12 @@ def parted_digest(digest: str) -> tuple[str, str | None]:
     """Split a result of `joined_digest` into (the model's digest, the state's digest or None)."""
     model, plus, state = digest.partition("+")
     return model, state if plus else None
+
+
+def base_digest(files: Mapping[str, str]) -> str:
+    """The digest of a base model, from the path and the sha256 of each of its files."""
+    lines = (json.dumps(file, separators=(",", ":")) + "\n" for file in sorted(files.items()))
+    return f"sha256:{hashlib.sha256(''.join(lines).encode()).hexdigest()}"
 
 
 def weight_of(samples: int, by: str, maximum: int | None) -> int:

@@ -59,9 +59,70 @@ class BaseCopy(Model):
         return f"{contract.BASE_MOUNT}/{self.path or ''}".rstrip("/")
 
 
-class BaseModel(BaseCopy):
-    """The frozen model under the adapters, with its tokenizer. Every participant mounts the base
-    model read-only; the base model is never on the exchange volume."""
+HubName = Annotated[
+    str,
+    Field(
+        pattern="^([A-Za-z0-9_][-A-Za-z0-9_.]*/)?[A-Za-z0-9_][-A-Za-z0-9_.]*$",
+        max_length=193,
+        title="name of a model",
+        json_schema_extra={"example": "HuggingFaceTB/SmolLM2-135M-Instruct"},
+    ),
+]
+Revision = Annotated[
+    str,
+    Field(
+        pattern="^[A-Za-z0-9_][-A-Za-z0-9_.+]*(/[A-Za-z0-9_][-A-Za-z0-9_.+]*)*$",
+        max_length=253,
+        title="branch, tag or commit",
+        json_schema_extra={"example": "main"},
+    ),
+]
+
+HUB_NOT_ON_CLUSTERS = (
+    "spec.model.base.hub: only `fedtrain run` can fetch a model; for a cluster, copy it to a "
+    "PersistentVolumeClaim and give claimName instead of hub"
+)
+HUB_NOT_AT_SITES = (
+    "spec.model.base.hub: a fetched model is not sent to sites; give claimName instead of hub and "
+    "its folder with --claim, and let each site name its copy in its consent (give.baseFolder, or "
+    "give.base on a cluster)"
+)
+
+
+class BaseModel(Model):
+    """The pretrained model that scripts load from fedtrain.base_model(), with its tokenizer. Give
+    its name on the Hugging Face Hub, or a claim that every participant mounts read-only."""
+
+    rules = (
+        Rule(
+            cel="has(self.hub) != has(self.claimName)",
+            holds=lambda base: (base.hub is None) != (base.claim_name is None),
+            says="give either hub or claimName",
+        ),
+        Rule(
+            cel="has(self.claimName) || !has(self.path)",
+            holds=lambda base: base.claim_name is not None or base.path is None,
+            says="path is a folder of a claim; remove it, or use claimName",
+        ),
+        Rule(
+            cel="has(self.hub) || !has(self.revision)",
+            holds=lambda base: base.hub is not None or base.revision is None,
+            says="revision belongs to hub; remove it, or use hub",
+        ),
+    )
+
+    hub: HubName | None = None
+    """Name of the model on the Hugging Face Hub. `fedtrain run` fetches its safetensors, config and
+    tokenizer, and records the commit in status.base. Clusters and sites need claimName instead."""
+
+    revision: Revision | None = None
+    """Branch, tag or commit of `hub`. Default: main when the training starts."""
+
+    claim_name: ObjectName | None = None
+    """Name of the PersistentVolumeClaim with the base model, in the namespace of the training."""
+
+    path: RelativePath | None = None
+    """Folder of the base model on the claim `claimName`. Default: the claim's root folder."""
 
     digest: (
         Annotated[
@@ -77,6 +138,13 @@ class BaseModel(BaseCopy):
     ) = None
     """Digest that the base model's files must have at every participant. Default: the digest of the
     first participant's base model when the training begins."""
+
+    @property
+    def claim(self) -> BaseCopy | None:
+        """The claim and folder with the model, or None if it comes from the hub."""
+        if self.claim_name is None:
+            return None
+        return BaseCopy(claim_name=self.claim_name, path=self.path)
 
 
 def _product(field: str, cel: str, holds: Any, says: str, value: Any = None) -> Rule:

@@ -99,6 +99,19 @@ class Personalized(StatusModel):
     """The participant whose fine-tuned model has the best value of the metric."""
 
 
+class FetchedModel(StatusModel):
+    """The base model that was fetched for spec.model.base.hub."""
+
+    hub: Short
+    """Name of the model on the Hugging Face Hub."""
+
+    commit: Short
+    """The commit that was fetched, which the training keeps even if the branch moves on."""
+
+    digest: Short
+    """Digest of the fetched files."""
+
+
 Phase = Literal[
     "Pending",
     "Initialising",
@@ -158,6 +171,9 @@ class TrainingStatus(StatusModel):
 
     global_model: GlobalModel | None = None
     """The last published global model, which is the result so far."""
+
+    base: FetchedModel | None = None
+    """Commit and digest of the base model, if spec.model.base.hub is set."""
 
     folders: Short = ""
     """Digest of the names of the participants that have a folder on the exchange volume."""

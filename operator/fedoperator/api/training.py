@@ -229,8 +229,12 @@ class InitialModel(Model):
             says="claimName and path go together; give both or neither",
         ),
         Rule(
-            cel="has(self.init) != has(self.claimName)",
-            holds=lambda model: (model.init is None) != (model.claim_name is None),
+            cel="has(self.claimName) ? !has(self.init) : has(self.init) || has(self.base)",
+            holds=lambda model: (
+                model.init is None
+                if model.claim_name is not None
+                else model.init is not None or model.base is not None
+            ),
             says="give either init, or claimName and path",
         ),
     )
@@ -245,7 +249,12 @@ class InitialModel(Model):
     checkpoint, or a folder with either."""
 
     base: BaseModel | None = None
-    """The frozen model under the adapters of all participants."""
+    """The pretrained model that all participants load. Without claimName, it implies init."""
+
+    @property
+    def hub(self) -> str | None:
+        """The base model's name on the Hugging Face Hub, if it comes from there."""
+        return self.base.hub if self.base else None
 
 
 Pattern = Annotated[str, Field(min_length=1, max_length=253, title="pattern of names")]
@@ -472,8 +481,8 @@ class TrainingSpec(Model):
         return copied
 
     def base_of(self, participant: Participant) -> BaseCopy | None:
-        """The claim and folder from which the participant reads the base model."""
-        return participant.base or self.model.base
+        """The claim and folder from which the participant reads the base model, if any."""
+        return participant.base or (self.model.base.claim if self.model.base else None)
 
     @property
     def budget(self) -> Budget | None:

@@ -17,6 +17,7 @@ from datetime import UTC, datetime, timedelta
 
 from fedoperator import errors
 from fedoperator.api import admission
+from fedoperator.api.adapters import HUB_NOT_ON_CLUSTERS
 from fedoperator.api.base import Condition, timestamp
 from fedoperator.api.round import Record, record_name, round_of
 from fedoperator.api.status import TrainingStatus
@@ -337,7 +338,10 @@ def _parsed(read: Object) -> Training:
         found = [str(problem) for problem in admission.problems(None, read)]
         if found:
             raise ValueError("; ".join(found))
-    return Training.from_object(read)
+    training = Training.from_object(read)
+    if training.spec.model.hub is not None:
+        raise ValueError(HUB_NOT_ON_CLUSTERS)
+    return training
 
 
 def _waited_for(records: Sequence[Record]) -> Iterator[Identity]:

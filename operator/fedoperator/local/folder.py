@@ -5,6 +5,7 @@
 `rounds/<name>.yaml` has a FederatedRound.
 `exchange/` has the models and updates, in place of the exchange volume of a cluster.
 `scratch/<participant>/` has the files that a participant keeps between rounds, and its ledger.
+`base/` has links to the files of a base model from the Hugging Face Hub.
 `children/<workload>/` has child.json and the termination messages of the workload's nodes.
 `logs/<workload>.log` has the output of the workload's processes.
 
@@ -57,6 +58,10 @@ class Folder:
     @property
     def children(self) -> Path:
         return self.root / "children"
+
+    def base(self, participant: str | None = None) -> Path:
+        """The links to the fetched base model, or to a participant's own copy of it."""
+        return self.root / "base" / ("hub" if participant is None else f"copy-{participant}")
 
     def scratch(self, participant: str) -> Path:
         return self.root / "scratch" / participant

@@ -91,9 +91,7 @@ class Machine:
             if workload.ledger is not None:
                 environment[contract.LEDGER_ENV] = str(self.folder.root / workload.ledger)
         self._give_data(workload, environment)
-        if workload.base is not None:
-            folder = self.claims[workload.base.claim_name] / (workload.base.path or "")
-            environment[contract.BASE_ENV] = str(folder)
+        environment |= self._locate_base(workload)
         if workload.secret is not None:
             environment[contract.IDENTITY_ENV] = str(self.secrets[workload.secret])
         return [
@@ -162,6 +160,20 @@ class Machine:
             options = " ".join(f"--claim {claim}=FOLDER" for claim in missing)
             yield f"data claims without a folder; if your script calls data_dir(), add {options}"
         yield from scratch.remarks(self.folder, spec, self.claims)
+
+    def _locate_base(self, workload: Workload) -> dict[str, str]:
+        """The variables that tell a script where its base model is, and where it came from."""
+        copy, fetched = workload.base, workload.training.status.base
+        if fetched is not None and workload.trainer is not None:
+            owner = None if copy is None else workload.identity.participant
+            return {
+                contract.BASE_ENV: str(self.folder.base(owner)),
+                contract.BASE_NAME_ENV: fetched.hub,
+                contract.BASE_REVISION_ENV: fetched.commit,
+            }
+        if copy is None:
+            return {}
+        return {contract.BASE_ENV: str(self.claims[copy.claim_name] / (copy.path or ""))}
 
     def _give_data(self, workload: Workload, environment: dict[str, str]) -> None:
         """Replace the mount path of the workload's data claim by its folder on this machine."""
@@ -252,8 +264,9 @@ def _models(spec: TrainingSpec) -> Iterator[tuple[str, str]]:
     """(field, claim) of each model that a training reads from a claim."""
     if spec.model.claim_name is not None:
         yield "model.claimName", spec.model.claim_name
-    if spec.model.base is not None and any(p.base is None for p in spec.participants):
-        yield "model.base.claimName", spec.model.base.claim_name
+    shared = spec.model.base.claim_name if spec.model.base else None
+    if shared is not None and any(p.base is None for p in spec.parties):
+        yield "model.base.claimName", shared
     for index, participant in enumerate(spec.participants):
         if participant.base is not None:
             yield f"participants[{index}].base.claimName", participant.base.claim_name

@@ -12,7 +12,7 @@ from typing import Any
 
 from fedoperator.api.round import Record, record_name
 from fedoperator.api.training import Training
-from fedoperator.local import applied, remote, report
+from fedoperator.local import applied, basemodel, remote, report
 from fedoperator.local.children import Children
 from fedoperator.local.folder import Folder, Refused
 from fedoperator.local.gateway import GatewayAddress, GatewayProcess
@@ -79,6 +79,8 @@ def run(options: Options) -> int:
         gateway = None
         if options.gateway is not None:
             gateway = GatewayProcess(folder, options.gateway, keys)
+        if training.spec.model.hub is not None and not training.status.terminal:
+            training = _with_base_model(training, folder, options)
         folder.write_training(training)
         children = Children(folder, machine, options.jobs or os.cpu_count() or 1, gateway)
         children.resume()
@@ -96,6 +98,15 @@ def run(options: Options) -> int:
                 children.stop(hurry=lambda: len(signals.told) > 1)
                 telling.close()
                 tracking.end(hurry=lambda: bool(signals.told))
+
+
+def _with_base_model(training: Training, folder: Folder, options: Options) -> Training:
+    """Fetch the base model, and return the training with its commit and digest in the status.
+    They are saved with the first status, from which on spec.model is fixed."""
+    say = report.RunOutput(quiet=options.quiet).say
+    base = basemodel.provide(training, folder, options.claims, quiet=options.quiet)
+    say(f"base model {base.hub} at commit {base.commit}")
+    return training.model_copy(update={"status": training.status.model_copy(update={"base": base})})
 
 
 class Shell:

@@ -15,7 +15,7 @@ import os
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-from fedtrain.contract import BASE_ENV, SCRATCH_ENV
+from fedtrain.contract import BASE_ENV, SCRATCH_ENV, base_digest
 from fedtrain.errors import ContractError, DataError
 from fedtrain.files import lfs
 
@@ -78,20 +78,18 @@ def digest(folder: Path, scratch: Path | None = None) -> str:
     """
     known = {} if scratch is None else _remembered(scratch)
     hashes: dict[str, tuple[list[int], str]] = {}
-    whole = hashlib.sha256()
     for name, path in _files(folder):
         status = path.stat()
         key = [status.st_size, status.st_mtime_ns, status.st_ino]
         before = known.get(name)
         sha256 = before[1] if before is not None and before[0] == key else _sha256(path)
         hashes[name] = key, sha256
-        whole.update(json.dumps([name, sha256], separators=(",", ":")).encode() + b"\n")
     if not hashes:
         sentence = f"{folder} holds no files; set model.base.path to a folder of the claim"
         raise DataError("BaseModelMissing", sentence)
     if scratch is not None and hashes != known:
         _remember(scratch, hashes)
-    return f"sha256:{whole.hexdigest()}"
+    return base_digest({name: sha256 for name, (_, sha256) in hashes.items()})
 
 
 def _files(folder: Path) -> Iterator[tuple[str, Path]]:
