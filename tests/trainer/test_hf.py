@@ -205,7 +205,7 @@ def test_one_process_for_all_rounds_and_one_for_each_hand_in_the_same(
         north.perform(mode, north.trainer(**options), task)[0] for task in north.tasks(1, 3, 4)
     ]
     together = north.tasks(1, 3, 4, attempt=2)
-    monkeypatch.setattr(hf, "rounds", north.live_through(*together))
+    monkeypatch.setattr(hf.trainer, "rounds", north.live_through(*together))
     trainer = north.trainer(**options)
     mode(trainer)
     for (update, receipt), task in zip(apart, together, strict=True):
@@ -245,6 +245,53 @@ def test_weight_by_tokens_counts_those_of_the_round(
         assert receipt.samples == 6 * 4 * 5
 
 
+@BOTH
+def test_a_sampler_that_is_seeded_by_the_arguments_draws_other_records_in_each_round(
+    north: Participant, mode: Callable[[Any], None]
+) -> None:
+    trainer = north.trainer(max_steps=EVERY if mode is each else WHOLE)
+    orders = []
+
+    def shuffle(*_: Any) -> list[int]:  # as the samplers of TRL's GRPOTrainer do
+        generator = torch.Generator().manual_seed(trainer.args.seed)
+        orders.append(torch.randperm(26, generator=generator).tolist())
+        return orders[-1]
+
+    trainer._get_train_sampler = shuffle
+    north.perform(mode, trainer, *north.tasks(1, 2), *north.tasks(1, attempt=2))
+    assert orders[0] != orders[1]
+    assert orders[0] == orders[2]
+
+
+@BOTH
+def test_an_evaluation_after_a_round_sees_what_it_would_in_a_new_process(
+    north: Participant, mode: Callable[[Any], None], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    evaluation = north.exchange.evaluate()
+    tasks = *north.tasks(1, unit="Tokens"), evaluation
+    monkeypatch.setattr(hf.trainer, "rounds", north.live_through(*tasks))
+    trainer = north.trainer(seed=5)
+    mode(trainer)
+    assert north.exchange.receipt(evaluation).metrics.keys() == {"loss"}
+    assert (trainer.args.seed, trainer.args.data_seed) == (5, None)
+
+
+@pytest.mark.parametrize("options", [{}, {"every": EVERY}])
+def test_a_script_can_adjust_its_trainer_to_each_round(
+    north: Participant, options: dict[str, Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tasks = [*north.tasks(1, parameters={"records": 8}), *north.tasks(3, parameters={"records": 4})]
+    monkeypatch.setattr(hf.trainer, "rounds", north.live_through(*tasks))
+    trainer = north.trainer()
+
+    def choose_records(rnd: Round) -> None:
+        trainer.train_dataset = text(rnd.parameters["records"] + rnd.number)
+
+    train = hf.train_across_rounds if options else hf.train_each_round
+    train(trainer, before_round=choose_records, **options)
+    assert [north.update(task)[1].samples for task in tasks] == [9, 7]
+
+
 class Endless(torch.utils.data.IterableDataset):  # type: ignore[type-arg]
     def __iter__(self) -> Iterator[dict[str, Any]]:
         while True:
@@ -269,7 +316,7 @@ def test_a_callback_that_stops_the_training_ends_its_round_early(
     north: Participant, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     tasks = north.tasks(1, 2)
-    monkeypatch.setattr(hf, "rounds", north.live_through(*tasks))
+    monkeypatch.setattr(hf.trainer, "rounds", north.live_through(*tasks))
     across(north.trainer(callbacks=[Enough()]))
     assert [north.update(task)[1].steps for task in tasks] == [2, 2]
 
@@ -321,7 +368,7 @@ def test_a_trainer_whose_model_the_federation_would_not_see_is_refused(north: Pa
 def test_the_trainer_is_left_as_it_was(north: Participant) -> None:
     trainer = north.trainer()
     north.perform(across, trainer, *north.tasks(1))
-    assert not any(isinstance(one, hf._Exchange) for one in trainer.callback_handler.callbacks)
+    assert not any(isinstance(one, hf.trainer._Exchange) for one in trainer.callback_handler.callbacks)
     assert trainer.accelerator._dataloaders == []
     assert len(trainer.get_train_dataloader()) == 7
 

@@ -29,23 +29,28 @@ _TOO_SHORT = (
 )
 _TIMINGS = ("runtime", "samples_per_second", "steps_per_second", "preparation_time", "epoch")
 
+BeforeRound = Callable[[Round], None]
 
-def train_each_round(trainer: Trainer, *, evaluate: Evaluate | None = None) -> None:
+
+def train_each_round(
+    trainer: Trainer, *, evaluate: Evaluate | None = None, before_round: BeforeRound | None = None
+) -> None:
     """Call `trainer.train()` once in each round and submit the result.
 
     evaluate: a function that takes the model and returns metrics, as for `rounds`; the default is
     `trainer.evaluate()` if there is an `eval_dataset`. With weight.by Samples, the participant's
     weight is the length of the trainer's `train_dataset`. If the dataset has no length, the weight
     is the number of samples that the participant trained on. With weight.by Tokens the weight is
-    the number of tokens that the participant trained on. Raises ContractError if fedtrain does not
-    support the trainer's settings.
+    the number of tokens that the participant trained on. before_round: a function that gets each
+    round before it is trained, so that it can adjust the trainer to `rnd.number` and
+    `rnd.parameters`. Raises ContractError if fedtrain does not support the trainer's settings.
     """
     given = trainer.lr_scheduler
     for rnd in _rounds(trainer, evaluate):
         if not trainer.is_fsdp_enabled:  # each train() wraps the model's forward() once more
             unwrapped = trainer.accelerator.unwrap_model(trainer.model, keep_fp32_wrapper=False)
             trainer.model = unwrapped
-        _begin(trainer, rnd)
+        _begin(trainer, rnd, before_round)
         if given is not None:  # train() makes a new scheduler unless the user passed one
             _seek(given, 0)
         # Give train() the bare model, so that it makes a new DDP in each round.
@@ -63,14 +68,20 @@ def train_each_round(trainer: Trainer, *, evaluate: Evaluate | None = None) -> N
         )
 
 
-def train_across_rounds(trainer: Trainer, *, every: int, evaluate: Evaluate | None = None) -> None:
+def train_across_rounds(
+    trainer: Trainer,
+    *,
+    every: int,
+    evaluate: Evaluate | None = None,
+    before_round: BeforeRound | None = None,
+) -> None:
     """Call `trainer.train()` once, and exchange the model after every `every` optimizer steps.
 
     `max_steps` in the trainer's arguments is the number of steps of the learning rate schedule over
     all rounds. If a callback stops the training, only the current round ends early. The trainer's
-    log counts rounds as epochs. `evaluate` and the participant's weight are the same as in
-    `train_each_round`. Raises ContractError if fedtrain does not support the trainer, if the
-    schedule is too short, or if the learning rate depends on more than the step.
+    log counts rounds as epochs. `evaluate`, `before_round` and the participant's weight are the
+    same as in `train_each_round`. Raises ContractError if fedtrain does not support the trainer, if
+    the schedule is too short, or if the learning rate depends on more than the step.
     """
     if every < 1:
         raise ContractError("BadSchedule", f"every={every} is not a number of steps; use 1 or more")
@@ -80,7 +91,7 @@ def train_across_rounds(trainer: Trainer, *, every: int, evaluate: Evaluate | No
     first = next(yielded, None)
     if first is None:  # this process has no round to train
         return
-    exchange = _Exchange(trainer, first, yielded, every)
+    exchange = _Exchange(trainer, first, yielded, every, before_round)
     own = trainer.get_train_dataloader
     trainer.add_callback(exchange)
     trainer.get_train_dataloader = lambda: _Passes(trainer, own)  # type: ignore
@@ -112,10 +123,16 @@ class _Exchange(_Steps):
     """A callback that submits a round inside train(), and moves the schedule to the next round."""
 
     def __init__(
-        self, trainer: Trainer, first: Round, yielded: Iterator[Round], every: int
+        self,
+        trainer: Trainer,
+        first: Round,
+        yielded: Iterator[Round],
+        every: int,
+        before_round: BeforeRound | None,
     ) -> None:
         super().__init__(first)
         self._trainer, self._yielded, self._every = trainer, yielded, every
+        self._before_round = before_round
         self._losses = _Losses(0)
         self._tokens = 0
 
@@ -167,7 +184,7 @@ class _Exchange(_Steps):
                 f"round {self._round.number} ends at step {begin + self._every}; "
                 + _TOO_SHORT.format(state.max_steps, self._every),
             )
-        _begin(trainer, self._round)
+        _begin(trainer, self._round, self._before_round)
         # train() stored these counters before a callback could set the round's first step, so
         # correct them.
         trainer._initial_global_step += begin - state.global_step
@@ -240,18 +257,35 @@ def _rounds(trainer: Trainer, evaluate: Evaluate | None) -> Iterator[Round]:
         trainer.model = trainer.model_wrapped = prepared[0]
     if evaluate is None and trainer.eval_dataset is not None:
         evaluate = lambda _: measured(trainer)  # noqa: E731
+    if evaluate is not None:
+        evaluate = _keep_seeds(trainer, evaluate)
     return rounds(trainer.model, optimizer=optimizer, evaluate=evaluate, files=files)
+
+
+def _keep_seeds(trainer: Trainer, evaluate: Evaluate) -> Evaluate:
+    """Make evaluations use the script's own seeds, whether or not this process has trained."""
+    seeds = trainer.args.seed, trainer.args.data_seed
+
+    def evaluate_with_seeds(model: Any) -> Mapping[str, Any]:
+        trainer.args.seed, trainer.args.data_seed = seeds
+        return evaluate(model)
+
+    return evaluate_with_seeds
 
 
 def measured(trainer: Trainer) -> dict[str, Any]:
     """The metrics of `trainer.evaluate()`, and the number of samples.
 
-    `measured` removes the prefix eval_ from the metrics' names, and leaves out all timings.
+    `measured` removes the prefix eval_ from the metrics' names, and leaves out timings and the
+    counters of trained tokens, which describe the process and not the model.
     """
+    left_out = [*_TIMINGS, "num_input_tokens_seen"]
+    if any(kind.__module__.startswith("trl.") for kind in type(trainer).__mro__):
+        left_out.append("num_tokens")
     metrics: dict[str, Any] = {
         name.removeprefix("eval_"): value
         for name, value in trainer.evaluate().items()
-        if not name.endswith(_TIMINGS) and isinstance(value, int | float)
+        if not name.endswith(tuple(left_out)) and isinstance(value, int | float)
     }
     tests: Any = trainer.eval_dataset
     several = list(tests.values()) if isinstance(tests, dict) else [tests]
@@ -282,7 +316,7 @@ def _refuse(trainer: Trainer) -> None:
         )
 
 
-def _begin(trainer: Trainer, rnd: Round) -> None:
+def _begin(trainer: Trainer, rnd: Round, before_round: BeforeRound | None) -> None:
     """Set the trainer's seeds and token counter for this round, as in a new process.
 
     Raises ContractError if the round has a privacy budget.
@@ -294,8 +328,12 @@ def _begin(trainer: Trainer, rnd: Round) -> None:
     # rank.
     set_seed(rnd.seed)
     trainer.accelerator.dataloader_config.data_seed = rnd.seed
+    # The samplers of TRL and sentence-transformers take their seed from the arguments.
+    trainer.args.seed = trainer.args.data_seed = rnd.seed
     if rnd.unit == "Tokens" and trainer.args.include_num_input_tokens_seen == "no":
         trainer.args.include_num_input_tokens_seen = "non_padding"
+    if before_round is not None:
+        before_round(rnd)
 
 
 def _samples(trainer: Trainer, rnd: Round, steps: int, tokens: int) -> int:
