@@ -368,7 +368,9 @@ def test_a_trainer_whose_model_the_federation_would_not_see_is_refused(north: Pa
 def test_the_trainer_is_left_as_it_was(north: Participant) -> None:
     trainer = north.trainer()
     north.perform(across, trainer, *north.tasks(1))
-    assert not any(isinstance(one, hf.trainer._Exchange) for one in trainer.callback_handler.callbacks)
+    assert not any(
+        isinstance(one, hf.trainer._Exchange) for one in trainer.callback_handler.callbacks
+    )
     assert trainer.accelerator._dataloaders == []
     assert len(trainer.get_train_dataloader()) == 7
 
@@ -379,6 +381,7 @@ sys.path.insert(0, {folder!r})
 from test_hf import EVERY, PLAIN_SGD, a_trainer
 from fedtrain import hf
 trainer = a_trainer({output!r}, **PLAIN_SGD, **{options!r})
+trainer.evaluate()  # a resident pod may evaluate before its first round
 hf.train_across_rounds(trainer, every=EVERY)
 assert trainer.accelerator.num_processes == {processes}
 """

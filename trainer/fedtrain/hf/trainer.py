@@ -47,9 +47,7 @@ def train_each_round(
     """
     given = trainer.lr_scheduler
     for rnd in _rounds(trainer, evaluate):
-        if not trainer.is_fsdp_enabled:  # each train() wraps the model's forward() once more
-            unwrapped = trainer.accelerator.unwrap_model(trainer.model, keep_fp32_wrapper=False)
-            trainer.model = unwrapped
+        _unwrap_model(trainer)
         _begin(trainer, rnd, before_round)
         if given is not None:  # train() makes a new scheduler unless the user passed one
             _seek(given, 0)
@@ -91,6 +89,7 @@ def train_across_rounds(
     first = next(yielded, None)
     if first is None:  # this process has no round to train
         return
+    _unwrap_model(trainer)
     exchange = _Exchange(trainer, first, yielded, every, before_round)
     own = trainer.get_train_dataloader
     trainer.add_callback(exchange)
@@ -314,6 +313,16 @@ def _refuse(trainer: Trainer) -> None:
             "a Trainer with model_init builds a new model in each train(), and fedtrain cannot "
             "exchange that model; pass model= instead",
         )
+
+
+def _unwrap_model(trainer: Trainer) -> None:
+    """Undo what an earlier train() or evaluate() did to the model, as if this process were new."""
+    if trainer.is_fsdp_enabled:
+        return
+    model = trainer.accelerator.unwrap_model(trainer.model, keep_fp32_wrapper=False)
+    # With this mark, the next train() would add neither autocast nor DDP.
+    vars(model).pop("_is_accelerate_prepared", None)
+    trainer.model = model
 
 
 def _begin(trainer: Trainer, rnd: Round, before_round: BeforeRound | None) -> None:
