@@ -1,0 +1,99 @@
+"""Fine-tunes the base model on a participant's records; `spec.recipe` runs this script.
+
+    torchrun -m fedtrain.recipes.sft --lora --files='train.*' --hold-out=0.05
+
+The model is `fedtrain.base_model()`, the files are under `fedtrain.data_dir()`, and the number of
+steps, the learning rate and the other tuning values are the task's parameters.
+"""
+
+import argparse
+import functools
+import os
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import torch
+from transformers.utils import logging
+
+import fedtrain
+from fedtrain import hf
+from fedtrain.contract import SCRATCH_ENV, TASK_ENV, ParticipantTask, decode_task
+from fedtrain.errors import ContractError, FedtrainError
+from fedtrain.ranks.collective import rank_of_this_process
+from fedtrain.recipes.data import DataOptions, TokenDataset, prepare
+from fedtrain.recipes.sft.model import has_fast_bf16, limit_length, load_model
+from fedtrain.recipes.sft.settings import parse_arguments, read_tuning
+from fedtrain.recipes.sft.trainer import RecipeTrainer
+from fedtrain.supervisor import outcome
+
+
+def main(words: Sequence[str] | None = None) -> None:
+    args = parse_arguments(words)
+    logging.disable_progress_bar()  # type: ignore[no-untyped-call]
+    try:
+        with tempfile.TemporaryDirectory(prefix="fedtrain-sft-") as temporary:
+            train(args, Path(temporary))
+    except FedtrainError as error:
+        # `rounds` reports errors with their reason, but loading the model comes before it.
+        outcome.of_exception(error, rank_of_this_process()).leave()
+        raise
+
+
+def train(args: argparse.Namespace, temporary: Path) -> None:
+    task = read_task()
+    tuning = read_tuning({} if task is None else task.parameters, lora=args.lora)
+    torch.manual_seed(0 if task is None else task.seed)  # for the untrained adapter
+    bf16 = has_fast_bf16()
+    rank = fedtrain.adapter_rank(8) if args.lora else None
+    model, tokenizer = load_model(fedtrain.base_model(), tuning, rank=rank, bf16=bf16)
+    trainer = RecipeTrainer(
+        model, tokenizer, temporary, micro_batch_size=args.micro_batch_size, bf16=bf16
+    )
+
+    # The records are read on first use, because the task that makes the initial model has none.
+    @functools.cache
+    def read_records() -> tuple[TokenDataset, TokenDataset | None]:
+        options = DataOptions(
+            files=tuple(args.files),
+            test_files=tuple(args.test_files),
+            hold_out=args.hold_out,
+            columns=dict(args.column),
+            system_prompt=args.system_prompt,
+            max_length=limit_length(model, tuning.max_length),
+        )
+        cache = Path(os.environ.get(SCRATCH_ENV) or temporary) / "tokens"
+        return prepare(fedtrain.data_dir(), options, tokenizer, cache)
+
+    def plan_round(rnd: fedtrain.Round) -> None:
+        # A resident pod outlives a change of spec.rounds, so each round brings its own values.
+        trainer.plan_round(rnd, read_records()[0], read_tuning(rnd.parameters, lora=args.lora))
+
+    def evaluate(_: Any) -> dict[str, float]:
+        tests = read_records()[1]
+        if tests is None:
+            sentence = "an evaluation needs records; set recipe.data.testFiles or holdOut"
+            raise ContractError("NoEvaluate", sentence)
+        return trainer.measure(tests)
+
+    # Outside a federation, `rounds` evaluates whenever it can.
+    evaluates = task is not None or args.test_files or args.hold_out
+    hf.train_each_round(trainer, evaluate=evaluate if evaluates else None, before_round=plan_round)
+
+
+def read_task() -> ParticipantTask | None:
+    """This process's first task, or None outside a federation."""
+    if TASK_ENV not in os.environ:
+        return None
+    try:
+        task = decode_task(os.environ[TASK_ENV])
+    except ValueError as error:
+        raise ContractError("BadTask", str(error)) from error
+    if not isinstance(task, ParticipantTask):
+        raise ContractError("BadTask", f"{TASK_ENV} holds a {type(task).__name__}")
+    return task
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,65 @@
+"""Computes a causal language model's logits only for the tokens that are learned.
+
+The output layer is a large part of a small model's work, and its result is the largest tensor of
+a step. A hook drops the positions of prompts and padding just before that layer. The model's own
+forward pass still runs, so whatever it does to its logits afterwards (scaling, capping) is kept.
+"""
+
+from typing import Any
+
+import torch
+
+from fedtrain.log import say
+from fedtrain.recipes.sft.batches import IGNORED, Batch, pad_records
+
+
+def compute_logits(model: Any, batch: Batch, head: Any) -> tuple[torch.Tensor, torch.Tensor]:
+    """The float32 logits (learned tokens, vocabulary), and the tokens that they should predict.
+
+    Args:
+        model: The model, which may be wrapped in DDP.
+        head: The result of `find_head`; with None, the logits of all positions are computed.
+    """
+    targets = shift_labels(batch["labels"])
+    learned = targets != IGNORED
+    inputs = {name: batch[name] for name in ("input_ids", "attention_mask")}
+    if head is None:
+        logits = model(**inputs, use_cache=False).logits[learned]
+    else:
+        with head.register_forward_pre_hook(lambda _, given: (given[0][learned][None], *given[1:])):
+            logits = model(**inputs, use_cache=False).logits[0]
+    return logits.float(), targets[learned]
+
+
+def shift_labels(labels: torch.Tensor) -> torch.Tensor:
+    """The label that each position predicts, which is that of the next position."""
+    return torch.nn.functional.pad(labels[:, 1:], (0, 1), value=IGNORED)
+
+
+def find_head(model: Any) -> Any:
+    """The model's output layer, or None if dropping positions before it changes the logits.
+
+    Transformers does not promise how a model calls that layer, so this compares both ways on a
+    small batch.
+    """
+    head = model.get_output_embeddings()
+    records = [
+        {"input_ids": [1, 2, 3, 4, 5], "labels": [IGNORED, IGNORED, 3, IGNORED, 5]},
+        {"input_ids": [5, 3, 1], "labels": [IGNORED, 3, 1]},
+    ]
+    batch = {name: rows.to(model.device) for name, rows in pad_records(records).items()}
+    was_training = model.training
+    model.eval()
+    with torch.no_grad():
+        expected, _ = compute_logits(model, batch, None)
+        try:
+            found, _ = compute_logits(model, batch, head)
+        except (IndexError, RuntimeError, ValueError):  # the model needs the batch's shape
+            found = None
+    model.train(was_training)
+    # Products of other shapes may round differently, by a unit in the last place or so.
+    tolerance = max(1e-4, 2 * torch.finfo(model.dtype).eps) * expected.norm()
+    if found is not None and found.shape == expected.shape and found.dist(expected) <= tolerance:
+        return head
+    say("this model computes logits for all tokens, which takes more time and memory")
+    return None

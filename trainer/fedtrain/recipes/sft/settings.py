@@ -1,0 +1,132 @@
+"""The recipe's settings: its command line says what is read, the task's parameters how to train."""
+
+import argparse
+import math
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from fedtrain.errors import ContractError
+
+SCHEDULES = ("Constant", "Linear", "Cosine")
+
+
+def parse_arguments(words: Sequence[str] | None = None) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        prog="python -m fedtrain.recipes.sft",
+        description="Fine-tune the base model on this participant's records.",
+        allow_abbrev=False,
+    )
+    add = parser.add_argument
+    add("--files", action="append", required=True, metavar="GLOB", help="files to train on")
+    add("--test-files", action="append", default=[], metavar="GLOB", help="files to evaluate on")
+    add("--hold-out", type=float, default=0.0, metavar="SHARE", help="records to evaluate on")
+    add(
+        "--column",
+        action="append",
+        default=[],
+        type=_parse_column,
+        metavar="ROLE=NAME",
+        help="the column that has a role, such as prompt=diagnosis",
+    )
+    add("--system-prompt", metavar="TEXT", help="the system message of every conversation")
+    add("--micro-batch-size", type=_parse_size, metavar="N", help="records in one forward pass")
+    add("--lora", action="store_true", help="train a LoRA adapter instead of all weights")
+    return parser.parse_args(words)
+
+
+def _parse_column(text: str) -> tuple[str, str]:
+    role, _, name = text.partition("=")
+    if not role or not name:
+        raise argparse.ArgumentTypeError(f"{text!r} is not ROLE=NAME, such as prompt=diagnosis")
+    return role, name
+
+
+def _parse_size(text: str) -> int:
+    if not text.isdecimal() or int(text) < 1:
+        raise argparse.ArgumentTypeError(f"{text!r} is not a number of records; use 1 or more")
+    return int(text)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Tuning:
+    """The values of `spec.recipe` that arrive as a task's parameters.
+
+    A round has `steps` steps, or, if that is None, makes `epochs` passes over the records.
+    """
+
+    steps: int | None
+    epochs: float
+    rounds: int
+    batch_size: int
+    learning_rate: float
+    max_length: int
+    warmup: float
+    schedule: str
+    gradient_checkpointing: bool
+    lora_alpha: float | None
+    target_modules: tuple[str, ...]
+
+    def count_records(self, available: int) -> int:
+        """How many records a round trains on, counting repeated ones."""
+        if self.steps is not None:
+            return self.steps * self.batch_size
+        return max(1, round(self.epochs * available))
+
+    def scale_learning_rate(self, step: int, total: int) -> float:
+        """The factor of the learning rate after `step` of `total` steps, as in Transformers."""
+        warmup = math.ceil(self.warmup * total)
+        if step < warmup:
+            return step / warmup
+        progress = min(1.0, (step - warmup) / max(1, total - warmup))
+        if self.schedule == "Linear":
+            return 1 - progress
+        if self.schedule == "Cosine":
+            return (1 + math.cos(math.pi * progress)) / 2
+        return 1.0
+
+
+def read_tuning(parameters: Mapping[str, Any], *, lora: bool) -> Tuning:
+    """Read a task's parameters; the defaults are those of `spec.recipe`.
+
+    Raises ContractError (BadParameter) for a value that the recipe cannot train with.
+    """
+
+    def read(name: str, default: Any, *, whole: bool = False) -> Any:
+        value = parameters.get(name, default)
+        if value is None:
+            return None
+        if type(value) not in (int, float) or not 0 < value < math.inf or (whole and value % 1):
+            raise _refuse(name, value, f"use a positive {'integer' if whole else 'number'}")
+        return int(value) if whole else value
+
+    if "steps" in parameters and "epochs" in parameters:
+        raise _refuse("epochs", parameters["epochs"], "set either steps or epochs")
+    warmup, schedule = parameters.get("warmup", 0.0), parameters.get("schedule", "Constant")
+    if type(warmup) not in (int, float) or not 0 <= warmup <= 1:
+        raise _refuse("warmup", warmup, "use a share of all steps, from 0 to 1")
+    if schedule not in SCHEDULES:
+        raise _refuse("schedule", schedule, f"use one of {', '.join(SCHEDULES)}")
+    checkpointing = parameters.get("gradientCheckpointing", False)
+    if not isinstance(checkpointing, bool):
+        raise _refuse("gradientCheckpointing", checkpointing, "use true or false")
+    modules = parameters.get("targetModules", ())
+    if not isinstance(modules, list | tuple) or not all(isinstance(one, str) for one in modules):
+        raise _refuse("targetModules", modules, "use a list of names, such as [q_proj, v_proj]")
+    return Tuning(
+        steps=read("steps", None, whole=True),
+        epochs=read("epochs", 1.0),
+        rounds=read("rounds", 1, whole=True),
+        batch_size=read("batchSize", 8, whole=True),
+        learning_rate=read("learningRate", 2e-4 if lora else 2e-5),
+        max_length=read("maxLength", 1024, whole=True),
+        warmup=warmup,
+        schedule=schedule,
+        gradient_checkpointing=checkpointing,
+        lora_alpha=read("loraAlpha", None),
+        target_modules=tuple(modules),
+    )
+
+
+def _refuse(name: str, value: Any, remedy: str) -> ContractError:
+    return ContractError("BadParameter", f"{name}: the recipe cannot use {value!r}; {remedy}")

@@ -1,0 +1,190 @@
+"""The recipe's `Trainer`, whose steps do not depend on the number of ranks or micro-batches."""
+
+import contextlib
+from pathlib import Path
+from typing import Any
+
+import torch
+from torch.nn import functional
+from torch.optim.lr_scheduler import LambdaLR
+from transformers import PrinterCallback, Trainer, TrainerCallback, TrainingArguments
+
+from fedtrain.log import say
+from fedtrain.participant.round import Round
+from fedtrain.recipes.sft.batches import (
+    IGNORED,
+    Batch,
+    Records,
+    RoundBatches,
+    pad_records,
+    split_batch,
+)
+from fedtrain.recipes.sft.logits import compute_logits, find_head, shift_labels
+from fedtrain.recipes.sft.settings import Tuning
+
+_MICRO_BATCH_TOKENS = {"cpu": 1024, "cuda": 4096}
+"""Enough tokens to keep the device busy, so that a larger micro-batch would only take memory."""
+_SORTED_TOGETHER = 256
+"""How many test records are in memory at once; sorting them by length saves padding."""
+
+
+class RecipeTrainer(Trainer):
+    """Minimizes the mean loss of all learned tokens of a step, over all ranks and micro-batches.
+
+    Args:
+        folder: A temporary folder, which the Trainer requires although it saves nothing.
+        micro_batch_size: Records in one forward pass, or None to choose by their length.
+        bf16: Whether to compute with bfloat16 autocast.
+    """
+
+    def __init__(
+        self, model: Any, tokenizer: Any, folder: Path, *, micro_batch_size: int | None, bf16: bool
+    ) -> None:
+        args = TrainingArguments(
+            output_dir=str(folder),
+            save_strategy="no",
+            report_to=[],
+            disable_tqdm=True,
+            logging_steps=10,
+            logging_nan_inf_filter=False,
+            use_cpu=not torch.cuda.is_available(),
+            bf16=bf16,
+            average_tokens_across_devices=False,  # `training_step` does that for any model
+            ddp_broadcast_buffers=False,
+            ddp_find_unused_parameters=True,  # such as idle experts, or a vision tower
+        )
+        args._n_gpu = min(args.n_gpu, 1)  # several GPUs need several ranks, not DataParallel
+        super().__init__(model=model, args=args, processing_class=tokenizer, callbacks=[_Log()])
+        self.remove_callback(PrinterCallback)
+        self._micro_batch_size = micro_batch_size
+        self._progress = _Progress(self)
+        self.add_callback(self._progress)
+        self._head = find_head(self.model)
+
+    def plan_round(self, rnd: Round, records: Records, tuning: Tuning) -> None:
+        """Set the batches and the learning rates of the next `train()`; collective.
+
+        If an earlier attempt at the round left a snapshot, `train()` continues from there.
+        """
+        assert self.optimizer is not None
+        optimizer = getattr(self.optimizer, "optimizer", self.optimizer)  # Accelerate wraps it
+        self._progress.load_state_dict({"steps": 0, "tokens": 0, "losses": 0.0})
+        rnd.resume(optimizer=optimizer, progress=self._progress)
+        done = self._progress.saved["steps"]
+        self.train_dataset = records
+        self._batches = RoundBatches(
+            records=records,
+            count=tuning.count_records(len(records)),
+            batch_size=tuning.batch_size,
+            seed=rnd.seed,
+            rank=self.args.process_index,
+            world=self.args.world_size,
+            done=done,
+        )
+        steps = self.args.max_steps = len(self._batches)
+        # Personal fine-tuning comes after the schedule has ended, so it gets one of its own.
+        before, rounds = (0, 1) if rnd.final else (rnd.number - 1, tuning.rounds)
+        first = before * steps + done
+        for group in optimizer.param_groups:
+            group["initial_lr"] = tuning.learning_rate
+        self.lr_scheduler = LambdaLR(
+            optimizer, lambda step: tuning.scale_learning_rate(first + step, rounds * steps)
+        )
+
+    def get_train_dataloader(self) -> Any:
+        return self._batches
+
+    def training_step(self, model: Any, inputs: Batch, num_items_in_batch: Any = None) -> Any:
+        """Accumulate the gradients of this rank's share of a step."""
+        learned = (shift_labels(inputs["labels"]) != IGNORED).sum().to(self.args.device)
+        # DDP averages the ranks' gradients, so each rank divides by the mean number of tokens.
+        tokens = self.accelerator.reduce(learned, "sum").clamp(min=1) / self.args.world_size
+        # A rank without records must still take part in the reduction of the gradients.
+        parts = self._split(inputs) or [
+            pad_records([{"input_ids": [0, 0], "labels": [IGNORED, IGNORED]}])
+        ]
+        loss = torch.zeros((), device=self.args.device)
+        for part in parts:
+            with contextlib.nullcontext() if part is parts[-1] else self.accelerator.no_sync(model):
+                loss += super().training_step(model, part, tokens)
+        return self.accelerator.reduce(loss, "mean")
+
+    def compute_loss(
+        self, model: Any, inputs: Batch, return_outputs: bool = False, num_items_in_batch: Any = 1
+    ) -> Any:
+        logits, targets = compute_logits(model, inputs, self._head)
+        return functional.cross_entropy(logits, targets, reduction="sum") / num_items_in_batch
+
+    def floating_point_ops(self, inputs: Batch) -> int:
+        return 0  # the Trainer would count the model's parameters in every step
+
+    @torch.no_grad()
+    def measure(self, records: Records) -> dict[str, float]:
+        """Evaluate the model on `records`, which the ranks share out; collective.
+
+        `loss` is the mean over all learned tokens. `accuracy` is the share of records in which
+        every learned token is the most likely one, so that greedy decoding gives the answer.
+        """
+        assert self.model is not None
+        self.model.eval()
+        mine = range(self.args.process_index, len(records), self.args.world_size)
+        sums = torch.zeros(3, dtype=torch.float64, device=self.args.device)
+        for start in range(0, len(mine), _SORTED_TOGETHER):
+            batch = pad_records(records[index] for index in mine[start : start + _SORTED_TOGETHER])
+            for part in self._split(batch):
+                sums += self._score(self._prepare_inputs(part))
+        losses, tokens, right = self.accelerator.reduce(sums, "sum")
+        loss = losses / tokens
+        return {
+            "loss": loss.item(),
+            "perplexity": loss.exp().item(),
+            "accuracy": right.item() / len(records),
+            "samples": len(records),
+        }
+
+    def _score(self, batch: Batch) -> torch.Tensor:
+        """The sum of the losses, the number of learned tokens, and the number of right answers."""
+        with self.accelerator.autocast():
+            logits, targets = compute_logits(self.model, batch, self._head)
+        losses = functional.cross_entropy(logits, targets, reduction="none")
+        learned = shift_labels(batch["labels"]) != IGNORED
+        wrong = torch.zeros_like(learned)
+        wrong[learned] = logits.argmax(dim=1) != targets
+        right = learned.any(dim=1) & ~wrong.any(dim=1)
+        return torch.stack([part.double().sum() for part in (losses, learned, right)])
+
+    def _split(self, batch: Batch) -> list[Batch]:
+        tokens = _MICRO_BATCH_TOKENS[self.args.device.type]
+        return split_batch(batch, size=self._micro_batch_size, tokens=tokens)
+
+
+class _Progress(TrainerCallback):
+    """The Trainer's counters as a part of a snapshot, so that a resumed round reports all steps."""
+
+    def __init__(self, trainer: Trainer) -> None:
+        self._trainer = trainer
+        self.saved: dict[str, Any] = {}
+
+    def state_dict(self) -> dict[str, Any]:
+        return self.saved
+
+    def load_state_dict(self, saved: dict[str, Any]) -> None:
+        self.saved = saved
+
+    def on_train_begin(self, args: Any, state: Any, control: Any, **_: Any) -> None:
+        state.global_step = self._trainer._globalstep_last_logged = self.saved["steps"]
+        state.num_input_tokens_seen = self.saved["tokens"]
+        self._trainer._total_loss_scalar = self.saved["losses"]
+
+    def on_step_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
+        self.saved = {
+            "steps": state.global_step,
+            "tokens": state.num_input_tokens_seen,
+            "losses": self._trainer._total_loss_scalar + self._trainer._tr_loss.item(),
+        }
+
+
+class _Log(TrainerCallback):
+    def on_log(self, args: Any, state: Any, control: Any, **given: Any) -> None:
+        if state.is_world_process_zero and "loss" in given["logs"]:
+            say(f"step {state.global_step} of {state.max_steps}: loss {given['logs']['loss']:.4f}")
