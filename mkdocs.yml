@@ -71,6 +71,9 @@ nav:
     - A privacy budget: examples/06-private/README.md
 - How-to:
   - how-to/index.md
+  - Fine-tune:
+    - Without code: how-to/recipe.md
+    - With TRL: how-to/trl.md
   - Bring:
     - Your torch script: how-to/script.md
     - Your Hugging Face model: how-to/hugging-face.md
