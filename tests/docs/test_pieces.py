@@ -40,7 +40,9 @@ def whole(piece: dict[str, Any]) -> dict[str, Any] | None:
     spec = piece.get("spec", {key: value for key, value in piece.items() if key not in WHOLE})
     if unknown := set(spec) - {field.alias for field in TrainingSpec.model_fields.values()}:
         pytest.fail(f"no fields of a training: {', '.join(sorted(unknown))}")
-    spec = {**REST, **spec, "trainer": {**REST["trainer"], **spec.get("trainer", {})}}
+    # A recipe brings its own command.
+    trainer = {"image": REST["trainer"]["image"]} if "recipe" in spec else REST["trainer"]
+    spec = {**REST, **spec, "trainer": {**trainer, **spec.get("trainer", {})}}
     if any(key in spec for key in ("stop", "keep")):
         spec.setdefault("evaluation", {})
     return {**WHOLE, "metadata": {**WHOLE["metadata"], **piece.get("metadata", {})}, "spec": spec}
