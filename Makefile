@@ -56,7 +56,7 @@ $(KERNEL): trainer/fedtrain/aggregation/kernel.c trainer/fedtrain/aggregation/co
 	-$(RUN) python -m fedtrain.aggregation.kernel
 
 .PHONY: check
-check: $(KERNEL) ## Format, lint, types, layers, generated files, quick tests: about three minutes
+check: $(KERNEL) ## Format, lint, types, layers, generated files, quick tests: about two minutes
 	$(RUN) ruff format --check .
 	$(RUN) ruff check .
 	$(RUN) mypy
