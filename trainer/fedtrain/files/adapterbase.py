@@ -5,7 +5,7 @@ import os
 from pathlib import Path
 from typing import Any
 
-from fedtrain.contract import BASE_ENV
+from fedtrain.contract import BASE_ENV, BASE_NAME_ENV, BASE_REVISION_ENV
 
 BASE_CONFIG_FILE = "base_config.json"
 """The base model's config.json beside an adapter, under a name that Transformers ignores."""
@@ -51,9 +51,9 @@ def make_portable(config: str) -> str:
     folder, root = Path(loaded).resolve(), Path(mount).resolve()
     if not folder.is_relative_to(root):
         return config
-    name = os.environ.get("FEDTRAIN_BASE_NAME")
+    name = os.environ.get(BASE_NAME_ENV)
     if name and folder == root:
-        return set_base(config, name, os.environ.get("FEDTRAIN_BASE_REVISION") or None)
+        return set_base(config, name, os.environ.get(BASE_REVISION_ENV) or None)
     return set_base(config, None)
 
 
