@@ -8,8 +8,9 @@ class weights or the number of its tokens, or if it is a sum, because Opacus ass
 `LossCheck` watches the torch calls of the script's loop, and follows each scalar from the call that
 reduced the batch to `backward()`. It refuses what it cannot follow. It decides from arguments and
 shapes, never from values, because a refusal that depends on a value would show that a certain
-patient was drawn. It cannot see coupling before the reduction, as in contrastive losses. A batch of
-one record needs no check.
+patient was drawn. It cannot see coupling before the reduction, as in contrastive losses. It notices
+a scale that depends on the batch only by comparing the batches of a round. A batch of one record
+needs no check.
 """
 
 import math
