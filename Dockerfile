@@ -3,6 +3,7 @@
 #   docker build --target controller -t fedtrain/controller:dev .   # operator and aggregator: no torch
 #   docker build --target tracker    -t fedtrain/tracker:dev .      # the chart's tracking.enabled
 #   docker build --target trainer    -t fedtrain/trainer:dev .      # what participants run, or build FROM
+#   docker build --target recipes    -t fedtrain/recipes:dev .      # the trainer.image of spec.recipe
 #
 # `make images` gives them the labels of a release.
 #
@@ -76,12 +77,41 @@ LABEL org.opencontainers.image.title="fedtrain/tracker" \
       org.opencontainers.image.description="Sends the rounds of fedtrain to MLflow and TensorBoard"
 
 
-# What is built FROM this installs more as root: USER root, RUN pip install ..., USER 65532:65532.
-FROM common AS trainer
-# In a layer of its own, which only a change of these versions makes anew: gigabytes, of torch.
+# The trainer's packages take gigabytes, so the images trainer and recipes share this layer.
+FROM common AS torch
 COPY requirements/trainer.txt /opt/fedtrain/
 RUN python3 -m venv /opt/fedtrain \
  && pip install --no-cache-dir --require-hashes --requirement /opt/fedtrain/trainer.txt
+
+
+# The trainer with all that spec.recipe needs. It does not start FROM trainer, because every change
+# of our code would then install these packages again.
+FROM torch AS recipes
+COPY requirements/recipes.txt /opt/fedtrain/
+RUN pip install --no-cache-dir --require-hashes --requirement /opt/fedtrain/recipes.txt
+COPY constraints.txt /opt/fedtrain/
+RUN echo /opt/fedtrain/code > "$(echo /opt/fedtrain/lib/python3.*/site-packages)/fedtrain.pth"
+COPY trainer/fedtrain /opt/fedtrain/code/fedtrain
+RUN python -m compileall -q /opt/fedtrain/code
+# A pod may run as a user that /etc/passwd does not know, and libraries ask for both.
+ENV HOME=/tmp LOGNAME=fedtrain
+USER 65532:65532
+CMD ["python"]
+ARG VERSION=dev
+ARG REVISION=""
+ARG CREATED=""
+ARG SOURCE=""
+LABEL org.opencontainers.image.title="fedtrain/recipes" \
+      org.opencontainers.image.description="The recipes of fedtrain, which fine-tune language models" \
+      org.opencontainers.image.licenses="Apache-2.0" \
+      org.opencontainers.image.version="$VERSION" \
+      org.opencontainers.image.revision="$REVISION" \
+      org.opencontainers.image.created="$CREATED" \
+      org.opencontainers.image.source="$SOURCE"
+
+
+# What is built FROM this installs more as root: USER root, RUN pip install ..., USER 65532:65532.
+FROM torch AS trainer
 # What is built FROM this has its versions from here.
 COPY constraints.txt /opt/fedtrain/
 RUN echo /opt/fedtrain/code > "$(echo /opt/fedtrain/lib/python3.*/site-packages)/fedtrain.pth"

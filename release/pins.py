@@ -17,9 +17,10 @@ from release import tools
 
 ROOT = Path(__file__).parents[1]
 EXTRAS = {
-    "controller": ("operator",),
+    "controller": ("operator", "hub"),
     "tracker": ("tracking",),
     "trainer": ("trainer", "private", "signing"),
+    "recipes": ("trainer", "private", "signing", "hf", "recipes"),
 }
 """Image → its groups of optional dependencies in pyproject.toml."""
 

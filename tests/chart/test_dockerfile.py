@@ -8,6 +8,7 @@ import tomllib
 import pytest
 
 from tests.chart.conftest import ROOT
+from tests.release.test_pins import OTHER_SYSTEMS
 
 DOCKERFILE = (ROOT / "Dockerfile").read_text()
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
@@ -42,20 +43,30 @@ def installed(target: str) -> set[str]:
 def test_the_controller_has_the_operators_dependencies_and_no_torch():
     extras = PROJECT["optional-dependencies"]
     assert named(PROJECT["dependencies"] + extras["operator"]) <= installed("controller")
+    assert named(extras["hub"]) <= installed("controller")
     assert installed("controller").isdisjoint({"torch", "transformers", "rich"})
 
 
 def test_the_trainer_has_the_trainers_dependencies_and_no_kubernetes():
     extras = PROJECT["optional-dependencies"]
-    assert named(PROJECT["dependencies"] + extras["trainer"]) <= installed("trainer")
-    assert installed("trainer").isdisjoint({"kopf", "kubernetes", "aiohttp", "pydantic"})
+    assert "\nFROM torch AS trainer\n" in DOCKERFILE
+    assert named(PROJECT["dependencies"] + extras["trainer"]) <= installed("torch")
+    assert installed("torch").isdisjoint({"kopf", "kubernetes", "aiohttp", "pydantic"})
+
+
+def test_the_image_of_the_recipes_adds_their_dependencies_to_the_trainers():
+    assert "\nFROM torch AS recipes\n" in DOCKERFILE
+    extras = PROJECT["optional-dependencies"]
+    needed = named(extras["hf"] + extras["recipes"] + extras["private"] + extras["signing"])
+    assert needed - {"fedtrain"} | installed("torch") <= installed("recipes")
+    assert installed("recipes").isdisjoint({"kopf", "kubernetes", "trl"})
 
 
 def labels(target: str) -> dict[str, str]:
     return dict(re.findall(r'org\.opencontainers\.image\.(\w+)="([^"]*)"', stage(target)))
 
 
-@pytest.mark.parametrize("target", ["controller", "trainer"])
+@pytest.mark.parametrize("target", ["controller", "trainer", "recipes"])
 def test_an_image_names_its_title_and_commit(target):
     said = labels(target)
     assert said["title"] == f"fedtrain/{target}"
@@ -86,8 +97,8 @@ def test_constraints_are_names_and_versions_and_nothing_else():
     assert all(re.fullmatch(r"[\w.-]+==[\w.!]+", pin) for pin in pins)
     names = [normal(pin.partition("==")[0]) for pin in pins]
     assert len(names) == len(set(names))
-    images = ("controller", "tracker", "trainer")
-    assert set().union(*map(installed, images)) <= set(names)
+    images = ("controller", "tracker", "torch", "recipes")
+    assert set().union(*map(installed, images)) - OTHER_SYSTEMS <= set(names)
 
 
 def test_the_context_holds_only_what_is_copied():

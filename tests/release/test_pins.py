@@ -14,6 +14,8 @@ from tests.nightly import some
 
 ROOT = Path(__file__).parents[2]
 IMAGES = sorted(pins.EXTRAS)
+OTHER_SYSTEMS = {"tzdata", "colorama", "httpx2-jsfetch"}
+"""Packages for other systems, which are not in constraints.txt because it was written on Linux."""
 ENTRY = re.compile(
     r"^([\w.-]+)==([\w.]+)(?: ; [^\\\n]+)? \\\n((?:    --hash=sha256:[0-9a-f]{64}(?: \\)?\n)+)",
     re.M,
@@ -40,8 +42,7 @@ def test_the_versions_are_those_of_the_environment_of_the_tests(image: str) -> N
     pinned = dict(line.split("==") for line in lines if not line.startswith("#"))
     pinned = {re.sub(r"[-_.]+", "-", name).lower(): version for name, version in pinned.items()}
     others = {n: v for n, v in entries(image).items() if pinned.get(n, "none on Linux") != v}
-    # Packages for other systems are not in constraints.txt, which was written on Linux.
-    assert set(others) <= {"tzdata", "colorama"} - set(pinned), others
+    assert set(others) <= OTHER_SYSTEMS - set(pinned), others
 
 
 @pytest.mark.processes
@@ -70,7 +71,7 @@ def test_pip_refuses_a_file_of_another_hash(tmp_path: Path) -> None:
 
 
 @pytest.mark.processes
-@pytest.mark.parametrize("image", some([*IMAGES], of=3))
+@pytest.mark.parametrize("image", some([*IMAGES], of=4))
 def test_the_bill_of_materials_lists_exactly_what_is_installed(image: str, tmp_path: Path) -> None:
     document = json.loads(sbom.bill(image, tmp_path).read_text())
     assert (document["bomFormat"], document["specVersion"]) == ("CycloneDX", "1.6")
