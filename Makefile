@@ -153,18 +153,21 @@ BUILD = $(BUILDER) build $(BUILD_OPTIONS) --build-arg VERSION=$(VERSION) \
 	--build-arg REVISION=$(shell git rev-parse HEAD) --build-arg SOURCE=$(SOURCE) \
 	--build-arg CREATED=$(shell TZ=UTC git log -1 --date=iso-strict-local --format=%cd | sed 's/+00:00/Z/')
 
-.PHONY: image-controller image-tracker image-trainer images push
+.PHONY: image-controller image-tracker image-trainer image-recipes images push
 image-controller: ## Build the controller's image: REGISTRY/controller:VERSION
 	$(BUILD) --target controller -t $(REGISTRY)/controller:$(VERSION) .
 image-tracker: ## Build the tracker's image: REGISTRY/tracker:VERSION
 	$(BUILD) --target tracker -t $(REGISTRY)/tracker:$(VERSION) .
 image-trainer: ## Build the trainer's image: REGISTRY/trainer:VERSION (gigabytes)
 	$(BUILD) --target trainer -t $(REGISTRY)/trainer:$(VERSION) .
-images: image-controller image-tracker image-trainer ## Build all images, with the labels of a release
+image-recipes: ## Build the image for spec.recipe: REGISTRY/recipes:VERSION (gigabytes)
+	$(BUILD) --target recipes -t $(REGISTRY)/recipes:$(VERSION) .
+images: image-controller image-tracker image-trainer image-recipes ## Build all images, with the labels of a release
 push: ## Push all images to REGISTRY
 	$(BUILDER) push $(REGISTRY)/controller:$(VERSION)
 	$(BUILDER) push $(REGISTRY)/tracker:$(VERSION)
 	$(BUILDER) push $(REGISTRY)/trainer:$(VERSION)
+	$(BUILDER) push $(REGISTRY)/recipes:$(VERSION)
 
 .PHONY: release
 release: ## Build a release, if the changelog has its tag: make release TAG=v1.2.3
