@@ -22,6 +22,7 @@ reference pages are generated.
     `describing`   Reads the descriptions of fields from the source code of the models.
     `fields`       Defines types that several fields of a training's spec share.
     `rules`        Defines validation rules that compare several fields of a training.
+    `baselines`    Defines the field status.baselines.
     `measuring`    Defines validation rules for spec.evaluation, spec.stop and spec.keep.
     `admission`    Finds all mistakes in a FederatedTraining or FederatedSite.
     `metadata`     Finds mistakes in a training's name, labels and annotations.

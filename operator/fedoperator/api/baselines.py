@@ -1,0 +1,51 @@
+"""The field status.baselines: each participant's metrics with and without the federation."""
+
+from typing import Annotated, Literal
+
+from pydantic import Field
+
+from fedoperator.api.base import GlobalModel, Metrics, Sentence, Short, StatusModel
+
+Baseline = Literal["Initial", "Alone"]
+
+COLUMNS = ("initial", "alone", "together")
+
+
+class Scores(StatusModel):
+    """The metrics of three models on the same data."""
+
+    initial: Metrics = {}
+    """Metrics of the initial model."""
+
+    alone: Metrics = {}
+    """Metrics of the model that the participant trained on its own data only."""
+
+    together: Metrics = {}
+    """Metrics of the global model."""
+
+
+class ParticipantScores(Scores):
+    """The metrics that one participant, or the evaluator, measured on its own data."""
+
+    name: Short
+    """Name of the participant or the evaluator."""
+
+    missing: Annotated[dict[str, Sentence], Field(max_length=3)] = {}
+    """Why the task for initial, alone or together ended without a result."""
+
+
+class Baselines(StatusModel):
+    """The global model, compared with spec.evaluation.baselines."""
+
+    round: int = 0
+    """Number of the round whose global model has the metrics in `together`."""
+
+    participants: Annotated[list[ParticipantScores], Field(max_length=1000)] = []
+    """The metrics of each participant. With more than 25 participants, only some metrics fit."""
+
+    mean: Scores = Scores()
+    """Each metric's mean over the participants that measured it for all compared models, weighted
+    as in status.metrics."""
+
+    initial_model: GlobalModel | None = None
+    """The initial model, which stays on the exchange volume for the baseline Alone."""
