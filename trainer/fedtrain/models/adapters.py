@@ -128,6 +128,11 @@ class Scaled(WrappedWeights):
         return ((start, tile if scale is None else tile / scale) for start, tile in tiles)
 
 
+def unscaled(weights: Weights) -> Weights:
+    """The model with the values that the script sees, for saving and restoring them unchanged."""
+    return weights._inner if isinstance(weights, Scaled) else weights
+
+
 class Frozen(WrappedWeights):
     """A model with frozen tensors, which are part of the global model but not of updates."""
 

@@ -21,6 +21,7 @@ from fedtrain.files import codecs
 from fedtrain.files.layout import Array, numpy_dtype, plan
 from fedtrain.files.tensorfile import TensorFile, TensorWriter
 from fedtrain.models import partial
+from fedtrain.models.adapters import unscaled
 from fedtrain.models.weights import Weights, tile_starts
 from fedtrain.participant.ditto import Personal
 from fedtrain.scratch.memory import Memory
@@ -43,7 +44,7 @@ class KeptTensors:
 
     def __init__(self, weights: Weights, names: Sequence[str], file: str) -> None:
         self.file = file
-        self._weights = weights
+        self._weights = unscaled(weights)
         self._names = tuple(names)
         self._shapes = {spec.name: spec.shape for spec in weights.schema.tensors}
         self._built: dict[str, tuple[str, list[tuple[int, Array]]]] | None = None
