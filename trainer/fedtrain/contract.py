@@ -10,6 +10,7 @@ path in a task is relative to that folder:
     updates/<participant>/<round>/<attempt>/ holds update.safetensors and receipt.json.
     updates/<participant>/<round>/evaluation-<attempt>/ holds a receipt.json.
     updates/<participant>/<round>/personalization-<attempt>/ holds a receipt.json.
+    updates/<participant>/<round>/alone-<attempt>/ holds a receipt.json.
     global/<round>/gathered-<n>/ holds sum.safetensors, set.json, schema.json and manifest.json.
     updates/<participant>/<round>/opening-<attempt>/ holds update.safetensors and receipt.json.
 
@@ -193,6 +194,9 @@ label "evaluation-" for one round longer.
 PERSONALIZATION_LABEL = "personalization-"
 """Label in the name of the temporary folder for a participant's personalization."""
 
+ALONE_LABEL = "alone-"
+"""Label in the names of the folders of the baseline Alone, on the exchange and on the scratch."""
+
 OPENING_LABEL = "opening-"
 """Label in the name of a folder, temporary or published, with a key holder's opening: a sum of
 masks.
@@ -247,6 +251,7 @@ class Role(enum.StrEnum):
     AGGREGATE = "aggregate"
     EVALUATE = "evaluate"
     PERSONALIZE = "personalize"
+    ALONE = "alone"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -292,6 +297,9 @@ class ParticipantTask:
     norm of an update, the number of participants, the key holders, and the quorum. For OPEN,
     `sealing` is {"gathered", "seeds"}: the folder with the round's sealed sum, and the names of the
     masks to add up. For other roles, `sealing` is None.
+
+    With the role ALONE, `model` is the initial model. The pods train it for the rounds 1 to `round`
+    without exchanging anything, evaluate it, and publish only the metrics; `deadline` is per round.
     """
 
     role: Role
@@ -594,6 +602,7 @@ _IN_A_RECEIPT: Mapping[Role, tuple[str, ...]] = {
     Role.OPEN: ("digest",),
     Role.EVALUATE: ("samples", "metrics"),
     Role.PERSONALIZE: ("samples", "seconds", "metrics", "before"),
+    Role.ALONE: ("samples", "metrics"),
 }
 
 
@@ -626,7 +635,7 @@ class Message:
     exchangeSize, spread, norms and cosines, and for sealed updates meanNorm, the L2 norm of their
     opened mean. `verdicts` holds one character for each candidate update: a dot if the update was
     accepted, else a key of `reasons`. With one character for each candidate, a termination message
-    can hold a thousand verdicts.
+    can hold a thousand verdicts. The role ALONE reports the same results as EVALUATE.
     """
 
     reason: str = "Completed"
@@ -708,6 +717,10 @@ def evaluation_folder(participant: str, round_number: int, attempt: int) -> str:
 
 def personalization_folder(participant: str, round_number: int, attempt: int) -> str:
     return f"updates/{participant}/{round_number}/personalization-{attempt}"
+
+
+def alone_folder(participant: str, round_number: int, attempt: int) -> str:
+    return f"updates/{participant}/{round_number}/{ALONE_LABEL}{attempt}"
 
 
 def gathered_folder(round_number: int, n: int) -> str:

@@ -6,6 +6,7 @@ from typing import Any
 
 from pydantic.alias_generators import to_camel
 
+from fedoperator.api.measuring import asks_for
 from fedoperator.api.personal import Personalization
 from fedoperator.api.training import Participant, TrainingSpec
 
@@ -46,6 +47,14 @@ ROUNDS_OF_BUDGET = (
     "is fixed once the training has started, because the noise for privacy.budget depends on it; "
     "undo the change, or create a new training"
 )
+ROUNDS_OF_ALONE = (
+    "is fixed with a recipe and the baseline Alone, which has to repeat the same learning rates; "
+    "undo the change, or remove Alone from spec.evaluation.baselines"
+)
+BASELINE_ADDED = (
+    "cannot be added once the training has started, because they need the initial model; undo the "
+    "change, or create a new training"
+)
 SEALED_KEEPS = (
     "cannot be added or removed with sealed updates, whose scale is the number of participants; "
     "undo the change, or create a new training"
@@ -82,6 +91,13 @@ def transitions() -> Iterator[tuple[str, str, str]]:
     private = "(has(self.spec.privacy) && has(self.spec.privacy.budget))"
     same = "self.spec.rounds == oldSelf.spec.rounds"
     yield "spec.rounds", f"{before} || !{private} || {same}", ROUNDS_OF_BUDGET
+    repeats = f"(has(self.spec.recipe) && {asks_for('Alone', 'self.spec')})"
+    yield "spec.rounds", f"{before} || !{repeats} || {same}", ROUNDS_OF_ALONE
+    known = " && ".join(
+        f"(!{asks_for(name, 'self.spec')} || {asks_for(name, 'oldSelf.spec')})"
+        for name in ("Initial", "Alone")
+    )
+    yield "spec.evaluation.baselines", f"{before} || ({known})", BASELINE_ADDED
     new, old = "self.spec.participants", "oldSelf.spec.participants"
     # In CEL, the sum of two lists keyed by name has each name once.
     same = f"size({new}) == size({old}) && size({new} + {old}) == size({old})"
@@ -124,6 +140,10 @@ def refused(old: TrainingSpec, new: TrainingSpec) -> Iterator[tuple[str, str]]:
             yield _spelled(name), IS_FIXED
     if new.budget is not None and old.rounds != new.rounds:
         yield "spec.rounds", ROUNDS_OF_BUDGET
+    if new.recipe is not None and "Alone" in new.baselines and old.rounds != new.rounds:
+        yield "spec.rounds", ROUNDS_OF_ALONE
+    if set(new.baselines) - set(old.baselines):
+        yield "spec.evaluation.baselines", BASELINE_ADDED
     there, here = ({p.name for p in spec.participants} for spec in (old, new))
     if there != here:
         if new.strategy.name == "SCAFFOLD":

@@ -5,7 +5,38 @@ from fedoperator.api.base import Rule
 
 _EVALUATOR = "has(self.evaluation) && has(self.evaluation.evaluator)"
 
+
+def asks_for(baseline: str, spec: str = "self") -> str:
+    """A CEL expression that is true if the spec lists `baseline`."""
+    listed = f"{spec}.evaluation.baselines"
+    return f"(has({spec}.evaluation) && has({listed}) && '{baseline}' in {listed})"
+
+
 SPEC = (
+    Rule(
+        field="evaluation.baselines",
+        cel=(
+            f"!{asks_for('Alone')} || "
+            "(self.evaluation.by == 'Participants' && !has(self.evaluation.evaluator))"
+        ),
+        holds=lambda spec: (
+            "Alone" not in spec.baselines
+            or (spec.evaluation.by == "Participants" and spec.evaluator is None)
+        ),
+        says=(
+            "Alone needs every participant to evaluate, because its models never leave them; "
+            "remove evaluation.by and evaluation.evaluator, or Alone"
+        ),
+    ),
+    Rule(
+        field="evaluation.baselines",
+        cel=f"!{asks_for('Alone')} || !has(self.privacy) || !has(self.privacy.budget)",
+        holds=lambda spec: "Alone" not in spec.baselines or spec.budget is None,
+        says=(
+            "Alone reports metrics of a model without noise, which privacy.budget does not cover; "
+            "remove Alone"
+        ),
+    ),
     Rule(
         field="evaluation.by",
         cel=(

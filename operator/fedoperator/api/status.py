@@ -6,6 +6,7 @@ from typing import Annotated, Literal
 from pydantic import Field
 
 from fedoperator.api.base import Condition, GlobalModel, Metrics, Sentence, Short, StatusModel
+from fedoperator.api.baselines import Baselines
 
 MOST_ABANDONED = 100
 """A training fails once it has abandoned this many rounds."""
@@ -190,6 +191,9 @@ class TrainingStatus(StatusModel):
     spread: Spreads = {}
     """For each metric of the last evaluated global model, the evaluators with the worst and the
     best value."""
+
+    baselines: Baselines | None = None
+    """Each participant's metrics for spec.evaluation.baselines and for the global model."""
 
     best: Best | None = None
     """The best global model so far, with which spec.stop compares new models."""

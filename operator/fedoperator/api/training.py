@@ -24,6 +24,7 @@ from fedoperator.api.base import (
     StatusModel,
     seconds,
 )
+from fedoperator.api.baselines import Baseline
 from fedoperator.api.fields import (
     MetricName,
     MountPath,
@@ -347,6 +348,16 @@ class Evaluation(Model):
     every: Annotated[int, Field(ge=1, le=10000)] = 1
     """Number of rounds from one evaluation to the next."""
 
+    baselines: (
+        Annotated[
+            list[Baseline], Field(max_length=2, json_schema_extra={"x-kubernetes-list-type": "set"})
+        ]
+        | None
+    ) = None
+    """Models to compare the global model with, in status.baselines. Initial: the model of round 0.
+    Alone: after the last round, each participant trains the initial model on its own data for as
+    many rounds, and reports only its metrics. This doubles the participants' work."""
+
     less_is_better: Annotated[
         list[MetricName], Field(max_length=20, json_schema_extra={"x-kubernetes-list-type": "set"})
     ] = ["loss", "perplexity"]
@@ -505,6 +516,10 @@ class TrainingSpec(Model):
     @property
     def fine_tune(self) -> FineTune | None:
         return self.personalization.fine_tune if self.personalization else None
+
+    @property
+    def baselines(self) -> list[Baseline]:
+        return (self.evaluation.baselines if self.evaluation else None) or []
 
     @property
     def evaluator(self) -> Evaluator | None:
