@@ -14,6 +14,7 @@
 `sigterm`       remembers a SIGTERM, so that the process can end between two steps.
 `putback`       restores the state of the script's model before each round.
 `own_layers`    saves the tensors that a participant does not exchange.
+`alone`         trains and evaluates the baseline Alone, whose model is never exchanged.
 `ditto`         pulls a participant's personal model towards the global model.
 `scaffold`      computes a participant's control variate for the strategy SCAFFOLD.
 """

@@ -16,7 +16,7 @@ from pathlib import Path
 from types import MappingProxyType, TracebackType
 from typing import Any
 
-from fedtrain.contract import MOUNT, ROOT_ENV, TASK_ENV, ParticipantTask, decode_task
+from fedtrain.contract import MOUNT, ROOT_ENV, TASK_ENV, ParticipantTask, Role, decode_task
 from fedtrain.errors import ContractError
 from fedtrain.log import say
 from fedtrain.models.choice import weights_of, without_term
@@ -106,7 +106,7 @@ def rounds(
                 from fedtrain.participant.putback import Beginning
 
                 models = [model] if personal is None else [model, personal]
-                beginning = Beginning(models, stays=work.stays)
+                beginning = Beginning(models, stays=work.stays or task.role is Role.ALONE)
         if home.whole.sharded:
             store = replace(store, ranks=ranks)
         session = Session(
@@ -121,7 +121,12 @@ def rounds(
             files=files,
             done=work.done,
         )
-        yield from session.carried_out(evaluate)
+        if task.role is Role.ALONE:
+            from fedtrain.participant.alone import train_alone
+
+            yield from train_alone(session, evaluate)
+        else:
+            yield from session.carried_out(evaluate)
 
 
 def _find_adapter(model: Any, store: Store, ranks: Meeting) -> tuple[Any, bool]:

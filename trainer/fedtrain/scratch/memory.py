@@ -34,7 +34,7 @@ from typing import Protocol, Self
 
 import numpy as np
 
-from fedtrain.contract import SCRATCH_ENV, ParticipantTask, training_folder
+from fedtrain.contract import ALONE_LABEL, SCRATCH_ENV, ParticipantTask, training_folder
 from fedtrain.errors import TryAgain, is_disk_full
 from fedtrain.files import publication
 from fedtrain.files.layout import Array, plan
@@ -256,9 +256,15 @@ def _written(folder: Path, state: State, kept: Sequence[SavedTensors]) -> str:
 
 
 def home(task: ParticipantTask) -> Path:
-    """The participant's folder on its scratch volume; without a volume, a temporary folder."""
+    """The participant's folder on its scratch volume; without a volume, a temporary folder.
+
+    The baseline Alone has a subfolder, so it neither sees nor changes the federation's files.
+    """
     root = Path(os.environ[SCRATCH_ENV]) if lasting() else _root_of_this_process()
-    return root / training_folder(task.training, task.uid) / task.participant
+    folder = root / training_folder(task.training, task.uid) / task.participant
+    output = Path(task.output)
+    is_alone = output.name.startswith(ALONE_LABEL)
+    return folder / f"{ALONE_LABEL}{output.parent.name}" if is_alone else folder
 
 
 def cache(task: ParticipantTask | None) -> Path:

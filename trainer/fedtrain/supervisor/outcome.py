@@ -31,7 +31,7 @@ NEVER_ENTERED = (
 TERMINATED = "Terminated"
 
 _PUBLISHED = "-published"
-_ENTERED = frozenset({Role.TRAIN, Role.PERSONALIZE})
+_ENTERED = frozenset({Role.TRAIN, Role.PERSONALIZE, Role.ALONE})
 """Roles in which the script runs the body of the `rounds` loop, which must call `rnd.submit`."""
 
 _LOST_TYPES = frozenset({"DistBackendError", "DistNetworkError", "DistStoreError"})
