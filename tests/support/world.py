@@ -193,7 +193,7 @@ class World:
             return  # the API server answers 409, as the training already has this Job
         self.created.append(identity)
         self.made[identity] = workload
-        if identity.role in (Role.TRAIN, Role.EVALUATE, Role.PERSONALIZE):
+        if identity.role in (Role.TRAIN, Role.EVALUATE, Role.PERSONALIZE, Role.ALONE):
             assert identity.participant in self.folders, f"{name} before its folder was made"
         if isinstance(workload.task, PrepareTask):
             self.asked[identity] = set(workload.task.participants)
@@ -287,6 +287,8 @@ class World:
     def _result(self, identity: Identity) -> dict[str, Any]:
         if identity.role is Role.EVALUATE:
             return {"metrics": {"accuracy": identity.round / 10}, "samples": 10}
+        if identity.role is Role.ALONE:
+            return {"metrics": {"accuracy": identity.round / 20}, "samples": 10}
         if identity.role is Role.PERSONALIZE:
             gained = {"accuracy": identity.round / 10 + 0.05}
             return {

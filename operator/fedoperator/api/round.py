@@ -326,6 +326,7 @@ _WORK = (
     (Role.AGGREGATE, "aggregation"),
     (Role.EVALUATE, "evaluation"),
     (Role.PERSONALIZE, "personalization"),
+    (Role.ALONE, "alone"),
 )
 """The fields of a round's status that hold tasks, with the role of their tasks."""
 
@@ -444,6 +445,13 @@ class RoundStatus(StatusModel):
 
     personalized: Annotated[dict[str, Personalized], Field(max_length=20)] = {}
     """Each metric before and after the participants' fine-tuning."""
+
+    alone_since: datetime | None = None
+    """When the baseline Alone began. The deadline of participants that have not started counts from
+    aloneSince."""
+
+    alone: Annotated[list[Assignment], Field(max_length=1000)] = []
+    """The tasks of the baseline Alone, in the last round, with the metrics of their models."""
 
     accepted: Short = ""
     """Number of accepted updates and of invited participants, like 2/3."""

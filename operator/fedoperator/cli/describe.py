@@ -13,6 +13,7 @@ from fedoperator.cli import options as common
 from fedoperator.cli import source, table
 from fedoperator.local import report, visible
 from fedoperator.local.folder import NAMESPACE
+from fedoperator.report import comparison
 from fedoperator.rounds import abandonment, budget, quarantine, remarks
 from fedtrain.contract import Role
 
@@ -56,6 +57,7 @@ def act(options: argparse.Namespace) -> int:
     if shown:
         print()
         table.print_table(_HEADS, [_row(record) for record in shown])
+    _print_baselines(training)
     lost = [*dropped(shown), *unmeasured(shown)]
     if lost:
         print()
@@ -83,6 +85,17 @@ def act(options: argparse.Namespace) -> int:
     return 0
 
 
+def _print_baselines(training: Training) -> None:
+    found = comparison.tabulate(training, comparison.ON_A_SCREEN)
+    if found is None:
+        return
+    print(f"\n{found.title}:")
+    if found.rows:
+        table.print_table(found.heads, found.rows)
+    for note in found.notes:
+        print(visible.line(note))
+
+
 def sentences(
     training: Training, records: Sequence[Record], where: str, given: str, interrupted: bool
 ) -> Iterator[str]:
@@ -92,6 +105,8 @@ def sentences(
     state = f"interrupted in the phase {_phase(training)}" if interrupted else _phase(training)
     yield f"{training.name} {where} is {state}"
     yield _far(training)
+    if status.base is not None:
+        yield f"The base model is {status.base.hub} at commit {status.base.commit}."
     model = status.global_model
     if status.metrics:
         of = f" of round {status.evaluated_round}" if status.evaluated_round is not None else ""
@@ -111,6 +126,10 @@ def sentences(
     counts = status.participants
     if interrupted:
         yield f"No `fedtrain run` uses {given} now."
+    elif records and any(task.is_open for task in records[-1].status.alone):
+        tasks = records[-1].status.alone
+        done = sum(not task.is_open for task in tasks)
+        yield f"The participants train alone, as a baseline: {done} of {len(tasks)} are done."
     elif counts.invited and not status.terminal:
         words = [f"{counts.invited} invited", f"{counts.running} running"]
         words += [f"{counts.reported} reported", f"{counts.failed} failed"]

@@ -3,7 +3,7 @@
 import sys
 from collections.abc import Sequence
 
-from fedoperator.local import visible
+from fedoperator.local import columns, visible
 
 
 def print_table(heads: Sequence[str], rows: Sequence[Sequence[object]]) -> None:
@@ -14,19 +14,9 @@ def print_table(heads: Sequence[str], rows: Sequence[Sequence[object]]) -> None:
             return _rich(heads, cells)
         except ImportError:
             pass
-    for line in plain(heads, cells):
+    for line in columns.align(heads, cells):
         print(line)
     return None
-
-
-def plain(heads: Sequence[str], cells: Sequence[Sequence[str]]) -> list[str]:
-    """A table with left-aligned columns and two spaces between them, like the tables of kubectl."""
-    upper = [head.upper() for head in heads]
-    widths = [max(len(row[i]) for row in (upper, *cells)) for i in range(len(heads))]
-    return [
-        "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip()
-        for row in (upper, *cells)
-    ]
 
 
 def _rich(heads: Sequence[str], cells: Sequence[Sequence[str]]) -> None:

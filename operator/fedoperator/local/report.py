@@ -8,7 +8,8 @@ from typing import ClassVar
 
 from fedoperator.api.round import Record
 from fedoperator.api.training import Training
-from fedoperator.local import visible
+from fedoperator.local import columns, visible
+from fedoperator.report import comparison
 from fedoperator.rounds import quarantine, summary
 from fedoperator.rounds.plan import Event
 
@@ -168,12 +169,21 @@ def measured(metrics: Mapping[str, float]) -> list[str]:
 
 
 def epilogue(training: Training, exchange: Path) -> str:
-    """The last lines of a successful training: progress, metrics, duration, and path of the
-    model."""
+    """The last lines of a successful training: progress, metrics, duration, path of the model,
+    and the comparison with the baselines."""
     status = training.status
     model = status.global_model
     words = [visible.line(f"Succeeded: {status.message}"), *measured(status.metrics)]
     if status.started_at is not None and status.finished_at is not None:
         words.append(f"{(status.finished_at - status.started_at).total_seconds():.1f} s")
     where = f"\nmodel: {exchange / model.path}\ndigest: {model.digest}" if model else ""
-    return "  ".join(words) + where
+    return "\n".join(["  ".join(words) + where, *_list_baselines(training)])
+
+
+def _list_baselines(training: Training) -> list[str]:
+    table = comparison.tabulate(training, comparison.ON_A_SCREEN)
+    if table is None:
+        return []
+    rows = [[visible.line(cell) for cell in row] for row in table.rows]
+    lines = columns.align(table.heads, rows) if rows else []
+    return ["", f"{table.title}:", *lines, *map(visible.line, table.notes)]

@@ -35,6 +35,7 @@ _OUTPUT = {
     Role.PERSONALIZE: lambda task: contract.personalization_folder(
         task.participant, task.round, task.attempt
     ),
+    Role.ALONE: lambda task: contract.alone_folder(task.participant, task.round, task.attempt),
     Role.OPEN: lambda task: contract.opening_folder(task.participant, task.round, task.attempt),
 }
 _TASK = pydantic.TypeAdapter(ParticipantTask)

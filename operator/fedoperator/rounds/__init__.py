@@ -23,6 +23,8 @@ return values.
     `retry`            Decides which failed tasks are tried again.
     `evaluation`       Decides which participants evaluate a global model.
     `personalization`  Begins the participants' fine-tuning after the last round.
+    `alone`            Begins the baseline Alone after the last round.
+    `baselines`        Compares the global model with the baselines, for the status.
     `stop`             Decides whether a training ends early, and finds its best models.
     `spread`           Finds the participants with the worst and the best value of each metric.
     `summary`          Computes the status of a training from its rounds.

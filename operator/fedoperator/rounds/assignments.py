@@ -10,7 +10,8 @@ from fedtrain.contract import Role
 def gone_on(context: Context, role: Role, task: Assignment) -> Assignment:
     """Drop, suspend, resume or retry a task after an edit of the spec or after its back-off."""
     spec = context.training.spec
-    if task.is_open and role in (Role.TRAIN, Role.PERSONALIZE) and spec.party(task.name) is None:
+    trains = role in (Role.TRAIN, Role.PERSONALIZE, Role.ALONE)
+    if task.is_open and trains and spec.party(task.name) is None:
         return task.becomes("Dropped", "Removed", "removed from the spec")
     if task.is_open and role is Role.EVALUATE and task.name not in evaluation.names(spec):
         return task.becomes("Dropped", "Removed", "spec.evaluation asks others now")

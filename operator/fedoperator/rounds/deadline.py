@@ -16,6 +16,8 @@ from fedtrain.contract import Role
 OPENING = timedelta(minutes=30)
 """Time limit for the task of a key holder if the training has no quorum.deadline."""
 
+_LONGEST = timedelta(days=36500)  # keeps the sum of many deadlines within the range of datetime
+
 
 def due(role: Role, task: Assignment, status: RoundStatus, quorum: Quorum) -> datetime | None:
     """When an open task becomes late, or None if no deadline runs for the task."""
@@ -27,10 +29,14 @@ def due(role: Role, task: Assignment, status: RoundStatus, quorum: Quorum) -> da
         Role.OPEN: status.opening_since,
         Role.EVALUATE: status.evaluating_since,
         Role.PERSONALIZE: status.personalizing_since,
+        Role.ALONE: status.alone_since,
     }
     if role not in clocks:
         return None
     start = task.started_at if task.state == "Running" else clocks[role]
+    if role is Role.ALONE and task.state == "Running" and status.global_model is not None:
+        # The task trains all rounds, and then evaluates.
+        patience = min(patience * (status.global_model.round + 1), _LONGEST)
     return None if start is None else start + patience
 
 
@@ -63,6 +69,7 @@ def _clocked(context: Context, status: RoundStatus) -> RoundStatus:
     clocks = {
         "evaluating_since": any(task.is_open for task in status.evaluation),
         "personalizing_since": any(task.is_open for task in status.personalization),
+        "alone_since": any(task.is_open for task in status.alone),
     }
     if status.phase == "Training":
         clocks["quorum_at"] = reported >= spec.quorum.minimum
@@ -81,6 +88,8 @@ def _mark_late(context: Context, role: Role, task: Assignment) -> Assignment:
     text = f"not reported within quorum.deadline ({patience})"
     if not ran:
         text = f"not running within quorum.deadline ({patience}) after the quorum had reported"
+    elif role is Role.ALONE:
+        text += " for each round and the evaluation"
     if role is Role.OPEN:
         text = f"not opened within {_patience(role, context.training.spec.quorum)}"
     if task.reason:

@@ -13,6 +13,7 @@ from fedoperator.api.round import Assignment, Record
 from fedoperator.api.training import Training
 from fedoperator.rounds import (
     accounting,
+    alone,
     assignments,
     bounds,
     budget,
@@ -119,12 +120,15 @@ def _work(context: Context, observed: Observed, rounds: Mapping[int, Record]) ->
     }
     create, handed = resident.placed(_wanted(context, live), context.carriers, frozenset(live))
     timeout = context.training.spec.idle_timeout
+    idle_timeout = None if timeout is None else seconds(timeout).total_seconds()
+    if any(identity.role is Role.ALONE for identity in live):
+        idle_timeout = alone.IDLE_SECONDS
     return Plan(
         status=context.training.status,
         create=tuple(create),
         delete=tuple(_superfluous(context, observed, live, max(rounds))),
         handed=tuple(handed),
-        idle_timeout=None if timeout is None else seconds(timeout).total_seconds(),
+        idle_timeout=idle_timeout,
         forget_before=_beyond_history(context.training),
         wake_at=_wake_at(context, latest, observed.heard_since),
     )

@@ -11,10 +11,13 @@ BY_ALL = "Participants"
 def is_due(training: Training, round_number: int, *, is_result: bool = False) -> bool:
     """Whether a round's model is evaluated: every `evaluation.every` rounds and after the last.
     is_result: whether the model is the training's result because the next round was given up, or
-    may be because it was abandoned. Such a model is always evaluated."""
+    may be because it was abandoned. Such a model is always evaluated. The initial model is
+    evaluated only as a baseline."""
     spec = training.spec
-    if spec.evaluation is None or round_number == 0:
+    if spec.evaluation is None:
         return False
+    if round_number == 0:
+        return "Initial" in spec.baselines
     # The current round can be above spec.rounds, because the user may lower spec.rounds after the
     # round has begun.
     last = max(spec.rounds, training.status.round)

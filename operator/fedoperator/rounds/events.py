@@ -104,9 +104,16 @@ def _of_round(
                 yield Event(reason=reason, message=f"round {number}: {sentence}", warning=True)
     if after.metrics and not before.metrics:
         shown = ", ".join(f"{name}={value:.4g}" for name, value in sorted(after.metrics.items()))
-        yield Event(reason="Evaluated", message=f"global model of round {number}: {shown}")
+        if number:
+            yield Event(reason="Evaluated", message=f"global model of round {number}: {shown}")
+        else:
+            yield Event(reason="BaselineEvaluated", message=f"initial model: {shown}")
     yield from _failed(f"round {number}, evaluation by", before.evaluation, after.evaluation)
     yield from _failed("fine-tuning by", before.personalization, after.personalization)
+    if after.alone and not before.alone:
+        text = f"each participant now repeats rounds 1 to {number} alone, as a baseline"
+        yield Event(reason="BaselineStarted", message=text)
+    yield from _failed("baseline Alone of", before.alone, after.alone, ("Failed", "Late"))
     if after.personalized and not before.personalized:
         shown = "; ".join(
             f"{name} {p.before:.4g} became {p.after:.4g} (worst {p.worst.name} "
@@ -140,10 +147,13 @@ def _missing(spec: TrainingSpec, number: int, status: RoundStatus) -> Iterator[E
 
 
 def _failed(
-    what: str, before: Sequence[Assignment], after: Sequence[Assignment]
+    what: str,
+    before: Sequence[Assignment],
+    after: Sequence[Assignment],
+    states: Sequence[str] = ("Failed",),
 ) -> Iterator[Event]:
     olds = {x.name: x.state for x in before}
     for e in after:
-        if e.state == "Failed" and olds.get(e.name) != "Failed":
+        if e.state in states and olds.get(e.name) != e.state:
             text = f"{what} {e.name}: {e.message}"
             yield Event(reason=e.reason or "EvaluationFailed", message=text, warning=True)

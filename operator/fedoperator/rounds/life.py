@@ -9,6 +9,7 @@ from fedoperator.api.round import Assignment, Candidate, Record, RoundSpec, Roun
 from fedoperator.api.training import Training
 from fedoperator.rounds import (
     abandonment,
+    alone,
     bounds,
     budget,
     deadline,
@@ -177,14 +178,15 @@ def _opening(context: Context, record: Record) -> RoundStatus:
 
 
 def measured(context: Context, record: Record, *, is_result: bool = False) -> Record:
-    """Begin a published round's evaluation and fine-tuning if they are due; add their results.
+    """Begin a published round's evaluation, fine-tuning and baseline Alone if they are due.
     is_result: whether the round's model is the training's result, as in `evaluation.is_due`."""
     if record.status.phase != "Published":
         return record
     # Shorten the round's record first, so that every reconciliation computes the means of the same
     # metrics.
     record = bounds.bounded(context.training.spec, record)
-    for begin in (partial(evaluation.begun, is_result=is_result), personalization.begun):
+    evaluate = partial(evaluation.begun, is_result=is_result)
+    for begin in (evaluate, personalization.begun, alone.begin):
         record = begin(context.training, record)
         record = record.model_copy(update={"status": deadline.applied(context, record.status)})
         record = _summed_up(context.training, record)
@@ -218,6 +220,6 @@ def drop_unfinished(training: Training, record: Record) -> Record:
         over = (quorum.TRAINING_OVER, "the training is over")
         return task.becomes("Dropped", *over) if task.is_open else task
 
-    record = record.with_status(evaluating_since=None, personalizing_since=None)
+    record = record.with_status(evaluating_since=None, personalizing_since=None, alone_since=None)
     record = record.model_copy(update={"status": record.status.with_work(ended)})
     return _summed_up(training, record) if record.status.phase == "Published" else record

@@ -45,7 +45,7 @@ def progress(training: Training, rounds: Mapping[int, Record]) -> tuple[Best | N
     counts evaluations instead of rounds, because not every round has an evaluation."""
     wanted, status = training.spec.stopping, training.status
     found, count = status.best, status.since_best
-    for number, record in sorted(rounds.items()):
+    for number, record in _list_trained(rounds):
         measured = None if wanted is None else value(wanted, record.status)
         if wanted is None or measured is None:
             continue
@@ -62,12 +62,17 @@ def kept(training: Training, rounds: Mapping[int, Record]) -> list[Best]:
     if wanted is None or not count:
         return []
     ranked = {b.round: b for b in training.status.kept if _alike(wanted, b)}
-    for number, record in rounds.items():
+    for number, record in _list_trained(rounds):
         measured = value(wanted, record.status)
         if measured is not None:
             ranked[number] = _as_best(wanted, number, measured, record.status.global_model)
     sign = -1 if wanted.mode == "Max" else 1
     return sorted(ranked.values(), key=lambda b: (sign * b.value, b.round))[:count]
+
+
+def _list_trained(rounds: Mapping[int, Record]) -> list[tuple[int, Record]]:
+    """The rounds in order, without round 0: the baseline Initial must not change the training."""
+    return [(number, record) for number, record in sorted(rounds.items()) if number > 0]
 
 
 def _alike(stop: Stop, best: Best) -> bool:

@@ -9,6 +9,8 @@ from fedoperator.api.status import Counts, Phase, TrainingStatus
 from fedoperator.api.training import Training
 from fedoperator.rounds import (
     abandonment,
+    alone,
+    baselines,
     budget,
     evaluation,
     openings,
@@ -35,7 +37,11 @@ _HELD_UP = frozenset({SIDECAR, AWAY, "ConsentWithdrawn", "ExchangeFull", "Exchan
 """Reasons why a task that has run cannot end. A full exchange volume holds up only tasks at sites,
 because the gateway cannot store their output."""
 
-_OF = {Role.EVALUATE: "evaluation: ", Role.PERSONALIZE: "personalization: "}
+_OF = {
+    Role.EVALUATE: "evaluation: ",
+    Role.PERSONALIZE: "personalization: ",
+    Role.ALONE: "baseline Alone (remove it from spec.evaluation.baselines to finish without it): ",
+}
 _NOTHING = Trouble(reason="", message="")
 _SUSPENDED = Trouble(
     reason="Suspended", message="set spec.suspend to false to go on with the same round"
@@ -121,7 +127,8 @@ def _measured(training: Training, rounds: Mapping[int, Record]) -> dict[str, obj
     best, since_best = stop.progress(training, rounds)
     kept = stop.kept(training, rounds)
     found: dict[str, object] = {"best": best, "since_best": since_best, "kept": kept}
-    evaluated = [r for r in _published(rounds) if r.status.metrics]
+    found["baselines"] = baselines.compare(training, rounds)
+    evaluated = [r for r in _published(rounds) if r.status.metrics and r.spec.round > 0]
     # A round's record that was deleted and made again has no metrics, so keep the metrics in the
     # training's status.
     if evaluated and evaluated[-1].spec.round >= (training.status.evaluated_round or 0):
@@ -189,6 +196,7 @@ def _phase(context: Context, rounds: Mapping[int, Record]) -> tuple[Phase, Troub
         return "Failed", failure
     last = current.status.phase == "Published" and stop.is_last(training, current)
     personalizing = personalization.outstanding(training, current)
+    evaluating = evaluating or alone.is_outstanding(training, current)
     if last and not evaluating and not personalizing:
         return "Succeeded", _describe_success(training, rounds)
     aggregating = current.status.aggregation
@@ -217,6 +225,7 @@ def _describe_success(training: Training, rounds: Mapping[int, Record]) -> Troub
     text = "1 round published" if count == 1 else f"{count} rounds published"
     text += f", {abandoned} abandoned" if abandoned else ""
     text += f"; spec.stop on {spec.stop.metric} was met" if early and spec.stop else ""
+    text += baselines.describe_missing(baselines.compare(training, rounds))
     return Trouble(reason="StoppedEarly" if early else "AllRoundsDone", message=text)
 
 
