@@ -47,7 +47,7 @@ def _unmade(context: Context, identity: Identity, task: Assignment) -> Assignmen
     return task if trouble is None else _waiting(_started_anew(task), trouble)
 
 
-_MEASURES = frozenset({Role.EVALUATE, Role.PERSONALIZE})
+_MEASURES = frozenset({Role.EVALUATE, Role.PERSONALIZE, Role.ALONE})
 _NEEDS_RESULT = frozenset({Role.INIT, Role.GATHER, Role.AGGREGATE}) | _MEASURES
 """Roles of tasks whose result is only in the pod's termination message; training tasks also write
 files."""

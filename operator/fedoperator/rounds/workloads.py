@@ -12,6 +12,7 @@ from fedoperator.api.round import Assignment, Opening, Record
 from fedoperator.api.strategy import DEFAULTS
 from fedoperator.api.trainer import TrainerFields, processes_per_node
 from fedoperator.api.training import Data, Scratch, Training, TrainingSpec
+from fedoperator.rounds import alone
 from fedoperator.rounds.observed import Identity
 from fedtrain import contract
 from fedtrain.contract import ModelRef, Role, Task
@@ -65,7 +66,8 @@ class Workload:
     def has_scratch(self) -> bool:
         """Whether the pods mount the participant's scratch volume: they do to train, evaluate or
         fine-tune a model, or to open sealed updates."""
-        return self.identity.role in (Role.TRAIN, Role.OPEN, Role.EVALUATE, Role.PERSONALIZE)
+        roles = Role.TRAIN, Role.OPEN, Role.EVALUATE, Role.PERSONALIZE, Role.ALONE
+        return self.identity.role in roles
 
     @property
     def folder(self) -> str:
@@ -171,16 +173,19 @@ def _participant(
     # that it measures.
     after = role in (Role.EVALUATE, Role.PERSONALIZE)
     model = record.status.global_model if after else training.status.global_model
+    if role is Role.ALONE:
+        model = alone.find_initial_model(training)
     output = {
         Role.INIT: contract.global_folder(number, attempt),
         Role.TRAIN: contract.update_folder(assignment.name, number, attempt),
         Role.OPEN: contract.opening_folder(assignment.name, number, attempt),
         Role.EVALUATE: contract.evaluation_folder(assignment.name, number, attempt),
         Role.PERSONALIZE: contract.personalization_folder(assignment.name, number, attempt),
+        Role.ALONE: contract.alone_folder(assignment.name, number, attempt),
     }[role]
     trains = role is Role.TRAIN
     quorum = (record.status.quorum if trains else None) or spec.quorum
-    deadline = quorum.deadline if trains or role is Role.PERSONALIZE else None
+    deadline = quorum.deadline if trains or role in (Role.PERSONALIZE, Role.ALONE) else None
     parameters = spec.script_parameters
     if role is Role.PERSONALIZE and spec.fine_tune is not None:
         parameters = {**parameters, **spec.fine_tune.parameters}
@@ -209,7 +214,7 @@ def _participant(
         unit=spec.weight.by,
         adapters=adapters,
         base=None if spec.model.base is None else spec.model.base.digest,
-        optimizer_state=spec.optimizer_state if trains else "Reset",
+        optimizer_state=spec.optimizer_state if trains or role is Role.ALONE else "Reset",
         include=tuple(spec.exchange.include or ()),
         exclude=tuple(spec.exchange.exclude or ()),
         pull=None if spec.ditto is None else spec.ditto.pull,
@@ -249,6 +254,7 @@ def _aggregate(
         ranks = {c.name: rank for c in candidates if (rank := _rank_of(spec, c.name)) is not None}
         adapters = {"aggregation": spec.adapters.aggregation, "ranks": ranks}
     number = record.spec.round
+    kept = [*(best.model for best in training.status.kept), alone.find_initial_model(training)]
     folder = contract.gathered_folder if role is Role.GATHER else contract.global_folder
     return contract.AggregateTask(
         role=role,
@@ -270,7 +276,7 @@ def _aggregate(
         weight_max=spec.weight.max,
         missing=tuple(order),
         keep_globals=spec.keep.last,
-        keep=tuple(best.model.folder for best in training.status.kept if best.model is not None),
+        keep=tuple(one.folder for one in kept if one is not None),
         keep_updates=spec.keep.updates,
         adapters=adapters,
         budget=budget(spec),
