@@ -5,6 +5,11 @@ from typing import Any
 from tests.api.mistakes import Mistake, participants
 
 DATA = {"data": {"claimName": "records"}}
+BY_TOKENS = {"weight": {"by": "Tokens"}}
+BY_PATIENT = {"files": ["train.*"], "columns": {"patient": "id"}}
+BUDGET = participants(*(DATA | {"scratch": {"claimName": name}} for name in "ns")) | {
+    "privacy": {"budget": {"epsilon": 3, "delta": 1e-5}}
+}
 
 
 def with_recipe(**fields: Any) -> dict[str, Any]:
@@ -41,6 +46,65 @@ OF_RECIPES = (
         "steps and epochs",
         with_recipe(steps=10, epochs=1),
         ("spec.recipe: steps and epochs exclude each other; remove one of them",),
+    ),
+    Mistake(
+        "steps and a duration",
+        with_recipe(steps=10, duration="10m") | BY_TOKENS,
+        ("spec.recipe.duration: takes the place of steps and epochs; remove it, or remove them",),
+    ),
+    Mistake(
+        "a duration of nothing",
+        with_recipe(duration="0m0s") | BY_TOKENS,
+        ("spec.recipe.duration: leaves no time to train; use 1s or more",),
+    ),
+    Mistake(
+        "a duration with weights by samples",
+        with_recipe(duration="10m"),
+        (
+            "spec.recipe.duration: lets a fast participant train more than a slow one; set "
+            "spec.weight.by to Tokens",
+        ),
+    ),
+    Mistake(
+        "a duration as long as the deadline",
+        with_recipe(duration="1h") | BY_TOKENS | {"quorum": {"deadline": "60m"}},
+        (
+            "spec.recipe.duration: would make every participant late; make it shorter than "
+            "spec.quorum.deadline",
+        ),
+    ),
+    Mistake(
+        "4 bits without adapters",
+        with_recipe(quantization="NF4"),
+        (
+            "spec.recipe.quantization: weights in 4 bits cannot be trained; add spec.adapters, or "
+            "remove it",
+        ),
+    ),
+    Mistake(
+        "4 bits and FSDP",
+        with_recipe(quantization="NF4", fsdp=True) | {"adapters": {"rank": 8}},
+        ("spec.recipe.quantization: does not work with fsdp; remove one of them",),
+    ),
+    Mistake(
+        "packing and FSDP with a privacy budget",
+        with_recipe(data=BY_PATIENT, packing=True, fsdp=True) | BUDGET,
+        (
+            "spec.recipe.packing: does not work with spec.privacy.budget, which needs a pass for "
+            "each patient; remove it",
+            "spec.recipe.fsdp: does not work with spec.privacy.budget, which clips whole "
+            "gradients; remove it",
+            "spec.privacy.budget: does not work with a recipe yet; write a script with rnd.private",
+        ),
+    ),
+    Mistake(
+        "a duration with a privacy budget",
+        with_recipe(data=BY_PATIENT, duration="10m") | BUDGET,
+        (
+            "spec.recipe.duration: does not work with spec.privacy.budget, which needs a fixed "
+            "number of steps; remove it",
+            "spec.privacy.budget: does not work with a recipe yet; write a script with rnd.private",
+        ),
     ),
     Mistake(
         "columns of two shapes",

@@ -42,10 +42,19 @@ def test_tuning_values_become_parameters_with_defaults(a_training):
         "schedule": "Constant",
         "warmup": 0.0,
         "gradientCheckpointing": False,
+        "packing": False,
+        "fsdp": False,
     }
     lora = TrainingSpec.model_validate(a_training(**FULL)["spec"]).script_parameters
     assert (lora["steps"], lora["learningRate"]) == (10, 2e-4)
     assert not {"epochs", "microBatchSize", "systemPrompt"} & lora.keys()
+
+
+def test_a_duration_becomes_seconds_in_place_of_epochs(a_training):
+    fields = with_recipe(duration="1h30s") | {"weight": {"by": "Tokens"}}
+    parameters = TrainingSpec.model_validate(a_training(**fields)["spec"]).script_parameters
+    assert parameters["seconds"] == 3630
+    assert not {"epochs", "steps", "duration"} & parameters.keys()
 
 
 @pytest.mark.parametrize("text", ["see $(HOME)", "$$x$$"])

@@ -10,7 +10,7 @@ from typing import Annotated, Any, Literal
 
 from pydantic import Field
 
-from fedoperator.api.base import ATOMIC, Model, Rule
+from fedoperator.api.base import ATOMIC, Duration, Model, Rule, seconds
 
 COMMAND = ("torchrun", "-m", "fedtrain.recipes.sft")
 
@@ -103,6 +103,24 @@ class Recipe(Model):
             holds=lambda recipe: recipe.steps is None or recipe.epochs is None,
             says="steps and epochs exclude each other; remove one of them",
         ),
+        Rule(
+            field="duration",
+            cel="!has(self.duration) || !(has(self.steps) || has(self.epochs))",
+            holds=lambda recipe: recipe.duration is None or not (recipe.steps or recipe.epochs),
+            says="takes the place of steps and epochs; remove it, or remove them",
+        ),
+        Rule(
+            field="duration",
+            cel="!has(self.duration) || self.duration.matches('[1-9]')",
+            holds=lambda recipe: recipe.duration is None or bool(seconds(recipe.duration)),
+            says="leaves no time to train; use 1s or more",
+        ),
+        Rule(
+            field="quantization",
+            cel="!has(self.quantization) || !self.fsdp",
+            holds=lambda recipe: recipe.quantization is None or not recipe.fsdp,
+            says="does not work with fsdp; remove one of them",
+        ),
     )
 
     name: Literal["SFT"]
@@ -117,6 +135,10 @@ class Recipe(Model):
 
     epochs: Annotated[float, Field(gt=0, le=1000)] | None = None
     """Passes over the participant's data in each round; may be a fraction."""
+
+    duration: Duration | None = None
+    """How long each participant trains in each round, so that a slow one holds nobody up. It
+    finishes the step that it has begun. Needs weight.by: Tokens."""
 
     batch_size: Annotated[int, Field(ge=1, le=65536, title="number of records")] = 8
     """Records in one optimizer step, over all processes of a participant."""
@@ -133,13 +155,25 @@ class Recipe(Model):
     spec.rounds, later rounds follow the new schedule."""
 
     warmup: Annotated[float, Field(ge=0, le=1)] = 0.0
-    """Share of all rounds' steps in which the learning rate rises to its peak."""
+    """Share of all rounds' steps, or of their duration, in which the learning rate rises to its
+    peak."""
 
     max_length: Annotated[int, Field(ge=2, le=1_048_576, title="number of tokens")] = 1024
     """Number of tokens at which a record is cut."""
 
     gradient_checkpointing: bool = False
     """Whether to save memory by computing activations twice."""
+
+    packing: bool = False
+    """Whether to join the records of a step instead of padding them, which is faster if their
+    lengths differ widely. Records do not see each other, and batchSize still counts records."""
+
+    fsdp: bool = False
+    """Whether a participant's processes shard the model, its gradients and the optimizer's state
+    with FSDP2. Otherwise each process has a copy (DDP), which is faster if it fits."""
+
+    quantization: Literal["NF4"] | None = None
+    """NF4: keep the base model's linear layers in 4 bits (QLoRA). Needs spec.adapters."""
 
     lora_alpha: Annotated[int, Field(ge=1, le=65536)] | None = None
     """LoRA's alpha. Default: twice the rank."""
@@ -168,6 +202,9 @@ class Recipe(Model):
         parameters = {"rounds": rounds, "learningRate": 2e-4 if lora else 2e-5} | self.to_dict()
         for name in ("name", "data", "systemPrompt", "microBatchSize"):
             parameters.pop(name, None)
+        if self.duration is not None:
+            parameters["seconds"] = int(seconds(parameters.pop("duration")).total_seconds())
+            return parameters
         return parameters if self.steps else {"epochs": 1.0, **parameters}
 
 
@@ -178,6 +215,19 @@ def _with_recipe(field: str, cel: str, holds: Callable[[Any], bool], says: str) 
         cel=f"!has(self.recipe) || ({cel})",
         holds=lambda spec: spec.recipe is None or holds(spec),
         says=says,
+    )
+
+
+_HAS_BUDGET = "(has(self.privacy) && has(self.privacy.budget))"
+
+
+def _without_budget(name: str, is_set: str, reason: str) -> Rule:
+    """A validation rule that refuses the recipe's field `name` together with a privacy budget."""
+    return _with_recipe(
+        f"recipe.{name}",
+        f"!{is_set} || !{_HAS_BUDGET}",
+        lambda spec: not getattr(spec.recipe, name) or spec.budget is None,
+        f"does not work with spec.privacy.budget, which {reason}; remove it",
     )
 
 
@@ -230,6 +280,31 @@ SPEC = (
         ),
         "loraAlpha and targetModules are for LoRA; add spec.adapters, or remove them",
     ),
+    _with_recipe(
+        "recipe.quantization",
+        "has(self.adapters) || !has(self.recipe.quantization)",
+        lambda spec: spec.adapters is not None or spec.recipe.quantization is None,
+        "weights in 4 bits cannot be trained; add spec.adapters, or remove it",
+    ),
+    _with_recipe(
+        "recipe.duration",
+        f"!has(self.recipe.duration) || self.weight.by == 'Tokens' || {_HAS_BUDGET}",
+        lambda spec: bool(not spec.recipe.duration or spec.weight.by == "Tokens" or spec.budget),
+        "lets a fast participant train more than a slow one; set spec.weight.by to Tokens",
+    ),
+    _with_recipe(
+        "recipe.duration",
+        "!has(self.recipe.duration) || !has(self.quorum.deadline) || "
+        "duration(self.recipe.duration) < duration(self.quorum.deadline)",
+        lambda spec: (
+            None in (spec.recipe.duration, spec.quorum.deadline)
+            or seconds(spec.recipe.duration) < seconds(spec.quorum.deadline)
+        ),
+        "would make every participant late; make it shorter than spec.quorum.deadline",
+    ),
+    _without_budget("duration", "has(self.recipe.duration)", "needs a fixed number of steps"),
+    _without_budget("packing", "self.recipe.packing", "needs a pass for each patient"),
+    _without_budget("fsdp", "self.recipe.fsdp", "clips whole gradients"),
     _with_recipe(
         "privacy.budget",
         "!has(self.privacy) || !has(self.privacy.budget)",

@@ -49,7 +49,13 @@ def train(args: argparse.Namespace, temporary: Path) -> None:
     rank = fedtrain.adapter_rank(8) if args.lora else None
     model, tokenizer = load_model(fedtrain.base_model(), tuning, rank=rank, bf16=bf16)
     trainer = RecipeTrainer(
-        model, tokenizer, temporary, micro_batch_size=args.micro_batch_size, bf16=bf16
+        model,
+        tokenizer,
+        temporary,
+        micro_batch_size=args.micro_batch_size,
+        bf16=bf16,
+        packing=tuning.packing,
+        fsdp=tuning.fsdp,
     )
 
     # The records are read on first use, because the task that makes the initial model has none.

@@ -12,6 +12,8 @@ import torch
 from fedtrain.log import say
 from fedtrain.recipes.sft.batches import IGNORED, Batch, pad_records
 
+_INPUTS = {"input_ids", "attention_mask", "position_ids"}
+
 
 def compute_logits(model: Any, batch: Batch, head: Any) -> tuple[torch.Tensor, torch.Tensor]:
     """The float32 logits (learned tokens, vocabulary), and the tokens that they should predict.
@@ -22,7 +24,7 @@ def compute_logits(model: Any, batch: Batch, head: Any) -> tuple[torch.Tensor, t
     """
     targets = shift_labels(batch["labels"])
     learned = targets != IGNORED
-    inputs = {name: batch[name] for name in ("input_ids", "attention_mask")}
+    inputs = {name: batch[name] for name in batch.keys() & _INPUTS}
     if head is None:
         logits = model(**inputs, use_cache=False).logits[learned]
     else:

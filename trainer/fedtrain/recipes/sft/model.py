@@ -1,11 +1,12 @@
 """Loads the base model in the dtype that suits the hardware, and adds LoRA."""
 
+import os
 from pathlib import Path
 from typing import Any
 
 import torch
 from peft import LoraConfig, get_peft_model
-from transformers import AutoModelForCausalLM, AutoTokenizer
+from transformers import AutoModelForCausalLM, AutoTokenizer, BitsAndBytesConfig
 from transformers.models.auto.modeling_auto import MODEL_FOR_MASKED_LM_MAPPING_NAMES
 
 from fedtrain.errors import ContractError
@@ -35,9 +36,10 @@ def load_model(folder: Path, tuning: Tuning, *, rank: int | None, bf16: bool) ->
             the model does not fit `tuning` (BadParameter).
     """
     dtype = torch.bfloat16 if bf16 and rank is not None else torch.float32
+    options = _NO_CODE | (_build_4bit_options(dtype) if tuning.quantization else {})
     try:
         loaded: Any = AutoModelForCausalLM.from_pretrained(
-            folder, dtype=dtype, use_safetensors=True, output_loading_info=True, **_NO_CODE
+            folder, dtype=dtype, use_safetensors=True, output_loading_info=True, **options
         )
         tokenizer = AutoTokenizer.from_pretrained(folder, **_NO_CODE)
     except (OSError, ValueError) as error:
@@ -50,6 +52,7 @@ def load_model(folder: Path, tuning: Tuning, *, rank: int | None, bf16: bool) ->
         raise _refuse(f"is a {config.model_type} encoder, which sees the tokens it should predict")
     if report["missing_keys"]:
         raise _refuse(f"has no weights for {min(report['missing_keys'])}")
+    _keep_4bit_layout(model)
     if tuning.gradient_checkpointing:
         _enable_checkpointing(model)
     return (model if rank is None else _add_lora(model, tuning, rank)), tokenizer
@@ -59,6 +62,28 @@ def limit_length(model: Any, max_length: int) -> int:
     """`max_length`, or the length of the model's context if that is shorter."""
     context = getattr(model.config.get_text_config(), "max_position_embeddings", None)
     return min(max_length, context) if isinstance(context, int) and context > 0 else max_length
+
+
+def _build_4bit_options(dtype: torch.dtype) -> dict[str, Any]:
+    """The arguments of `from_pretrained` for QLoRA (Dettmers et al. 2023)."""
+    config = BitsAndBytesConfig(  # type: ignore[no-untyped-call]
+        load_in_4bit=True,
+        bnb_4bit_quant_type="nf4",
+        bnb_4bit_use_double_quant=True,
+        bnb_4bit_compute_dtype=dtype,
+    )
+    device = int(os.environ.get("LOCAL_RANK", "0")) if torch.cuda.is_available() else "cpu"
+    return {"quantization_config": config, "device_map": {"": device}}
+
+
+def _keep_4bit_layout(model: Any) -> None:
+    """Keep bitsandbytes from repacking its weights for inference on CPUs with bfloat16.
+
+    It does that in the first evaluation, and afterwards can neither train nor decode them.
+    """
+    for module in model.modules():
+        if hasattr(module, "support_avx512bf16_for_cpu"):
+            module.support_avx512bf16_for_cpu = False
 
 
 def _enable_checkpointing(model: Any) -> None:

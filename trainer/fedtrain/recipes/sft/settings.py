@@ -9,6 +9,8 @@ from typing import Any
 from fedtrain.errors import ContractError
 
 SCHEDULES = ("Constant", "Linear", "Cosine")
+_MOST_STEPS = 1_000_000_000
+"""The Trainer needs a number of steps, even if the clock ends the round."""
 
 
 def parse_arguments(words: Sequence[str] | None = None) -> argparse.Namespace:
@@ -52,10 +54,11 @@ def _parse_size(text: str) -> int:
 class Tuning:
     """The values of `spec.recipe` that arrive as a task's parameters.
 
-    A round has `steps` steps, or, if that is None, makes `epochs` passes over the records.
+    A round has `steps` steps, or lasts `seconds`, or else makes `epochs` passes over the records.
     """
 
     steps: int | None
+    seconds: float | None
     epochs: float
     rounds: int
     batch_size: int
@@ -64,11 +67,16 @@ class Tuning:
     warmup: float
     schedule: str
     gradient_checkpointing: bool
+    packing: bool
+    fsdp: bool
+    quantization: str | None
     lora_alpha: float | None
     target_modules: tuple[str, ...]
 
     def count_records(self, available: int) -> int:
-        """How many records a round trains on, counting repeated ones."""
+        """How many records a round trains on at most, counting repeated ones."""
+        if self.seconds is not None:
+            return _MOST_STEPS * self.batch_size
         if self.steps is not None:
             return self.steps * self.batch_size
         return max(1, round(self.epochs * available))
@@ -100,21 +108,29 @@ def read_tuning(parameters: Mapping[str, Any], *, lora: bool) -> Tuning:
             raise _refuse(name, value, f"use a positive {'integer' if whole else 'number'}")
         return int(value) if whole else value
 
-    if "steps" in parameters and "epochs" in parameters:
-        raise _refuse("epochs", parameters["epochs"], "set either steps or epochs")
+    def read_flag(name: str) -> bool:
+        value = parameters.get(name, False)
+        if not isinstance(value, bool):
+            raise _refuse(name, value, "use true or false")
+        return value
+
+    lengths = [name for name in ("epochs", "seconds", "steps") if name in parameters]
+    if len(lengths) > 1:
+        raise _refuse(lengths[0], parameters[lengths[0]], f"set only one of {', '.join(lengths)}")
     warmup, schedule = parameters.get("warmup", 0.0), parameters.get("schedule", "Constant")
     if type(warmup) not in (int, float) or not 0 <= warmup <= 1:
         raise _refuse("warmup", warmup, "use a share of all steps, from 0 to 1")
     if schedule not in SCHEDULES:
         raise _refuse("schedule", schedule, f"use one of {', '.join(SCHEDULES)}")
-    checkpointing = parameters.get("gradientCheckpointing", False)
-    if not isinstance(checkpointing, bool):
-        raise _refuse("gradientCheckpointing", checkpointing, "use true or false")
+    quantization = parameters.get("quantization")
+    if quantization is not None and (quantization != "NF4" or not lora or read_flag("fsdp")):
+        raise _refuse("quantization", quantization, "use NF4, with LoRA and without fsdp")
     modules = parameters.get("targetModules", ())
     if not isinstance(modules, list | tuple) or not all(isinstance(one, str) for one in modules):
         raise _refuse("targetModules", modules, "use a list of names, such as [q_proj, v_proj]")
     return Tuning(
         steps=read("steps", None, whole=True),
+        seconds=read("seconds", None),
         epochs=read("epochs", 1.0),
         rounds=read("rounds", 1, whole=True),
         batch_size=read("batchSize", 8, whole=True),
@@ -122,7 +138,10 @@ def read_tuning(parameters: Mapping[str, Any], *, lora: bool) -> Tuning:
         max_length=read("maxLength", 1024, whole=True),
         warmup=warmup,
         schedule=schedule,
-        gradient_checkpointing=checkpointing,
+        gradient_checkpointing=read_flag("gradientCheckpointing"),
+        packing=read_flag("packing"),
+        fsdp=read_flag("fsdp"),
+        quantization=quantization,
         lora_alpha=read("loraAlpha", None),
         target_modules=tuple(modules),
     )

@@ -1,6 +1,8 @@
 """The recipe's `Trainer`, whose steps do not depend on the number of ranks or micro-batches."""
 
 import contextlib
+import functools
+import math
 from pathlib import Path
 from typing import Any
 
@@ -19,13 +21,18 @@ from fedtrain.recipes.sft.batches import (
     pad_records,
     split_batch,
 )
+from fedtrain.recipes.sft.clock import Clock
 from fedtrain.recipes.sft.logits import compute_logits, find_head, shift_labels
+from fedtrain.recipes.sft.model import limit_length
+from fedtrain.recipes.sft.packing import check_packing, pack_batch
 from fedtrain.recipes.sft.settings import Tuning
+from fedtrain.recipes.sft.sharding import shard_model
 
 _MICRO_BATCH_TOKENS = {"cpu": 1024, "cuda": 4096}
 """Enough tokens to keep the device busy, so that a larger micro-batch would only take memory."""
 _SORTED_TOGETHER = 256
 """How many test records are in memory at once; sorting them by length saves padding."""
+_NOTHING_TO_LEARN = {"input_ids": [0, 0], "labels": [IGNORED, IGNORED]}
 
 
 class RecipeTrainer(Trainer):
@@ -35,10 +42,20 @@ class RecipeTrainer(Trainer):
         folder: A temporary folder, which the Trainer requires although it saves nothing.
         micro_batch_size: Records in one forward pass, or None to choose by their length.
         bf16: Whether to compute with bfloat16 autocast.
+        packing: Whether a step's records share rows, instead of being padded.
+        fsdp: Whether several ranks shard the model, instead of each having a copy.
     """
 
     def __init__(
-        self, model: Any, tokenizer: Any, folder: Path, *, micro_batch_size: int | None, bf16: bool
+        self,
+        model: Any,
+        tokenizer: Any,
+        folder: Path,
+        *,
+        micro_batch_size: int | None,
+        bf16: bool,
+        packing: bool = False,
+        fsdp: bool = False,
     ) -> None:
         args = TrainingArguments(
             output_dir=str(folder),
@@ -54,12 +71,24 @@ class RecipeTrainer(Trainer):
             ddp_find_unused_parameters=True,  # such as idle experts, or a vision tower
         )
         args._n_gpu = min(args.n_gpu, 1)  # several GPUs need several ranks, not DataParallel
-        super().__init__(model=model, args=args, processing_class=tokenizer, callbacks=[_Log()])
+        self._packing, self._sharded = packing, fsdp and args.world_size > 1
+        if not self._sharded:  # otherwise the whole model may not fit on the device
+            model.to(args.device)
+        self._head = find_head(model)
+        if packing:
+            check_packing(model)
+        if self._sharded:
+            shard_model(model, args.device)
+        self._clock = Clock()
+        callbacks = [self._clock, _Log(self._clock)]
+        super().__init__(model=model, args=args, processing_class=tokenizer, callbacks=callbacks)
+        if self._sharded:  # in this mode, Accelerate adds autocast but not DDP
+            prepare = functools.partial(self.accelerator.prepare_model, evaluation_mode=True)
+            self.accelerator.prepare_model = prepare
         self.remove_callback(PrinterCallback)
         self._micro_batch_size = micro_batch_size
         self._progress = _Progress(self)
         self.add_callback(self._progress)
-        self._head = find_head(self.model)
 
     def plan_round(self, rnd: Round, records: Records, tuning: Tuning) -> None:
         """Set the batches and the learning rates of the next `train()`; collective.
@@ -69,12 +98,14 @@ class RecipeTrainer(Trainer):
         assert self.optimizer is not None
         optimizer = getattr(self.optimizer, "optimizer", self.optimizer)  # Accelerate wraps it
         self._progress.load_state_dict({"steps": 0, "tokens": 0, "losses": 0.0})
-        rnd.resume(optimizer=optimizer, progress=self._progress)
+        self._clock.limit, self._clock.seconds = tuning.seconds, 0.0
+        rnd.resume(optimizer=optimizer, progress=self._progress, clock=self._clock)
         done = self._progress.saved["steps"]
         self.train_dataset = records
+        count = tuning.count_records(len(records))
         self._batches = RoundBatches(
             records=records,
-            count=tuning.count_records(len(records)),
+            count=done * tuning.batch_size if self._clock.is_over else count,
             batch_size=tuning.batch_size,
             seed=rnd.seed,
             rank=self.args.process_index,
@@ -84,12 +115,17 @@ class RecipeTrainer(Trainer):
         steps = self.args.max_steps = len(self._batches)
         # Personal fine-tuning comes after the schedule has ended, so it gets one of its own.
         before, rounds = (0, 1) if rnd.final else (rnd.number - 1, tuning.rounds)
-        first = before * steps + done
+
+        def scale(step: int) -> float:
+            if tuning.seconds is None:
+                return tuning.scale_learning_rate(before * steps + done + step, rounds * steps)
+            # Participants take different numbers of steps, so the schedule counts milliseconds.
+            now, end = before * tuning.seconds + self._clock.seconds, rounds * tuning.seconds
+            return tuning.scale_learning_rate(round(1000 * now), round(1000 * end))
+
         for group in optimizer.param_groups:
             group["initial_lr"] = tuning.learning_rate
-        self.lr_scheduler = LambdaLR(
-            optimizer, lambda step: tuning.scale_learning_rate(first + step, rounds * steps)
-        )
+        self.lr_scheduler = LambdaLR(optimizer, scale)
 
     def get_train_dataloader(self) -> Any:
         return self._batches
@@ -97,12 +133,10 @@ class RecipeTrainer(Trainer):
     def training_step(self, model: Any, inputs: Batch, num_items_in_batch: Any = None) -> Any:
         """Accumulate the gradients of this rank's share of a step."""
         learned = (shift_labels(inputs["labels"]) != IGNORED).sum().to(self.args.device)
-        # DDP averages the ranks' gradients, so each rank divides by the mean number of tokens.
+        # The ranks' gradients are averaged, so each rank divides by the mean number of tokens.
         tokens = self.accelerator.reduce(learned, "sum").clamp(min=1) / self.args.world_size
         # A rank without records must still take part in the reduction of the gradients.
-        parts = self._split(inputs) or [
-            pad_records([{"input_ids": [0, 0], "labels": [IGNORED, IGNORED]}])
-        ]
+        parts = self._split(inputs, pack=self._packing) or [pad_records([_NOTHING_TO_LEARN])]
         loss = torch.zeros((), device=self.args.device)
         for part in parts:
             with contextlib.nullcontext() if part is parts[-1] else self.accelerator.no_sync(model):
@@ -129,7 +163,8 @@ class RecipeTrainer(Trainer):
         self.model.eval()
         mine = range(self.args.process_index, len(records), self.args.world_size)
         sums = torch.zeros(3, dtype=torch.float64, device=self.args.device)
-        for start in range(0, len(mine), _SORTED_TOGETHER):
+        # All ranks make as many turns as the one with the most records.
+        for start in range(0, math.ceil(len(records) / self.args.world_size), _SORTED_TOGETHER):
             batch = pad_records(records[index] for index in mine[start : start + _SORTED_TOGETHER])
             for part in self._split(batch):
                 sums += self._score(self._prepare_inputs(part))
@@ -153,9 +188,17 @@ class RecipeTrainer(Trainer):
         right = learned.any(dim=1) & ~wrong.any(dim=1)
         return torch.stack([part.double().sum() for part in (losses, learned, right)])
 
-    def _split(self, batch: Batch) -> list[Batch]:
-        tokens = _MICRO_BATCH_TOKENS[self.args.device.type]
-        return split_batch(batch, size=self._micro_batch_size, tokens=tokens)
+    def _split(self, batch: Batch, *, pack: bool = False) -> list[Batch]:
+        """This rank's micro-batches; collective if the model is sharded."""
+        size, tokens = self._micro_batch_size, _MICRO_BATCH_TOKENS[self.args.device.type]
+        if pack:
+            parts = pack_batch(batch, size=size, tokens=limit_length(self.model, tokens))
+        else:
+            parts = split_batch(batch, size=size, tokens=tokens)
+        if self._sharded:  # every pass gathers the weights, so all ranks must make equally many
+            counts = self.accelerator.gather(torch.tensor([len(parts)], device=self.args.device))
+            parts += [pad_records([_NOTHING_TO_LEARN]) for _ in range(len(parts), counts.max())]
+        return parts
 
 
 class _Progress(TrainerCallback):
@@ -185,6 +228,11 @@ class _Progress(TrainerCallback):
 
 
 class _Log(TrainerCallback):
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+
     def on_log(self, args: Any, state: Any, control: Any, **given: Any) -> None:
         if state.is_world_process_zero and "loss" in given["logs"]:
-            say(f"step {state.global_step} of {state.max_steps}: loss {given['logs']['loss']:.4f}")
+            seconds, limit = self._clock.seconds, self._clock.limit
+            share = f" of {state.max_steps}" if limit is None else f", {seconds:.0f} of {limit} s"
+            say(f"step {state.global_step}{share}: loss {given['logs']['loss']:.4f}")

@@ -1,0 +1,186 @@
+"""Tests the recipe's duration, packing, FSDP and 4-bit weights with a tiny model."""
+
+import itertools
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+
+from fedtrain import Round
+from fedtrain.contract import BASE_ENV, DATA_ENV
+from fedtrain.errors import ContractError
+from fedtrain.recipes.sft import __main__ as sft
+from fedtrain.recipes.sft import clock
+from fedtrain.recipes.sft.batches import pad_records
+from fedtrain.recipes.sft.packing import check_packing, pack_batch
+from fedtrain.recipes.sft.trainer import RecipeTrainer
+from tests.nightly import nightly
+from tests.recipes.test_sft import RECORDS, Site, a_model, distance
+
+pytestmark = pytest.mark.thorough
+
+
+@pytest.fixture
+def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
+    site = Site(tmp_path, monkeypatch)
+    yield site
+    site.exchange.stop()
+
+
+def run_ranks(site: Site, task: Any, *words: str, bf16: bool = False, setup: str = "") -> str:
+    """Do a task in two processes, and return their log."""
+    script = "from fedtrain.recipes.sft import __main__ as sft\n"
+    script += f"sft.has_fast_bf16 = lambda: {bf16}\n{setup}\nsft.main()\n"
+    env = {BASE_ENV: str(site.base), DATA_ENV: str(site.data), "OMP_NUM_THREADS": "1"}
+    ended = site.exchange.run(script, task, processes=2, arguments=[*site.words, *words], env=env)
+    assert ended.code == 0, ended.log
+    return ended.log
+
+
+def tick(site: Site, seconds: float) -> None:
+    """Make every step take `seconds`."""
+    site.patch.setattr(clock, "monotonic", itertools.count(1000, seconds).__next__)
+
+
+def test_a_duration_takes_the_steps_that_fit_and_follows_the_schedule(site: Site) -> None:
+    site.begin("--lora")
+    options = {"batchSize": 2, "schedule": "Cosine", "warmup": 0.5}
+    counted = site.task(2, 1, steps=4, **options)
+    fast, slow = (site.task(2, attempt, seconds=60, **options) for attempt in (2, 3))
+    tick(site, 15)
+    site.run(counted, fast)
+    assert np.array_equal(site.update(fast), site.update(counted))
+    tick(site, 40)
+    site.run(slow)
+    receipts = [site.exchange.receipt(task) for task in (counted, fast, slow)]
+    assert [receipt.steps for receipt in receipts] == [4, 4, 2]
+    assert receipts[0].samples == receipts[1].samples > receipts[2].samples > 0
+
+
+@pytest.mark.parametrize("saved", [2, pytest.param(4, marks=nightly)])
+def test_a_resumed_round_trains_for_the_rest_of_its_duration(site: Site, saved: int) -> None:
+    site.begin("--lora")
+    whole, broken, resumed = (site.task(2, n, seconds=60, schedule="Linear") for n in (1, 2, 3))
+    tick(site, 15)
+    site.run(whole)
+    resume, step, steps = Round.resume, Round.step, []
+
+    def fail_once(rnd: Round) -> None:
+        step(rnd)
+        steps.append(rnd.number)
+        if len(steps) == saved:
+            raise MemoryError
+
+    site.patch.setattr(Round, "resume", lambda rnd, **parts: resume(rnd, every=2, **parts))
+    site.patch.setattr(Round, "step", fail_once)
+    with pytest.raises(MemoryError):
+        site.run(broken)
+    site.run(resumed)
+    assert len(steps) == site.exchange.receipt(resumed).steps == 4
+    assert np.array_equal(site.update(whole), site.update(resumed))
+
+
+@nightly
+@pytest.mark.processes
+def test_ranks_whose_clocks_differ_stop_at_the_same_step(site: Site) -> None:
+    site.begin("--lora")
+    one, two = site.task(steps=4, schedule="Linear"), site.task(1, 2, seconds=60, schedule="Linear")
+    site.run(one)
+    setup = "import itertools, os\nfrom fedtrain.recipes.sft import clock\n"
+    setup += "clock.monotonic = itertools.count(0, 15 + 25 * int(os.environ['RANK'])).__next__"
+    run_ranks(site, two, setup=setup)
+    assert site.exchange.receipt(two).steps == 4
+    assert distance(site.update(two), site.update(one)) < 1e-4
+
+
+@pytest.mark.parametrize("shape", [pytest.param("answers", marks=nightly), "text"])
+def test_packed_records_give_the_loss_and_the_update_of_padded_ones(site: Site, shape: str) -> None:
+    if shape == "text":  # every token has a label, also the first one after a border
+        lines = (f'{{"text": "{f"w{5 + n} w9 " * (1 + n % 4)}"}}\n' for n in range(RECORDS))
+        (site.data / "train.jsonl").write_text("".join(lines))
+        (site.data / "test.jsonl").write_text('{"text": "w30 w20"}\n')
+    site.begin()
+    padded, packed = site.task(steps=3), site.task(1, 2, steps=3, packing=True)
+    site.run(padded)
+    compute_loss, rows = RecipeTrainer.compute_loss, []
+
+    def note_rows(trainer: RecipeTrainer, model: Any, inputs: Any, **named: Any) -> Any:
+        rows.append(len(inputs["input_ids"]))
+        return compute_loss(trainer, model, inputs, **named)
+
+    site.patch.setattr(RecipeTrainer, "compute_loss", note_rows)
+    site.run(packed)
+    assert rows == [1, 1, 1]
+    one, other = site.exchange.receipt(padded), site.exchange.receipt(packed)
+    assert other.metrics["loss"] == pytest.approx(one.metrics["loss"], rel=1e-5)
+    assert other.samples == one.samples
+    assert distance(site.update(packed), site.update(padded)) < 1e-3
+
+
+@pytest.mark.parametrize(
+    ("size", "expected"), [(None, [[9], [5, 1], [3, 2, 1]]), (2, [[9], [5, 1], [3, 2], [1]])]
+)
+def test_a_row_keeps_to_its_limits(size: int | None, expected: list[list[int]]) -> None:
+    batch = pad_records({"input_ids": [n] * n, "labels": [n] * n} for n in (1, 3, 9, 2, 5, 1))
+    rows = pack_batch(batch, size=size, tokens=6)
+    for row, lengths in zip(rows, expected, strict=True):
+        assert row["input_ids"].tolist() == [[n for n in lengths for _ in range(n)]]
+        assert row["position_ids"].tolist() == [[at for n in lengths for at in range(n)]]
+
+
+@pytest.mark.filterwarnings("ignore")  # about missing kernels
+@pytest.mark.parametrize("kind", ["mamba", "bloom"])
+def test_packing_is_refused_if_records_would_see_each_other(kind: str) -> None:
+    with pytest.raises(ContractError, match=f"packing.*{kind}"):
+        check_packing(a_model(kind))
+
+
+@nightly
+@pytest.mark.processes
+@pytest.mark.parametrize("lora", [False, True])
+def test_two_sharded_processes_train_as_one_does(site: Site, lora: bool) -> None:
+    a_model(tie_word_embeddings=True).save_pretrained(site.base)
+    site.begin(*["--lora"] * lora)
+    # The ranks have 3 and 2 micro-batches in the first step.
+    options = {"batchSize": 5, "gradientCheckpointing": lora, "packing": lora}
+    one, two = site.task(**options), site.task(1, 2, fsdp=True, **options)
+    site.run(one)
+    setup = "from fedtrain.recipes.sft.trainer import RecipeTrainer as T\nplan = T.plan_round\n"
+    setup += (
+        "T.plan_round = lambda t, *a: print(set(map(type, t.model.parameters()))) or plan(t, *a)"
+    )
+    log = run_ranks(site, two, "--micro-batch-size=1", setup=setup)
+    assert "{<class 'torch.distributed.tensor.DTensor'>}" in log
+    assert distance(site.update(two), site.update(one)) < 1e-4
+    alone, shared = site.exchange.receipt(one), site.exchange.receipt(two)
+    assert (alone.steps, alone.samples) == (shared.steps, shared.samples)
+    assert shared.metrics["loss"] == pytest.approx(alone.metrics["loss"], rel=1e-5)
+
+
+@nightly
+@pytest.mark.processes
+def test_frozen_weights_in_bfloat16_can_be_sharded_too(site: Site) -> None:
+    site.patch.setattr(sft, "has_fast_bf16", lambda: True)
+    site.begin("--lora")
+    one, two = site.task(steps=2), site.task(1, 2, steps=2, fsdp=True)
+    site.run(one)
+    run_ranks(site, two, bf16=True)
+    alone, shared = site.exchange.receipt(one), site.exchange.receipt(two)
+    assert shared.metrics["loss"] == pytest.approx(alone.metrics["loss"], rel=1e-2)
+    assert distance(site.update(two), site.update(one)) < 0.2  # Adam magnifies rounding
+
+
+@pytest.mark.filterwarnings("ignore")  # bitsandbytes warns about its CPU kernels
+@pytest.mark.parametrize("bf16", [False, pytest.param(True, marks=nightly)])
+def test_4_bit_weights_train_alike_before_and_after_an_evaluation(site: Site, bf16: bool) -> None:
+    site.patch.setattr(sft, "has_fast_bf16", lambda: bf16)
+    site.begin("--lora")
+    plain = site.task(steps=2)
+    before, after = (site.task(1, attempt, steps=2, quantization="NF4") for attempt in (2, 3))
+    site.run(plain)
+    site.run(before, site.exchange.evaluate(), after)
+    assert np.array_equal(site.update(before), site.update(after))
+    exact, rounded = (site.exchange.receipt(task).metrics["loss"] for task in (plain, before))
+    assert 1e-3 < abs(rounded / exact - 1) < 0.1

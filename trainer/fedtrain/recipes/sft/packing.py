@@ -1,0 +1,68 @@
+"""Packs the records of a step into rows without padding.
+
+The positions start at 0 in each record, which tells Transformers to keep attention within it. So
+packing changes how fast a step is, and not what it learns.
+"""
+
+from typing import Any
+
+import torch
+
+from fedtrain.errors import ContractError
+from fedtrain.recipes.sft.batches import IGNORED, Batch, pad_records
+
+
+def pack_batch(batch: Batch, *, size: int | None, tokens: int) -> list[Batch]:
+    """Split a batch of `pad_records` into micro-batches of one row each, first fit decreasing.
+
+    A row has at most `size` records and, unless a single record is longer, `tokens` tokens. It has
+    `position_ids` in place of `attention_mask`.
+    """
+    rows: list[list[int]] = []
+    room: list[int] = []
+    for record, length in enumerate(batch["attention_mask"].sum(dim=1).tolist()):
+        row = next((row for row, free in enumerate(room) if length <= free), len(rows))
+        if row == len(rows):
+            rows.append([])
+            room.append(tokens)
+        rows[row].append(record)
+        room[row] = 0 if len(rows[row]) == size else room[row] - length
+    return [_join_records(batch, records) for records in rows]
+
+
+def _join_records(batch: Batch, records: list[int]) -> Batch:
+    real = batch["attention_mask"][records].bool()
+    positions = real.nonzero()[:, 1]
+    # The last token of a record must not learn to predict the first one of the next.
+    labels = batch["labels"][records][real].masked_fill(positions == 0, IGNORED)
+    row = {"input_ids": batch["input_ids"][records][real], "position_ids": positions}
+    return {name: values[None] for name, values in (row | {"labels": labels}).items()}
+
+
+def check_packing(model: Any) -> None:
+    """Raise ContractError (BadParameter) if a record can influence the next one in its row.
+
+    That happens in recurrent and convolutional layers, and in models that ignore the positions.
+    Otherwise the gradient of a record's logits is exactly zero for the tokens before it.
+    """
+    records = [{"input_ids": ids, "labels": ids} for ids in ([1, 2, 3, 4], [5, 3, 1])]
+    (row,) = pack_batch(pad_records(records), size=None, tokens=7)
+    inputs = {name: row[name].to(model.device) for name in ("input_ids", "position_ids")}
+    embedded: list[torch.Tensor] = []
+
+    def keep_embeddings(_: Any, __: Any, output: torch.Tensor) -> torch.Tensor:
+        embedded.append(output.detach().requires_grad_())
+        return embedded[-1].clone()  # some models scale it in place
+
+    was_training = model.training
+    model.eval()
+    with model.get_input_embeddings().register_forward_hook(keep_embeddings):
+        logits = model(**inputs, use_cache=False).logits
+    model.train(was_training)
+    (gradient,) = torch.autograd.grad(logits[0, 4:].float().square().sum(), embedded[0])
+    if gradient[0, :4].any():
+        raise ContractError(
+            "BadParameter",
+            f"packing: in a model of type {model.config.model_type}, a record would see the "
+            "records before it; remove packing",
+        )
