@@ -23,7 +23,7 @@ from fedtrain.privacy.ledger import Ledger, LedgerError
 NAMED = "ledgers"
 """Folder in the agent's folder with the ledgers that the owner has named."""
 
-_WITH_PATIENTS = (Role.TRAIN, Role.EVALUATE, Role.PERSONALIZE)
+_WITH_PATIENTS = (Role.TRAIN, Role.EVALUATE, Role.PERSONALIZE, Role.ALONE)
 
 
 def participant_path(offer: Offer, given: Given) -> PurePosixPath:

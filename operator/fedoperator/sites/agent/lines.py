@@ -10,6 +10,7 @@ _DOES = {
     Role.TRAIN: "trains",
     Role.EVALUATE: "evaluates the global model",
     Role.PERSONALIZE: "trains a model of its own",
+    Role.ALONE: "repeats all rounds alone, as a baseline",
     Role.OPEN: "opens the sum of the updates",
 }
 

@@ -19,6 +19,8 @@ _PROMPT = "Allow? [y/N] "
 _POLL = 0.2
 """Seconds between two checks whether an open question was answered elsewhere."""
 
+_ALONE = "Alone: the site may repeat all rounds on its own data, and send that model's metrics."
+
 _WITHOUT = {
     "tensors": "all tensors of the model may leave the site",
     "budget": "no privacy budget protects the patients",
@@ -75,6 +77,8 @@ def shown(consent: Consent, spec: ConsentSpec, site: str) -> list[str]:
     for name in names:
         text = json.dumps(values[name], ensure_ascii=False) if name in values else _WITHOUT[name]
         lines.append(f"  {name:{width}}  {text}")
+    if "Alone" in spec.allow.roles:
+        lines += ["", _ALONE]
     if spec.allow.roster is not None:
         lines += ["", "Updates are signed. They are sealed only if this roster names key holders."]
     if consent.status.ledgers:

@@ -34,6 +34,7 @@ it has not received the name of the last."""
 _LABELS: Mapping[Role, str] = {
     Role.EVALUATE: contract.EVALUATION_LABEL,
     Role.PERSONALIZE: contract.PERSONALIZATION_LABEL,
+    Role.ALONE: contract.ALONE_LABEL,
     Role.OPEN: contract.OPENING_LABEL,
 }
 _NO_SYNC = frozenset({errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP})
