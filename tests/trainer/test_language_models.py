@@ -41,6 +41,7 @@ pytestmark = [
 ]
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
+LORA = Path(__file__).parents[2] / "benchmarks" / "lora"
 ROOT = Path(__file__).parents[2]
 PATHS = os.pathsep.join(str(ROOT / name) for name in ("operator", "trainer"))
 KINDS = ("docs", "headers", "licenses")
@@ -136,7 +137,7 @@ class Training:
 
 @pytest.fixture
 def lora(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[int], Training]:
-    """A function that begins examples/02-lora-llm with a base model that was pre-trained for the
+    """A function that begins benchmarks/lora with a base model that was pre-trained for the
     given number of steps.
     """
 
@@ -145,9 +146,9 @@ def lora(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[int], Tra
         small = ["--width", "48", "--layers", "2", "--steps", str(steps), "--length", "64"]
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(sys, "argv", ["pretrain.py", "--save", str(folder), *small])
-            runpy.run_path(str(EXAMPLES / "02-lora-llm" / "pretrain.py"), run_name="__main__")
+            runpy.run_path(str(LORA / "pretrain.py"), run_name="__main__")
         monkeypatch.setenv(BASE_ENV, str(folder))
-        script = EXAMPLES / "02-lora-llm" / "train.py"
+        script = LORA / "train.py"
         adapters = {"aggregation": "Product", "rank": 4}
         training = Training(tmp_path / "exchange", monkeypatch, script, adapters)
         training.begin(*SMALL)
@@ -156,7 +157,7 @@ def lora(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[int], Tra
     return begin
 
 
-def test_the_example_sends_its_adapter_alone_and_the_export_opens_in_peft(
+def test_a_trainer_script_sends_its_adapter_alone_and_the_export_opens_in_peft(
     lora: Callable[[int], Training], tmp_path: Path
 ) -> None:
     training = lora(5)

@@ -15,10 +15,6 @@ Run a federation of three participants on this machine, each with text of anothe
 
     fedtrain run federation.yaml --out out --claim base=.
 
-Run the same federation on a Kubernetes cluster, with the base model on the claim `base`:
-
-    kubectl apply -f federation.yaml && kubectl get federatedtraining lora --watch
-
 Every machine with PyTorch has the training text: the reference of the Python language (`docs`), the
 C++ headers of PyTorch (`headers`), and the licenses of the packages beside PyTorch (`licenses`). A
 real participant passes a folder of files as `--text`. Every fifth file or chapter is held out for

@@ -2,7 +2,7 @@
 
     python -m benchmarks.lora --work DIR       # 15 minutes on one core; continues a stopped run
 
-The runs use `fedtrain run` and example 02. Each participant of example 02 has its own kind of text.
+The runs use `fedtrain run` and the files in this folder. Each participant has its own kind of text.
 All participants share one frozen base model, trained on a kind of text that no participant has. The
 benchmark runs one federation for each value of `spec.adapters.aggregation`. Each participant also
 trains alone, with as many steps as in a federation. The benchmark's result is the perplexity of
@@ -22,7 +22,7 @@ import yaml
 
 from benchmarks import page
 
-EXAMPLE = Path(__file__).parents[1] / "examples" / "02-lora-llm"
+HERE = Path(__file__).parent
 PACKAGES = ("torch", "transformers", "peft", "numpy")
 RULES = ("Factors", "Product", "FrozenA")
 KINDS = ("docs", "headers", "licenses")
@@ -35,7 +35,7 @@ def measure(work: Path, rounds: int, steps: int) -> dict[str, dict[str, float]]:
     """
     work.mkdir(parents=True, exist_ok=True)
     for name in ("train.py", "pretrain.py"):
-        shutil.copy(EXAMPLE / name, work)
+        shutil.copy(HERE / name, work)
     if not (work / "base" / "model.safetensors").exists():
         command = [sys.executable, "pretrain.py", "--save", "base"]
         subprocess.run(command, cwd=work, check=True, timeout=LIMIT_SECONDS)
@@ -67,10 +67,10 @@ def measured(work: Path, name: str, rounds: int, steps: int) -> dict[str, float]
 
 
 def federation(name: str, rounds: int, steps: int) -> dict[str, Any]:
-    """The federation of example 02 for the run `name`; a participant that trains alone has a single
+    """The federation for the run `name`; a participant that trains alone has a single
     long round.
     """
-    document: dict[str, Any] = yaml.safe_load((EXAMPLE / "federation.yaml").read_text())
+    document: dict[str, Any] = yaml.safe_load((HERE / "federation.yaml").read_text())
     spec = document["spec"]
     if name in RULES:
         spec["adapters"]["aggregation"] = name
