@@ -56,3 +56,11 @@ def test_an_export_has_a_card_that_names_no_folder(a_training, tmp_path, loaded,
     (tmp_path / "README.md").write_text("mine")
     modelcard.write_card(folder, tmp_path, None, None)
     assert (tmp_path / "README.md").read_text() == "mine"
+
+
+def test_the_card_of_a_whole_model_names_the_base_model_that_was_fetched(a_training, tmp_path):
+    folder = a_training().begin({"w": np.ones(3, np.float32)})
+    fetched = {"hub": "org/model", "commit": "c0ffee", "digest": "blake3:ab"}
+    modelcard.write_card(folder, tmp_path, lab.a_training(base=fetched), None)
+    rows = rows_of((tmp_path / "README.md").read_text())
+    assert (rows["Base model"], rows["Revision of the base model"]) == ("org/model", "c0ffee")

@@ -28,7 +28,8 @@ def write_card(folder: Path, out: Path, training: Training | None, base: str | N
         return
     manifest = json.loads((folder / MANIFEST_FILE).read_text(encoding="utf-8"))
     is_adapter = (out / "adapter_model.safetensors").exists()
-    card = render_card(manifest, training, _find_base(folder, base), is_adapter=is_adapter)
+    found = _find_base(folder, training, base)
+    card = render_card(manifest, training, found, is_adapter=is_adapter)
     (out / FILE).write_text(card, encoding="utf-8")
 
 
@@ -79,9 +80,13 @@ def _describe_privacy(manifest: Mapping[str, Any], training: Training | None) ->
     return f"at most epsilon {budget.epsilon:g} for each patient, with delta {budget.delta:g}"
 
 
-def _find_base(folder: Path, given: str | None) -> tuple[str | None, str | None]:
+def _find_base(
+    folder: Path, training: Training | None, given: str | None
+) -> tuple[str | None, str | None]:
     """The base model's name and revision on the Hub. A folder means nothing to a card's reader."""
     candidates: list[tuple[Any, Any]] = [] if given is None else [given.partition("@")[::2]]
+    if training is not None and training.status.base is not None:
+        candidates.append((training.status.base.hub, training.status.base.commit))
     path = folder / "adapter_config.json"
     try:
         config = json.loads(path.read_text(encoding="utf-8")) if path.exists() else {}
