@@ -31,6 +31,26 @@ run: .venv/ready ## Train a first model on this machine: three hospitals learn h
 	@echo "next:   . .venv/bin/activate && fedtrain describe runs/first"
 	@echo "docs:   docs/tutorial/laptop.md explains the example"
 
+FINETUNE = examples/02-lora-llm
+CLAIMS = $(foreach name,north south west,--claim $(name)=runs/data/$(name))
+.PHONY: finetune
+finetune: .venv/finetune ## Fine-tune a pretrained language model at three hospitals, on this machine
+	@.venv/bin/fedtrain --version > /dev/null 2>&1 || \
+		{ rm -r .venv && make --no-print-directory .venv/finetune; }
+	@echo "== three hospitals teach a language model the specialty of a diagnosis: $(FINETUNE)"
+	.venv/bin/python $(FINETUNE)/prepare.py runs/data
+	.venv/bin/fedtrain run $(FINETUNE)/federation.yaml --out runs/specialties --jobs 3 $(CLAIMS)
+	@rm -rf runs/specialties-model
+	.venv/bin/fedtrain export runs/specialties runs/specialties-model --merge
+	.venv/bin/python $(FINETUNE)/ask.py runs/specialties-model runs/data/north/test.csv
+	@echo "docs:   docs/tutorial/finetune.md goes on to your own model and data"
+
+.venv/finetune: .venv/ready
+	@echo "== adding torch, Transformers and PEFT to .venv: a few gigabytes"
+	.venv/bin/python -m pip install --no-compile --disable-pip-version-check \
+		-c constraints.txt -e '.[local,hub,recipes]' simple-icd-10-cm
+	@touch $@
+
 .venv/ready: pyproject.toml constraints.txt
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || \
 		{ echo "$(PYTHON) is not Python 3.11 or newer; name another: make run PYTHON=python3.12"; exit 1; }

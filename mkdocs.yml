@@ -61,11 +61,12 @@ nav:
 - Tutorial:
   - tutorial/index.md
   - On a laptop: tutorial/laptop.md
+  - Fine-tune a language model: tutorial/finetune.md
   - On a cluster: tutorial/cluster.md
   - At sites of their own: tutorial/sites.md
   - Examples:
     - Handwritten digits: examples/01-digits/README.md
-    - LoRA on text: examples/02-lora-llm/README.md
+    - A language model: examples/02-lora-llm/README.md
     - DiLoCo: examples/03-diloco/README.md
     - Participants who mean harm: examples/04-untrusted/README.md
     - A privacy budget: examples/06-private/README.md
@@ -74,6 +75,7 @@ nav:
   - Fine-tune:
     - Without code: how-to/recipe.md
     - With TRL: how-to/trl.md
+    - Use, serve or upload the model: how-to/serve.md
   - Bring:
     - Your torch script: how-to/script.md
     - Your Hugging Face model: how-to/hugging-face.md

@@ -1,31 +1,29 @@
-# Three participants with text of different kinds train one LoRA adapter of a frozen base model.
-# Only the adapter travels.
-#
-#   python pretrain.py --save base                                   the base, once
-#   fedtrain run federation.yaml --out out --claim base=.            on this machine
-#   kubectl apply -f federation.yaml            on a cluster whose claim `base` holds the folder base/
+# Three hospitals teach a pretrained language model which specialty treats a diagnosis.
+# `make finetune` runs this file; docs/tutorial/finetune.md explains it.
 apiVersion: fedtrain.dev/v1alpha1
 kind: FederatedTraining
-metadata:
-  name: lora
+metadata: {name: specialties}
 spec:
-  rounds: 5
+  rounds: 4
+  pods: Resident                            # load the model once, not in every round
   model:
-    init: {}
-    base: {claimName: base, path: base}     # all participants must have the same files
-  adapters: {aggregation: Product, rank: 8}
-  weight: {by: Tokens}
-  evaluation: {by: Participants, every: 5}
-  trainer:
-    image: fedtrain-lora
-    command: [python, train.py]
-    resources:
-      requests: {cpu: 500m, memory: 1Gi}
+    base: {hub: HuggingFaceTB/SmolLM2-135M-Instruct}
+  recipe:
+    name: SFT
+    data:
+      files: ["train.*"]                    # in each participant's data folder
+      testFiles: ["test.*"]
+      columns: {prompt: diagnosis, completion: specialty}
+    systemPrompt: Answer cardiology, dermatology, gastroenterology, neurology, pulmonology or urology.
+    steps: 10                               # in each round
+    batchSize: 8
+    learningRate: 0.001
+  adapters: {aggregation: Product, rank: 8} # LoRA; leave out to train all weights
+  evaluation: {by: Participants, every: 4, baselines: [Initial, Alone]}
   participants:
-  - name: docs
-    trainer: {args: [--text, docs]}
-  - name: headers
-    trainer: {args: [--text, headers]}
-  - name: licenses
-    trainer: {args: [--text, licenses]}
-  exchange: {size: 1Gi}
+  - {name: north, data: {claimName: north}}
+  - {name: south, data: {claimName: south}}
+  - {name: west, data: {claimName: west}}
+  # Only a cluster needs the rest.
+  trainer: {image: registry.example.com/fedtrain/recipes:0.2.0}
+  exchange: {size: 2Gi}

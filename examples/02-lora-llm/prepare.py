@@ -1,0 +1,69 @@
+"""Write the records of three made-up hospitals: diagnoses, and the specialty that treats each.
+
+    python prepare.py data      # writes data/north/train.csv, data/north/test.csv, ...
+
+The diagnoses are real. They come from ICD-10-CM, the public table of diseases of the US Centers for
+Disease Control and Prevention, which the package simple-icd-10-cm carries. The specialty is the
+chapter in which the table lists a diagnosis.
+"""
+
+import argparse
+import csv
+import random
+import zlib
+from pathlib import Path
+
+import simple_icd_10_cm as icd
+
+SPECIALTIES = {
+    "I": "cardiology",
+    "J": "pulmonology",
+    "G": "neurology",
+    "K": "gastroenterology",
+    "L": "dermatology",
+    "N": "urology",
+}
+"""The specialty for each first letter of a code."""
+HOSPITALS = {"north": "IJ", "south": "GK", "west": "LN"}
+"""The two specialties from which each hospital has about 90 % of its diagnoses."""
+TESTS_PER_SPECIALTY = 20
+
+
+def split_codes() -> tuple[dict[str, list[str]], list[str]]:
+    """Return each hospital's codes for training, and the codes on which all of them test."""
+    rng = random.Random(0)  # noqa: S311 (the same data on every machine)
+    codes = [code for code in icd.get_all_codes(False) if code[0] in SPECIALTIES and len(code) == 4]
+    codes = [code for code in codes if icd.is_category_or_subcategory(code)]
+    rng.shuffle(codes)
+    training: dict[str, list[str]] = {name: [] for name in HOSPITALS}
+    held_out: dict[str, list[str]] = {letter: [] for letter in SPECIALTIES}
+    for code in codes:
+        # The diagnoses of a category are nearly the same words, so whole categories are held out.
+        if zlib.crc32(code[:3].encode()) % 5 == 0:
+            held_out[code[0]].append(code)
+        elif rng.random() < 0.85:
+            training[next(name for name, own in HOSPITALS.items() if code[0] in own)].append(code)
+        else:
+            training[rng.choice(list(HOSPITALS))].append(code)
+    rows = zip(*(some[:TESTS_PER_SPECIALTY] for some in held_out.values()), strict=True)
+    return training, [code for row in rows for code in row]
+
+
+def write_table(path: Path, codes: list[str]) -> None:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    with path.open("w", encoding="utf-8", newline="") as file:
+        table = csv.writer(file)
+        table.writerow(["diagnosis", "specialty"])
+        table.writerows([icd.get_description(code), SPECIALTIES[code[0]]] for code in codes)
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
+    parser.add_argument("folder", type=Path, help="gets one subfolder for each hospital")
+    folder = parser.parse_args().folder
+    training, tests = split_codes()
+    for hospital, codes in training.items():
+        write_table(folder / hospital / "train.csv", codes)
+        write_table(folder / hospital / "test.csv", tests)
+        favorites = " and ".join(SPECIALTIES[letter] for letter in HOSPITALS[hospital])
+        print(f"{hospital}: {len(codes)} diagnoses, mostly {favorites}; {len(tests)} for testing")

@@ -1,0 +1,74 @@
+"""The showcase, examples/02-lora-llm, with its pretrained model."""
+
+import csv
+import os
+import re
+import runpy
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import yaml
+
+from tests.docs.conftest import DOCS, ROOT, blocks
+
+EXAMPLE = Path("examples/02-lora-llm")
+
+
+def test_the_tutorial_shows_the_file_of_the_example():
+    title, text = next(blocks(DOCS / "tutorial" / "finetune.md", "yaml"))
+    assert (ROOT / title).read_text() == text
+
+
+@pytest.mark.thorough
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")  # of simple-icd-10-cm
+def test_no_hospital_trains_on_a_category_that_is_tested():
+    example = runpy.run_path(str(ROOT / EXAMPLE / "prepare.py"))
+    training, tests = example["split_codes"]()
+    assert len(tests) == 120
+    for hospital, codes in training.items():
+        assert not {code[:3] for code in codes} & {code[:3] for code in tests}
+        own = sum(code[0] in example["HOSPITALS"][hospital] for code in codes)
+        assert 0.8 < own / len(codes) < 0.95
+
+
+@pytest.mark.processes
+def test_make_finetune_exports_a_model_with_the_reported_score(tmp_path):
+    """A short version: one hospital, one round, and one test record of each specialty. The tests'
+    environment replaces .venv, so that make installs nothing."""
+    for name in ("Makefile", "constraints.txt", "operator", "pyproject.toml", "trainer"):
+        (tmp_path / name).symlink_to(ROOT / name)
+    (tmp_path / ".venv").mkdir()
+    (tmp_path / ".venv" / "bin").symlink_to(Path(sys.executable).parent)
+    (tmp_path / ".venv" / "ready").touch()
+    (tmp_path / ".venv" / "finetune").touch()
+    example = shutil.copytree(ROOT / EXAMPLE, tmp_path / EXAMPLE)
+    prepare = (example / "prepare.py").read_text()
+    (example / "prepare.py").write_text(prepare.replace("SPECIALTY = 20", "SPECIALTY = 1"))
+    document = yaml.safe_load((example / "federation.yaml").read_text())
+    spec = document["spec"]
+    spec |= {"rounds": 1, "participants": spec["participants"][:1]}
+    spec["evaluation"] = {"baselines": ["Initial"]}
+    spec["recipe"] |= {"steps": 5, "batchSize": 2, "learningRate": 0.002}
+    (example / "federation.yaml").write_text(yaml.safe_dump(document))
+
+    ended = subprocess.run(
+        ["make", "finetune", "CLAIMS=--claim north=runs/data/north"],
+        cwd=tmp_path,
+        env=os.environ | {"MAKEFLAGS": ""},
+        capture_output=True,
+        text=True,
+        timeout=900,
+    )
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+
+    status = yaml.safe_load((tmp_path / "runs/specialties/status.yaml").read_text())
+    mean = status["baselines"]["mean"]
+    assert mean["together"]["loss"] < mean["initial"]["loss"] / 2
+    with (tmp_path / "runs/data/north/test.csv").open() as file:
+        tests = list(csv.DictReader(file))
+    (right,) = re.findall(rf"^(\d+) of {len(tests)} answers are right", ended.stdout, re.M)
+    assert int(right) == round(status["metrics"]["accuracy"] * len(tests)) > 0
+    assert status["base"]["commit"] in (tmp_path / "runs/specialties-model/README.md").read_text()
