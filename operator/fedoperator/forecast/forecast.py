@@ -152,9 +152,11 @@ def moved_in(spec: TrainingSpec, play: Rehearsal, model: ModelSize, number: int)
         read[Role.GATHER], written[Role.GATHER] = updates, whole
         read[Role.OPEN], written[Role.OPEN] = 0, 2 * whole
         read[Role.AGGREGATE] = 3 * whole + _base_bytes(model, spec, number)
+    has_alone = "Alone" in spec.baselines and number == spec.rounds
     for role, names in (
         (Role.EVALUATE, play.evaluated.get(number, ())),
         (Role.PERSONALIZE, tuple(p.name for p in spec.participants) if _last(spec, number) else ()),
+        (Role.ALONE, tuple(p.name for p in spec.participants) if has_alone else ()),
     ):
         parties = [p for name in names if (p := spec.party(name)) is not None]
         if parties:
@@ -185,14 +187,16 @@ def space(spec: TrainingSpec, play: Rehearsal, model: ModelSize) -> tuple[int, i
         updates[number] = written[Role.TRAIN]
         # An aggregation deletes old files after it has written the new model.
         peak = max(peak, _sum(globals_, updates, receipts))
-        base = number - 1
+        kept = (number - 1, 0) if "Alone" in spec.baselines else (number - 1,)
         globals_ = {
-            n: size for n, size in globals_.items() if n > number - spec.keep.last or n == base
+            n: size for n, size in globals_.items() if n > number - spec.keep.last or n in kept
         }
         last = number - spec.keep.updates
         updates = {n: size for n, size in updates.items() if n > last}
         receipts = {n: size for n, size in receipts.items() if n >= last}
-        receipts[number] = written.get(Role.EVALUATE, 0) + written.get(Role.PERSONALIZE, 0)
+        receipts[number] = sum(
+            written.get(role, 0) for role in (Role.EVALUATE, Role.PERSONALIZE, Role.ALONE)
+        )
         peak = max(peak, _sum(globals_, updates, receipts))
     best = min(spec.keep.best, max(0, spec.rounds - spec.keep.last)) * globals_[max(globals_)]
     return peak + best, _sum(globals_, updates, receipts) + best

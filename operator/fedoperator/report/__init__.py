@@ -6,6 +6,7 @@ The module `figures` collects the report's values from the FederatedRounds; `tim
 into the HTML page, as tables and as JSON. The page's JavaScript, which is in this folder, draws
 plots from the JSON. The plotting scripts have 30 KB; a plotting library would add megabytes to each
 report.
+`comparison` lays out the table of baselines, which the command line prints, too.
 
 A Content-Security-Policy allows only the page's own script and style, by their hashes.
 """

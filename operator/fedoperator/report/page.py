@@ -61,9 +61,10 @@ generation {training.generation}. fedtrain {contract.VERSION}.</footer>
 def _body(found: figures.Figures) -> str:
     if not found.records:
         return markup.note("No round has begun.")
-    updates = sections.updates(found)
+    baselines, updates = sections.baselines(found), sections.updates(found)
     parts = [
         _section("good", "Metrics", sections.good(found)),
+        _section("baselines", "Baselines", baselines) if baselines else "",
         _section("updates", "Updates", updates) if updates else "",
         _section(
             "time",

@@ -4,7 +4,7 @@ from collections.abc import Container, Iterator, Sequence
 from html import escape
 
 from fedoperator.api.round import Record
-from fedoperator.report import curves, losses, markup, timing
+from fedoperator.report import comparison, curves, losses, markup, timing
 from fedoperator.report.curves import Curve, ParticipantValue
 from fedoperator.report.figures import ROUNDS, Figures
 from fedoperator.report.markup import Cell, Code, Exact, Raw
@@ -22,6 +22,16 @@ def good(figures: Figures) -> str:
     left_out = figures.metrics_left_out
     more = f"The first {curves.MOST} metrics are drawn; {left_out} more are left out."
     return f'<div class="plots">{plots}</div>' + markup.note(more if left_out else "")
+
+
+def baselines(figures: Figures) -> str:
+    """The table of initial, alone and together as HTML; empty without baselines."""
+    found = comparison.tabulate(figures.training)
+    if found is None:
+        return ""
+    heads = [*found.heads[:2], *(f"{head}#" for head in found.heads[2:])]
+    table = markup.table("table-baselines", found.title, heads, found.rows) if found.rows else ""
+    return table + "".join(map(markup.note, found.notes))
 
 
 def updates(figures: Figures) -> str:
