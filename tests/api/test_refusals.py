@@ -8,6 +8,7 @@ from fedoperator.api import admission, strategy
 from tests.api import admitted
 from tests.api.adapter_mistakes import OF_ADAPTERS
 from tests.api.aggregation_mistakes import OF_THE_AGGREGATION
+from tests.api.baseline_mistakes import OF_BASELINES
 from tests.api.mistakes import MOUNTED, Mistake, a_claim, a_trainer, a_volume, participants
 from tests.api.personal_mistakes import OF_WHAT_STAYS_AT_HOME
 from tests.api.privacy_mistakes import OF_PRIVACY
@@ -459,6 +460,7 @@ MISTAKES = (
 ALL = (
     *(*MISTAKES, *OF_THE_AGGREGATION, *OF_ADAPTERS),
     *(*OF_WHAT_STAYS_AT_HOME, *OF_SITES, *OF_PRIVACY, *OF_SEALING, *OF_RECIPES),
+    *OF_BASELINES,
 )
 EACH = pytest.mark.parametrize("mistake", ALL, ids=[mistake.says for mistake in ALL])
 

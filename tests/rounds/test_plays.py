@@ -40,6 +40,8 @@ class Player:
             "evaluation": self.dice.choice([None, {"by": "Participants"}, {"by": "north"}]),
             "personalization": self.dice.choice([None, {"fineTune": {}}]),
         }
+        if changes["evaluation"] == {"by": "Participants"} and sum(seed.encode()) % 2:
+            changes["evaluation"] = {"baselines": ["Initial", "Alone"]}
         if private:
             changes = {"evaluation": {"evaluator": {"name": "registry"}, "every": 2}}
         count = self.dice.randint(self.minimum, 4)
