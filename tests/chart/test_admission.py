@@ -178,7 +178,7 @@ def test_the_agent_cannot_start_a_job_with(hospital, job, way):
 
 
 @pytest.mark.parametrize(
-    "role", [Role.INIT, Role.TRAIN, Role.EVALUATE, Role.PERSONALIZE, Role.OPEN]
+    "role", [Role.INIT, Role.TRAIN, Role.EVALUATE, Role.PERSONALIZE, Role.OPEN, Role.ALONE]
 )
 def test_the_agent_can_start_the_jobs_that_it_makes(hospital, role):
     offer = an_offer({"role": role}, terminationGracePeriodSeconds=86400, hangTimeout="10m")

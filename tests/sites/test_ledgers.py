@@ -62,7 +62,7 @@ def withheld(folder: Folder, work: Offer) -> str | None:
     return None if trouble is None else trouble.reason
 
 
-@pytest.mark.parametrize("role", [Role.TRAIN, Role.EVALUATE, Role.PERSONALIZE])
+@pytest.mark.parametrize("role", [Role.TRAIN, Role.EVALUATE, Role.PERSONALIZE, Role.ALONE])
 def test_a_limit_stops_work_without_a_budget_until_the_owner_allows_it(
     folder: Folder, role: Role
 ) -> None:

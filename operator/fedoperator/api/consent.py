@@ -43,7 +43,7 @@ DEFAULT_LEDGER = "default"
 LEDGERS_LIMIT = 64
 """Largest number of privacy ledgers in the status of a FederatedConsent."""
 
-RoleName = Literal["Init", "Train", "Evaluate", "Personalize", "Open"]
+RoleName = Literal["Init", "Train", "Evaluate", "Personalize", "Open", "Alone"]
 Text = Annotated[str, Field(max_length=8192)]
 
 
@@ -130,12 +130,14 @@ class Allowed(Model):
 
     roles: Annotated[
         list[RoleName],
-        Field(min_length=1, max_length=5),
+        Field(min_length=1, max_length=6),
     ]
     """Tasks that the site may do. Init: the site makes the untrained initial model. Train: the site
     trains the global model with its data. Evaluate: the site measures the global model with its
     data. Personalize: the site trains and measures a model that never leaves the site. Open: the
-    site, as a key holder, opens the sum of a round's sealed updates."""
+    site, as a key holder, opens the sum of a round's sealed updates. Alone: the site repeats all
+    rounds on its own data only, as a baseline, and sends just the metrics. Neither Train nor
+    Personalize covers Alone, so a consent that was given without it needs a new answer."""
 
     parameters: Annotated[list[Short], Field(max_length=200)] = []
     """Names of the parameters that the training script gets. The values of the parameters may
