@@ -75,6 +75,8 @@ def shown(consent: Consent, spec: ConsentSpec, site: str) -> list[str]:
     names = [field.alias or name for name, field in Allowed.model_fields.items()]
     width = max(map(len, names))
     for name in names:
+        if name == "base" and name not in values:
+            continue
         text = json.dumps(values[name], ensure_ascii=False) if name in values else _WITHOUT[name]
         lines.append(f"  {name:{width}}  {text}")
     if "Alone" in spec.allow.roles:
