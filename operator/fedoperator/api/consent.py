@@ -12,7 +12,7 @@ from typing import Annotated, Literal
 
 from pydantic import BeforeValidator, Field
 
-from fedoperator.api.adapters import BaseCopy
+from fedoperator.api.adapters import BaseCopy, HubName, Revision
 from fedoperator.api.base import (
     KEYED_BY_NAME,
     UID_PATTERN,
@@ -107,6 +107,31 @@ class Most(Model):
     may use GPUs and other extended resources only if `resources` names them."""
 
 
+class NamedBase(Model):
+    """A base model from the Hugging Face Hub, which the site downloads from the gateway unless it
+    has it already. The consent covers no other name, commit or digest, and no larger size."""
+
+    hub: HubName
+    """Name of the model on the Hugging Face Hub, as the coordinator states it."""
+
+    commit: Revision
+    """Commit of the model, as the coordinator states it."""
+
+    digest: Annotated[
+        str,
+        Field(
+            pattern="^sha256:[0-9a-f]{64}$",
+            max_length=71,
+            title="digest",
+            json_schema_extra={"example": "sha256:<64 hex digits>"},
+        ),
+    ]
+    """Digest of the model's files, which the site checks."""
+
+    size: Annotated[int, Field(ge=0, le=2**44)]
+    """Bytes that the model's files may take on the site's disk."""
+
+
 class Allowed(Model):
     """A training's request to work with the owner's data. A request that asks for more than the
     owner has allowed needs new consent."""
@@ -127,6 +152,10 @@ class Allowed(Model):
 
     env: Annotated[dict[str, Text], Field(max_length=128)] = {}
     """Environment variables of the command, with their values."""
+
+    base: NamedBase | None = None
+    """The training's base model, if it names one with spec.model.base.hub. Default: the consent
+    covers no such training, and the site downloads no base model."""
 
     roles: Annotated[
         list[RoleName],
@@ -234,7 +263,8 @@ class Given(Model):
     default, which all participants at the site share."""
 
     base: BaseCopy | None = None
-    """PersistentVolumeClaim with the base model, if the training has one."""
+    """PersistentVolumeClaim with the site's own copy of the base model. A training that has a base
+    model needs it, unless the model is in `allow.base`."""
 
     identity: PartyIdentity | None = None
 
@@ -249,7 +279,8 @@ class Given(Model):
     option --scripts of the site's agent names."""
 
     base_folder: Annotated[str, Field(min_length=1, max_length=1024)] | None = None
-    """At a site without Kubernetes: folder with the base model, if the training has one."""
+    """At a site without Kubernetes: folder with the site's own copy of the base model, in place of
+    `base`."""
 
 
 class Leaving(Model):

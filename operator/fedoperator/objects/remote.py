@@ -14,6 +14,7 @@ from typing import Any, Self
 import pydantic
 
 from fedoperator.api.base import NAME_LIMIT, NAME_PATTERN, UID_PATTERN
+from fedoperator.api.consent import NamedBase
 from fedoperator.api.privacy import Budget
 from fedoperator.api.site import TRAVELS
 from fedoperator.api.trainer import TrainerFields
@@ -25,6 +26,10 @@ from fedtrain.contract import Exit, ParticipantTask, Role
 VERSION = 1
 """Version of the format of offers. An agent that does not know an offer's version waits with the
 reason AgentTooOld."""
+
+VERSION_WITH_BASE = 2
+"""Version of the offers that name a base model. Older agents would ignore that field, and start the
+script without the model."""
 
 _OUTPUT = {
     Role.INIT: lambda task: contract.global_folder(task.round, task.attempt),
@@ -55,10 +60,16 @@ class Unfit(ValueError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Offer:
-    """One task that a participant's site is asked to do, and the trainer that does the task."""
+    """One task that a participant's site is asked to do, and the trainer that does the task.
+
+    base: the base model from the hub, whose size is 0 until the gateway has measured its files.
+    needs_copy: whether the base model is on a claim instead, so that the site needs its own copy.
+    """
 
     task: ParticipantTask
     trainer: TrainerFields
+    base: NamedBase | None = None
+    needs_copy: bool = False
 
     @classmethod
     def of(cls, workload: Workload) -> Self:
@@ -68,7 +79,11 @@ class Offer:
         assert trainer is not None
         given = {name: getattr(trainer, name) for name in TRAVELS}
         kept = TrainerFields(**{name: value for name, value in given.items() if value is not None})
-        return cls(task=task, trainer=kept)
+        training = workload.training
+        if (fetched := training.status.base) is None:
+            return cls(task=task, trainer=kept, needs_copy=training.spec.model.base is not None)
+        base = NamedBase(hub=fetched.hub, commit=fetched.commit, digest=fetched.digest, size=0)
+        return cls(task=dataclasses.replace(task, base=base.digest), trainer=kept, base=base)
 
     @property
     def identity(self) -> Identity:
@@ -98,24 +113,28 @@ class Offer:
         return contract.MANIFEST_FILE if is_model else contract.RECEIPT_FILE
 
     def to_document(self) -> dict[str, Any]:
-        return {
+        document = {
             "version": VERSION,
             "task": contract.encode_task(self.task),
             "trainer": self.trainer.to_dict(),
         }
+        if self.base is not None:
+            document |= {"version": VERSION_WITH_BASE, "base": self.base.to_dict()}
+        return {**document, "needsCopy": True} if self.needs_copy else document
 
     @classmethod
     def from_document(cls, document: Any) -> Self:
         """Read an offer from a coordinator that the site does not trust. Raises Unfit."""
         if not isinstance(document, Mapping):
             raise Unfit("OfferInvalid", "the offer is not a mapping")
-        if document.get("version") != VERSION:
-            said = str(document.get("version"))[:20]
-            sentence = f"the offer has version {said}, and this agent reads {VERSION}; update it"
+        if document.get("version") not in (VERSION, VERSION_WITH_BASE):
+            said, newest = str(document.get("version"))[:20], VERSION_WITH_BASE
+            sentence = f"the offer has version {said}, and this agent reads {newest}; update it"
             raise Unfit("AgentTooOld", sentence)
         try:
             task = contract.decode_task(str(document["task"]))
             trainer = TrainerFields.model_validate(document["trainer"])
+            base = NamedBase.model_validate(document["base"]) if "base" in document else None
         except (KeyError, TypeError, ValueError, RecursionError) as error:
             text = str(error)
             if isinstance(error, pydantic.ValidationError):
@@ -126,7 +145,10 @@ class Offer:
         task = _typed(task)
         _check_task(task)
         _check_trainer(trainer)
-        return cls(task=task, trainer=trainer)
+        if base is not None and task.base != base.digest:
+            raise Unfit("OfferInvalid", "base: the task has another digest than the base model")
+        needs_copy = base is None and (task.base is not None or bool(document.get("needsCopy")))
+        return cls(task=task, trainer=trainer, base=base, needs_copy=needs_copy)
 
 
 def source_of(task: ParticipantTask) -> str | None:
