@@ -1,0 +1,170 @@
+"""Downloads a model from the Hugging Face Hub, for `fedtrain run` and for a cluster's fetch Job.
+
+Only `contract.BASE_FILES` are downloaded. They are hashed but never loaded, so no code of the model
+runs. This module needs only the standard library until `download` imports `huggingface_hub`.
+"""
+
+import json
+import os
+import re
+import socket
+import ssl
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from fedtrain import contract
+
+GATED, NOT_FOUND, FAILED = "ModelGated", "ModelNotFound", "FetchFailed"
+"""Reasons whose remedy depends on where the download runs, so the caller adds it."""
+
+
+class FetchError(Exception):
+    """A model cannot be downloaded or used. The message names the field of the spec and the cause.
+
+    It never quotes an address or a token, because on a cluster those come from a Secret.
+    """
+
+    def __init__(self, reason: str, cause: str, field: str = "hub") -> None:
+        super().__init__(f"spec.model.base.{field}: {cause}")
+        self.reason = reason
+
+
+def download(name: str, revision: str | None, cache: Path | None = None) -> Path:
+    """Download a model unless it is cached, and return its snapshot, named after its commit.
+
+    Args:
+        name: The model's name on the Hub.
+        revision: A branch, tag or commit, or None for main.
+        cache: The folder of the cache, or None for the usual one.
+
+    Raises FetchError, and OSError if the cache cannot be written.
+    """
+    import huggingface_hub
+
+    huggingface_hub.set_client_factory(_make_client)
+    try:
+        patterns = list(contract.BASE_FILES)
+        snapshot = Path(
+            huggingface_hub.snapshot_download(
+                name, revision=revision, cache_dir=cache, allow_patterns=patterns
+            )
+        )
+    except Exception as error:  # the errors of its HTTP client differ between its versions
+        if isinstance(error, OSError) and (error.filename or contract.is_disk_full(error)):
+            raise
+        raise _explain(error, name, revision) from error
+    if not re.fullmatch("[0-9a-f]{40}", snapshot.name):
+        raise FetchError(FAILED, f"fetching {name} failed (the answer names no commit)")
+    _check_weights(snapshot, name)
+    return snapshot
+
+
+def list_files(folder: Path) -> list[str]:
+    """The sorted paths below `folder` of a model's weights, config and tokenizer."""
+    return sorted(filter(contract.is_base_file, _walk(folder)))
+
+
+def has_other_files(folder: Path) -> bool:
+    """Whether `folder` has a model's files, and others that are not hidden."""
+    return set(map(contract.is_base_file, _walk(folder))) == {True, False}
+
+
+def _walk(folder: Path) -> Iterator[str]:
+    for at, folders, files in os.walk(folder):
+        folders[:] = [name for name in folders if not name.startswith(".")]
+        below = Path(at).relative_to(folder)
+        for name in files:
+            if not name.startswith(".") and os.path.isfile(Path(at, name)):
+                yield (below / name).as_posix()
+
+
+def link_files(source: Path, target: Path) -> list[str]:
+    """Fill `target` with links to the `list_files` of `source`, and return their names."""
+    names = list_files(source)
+    for name in names:
+        (target / name).parent.mkdir(parents=True, exist_ok=True)
+        (target / name).symlink_to(source / name)
+    return names
+
+
+def check_digest(name: str, commit: str, found: str, wanted: str | None) -> None:
+    """Raise FetchError if the spec asks for another digest than the downloaded files have."""
+    if wanted not in (None, found):
+        cause = f"commit {commit} of {name} has the digest {found}"
+        remedy = "correct the digest or the revision"
+        raise FetchError("BaseModelMismatch", f"{cause}; {remedy}", "digest")
+
+
+def _make_client() -> Any:
+    """huggingface_hub's own HTTP client, with a time limit for requests that have none.
+
+    It asks for a model's commit and file list without one, and would wait for a silent hub forever.
+    """
+    from huggingface_hub import constants
+    from huggingface_hub.utils._http import default_client_factory
+
+    def limit_time(request: Any) -> None:
+        limits = request.extensions["timeout"].items()
+        default = constants.HF_HUB_DOWNLOAD_TIMEOUT
+        request.extensions["timeout"] = {step: limit or default for step, limit in limits}
+
+    client = default_client_factory()
+    client.event_hooks["request"].append(limit_time)
+    return client
+
+
+def _explain(error: Exception, name: str, revision: str | None) -> FetchError:
+    from huggingface_hub import errors
+
+    if isinstance(error, errors.GatedRepoError):
+        return FetchError(GATED, f"{name} is gated")
+    if isinstance(error, errors.RepositoryNotFoundError | errors.HFValidationError):
+        return FetchError(NOT_FOUND, f"there is no model {name}")
+    if isinstance(error, errors.RevisionNotFoundError):
+        cause = f"{name} has no branch, tag or commit {revision or 'main'}; use one it has"
+        return FetchError("RevisionNotFound", cause, "revision")
+    return FetchError(FAILED, f"fetching {name} failed ({_describe(error)})")
+
+
+def _describe(error: BaseException) -> str:
+    """The first cause of a failed request, without the error's text, which may hold a password."""
+    causes = list(_list_causes(error))
+    for cause in reversed(causes):
+        if isinstance(cause, TimeoutError):
+            return "no answer within HF_HUB_DOWNLOAD_TIMEOUT"
+        if isinstance(cause, ssl.SSLCertVerificationError):
+            return "the server's certificate is not trusted"
+        if isinstance(cause, socket.gaierror):
+            return "the host name cannot be resolved"
+        if isinstance(cause, OSError) and cause.errno and not isinstance(cause, ssl.SSLError):
+            return os.strerror(cause.errno)
+        if status := getattr(getattr(cause, "response", None), "status_code", None):
+            return f"HTTP status {status}"
+    return type(causes[-1]).__name__
+
+
+def _list_causes(error: BaseException | None) -> Iterator[BaseException]:
+    seen = set()
+    while error is not None and id(error) not in seen:
+        seen.add(id(error))
+        yield error
+        error = error.__cause__ or error.__context__
+
+
+def _check_weights(snapshot: Path, name: str) -> None:
+    """Raise FetchError unless the snapshot has model.safetensors, or an index and its shards."""
+    index, wanted = snapshot / contract.MODEL_INDEX_FILE, {contract.MODEL_FILE}
+    if index.is_file() and not (snapshot / contract.MODEL_FILE).is_file():
+        try:
+            wanted = set(map(str, json.loads(index.read_bytes())["weight_map"].values()))
+        except (ValueError, KeyError, TypeError, AttributeError) as error:
+            cause = f"{index.name} of {name} is not an index; use another revision"
+            raise FetchError("NoSafetensors", cause) from error
+    if missing := sorted(wanted - set(list_files(snapshot))):
+        raise FetchError(
+            "NoSafetensors",
+            f"found no {missing[0]} for {name}, and weights in other formats are not fetched "
+            "because they can run code; use a revision with safetensors, or save the model with "
+            "save_pretrained() and use claimName",
+        )
