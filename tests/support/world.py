@@ -302,6 +302,8 @@ class World:
             return {"digest": _digest(candidates), "verdicts": "." * len(candidates), "reasons": {}}
         if identity.role is Role.PREPARE:
             return {}
+        if identity.role is Role.FETCH:
+            return {"digest": _digest(identity), "commit": f"{identity.attempt:040d}"}
         samples = 10 * (1 + sum(identity.participant.encode()) % 7)
         result = {"digest": _digest(identity), "samples": samples, "metrics": {"loss": 1.0}}
         if identity.role is Role.TRAIN and self.training.spec.budget is not None:

@@ -6,6 +6,7 @@ start a process with two environment variables. `FEDTRAIN_TASK` holds what the p
 *task*, as one JSON document. `FEDTRAIN_ROOT` is the training's folder on the exchange volume; every
 path in a task is relative to that folder:
 
+    base/hub/ holds the base model of `spec.model.base.hub`, on a cluster.
     global/<round>/<n>/ holds model.safetensors, schema.json and manifest.json.
     updates/<participant>/<round>/<attempt>/ holds update.safetensors and receipt.json.
     updates/<participant>/<round>/evaluation-<attempt>/ holds a receipt.json.
@@ -27,6 +28,7 @@ process also writes its results to the exchange volume.
 import dataclasses
 import enum
 import errno
+import fnmatch
 import hashlib
 import json
 import re
@@ -160,6 +162,29 @@ MODEL_FILE = "model.safetensors"
 MODEL_INDEX_FILE = "model.safetensors.index.json"
 """Index of a model that is split into several files, in the layout of Hugging Face."""
 
+BASE_FOLDER = "base/hub"
+"""Folder with the base model that was fetched for `spec.model.base.hub`."""
+
+BASE_FILES = (
+    *("model.safetensors", "model.safetensors.index.json", "model*-of-*.safetensors"),
+    *("config.json", "generation_config.json", "preprocessor_config.json", "processor_config.json"),
+    *("tokenizer.json", "tokenizer_config.json", "special_tokens_map.json", "added_tokens.json"),
+    *("vocab.json", "vocab.txt", "merges.txt", "tekken.json", "source.spm", "target.spm"),
+    *("tokenizer.model", "spiece.model", "spm.model", "sentencepiece*.model"),
+    *("chat_template.jinja", "chat_template.json", "additional_chat_templates/*.jinja"),
+    # Sentence Transformers describes its layers in these.
+    *("modules.json", "config_sentence_transformers.json", "sentence_bert_config.json"),
+    *("[0-9]_*/config.json", "[0-9]_*/model.safetensors"),
+)
+"""The weights, config and tokenizer of a model; no code and no pickles. Changing this list changes
+digests, so that runs of an earlier version could not continue."""
+
+FETCH_KEYS = (
+    *("HF_TOKEN", "HF_ENDPOINT", "HTTPS_PROXY", "HTTP_PROXY", "NO_PROXY"),
+    *("HF_HUB_DOWNLOAD_TIMEOUT", "HF_HUB_ETAG_TIMEOUT"),
+)
+"""The keys of the Secret `spec.model.base.secretName` that the fetch Job gets as variables."""
+
 SERVER_FILE = "server.safetensors"
 """File with the tensors that a strategy keeps between rounds, beside the global model."""
 
@@ -244,6 +269,7 @@ class Role(enum.StrEnum):
     """The kind of work that a Job of a training does."""
 
     PREPARE = "prepare"
+    FETCH = "fetch"
     INIT = "init"
     TRAIN = "train"
     GATHER = "gather"
@@ -332,7 +358,8 @@ class ParticipantTask:
 class PrepareTask:
     """A task to create a training's folders on the exchange volume, and to test writing to them.
 
-    participants: names of the participants that need a folder `updates/<participant>/`.
+    participants: names of the participants that need a folder `updates/<participant>/`. fetches:
+    True if a `FetchTask` follows, which needs the folder `base/`.
     """
 
     role: Role = Role.PREPARE
@@ -341,6 +368,27 @@ class PrepareTask:
     round: int
     attempt: int
     participants: tuple[str, ...]
+    fetches: bool | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FetchTask:
+    """A task to fetch a model from the Hugging Face Hub, and to report its commit and digest.
+
+    hub: the model's name. revision: a branch, tag or commit, or None for main. digest: the digest
+    that the files must have, or None. secret: name of the Secret from which the pod has the
+    variables `FETCH_KEYS`, or None.
+    """
+
+    role: Role = Role.FETCH
+    training: str
+    uid: str
+    round: int
+    attempt: int
+    hub: str
+    revision: str | None = None
+    digest: str | None = None
+    secret: str | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -418,9 +466,10 @@ class AggregateTask:
     sealing: Mapping[str, Any] | None = None
 
 
-Task = ParticipantTask | PrepareTask | ImportTask | AggregateTask
+Task = ParticipantTask | PrepareTask | FetchTask | ImportTask | AggregateTask
 _KINDS: Mapping[str, type[Task]] = {
-    kind.__name__: kind for kind in (ParticipantTask, PrepareTask, ImportTask, AggregateTask)
+    kind.__name__: kind
+    for kind in (ParticipantTask, PrepareTask, FetchTask, ImportTask, AggregateTask)
 }
 
 
@@ -455,7 +504,7 @@ def remembered(told: Iterable[str], wanted: Container[str], oldest: int) -> list
 
 
 _NEWER = frozenset(
-    {"budget", "epsilon", "roster", "seeds", "bound", "signature", "sealing", "task"}
+    {"budget", "epsilon", "roster", "seeds", "bound", "signature", "sealing", "task", "fetches"}
 )
 """Optional fields of tasks and receipts that the first release of fedtrain does not know. The first
 release refuses unknown fields, so `encode_task` and `Receipt.to_json` leave out the fields in
@@ -681,6 +730,12 @@ def parted_digest(digest: str) -> tuple[str, str | None]:
     """Split a result of `joined_digest` into (the model's digest, the state's digest or None)."""
     model, plus, state = digest.partition("+")
     return model, state if plus else None
+
+
+def is_base_file(name: str) -> bool:
+    """Whether a path below a model's folder is one of `BASE_FILES`, and no part of it is hidden."""
+    is_plain = all(part and not part.startswith(".") for part in name.split("/"))
+    return is_plain and any(fnmatch.fnmatchcase(name, pattern) for pattern in BASE_FILES)
 
 
 def base_digest(files: Mapping[str, str]) -> str:

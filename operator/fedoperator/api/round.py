@@ -148,6 +148,13 @@ class Opening(Assignment):
     the holder that knows it; with three, after the one that must not know it."""
 
 
+class Fetch(Assignment):
+    """The task that fetches spec.model.base.hub. The field `digest` has the digest of the files."""
+
+    commit: Short | None = None
+    """The commit that was fetched."""
+
+
 class FineTuned(Assignment):
     """One participant's fine-tuning of the last global model. The field `metrics` has the
     participant's metrics after the fine-tuning."""
@@ -319,6 +326,7 @@ class RoundSpec(Model):
 
 _WORK = (
     (Role.PREPARE, "prepare"),
+    (Role.FETCH, "fetch"),
     (Role.INIT, "init"),
     (Role.TRAIN, "participants"),
     (Role.GATHER, "gathering"),
@@ -390,6 +398,9 @@ class RoundStatus(StatusModel):
     prepare_generation: int = 0
     """Generation of the FederatedTraining for whose participants the task `prepare` makes
     folders."""
+
+    fetch: Fetch | None = None
+    """The task that fetches the base model from the Hugging Face Hub, on a cluster."""
 
     init: Assignment | None = None
     """The task that makes or imports the initial model, in round 0."""

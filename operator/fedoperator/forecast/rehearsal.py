@@ -171,6 +171,8 @@ class _Stage:
             return {"digest": _DIGEST, "verdicts": "." * count, "reasons": {}}
         if identity.role is Role.PREPARE:
             return {}
+        if identity.role is Role.FETCH:
+            return {"digest": _DIGEST, "commit": "0" * 40}
         if identity.role in (Role.EVALUATE, Role.PERSONALIZE, Role.ALONE):
             return {"samples": 1, "metrics": {}}
         return {"digest": _DIGEST, "samples": 1, "metrics": {}}

@@ -10,6 +10,7 @@ return values.
     `evidence`         Reads the results of pods into the record of a round.
     `results`          Checks the results that pods report.
     `preparation`      Adds the task that makes participants' folders and the hub of resident pods.
+    `fetching`         Adds the task that fetches the base model from the Hugging Face Hub.
     `resident`         Gives further tasks to pods that stay between rounds.
     `selection`        Selects the participants of a round.
     `quarantine`       Leaves out participants that failed in too many rounds in a row.

@@ -20,6 +20,7 @@ from fedoperator.rounds import (
     deadline,
     events,
     evidence,
+    fetching,
     life,
     pinning,
     preparation,
@@ -103,6 +104,7 @@ def decide(
 
 def _gone_on(context: Context, record: Record) -> Record:
     record = pinning.pin_quorum(context.training.spec, evidence.harvested(context, record))
+    record = fetching.record_commit(context, record)
     status = record.status.with_work(lambda role, task: assignments.gone_on(context, role, task))
     return record.model_copy(update={"status": status})
 
@@ -139,7 +141,7 @@ def _wanted(context: Context, live: Live) -> Iterator[tuple[Workload, bool]]:
     result after they have begun, because the hub always gets the complete list of further tasks."""
     for identity, (record, task) in live.items():
         child, role = context.children.get(identity), identity.role
-        makes_models = role in (Role.PREPARE, Role.GATHER, Role.AGGREGATE)
+        makes_models = role in (Role.PREPARE, Role.FETCH, Role.GATHER, Role.AGGREGATE)
         if child is None and not context.prepared and not makes_models:
             continue  # the task waits for the participants' folders or for the hub of resident pods
         if child is None or (

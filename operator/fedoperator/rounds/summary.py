@@ -13,6 +13,7 @@ from fedoperator.rounds import (
     baselines,
     budget,
     evaluation,
+    fetching,
     openings,
     personalization,
     preparation,
@@ -61,6 +62,7 @@ def status(context: Context, rounds: Mapping[int, Record]) -> TrainingStatus:
         "observed_generation": training.generation,
         "round": max(old.round, current.spec.round),
         "started_at": old.started_at or now,
+        "base": fetching.find_base(training, rounds.values()),
         "participants": _counts(current.status.participants, len(out)),
         "quarantine": _in_quarantine(out),
         "personalized": current.status.personalized,
@@ -210,6 +212,8 @@ def _phase(context: Context, rounds: Mapping[int, Record]) -> tuple[Phase, Troub
     if blocked:
         return "Blocked", trouble
     if current.status.phase == "Preparing":
+        if not trouble.reason:
+            trouble = fetching.describe_wait(training, current) or trouble
         return ("Training" if current.spec.round else "Pending"), trouble
     if current.status.phase == "Published" and personalizing:
         return "Personalizing", trouble
@@ -256,8 +260,9 @@ def _without_budget(context: Context, rounds: Mapping[int, Record]) -> tuple[Pha
 
 def _failed(training: Training, status: RoundStatus) -> Trouble | None:
     """The failure that ends the training, if there is one."""
-    if status.init is not None and status.init.state == "Failed":
-        return Trouble(reason=status.init.reason, message=_said(status.init))
+    for task in (status.fetch, status.init):
+        if task is not None and task.state == "Failed":
+            return Trouble(reason=task.reason, message=_said(task))
     if status.phase != "Training":
         return None
     broken = quorum.nothing_can_cure(status.participants, training.spec.participants)

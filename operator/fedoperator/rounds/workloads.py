@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 from fedoperator.api.adapters import BaseCopy
 from fedoperator.api.base import seconds
 from fedoperator.api.round import Assignment, Opening, Record
+from fedoperator.api.status import FetchedModel
 from fedoperator.api.strategy import DEFAULTS
 from fedoperator.api.trainer import TrainerFields, processes_per_node
 from fedoperator.api.training import Data, Scratch, Training, TrainingSpec
@@ -75,6 +76,17 @@ class Workload:
         return contract.training_folder(self.training.name, self.training.uid)
 
     @property
+    def fetched(self) -> FetchedModel | None:
+        """The base model from the hub, if the training has one and the pods run its script."""
+        runs_script = self.trainer is not None and self.identity.role is not Role.OPEN
+        return self.training.status.base if runs_script else None
+
+    @property
+    def base_path(self) -> str:
+        """The folder of the fetched base model on the exchange volume."""
+        return f"{self.folder}/{contract.BASE_FOLDER}"
+
+    @property
     def service(self) -> str:
         """Name of the Service that gives the pods their DNS names."""
         return f"{self.training.name}-pods"
@@ -102,6 +114,9 @@ def workload(
     identity = Identity(role, number, assignment.name, assignment.attempt)
     if role is Role.PREPARE:
         task: Task = _prepare(training, record, assignment)
+        return Workload(training=training, identity=identity, task=task)
+    if role is Role.FETCH:
+        task = _fetch(training, record, assignment)
         return Workload(training=training, identity=identity, task=task)
     if role in (Role.GATHER, Role.AGGREGATE):
         task = _aggregate(training, record, role, assignment)
@@ -162,6 +177,23 @@ def _prepare(training: Training, record: Record, assignment: Assignment) -> cont
         round=record.spec.round,
         attempt=assignment.attempt,
         participants=tuple(sorted(names)),
+        fetches=True if training.spec.model.hub and training.status.base is None else None,
+    )
+
+
+def _fetch(training: Training, record: Record, assignment: Assignment) -> contract.FetchTask:
+    base = training.spec.model.base
+    assert base is not None
+    assert base.hub is not None, "only a model with a name is fetched"
+    return contract.FetchTask(
+        training=training.name,
+        uid=training.uid,
+        round=record.spec.round,
+        attempt=assignment.attempt,
+        hub=base.hub,
+        revision=base.revision,
+        digest=base.digest,
+        secret=base.secret_name,
     )
 
 
@@ -195,6 +227,7 @@ def _participant(
         # The initial adapter has the global adapter's rank, whichever participant makes it.
         own = None if role is Role.INIT else _rank_of(spec, assignment.name)
         adapters = spec.adapters.document(own)
+    base = training.status.base or spec.model.base
     pulled = trains and "mu" in DEFAULTS[spec.strategy.name]
     return contract.ParticipantTask(
         role=role,
@@ -213,7 +246,7 @@ def _participant(
         strategy=spec.strategy.name if trains else "FedAvg",
         unit=spec.weight.by,
         adapters=adapters,
-        base=None if spec.model.base is None else spec.model.base.digest,
+        base=None if base is None else base.digest,
         optimizer_state=spec.optimizer_state if trains or role is Role.ALONE else "Reset",
         include=tuple(spec.exchange.include or ()),
         exclude=tuple(spec.exchange.exclude or ()),
