@@ -4,7 +4,7 @@
 sends global models to sites, and receives their outputs. `refusals` defines the errors with which
 the gateway refuses a request. `serving` runs the server until SIGTERM.
 
-`models` says which files of a global model a site may read, and `allowed` what a site may send.
+`models` and `basemodels` say which files a site may read, and `allowed` what a site may send.
 `receiving` reads the bodies of requests, and `outputs` publishes a site's output when all its files
 have arrived. `silence` notes which sites have stopped asking for work.
 

@@ -19,6 +19,7 @@ from pathlib import Path
 
 from aiohttp import web
 
+from fedoperator.local.folder import Folder
 from fedoperator.sites.gateway import receiving, serving
 from fedoperator.sites.gateway.folder import FolderWorks
 from fedoperator.sites.gateway.server import Gateway
@@ -43,7 +44,7 @@ async def beside_run(out: Path, listening: socket.socket, tls: ssl.SSLContext | 
 
     works = FolderWorks(out, wake)
     await works.look()
-    gateway = Gateway(works, out / "exchange")
+    gateway = Gateway(works, out / "exchange", base=Folder(out).base())
     if sys.platform == "linux":
         # Accepted connections inherit this timeout, which ends connections to sites that stop
         # reading a model.

@@ -3,6 +3,7 @@
     GET  /v1/offers?after=MARK      returns all work of the site, after a change or 25 s.
     PUT  /v1/offers/ID              stores the progress of the work that the site reports.
     GET  /v1/offers/ID/model/FILE   returns a file of the global model that the work needs.
+    GET  /v1/offers/ID/base/FILE    returns a file of the base model that the work's offer names.
     POST /v1/offers/ID/output       makes a temporary folder for the output of the work.
     PUT  /v1/offers/ID/output/FILE  stores a piece of the output; a receipt publishes the output.
 
@@ -18,6 +19,7 @@ import json
 import logging
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -25,11 +27,12 @@ from typing import Any
 from aiohttp import web
 
 from fedoperator.local import visible
-from fedoperator.objects.remote import Progress
+from fedoperator.objects.remote import Offer, Progress
 from fedoperator.rounds.observed import AWAY
 from fedoperator.sites import keys
 from fedoperator.sites.gateway import receiving
 from fedoperator.sites.gateway.allowed import RECEIPT_LIMIT
+from fedoperator.sites.gateway.basemodels import BaseModels
 from fedoperator.sites.gateway.models import model_of
 from fedoperator.sites.gateway.refusals import RequestRefused, as_json
 from fedoperator.sites.gateway.silence import SILENCE, Heard
@@ -49,18 +52,22 @@ Handler = Callable[[web.Request, str], Awaitable[web.StreamResponse]]
 
 class Gateway:
     """The gateway's HTTP application. exchange: the folder with the models and updates of all
-    trainings. silence: time without a request after which a site is away."""
+    trainings. silence: time without a request after which a site is away. base: the folder with the
+    base model under `fedtrain run`, where it is not on the exchange."""
 
-    def __init__(self, works: Works, exchange: Path, silence: timedelta = SILENCE) -> None:
+    def __init__(
+        self, works: Works, exchange: Path, silence: timedelta = SILENCE, base: Path | None = None
+    ) -> None:
         self._works = works
         self._exchange = exchange
+        self._bases = BaseModels(exchange, base)
         self._silence = silence
         self.heard = Heard(silence)
         self.seats: defaultdict[str, Seat] = defaultdict(Seat)
         self._ends = asyncio.Event()
 
     def application(self) -> web.Application:
-        transfer = Transfer(self._works, self._exchange)
+        transfer = Transfer(self._works, self._exchange, self._bases)
         work = "/v1/offers/{id}"
         application = web.Application(middlewares=[as_json], client_max_size=RECEIPT_LIMIT)
         application.add_routes(
@@ -68,6 +75,7 @@ class Gateway:
                 web.get("/v1/offers", self._known(self._list)),
                 web.put(work, self._known(self._report)),
                 web.get(f"{work}/model/{{file}}", self._known(transfer.model)),
+                web.get(f"{work}/base/{{file:.+}}", self._known(transfer.send_base)),
                 web.post(f"{work}/output", self._known(transfer.begin)),
                 web.put(f"{work}/output/{{file}}", self._known(transfer.receive)),
             ]
@@ -166,7 +174,7 @@ class Gateway:
 
     async def _offered(self, site: str) -> dict[str, Any]:
         works = self._works.listed().get(site, {})
-        return await asyncio.to_thread(_answer, works, self._exchange)
+        return await asyncio.to_thread(_answer, works, self._exchange, self._bases)
 
     async def _report(self, request: web.Request, site: str) -> web.StreamResponse:
         """Store the progress that the site reports."""
@@ -204,7 +212,7 @@ def _with_refusal(answer: dict[str, Any], seat: Seat) -> dict[str, Any]:
     return {**answer, "mark": f"{answer['mark']}-{seat.refused}", "secondAgent": seat.refused}
 
 
-def _answer(works: Mapping[str, SiteWork], exchange: Path) -> dict[str, Any]:
+def _answer(works: Mapping[str, SiteWork], exchange: Path, bases: BaseModels) -> dict[str, Any]:
     """The answer to a request for work: all work of the site, and `mark`, a hash of this work."""
     offers = {}
     for name, work in sorted(works.items()):
@@ -215,5 +223,16 @@ def _answer(works: Mapping[str, SiteWork], exchange: Path) -> dict[str, Any]:
             continue
         state = work.progress.state
         offers[name] = {"offer": work.offer.to_document(), "files": dict(sizes), "state": state}
+        if work.offer.base is not None:
+            offers[name] |= _describe_base(work.offer, bases)
     text = json.dumps(offers, sort_keys=True)
     return {"mark": hashlib.sha256(text.encode()).hexdigest()[:32], "work": offers}
+
+
+def _describe_base(offer: Offer, bases: BaseModels) -> dict[str, Any]:
+    """The sizes of the base model's files, and the offer with their sum, which the consent
+    covers."""
+    assert offer.base is not None
+    sizes = {name: path.stat().st_size for name, path in bases.find_files(offer).items()}
+    base = offer.base.model_copy(update={"size": sum(sizes.values())})
+    return {"offer": replace(offer, base=base).to_document(), "baseFiles": sizes}

@@ -1,4 +1,4 @@
-"""Sends the files of global models to sites, and receives the outputs of sites."""
+"""Sends the files of global and base models to sites, and receives the outputs of sites."""
 
 import asyncio
 import contextlib
@@ -12,6 +12,7 @@ from aiohttp import web
 from fedoperator.objects.remote import Progress
 from fedoperator.rounds import results
 from fedoperator.sites.gateway import allowed, receiving
+from fedoperator.sites.gateway.basemodels import BaseModels
 from fedoperator.sites.gateway.models import SentModel, model_of
 from fedoperator.sites.gateway.outputs import Output
 from fedoperator.sites.gateway.refusals import RequestRefused, folder_unknown, not_wanted
@@ -31,9 +32,10 @@ class Transfer:
     """Answers the requests of sites that fetch or send files. exchange: the folder with the models
     and updates of all trainings."""
 
-    def __init__(self, works: Works, exchange: Path) -> None:
+    def __init__(self, works: Works, exchange: Path, bases: BaseModels) -> None:
         self._works = works
         self._exchange = exchange
+        self._bases = bases
 
     async def model(self, request: web.Request, site: str) -> web.StreamResponse:
         """Send a file of the global model that the work needs, or only the bytes that the header
@@ -47,6 +49,14 @@ class Transfer:
         if not await asyncio.to_thread((model.folder / file).is_file):
             raise not_wanted(work.offer.id)  # the aggregator deletes the models of old rounds
         return web.FileResponse(model.folder / file)
+
+    async def send_base(self, request: web.Request, site: str) -> web.StreamResponse:
+        """Send a file of the base model that the work's offer names, or the bytes in `Range`."""
+        work, file = found(self._works, site, request.match_info["id"]), request.match_info["file"]
+        files = await asyncio.to_thread(self._bases.find_files, work.offer)
+        if file not in files:
+            raise RequestRefused(404, "FileUnknown", f"the base model has no file {file[:200]!r}")
+        return web.FileResponse(files[file])
 
     async def begin(self, request: web.Request, site: str) -> web.StreamResponse:
         """Make a temporary folder for the site's output. If the output is published already, answer
