@@ -6,12 +6,14 @@ gateways.
 """
 
 import contextlib
+import hashlib
 import json
 import os
+import shutil
 import socket
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -19,6 +21,7 @@ from typing import Any
 import numpy as np
 import urllib3
 
+from fedoperator.api.consent import NamedBase
 from fedoperator.api.trainer import TrainerFields
 from fedoperator.local import folder
 from fedoperator.objects.remote import Offer, Progress
@@ -78,6 +81,10 @@ class Coordinator(GatewayProcess):
         """Publish a global model; see `global_model`."""
         return global_model(self.root, self.uid, number, size, **options)
 
+    def base(self, files: Mapping[str, bytes]) -> NamedBase:
+        """Replace the run's base model by these files, as if it had fetched them from the hub."""
+        return base_model(folder.Folder(self.out).base(), files)
+
     def offer(
         self,
         site: str,
@@ -87,6 +94,7 @@ class Coordinator(GatewayProcess):
         number: int = 1,
         attempt: int = 1,
         strategy: str = "FedAvg",
+        base: NamedBase | None = None,
         **trainer: Any,
     ) -> Offer:
         """Offer a task to a site, whose participant has the site's name. trainer: additional fields
@@ -107,9 +115,10 @@ class Coordinator(GatewayProcess):
             output=output,
             model=model,
             strategy=strategy,
+            base=None if base is None else base.digest,
         )
         requested = {"image": "none", "command": ["python", "train.py"], **trainer}
-        offer = Offer(task=task, trainer=TrainerFields(**requested))
+        offer = Offer(task=task, trainer=TrainerFields(**requested), base=base)
         home = self.home(offer)
         home.mkdir()
         document = {
@@ -169,6 +178,19 @@ def coordinating(out: Path, **options: Any) -> Iterator[Coordinator]:
         coordinator.listening.close()
         coordinator.pool.clear()
         print((out / "gateway.log").read_text())
+
+
+def base_model(path: Path, files: Mapping[str, bytes]) -> NamedBase:
+    """Make `path` a folder with exactly these files, and return it as the model org/tiny."""
+    shutil.rmtree(path, ignore_errors=True)
+    for name, content in files.items():
+        (path / name).parent.mkdir(parents=True, exist_ok=True)
+        (path / name).write_bytes(content)
+    hashes = {name: hashlib.sha256(content).hexdigest() for name, content in files.items()}
+    size = sum(map(len, files.values()))
+    return NamedBase(
+        hub="org/tiny", commit="a" * 40, digest=contract.base_digest(hashes), size=size
+    )
 
 
 def global_model(

@@ -202,15 +202,18 @@ spec:
         variables.pod.?runtimeClassName.orValue('') == entry.?runtimeClassName.orValue(''))
     message: "spec.template.spec.runtimeClassName: must be the one that the allowlist has for the Job's consent"
   # A consent is named TRAINING.PARTICIPANT. `scratch` and `ledgers` hold the site's privacy ledgers.
+  # `base` holds the base models that all trainings share, so no Job may write there.
   - expression: >-
       variables.entries.all(entry,
         'fedtrain-site' in entry.readOnlyClaims + entry.writableClaims ||
         variables.volumes.filter(v, v.?persistentVolumeClaim.?claimName.orValue('') == 'fedtrain-site').all(v,
           variables.pod.containers.all(c, c.?volumeMounts.orValue([]).all(mount,
-            mount.name != v.name || mount.?subPath.orValue('').matches(
+            mount.name != v.name ||
+            (mount.?readOnly.orValue(false) && mount.?subPath.orValue('').matches('^base/[0-9a-f]{64}$')) ||
+            mount.?subPath.orValue('').matches(
               '^(scratch|ledgers/[a-z0-9][-a-z0-9]*|exchange/' + entry.name.split('.')[0] +
               '-[0-9a-f]{8}/(global|global/0|updates/' + entry.name.split('.')[1] + '))$')))))
-    message: "spec.template.spec.containers[0].volumeMounts: of the claim fedtrain-site, a Job may mount only its training's models, its own updates and a ledger"
+    message: "spec.template.spec.containers[0].volumeMounts: of the claim fedtrain-site, a Job may mount only its training's models, its own updates, a ledger and a read-only base model"
 ---
 # The agent deletes only the site's Jobs, and their pods with them: orphaned pods would outlive the
 # consent.

@@ -50,6 +50,14 @@ def add(commands: common.Commands) -> None:
         ),
     )
     parser.add_argument(
+        "--base",
+        metavar="CLAIM",
+        help=(
+            "claim with your own copy of the base model, with --out a folder; default: download it "
+            "from the gateway if the training names it by model.base.hub"
+        ),
+    )
+    parser.add_argument(
         "--scratch",
         metavar="CLAIM",
         help="claim for files that stay at the site; a privacy budget and key holders need it",
@@ -89,6 +97,8 @@ def act(options: argparse.Namespace) -> int:
         wanted = question.allowing(consent, options.until or datetime.now(UTC) + question.TERM)
         if options.data is not None:
             wanted = _with_data(wanted, options.data, is_claim=options.out is None)
+        if options.base is not None:
+            wanted = _with_base(wanted, options.base, is_claim=options.out is None)
         wanted = _with_volumes(wanted, options)
         if options.ledger is not None:
             give = wanted.give.model_copy(update={"ledger": options.ledger})
@@ -129,6 +139,22 @@ def _with_data(spec: "ConsentSpec", data: str, *, is_claim: bool) -> "ConsentSpe
         given = {"env": {**spec.give.env, DATA: str(Path(data).resolve())}}
     else:
         raise Refused(f"--data {data!r} is not a folder; name an existing one")
+    return spec.model_copy(update={"give": spec.give.model_copy(update=given)})
+
+
+def _with_base(spec: "ConsentSpec", base: str, *, is_claim: bool) -> "ConsentSpec":
+    """A copy of the consent's spec that names the claim or folder of --base."""
+    from fedoperator.api.adapters import BaseCopy
+
+    if is_claim:
+        try:
+            given: dict[str, object] = {"base": BaseCopy(claim_name=base)}
+        except ValueError as error:
+            raise Refused(f"--base {base!r} is not the name of a claim") from error
+    elif Path(base).is_dir():
+        given = {"base_folder": str(Path(base).resolve())}
+    else:
+        raise Refused(f"--base {base!r} is not a folder; name an existing one")
     return spec.model_copy(update={"give": spec.give.model_copy(update=given)})
 
 

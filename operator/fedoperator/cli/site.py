@@ -6,7 +6,7 @@ from pathlib import Path
 
 from fedoperator.api.base import NAME_LIMIT, NAME_PATTERN
 from fedoperator.cli import options as common
-from fedoperator.cli import siteadd
+from fedoperator.cli import siteadd, sitemodels
 
 ABOUT = "Take part in trainings of a coordinator, behind a firewall of your own."
 RUN = """\
@@ -18,8 +18,8 @@ The first start prints a FederatedSite. Add it to the training's file, so that t
 this site.
 
 After Ctrl-C or a crash, the same command continues the work. OUT contains key (which no other user
-may read), consents/, logs/ (output of the scripts), scratch/ (with the privacy ledger) and
-exchange/ (models and updates)."""
+may read), consents/, logs/ (output of the scripts), scratch/ (with the privacy ledger), base/ (kept
+base models) and exchange/ (models and updates)."""
 
 EXITS = {1: "refused", 130: "stopped by Ctrl-C"}
 
@@ -30,6 +30,7 @@ def add(commands: common.Commands) -> None:
     )
     verbs = site.add_subparsers(title="commands", metavar="COMMAND", required=True)
     siteadd.add(verbs)
+    sitemodels.add(verbs)
     run = common.command(verbs, "run", help="do the work of a site", description=RUN, exits=EXITS)
     run.add_argument(
         "url", metavar="URL", help="address of the gateway, such as https://fed.example.org"

@@ -6,7 +6,6 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from fedoperator.api import admission, site
-from fedoperator.api.adapters import HUB_NOT_AT_SITES
 from fedoperator.api.changes import IS_FIXED
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.local.folder import NAMESPACE, Refused
@@ -90,12 +89,10 @@ def keys_of(sites: Sequence[dict[str, Any]]) -> dict[str, list[str]]:
 
 
 def check_sites(spec: TrainingSpec, keys: Mapping[str, Sequence[str]]) -> None:
-    """Raise Refused if no participant has a site, or a site has no key or no base model."""
+    """Raise Refused if no participant has a site, or a site has no key."""
     if all(participant.site is None for participant in spec.participants):
         remedy = "name the site of a participant in spec.participants[].site, or leave --listen out"
         raise Refused(f"--listen: no participant has a site; {remedy}")
-    if spec.model.hub is not None:
-        raise Refused(HUB_NOT_AT_SITES)
     missing = [
         f"spec.participants[{index}].site: the file has no FederatedSite {participant.site}; add "
         "the one that `fedtrain site run` prints, after a line ---"

@@ -50,7 +50,8 @@ class Machine:
     """The machine that `fedtrain run` runs on. scripts: working folder of the trainers' commands,
     which is the folder of the training's file. claims: name of a volume claim → the folder that
     --claim gives for it. secrets: name of a Secret → the folder that --secret gives for it.
-    whole: whether the machine runs the whole training, and not only a site's participants."""
+    whole: whether the machine runs the whole training, and not only a site's participants.
+    base: at a site, the folder with the base model from the hub."""
 
     folder: Folder
     scripts: Path
@@ -58,6 +59,7 @@ class Machine:
     secrets: Mapping[str, Path] = field(default_factory=dict)
     hub: Address = field(default_factory=lambda: Address(port=free_port()))
     whole: bool = True
+    base: Path | None = None
 
     def commands(self, workload: Workload, uid: str) -> list[Command]:
         """The commands that start the workload's processes, one for each node. uid: the workload's
@@ -167,7 +169,7 @@ class Machine:
         if fetched is not None and workload.trainer is not None:
             owner = None if copy is None else workload.identity.participant
             return {
-                contract.BASE_ENV: str(self.folder.base(owner)),
+                contract.BASE_ENV: str(self.base or self.folder.base(owner)),
                 contract.BASE_NAME_ENV: fetched.hub,
                 contract.BASE_REVISION_ENV: fetched.commit,
             }

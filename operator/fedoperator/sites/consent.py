@@ -22,6 +22,7 @@ from fedoperator.api.consent import (
     ConsentSpec,
     ConsentStatus,
     Most,
+    NamedBase,
     RoleName,
     Sent,
     TensorNames,
@@ -47,7 +48,8 @@ ANY_VALUE = frozenset(
 )
 """The fields of an offer that may have any value. The fields in ANY_VALUE set the model, algorithm
 and time limits of a round, but neither the command nor the tensors that leave the site. The
-participant itself compares task.sealing with its roster before it trains."""
+participant itself compares task.sealing with its roster before it trains. If the offer names a base
+model, task.base is its digest, which the consent covers."""
 
 UNLIMITED = frozenset({"cpu", "memory", "ephemeral-storage"})
 """Resources of which a pod without a limit may use any amount, as in Kubernetes."""
@@ -139,6 +141,7 @@ def request(offer: Offer) -> Allowed:
         "command": trainer.command or [],
         "args": trainer.args or [],
         "env": _variables(trainer),
+        "base": offer.base,
         "roles": get_args(RoleName),
         "parameters": sorted(task.parameters),
         "tensors": {name: given for name, given in patterns.items() if given} or None,
@@ -176,6 +179,7 @@ def refusals(consent: Consent, offer: Offer, now: datetime) -> list[str]:
         *_identity(consent, offer),
         *_time(allow, now),
         *_command(allow, wanted),
+        *_base(allow.base, wanted.base),
         *_results(allow, offer),
         *_budget(allow.budget, wanted.budget),
         *(() if allow.roster is None else _different("roster", wanted.roster, allow.roster)),
@@ -219,6 +223,16 @@ def _command(allow: Allowed, wanted: Allowed) -> Iterator[str]:
         yield from _different(name, getattr(wanted, name), getattr(allow, name))
     for name in sorted(wanted.env.keys() | allow.env.keys()):
         yield from _different(f"env.{name}", wanted.env.get(name), allow.env.get(name))
+
+
+def _base(allowed: NamedBase | None, wanted: NamedBase | None) -> Iterator[str]:
+    if allowed is None or wanted is None:
+        yield from _different("base", wanted and wanted.hub, allowed and allowed.hub)
+        return
+    for name in ("hub", "commit", "digest"):
+        yield from _different(f"base.{name}", getattr(wanted, name), getattr(allowed, name))
+    if wanted.size > allowed.size:
+        yield f"base.size: the request has {wanted.size}, and the consent allows {allowed.size}"
 
 
 def _different(name: str, wanted: object, allowed: object) -> Iterator[str]:

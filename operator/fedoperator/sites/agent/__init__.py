@@ -34,6 +34,7 @@ Modules for requests to the gateway:
     `requests`        keeps the agent's open requests, and passes their results to `loop`.
     `transfers`       fetches models from the gateway and sends outputs to it, in threads.
     `download`        fetches a global model from the gateway.
+    `basemodels`      fetches base models from the gateway, and keeps them by digest.
     `upload`          sends the output of a task to the gateway, in pieces.
     `confirmed`       stores which pieces of an output the gateway has received.
     `client`          makes the requests to the gateway.

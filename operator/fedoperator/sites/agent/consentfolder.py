@@ -18,7 +18,7 @@ from fedoperator.local.folder import Folder, Refused
 from fedoperator.objects.remote import Offer, Unfit
 from fedoperator.sites.agent import consentfile, ledgers, question
 from fedoperator.sites.agent.consentfile import ConsentFile
-from fedoperator.sites.agent.workplace import Answer
+from fedoperator.sites.agent.workplace import Answer, ask_for_copy
 from fedoperator.sites.consent import Consent, name_for, refusals
 
 SETTLING = 2.0
@@ -60,6 +60,8 @@ class ConsentFolder:
         try:
             refused = refusals(file.consent, offer, now)
             lacks = [] if refused else list(self._lacks(offer))
+            if not refused and file.consent.spec.give.base_folder is None:
+                lacks += ask_for_copy(offer)
             if not refused:
                 lacks += ledgers.obstacles(site, offer, file.consent.spec.give)
             consent = file.consent.asked(offer, now, [*refused, *lacks])

@@ -13,7 +13,7 @@ from fedoperator.objects.remote import Offer, Unfit
 from fedoperator.sites import allowlist
 from fedoperator.sites.agent import ledgers
 from fedoperator.sites.agent.namespace import SiteNamespace
-from fedoperator.sites.agent.workplace import Answer
+from fedoperator.sites.agent.workplace import Answer, ask_for_copy
 from fedoperator.sites.consent import name_for, read, refusals
 from fedtrain.contract import Role
 
@@ -108,6 +108,8 @@ def _lacks(offer: Offer, spec: ConsentSpec) -> Iterator[str]:
             "the training has no roster, and the consent names an identity; add "
             "spec.privacy.roster, or delete the consent and answer again"
         )
+    if spec.give.base is None:
+        yield from ask_for_copy(offer)
     holders = (task.sealing or {}).get("holders")
     is_holder = isinstance(holders, list) and task.participant in holders
     if (task.budget is not None or is_holder or task.role is Role.OPEN) and not spec.give.scratch:

@@ -7,7 +7,7 @@ import os
 import shutil
 import subprocess
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from fedoperator.objects.remote import Unfit
@@ -46,9 +46,10 @@ def fetched(
     arriving = folder.with_name(f".tmp-{folder.name}")
     for _ in range(2):
         arriving.mkdir(parents=True, exist_ok=True)
-        _check_space(arriving, files)
+        arrived = sum(path.stat().st_size for path in arriving.iterdir())
+        check_space(arriving, sum(files.values()) - arrived, "the global model")
         for name, size in files.items():
-            _fetch(client, id, arriving / name, size)
+            fetch_file(client, ("offers", id, "model", name), arriving / name, size)
         problem = "" if digest is None else _problem(client, arriving, digest)
         if not problem:
             arriving.rename(folder)
@@ -57,28 +58,28 @@ def fetched(
     raise ModelDamaged(problem)
 
 
-def _check_space(folder: Path, files: Mapping[str, int]) -> None:
-    """Raise OSError if the disk has no space for the missing bytes of the model."""
-    left = sum(files.values()) - sum(path.stat().st_size for path in folder.iterdir())
+def check_space(folder: Path, left: int, what: str) -> None:
+    """Raise OSError if the disk has no space for the `left` missing bytes of a model."""
     free = shutil.disk_usage(folder).free
     if left > free:
-        sentence = f"the global model needs {left} more bytes, and the disk has {free}"
+        sentence = f"{what} needs {left} more bytes, and the disk has {free}"
         raise OSError(errno.ENOSPC, sentence, str(folder))
 
 
-def _fetch(client: Client, id: str, path: Path, size: int) -> None:
-    """Fetch one file of the model, or only its missing bytes."""
+def fetch_file(client: Client, route: Sequence[str], path: Path, size: int) -> None:
+    """Fetch the file at /v1/ROUTE, or only its missing bytes; never write more than `size`."""
     path.touch()
     while path.stat().st_size != size:
-        client.repeat(lambda: _fetch_rest(client, id, path, size))
+        client.repeat(lambda: _fetch_rest(client, route, path, size))
 
 
-def _fetch_rest(client: Client, id: str, path: Path, size: int) -> None:
+def _fetch_rest(client: Client, route: Sequence[str], path: Path, size: int) -> None:
     start = path.stat().st_size
     if start > size:
         start = 0
     client.request(
-        *("GET", "offers", id, "model", path.name),
+        "GET",
+        *route,
         headers={"Range": f"bytes={start}-"},
         read=functools.partial(_save, path, Piece(start, size, size)),
     )

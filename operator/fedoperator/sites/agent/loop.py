@@ -21,7 +21,15 @@ from fedoperator.local.signals import Signals
 from fedoperator.objects.remote import Offer, Progress
 from fedoperator.report import markup
 from fedoperator.rounds.observed import Child, Trouble
-from fedoperator.sites.agent import ledgers, lines, nofollow, offered, storage, transfers
+from fedoperator.sites.agent import (
+    basemodels,
+    ledgers,
+    lines,
+    nofollow,
+    offered,
+    storage,
+    transfers,
+)
 from fedoperator.sites.agent.answers import Response, read_json
 from fedoperator.sites.agent.client import Client
 from fedoperator.sites.agent.errors import (
@@ -37,6 +45,7 @@ from fedoperator.sites.agent.requests import Requests
 from fedoperator.sites.agent.steps import SENT, Action, WorkState, next_step
 from fedoperator.sites.agent.terminal import Terminal
 from fedoperator.sites.agent.transfers import Transfers
+from fedoperator.sites.agent.workloads import downloads_base
 from fedoperator.sites.agent.workplace import Answer, Consents, Workplace
 from fedoperator.sites.consent import Consent, name_for
 from fedtrain.contract import Role
@@ -73,7 +82,8 @@ class Agent:
     → the last progress that the gateway has confirmed. troubles: id of a piece of work → why a
     transfer of its files failed, or why its Job was refused. refusal: the gateway's message that
     the site has another agent, or "". fetched: ids of the work for which this agent has downloaded
-    a model or a set of updates.
+    a model or a set of updates. verified: uid of a training and digest of its base model → the
+    stamps of the kept files when they last had this digest.
     """
 
     folder: Folder
@@ -90,6 +100,7 @@ class Agent:
     troubles: dict[str, Trouble] = field(default_factory=dict)
     refusal: str = ""
     fetched: set[str] = field(default_factory=set)
+    verified: dict[tuple[str, str | None], basemodels.Stamps] = field(default_factory=dict)
 
     def run(self, signals: Signals) -> None:
         """Work until a signal asks to stop. Raises Refused if the site has another agent."""
@@ -152,7 +163,9 @@ class Agent:
         if second_agent:
             sentence = f"the gateway refused a second agent with this site's key at {second_agent}"
             self.terminal.show(_TWIN, f"{sentence}; if it is not yours, replace the key")
-        storage.remove_unneeded(self.folder, [w.offer for w in self.work.values() if w.offer])
+        offers = [work.offer for work in self.work.values() if work.offer]
+        storage.remove_unneeded(self.folder, offers)
+        basemodels.remove_abandoned(self.folder, offers)
         self.reported = {id: last for id, last in self.reported.items() if id in self.work}
         self.troubles = {id: why for id, why in self.troubles.items() if id in self.work}
         self.fetched &= self.work.keys()
@@ -173,12 +186,13 @@ class Agent:
         answer = Answer()
         if offer is not None:
             answer = self.consents.answer(offer, datetime.now(UTC), is_newest=is_newest)
+        has_base = offer is None or child is not None or self._has_base(offer, answer)
         state = WorkState(
             offered=work,
             refusals=answer.refusals,
             lacks=answer.lacks,
             is_refused=answer.is_final,
-            has_model=offer is None or child is not None or self._has_model(offer),
+            has_model=has_base and (offer is None or child is not None or self._has_model(offer)),
             child=child,
             reported=self.reported.get(id),
             trouble=self.troubles.get(id),
@@ -190,6 +204,9 @@ class Agent:
             self._report(id, step.progress)
             if offer is not None and step.progress.reason in storage.DAMAGED:
                 storage.remove_model(self.folder, offer)  # the next attempt fetches the model again
+            if offer is not None and step.progress.state == "Failed":
+                # The cause may be damage to the base model that its stamps do not show.
+                self.verified.pop((offer.task.uid, offer.task.base), None)
         if answer.refusals or offer is None:
             self.transfers.stop(id)
         if step.action is Action.END and child is not None:
@@ -200,13 +217,29 @@ class Agent:
         spec = answer.consent.spec
         if step.action is Action.START:
             return self._start(offer, answer.consent)
-        if step.action is Action.FETCH:
+        if step.action is Action.FETCH and not has_base:
+            self._provide_base(offer, work.base_files)
+        elif step.action is Action.FETCH:
             self._fetch(offer, work.files)
         elif step.action is Action.SEND:
             self._send(offer, spec)
         elif step.action is Action.ASK:
             self._ask(offer)
         return False
+
+    def _has_base(self, offer: Offer, answer: Answer) -> bool:
+        """Whether the work needs no base model from the gateway, or the kept one is unchanged since
+        the agent hashed it for this training."""
+        if offer.base is None or answer.consent is None:
+            return True
+        if not downloads_base(offer, answer.consent.spec.give):
+            return True
+        stamps = self.verified.get((offer.task.uid, offer.base.digest))
+        path = self.folder.root / basemodels.subpath(offer.base.digest)
+        try:
+            return stamps is not None and stamps == basemodels.stamp(path)
+        except OSError:  # the owner is removing the model
+            return False
 
     def _has_model(self, offer: Offer) -> bool:
         """Whether the work's global model or set of updates is at the site.
@@ -260,6 +293,29 @@ class Agent:
             what = "the list of updates" if offer.task.role is Role.OPEN else "the global model"
             self.terminal.say(f"{lines.title(offer)} fetches {what}, {size}")
             self._begin(name, self.transfers.fetch(offer, files), fetched, offer.id)
+
+    def _provide_base(self, offer: Offer, files: Mapping[str, int]) -> None:
+        """Verify the kept base model, or fetch it, unless other work is doing so already."""
+        base, title = offer.base, lines.title(offer)
+        assert base is not None
+
+        def provided(stamps: basemodels.Stamps | None) -> None:
+            self.troubles.pop(offer.id, None)
+            if stamps is None:
+                self.terminal.say(f"{title} has removed a damaged copy of {base.hub}")
+            else:
+                self.verified[offer.task.uid, base.digest] = stamps
+
+        name = basemodels.subpath(base.digest)
+        if not self.requests.is_free(name):
+            return
+        if (self.folder.root / name).exists():
+            self.terminal.say(f"{title} checks the kept base model {base.hub}")
+            self._begin(name, self.transfers.verify_base(base), provided, offer.id)
+        else:
+            size = markup.size(base.size)
+            self.terminal.say(f"{title} fetches the base model {base.hub}, {size}")
+            self._begin(name, self.transfers.fetch_base(offer, files), provided, offer.id)
 
     def _send(self, offer: Offer, spec: ConsentSpec) -> None:
         """Count the output in the consent's status, and only then begin to send it."""

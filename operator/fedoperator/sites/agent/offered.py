@@ -6,6 +6,10 @@ from typing import Any
 
 from fedoperator.objects.remote import Offer, Unfit
 from fedoperator.rounds.observed import Trouble
+from fedoperator.sites.basefiles import is_base_file
+
+BASE_FILES_LIMIT = 2000
+"""Largest number of files of a base model."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -13,12 +17,13 @@ class OfferedWork:
     """One piece of work for the site, from the gateway's answer.
 
     offer: what the site is asked to do, or None if the agent refuses the offer. unfit: why the
-    agent refuses the offer. files: name → size of each file of the global model. state: the work's
-    state, as the gateway knows it.
+    agent refuses the offer. files: name → size of each file of the global model. base_files: the
+    same for the base model that the offer names. state: the work's state, as the gateway knows it.
     """
 
     offer: Offer | None = None
     files: Mapping[str, int] = field(default_factory=dict)
+    base_files: Mapping[str, int] = field(default_factory=dict)
     state: str = "Pending"
     unfit: Trouble | None = None
 
@@ -45,6 +50,26 @@ def _offered(name: str, entry: Mapping[str, Any]) -> OfferedWork:
         if offer.id != name:
             raise Unfit("OfferInvalid", f"the offer of {name[:120]!r} is about {offer.id}")
         files = {str(file): int(size) for file, size in entry["files"].items()}
+        base_files = {} if offer.base is None else _read_base_files(entry, offer.base.size)
     except Unfit as error:
         return OfferedWork(state=state, unfit=Trouble(reason=error.reason, message=str(error)))
-    return OfferedWork(offer=offer, files=files, state=state)
+    return OfferedWork(offer=offer, files=files, base_files=base_files, state=state)
+
+
+def _read_base_files(entry: Mapping[str, Any], total: int) -> dict[str, int]:
+    """Name → size of the base model's files. total: the size that the owner is asked to allow.
+    Raises Unfit."""
+    files = dict(entry.get("baseFiles", {}).items())
+    if not files:
+        raise Unfit("BaseModelMissing", "the gateway does not have the files of the base model")
+    if len(files) > BASE_FILES_LIMIT:
+        raise Unfit("OfferInvalid", f"baseFiles: there are more than {BASE_FILES_LIMIT} files")
+    for name, size in files.items():
+        if not is_base_file(name):
+            sentence = f"baseFiles: {name[:120]!r} is not safetensors, a config or a tokenizer"
+            raise Unfit("OfferInvalid", sentence)
+        if type(size) is not int or size < 0:
+            raise Unfit("OfferInvalid", f"baseFiles: {name} has no valid size")
+    if sum(files.values()) != total:
+        raise Unfit("OfferInvalid", f"baseFiles: the sizes do not add up to base.size, {total}")
+    return files

@@ -10,6 +10,7 @@ from datetime import datetime, timedelta
 from fedoperator.api.consent import DEFAULT_LEDGER, Allowed, ConsentSpec
 from fedoperator.local import visible
 from fedoperator.local.folder import Refused
+from fedoperator.report import markup
 from fedoperator.sites.consent import Consent
 
 TERM = timedelta(days=365)
@@ -81,6 +82,9 @@ def shown(consent: Consent, spec: ConsentSpec, site: str) -> list[str]:
         lines.append(f"  {name:{width}}  {text}")
     if "Alone" in spec.allow.roles:
         lines += ["", _ALONE]
+    if spec.allow.base is not None and not (spec.give.base or spec.give.base_folder):
+        size = markup.size(spec.allow.base.size)
+        lines += ["", f"The site downloads the base model ({size}) once, and keeps it."]
     if spec.allow.roster is not None:
         lines += ["", "Updates are signed. They are sealed only if this roster names key holders."]
     if consent.status.ledgers:

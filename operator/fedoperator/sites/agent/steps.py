@@ -27,6 +27,7 @@ paths, claims and nodes."""
 _MESSAGES = {
     "SiteDiskFailed": f"the site's disk is full or broken; {DETAILS}",
     "ModelDamaged": f"the global model arrived twice with a wrong digest; {DETAILS}",
+    "BaseModelDamaged": f"the base model arrived twice with a wrong digest; {DETAILS}",
     "ProxyRefuses": f"a proxy between the site and the gateway refuses the transfer; {DETAILS}",
 }
 
@@ -35,7 +36,7 @@ class Action(enum.Enum):
     """What the agent does for a piece of work, apart from its reports to the gateway."""
 
     ASK = "ask the owner of the data for consent"
-    FETCH = "fetch the global model"
+    FETCH = "fetch the base model or the global model"
     START = "start the processes"
     END = "end the processes, and forget how they ended"
     SEND = "send the output"
@@ -49,7 +50,7 @@ class WorkState:
     offered: the work as the gateway names it, or None if the gateway no longer wants it. refusals:
     why the owner's consent does not cover the work. lacks: what the site itself needs before it can
     start the work. is_refused: whether the owner has refused the whole training. has_model: whether
-    the global model is at the site, or the work needs none. child: the work's processes, or None
+    the base and global models that the work needs are at the site. child: its processes, or None
     before their start. reported: the progress that the agent reported last, or None if that is
     unknown. trouble: why the last transfer of the work's files failed, or why the work could not
     start.

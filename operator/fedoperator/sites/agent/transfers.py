@@ -4,10 +4,11 @@ import threading
 from collections.abc import Mapping
 from concurrent.futures import Future
 
+from fedoperator.api.consent import NamedBase
 from fedoperator.local.folder import Folder
 from fedoperator.objects.remote import Offer, Unfit
 from fedoperator.rounds.observed import Trouble
-from fedoperator.sites.agent import download, nofollow, storage, upload
+from fedoperator.sites.agent import basemodels, download, nofollow, storage, upload
 from fedoperator.sites.agent.client import Client
 from fedoperator.sites.agent.errors import GatewayError
 from fedoperator.sites.agent.output import Output
@@ -42,6 +43,19 @@ class Transfers:
                 nofollow.move(staged, self._folder.exchange, path)
 
         return self._client.run(fetch)
+
+    def fetch_base(self, offer: Offer, files: Mapping[str, int]) -> Future[basemodels.Stamps]:
+        """Fetch the base model that the offer names. files: name → size of each file."""
+
+        def fetch() -> basemodels.Stamps:
+            with self._room:
+                return basemodels.fetch(self._client, offer, files, self._folder)
+
+        return self._client.run(fetch)
+
+    def verify_base(self, base: NamedBase) -> Future[basemodels.Stamps | None]:
+        """Hash the kept copy of a base model, and remove it if it is damaged."""
+        return self._client.run(lambda: basemodels.verify(base, self._folder))
 
     def send(self, offer: Offer, output: Output) -> Future[None]:
         """Send the output of the work to the gateway."""

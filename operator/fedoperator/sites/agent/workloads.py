@@ -6,13 +6,15 @@ from pathlib import Path
 
 from fedoperator.api.adapters import BaseCopy
 from fedoperator.api.consent import Given
+from fedoperator.api.status import FetchedModel, TrainingStatus
 from fedoperator.api.trainer import EnvVar, TrainerFields
 from fedoperator.api.training import Security, Training, TrainingSpec
 from fedoperator.local.folder import NAMESPACE
 from fedoperator.local.machine import Machine
 from fedoperator.objects.remote import Offer
 from fedoperator.rounds.workloads import Workload, without_script
-from fedoperator.sites.agent import ledgers
+from fedoperator.sites.agent import basemodels, ledgers
+from fedtrain.contract import Role
 
 CLAIM = "fedtrain-site"
 """Name of the PersistentVolumeClaim with the agent's folder; the Helm chart makes the claim."""
@@ -52,6 +54,11 @@ class PodWorkload(Workload):
         return f"exchange/{super().folder}"
 
     @property
+    def base_path(self) -> str:
+        assert self.fetched is not None
+        return basemodels.subpath(self.fetched.digest)
+
+    @property
     def service(self) -> str:
         return SERVICE
 
@@ -88,11 +95,21 @@ def pod_workload(offer: Offer, given: Given, namespace: str, security: Security)
     return without_script(found)
 
 
-def machine_for(given: Given, machine: Machine) -> Machine:
-    """A copy of `machine` with the folders that the owner of the data chose for a participant."""
+def downloads_base(offer: Offer, given: Given) -> bool:
+    """Whether the work uses a base model from the gateway, not the site's own copy."""
+    has_copy = given.base is not None or given.base_folder is not None
+    return offer.base is not None and not has_copy and offer.task.role is not Role.OPEN
+
+
+def machine_for(offer: Offer, given: Given, machine: Machine) -> Machine:
+    """A copy of `machine` with the folders that the owner of the data chose for a participant, and
+    with the base model that the offer names."""
     claims = {} if given.base_folder is None else {_BASE: Path(given.base_folder)}
     scripts = machine.scripts if given.folder is None else Path(given.folder)
-    return replace(machine, scripts=scripts, claims=claims)
+    base = claims.get(_BASE)
+    if base is None and offer.base is not None:
+        base = machine.folder.root / basemodels.subpath(offer.base.digest)
+    return replace(machine, scripts=scripts, claims=claims, base=base)
 
 
 def _training(offer: Offer, namespace: str, security: Security) -> Training:
@@ -106,12 +123,16 @@ def _training(offer: Offer, namespace: str, security: Security) -> Training:
         "exchange": {"claimName": CLAIM},
         "security": security,
     }
+    base = offer.base and FetchedModel(
+        hub=offer.base.hub, commit=offer.base.commit, digest=offer.base.digest
+    )
     return Training(
         name=task.training,
         namespace=namespace,
         uid=task.uid,
         generation=1,
         spec=TrainingSpec.model_validate(spec),
+        status=TrainingStatus(base=base),
     )
 
 

@@ -1,7 +1,7 @@
 """What differs between an agent on a machine and an agent on a cluster: how work starts, and where
 consents are stored."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Protocol
@@ -12,6 +12,7 @@ from fedoperator.objects.remote import Offer
 from fedoperator.rounds.observed import Child, ChildState
 from fedoperator.sites.agent import workloads
 from fedoperator.sites.consent import Consent
+from fedtrain.contract import Role
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,6 +32,13 @@ class Answer:
     def is_final(self) -> bool:
         """Whether the owner refuses the whole training, so that the agent does not ask again."""
         return self.consent is not None and self.consent.status.state == "Refused"
+
+
+def ask_for_copy(offer: Offer) -> Iterator[str]:
+    """What a site lacks for the offer if its consent names no copy of the base model. The script
+    might otherwise load some other model, whose digest nobody would check."""
+    if offer.needs_copy and offer.task.role is not Role.OPEN:
+        yield "the training has a base model; name the site's copy with `fedtrain consent --base`"
 
 
 class Workplace(Protocol):
@@ -92,7 +100,7 @@ class Processes:
 
     def start(self, offer: Offer, consent: Consent) -> None:
         given = consent.spec.give
-        machine = workloads.machine_for(given, self._machine)
+        machine = workloads.machine_for(offer, given, self._machine)
         self._children.create(workloads.workload(offer, given), machine)
         self._offers[offer.id] = offer
 
