@@ -89,6 +89,21 @@ def test_a_training_cannot_change_its_numbers(hospital, private, budget, name):
     assert len(hospital.ledger.lines) == 1
 
 
+def test_steps_take_the_place_of_epochs_and_the_noise_is_made_for_them(hospital):
+    assert [hospital.train(number, steps=7)["steps"] for number in (1, 2, 3)] == [7, 7, 7]
+    assert hospital.train(3, 2, steps=7)["epsilon"] == pytest.approx(8, abs=0.05)
+    assert hospital.ledger.lines[0].epochs == pytest.approx(7 * 20 / PATIENTS)
+    with pytest.raises(ContractError, match="steps is 8; this training began with 7"):
+        hospital.train(3, 3, steps=8)
+
+
+def test_steps_also_count_without_a_budget(hospital):
+    def body(net, optimizer, loader):
+        assert [loader.ends_step for _ in loader] == [True] * 7
+
+    hospital.train(steps=7, body=body, changes={"budget": None})
+
+
 def test_a_budget_that_is_spent_stops_the_training_before_it_trains(hospital):
     trained = []
 

@@ -107,6 +107,7 @@ class Round:
         patients: Iterable[Any] | None,
         batch: int = 64,
         epochs: float = 1,
+        steps: int | None = None,
         microbatch: int | None = None,
     ) -> tuple[Any, Any, Any]:
         """Train within the privacy budget `spec.privacy.budget`; call `private` once, on all ranks.
@@ -129,14 +130,19 @@ class Round:
             patients: The patient's id for each record, or None if no patient has two records.
             batch: Mean number of patients in a step of all ranks.
             epochs: How often the round draws each patient, on average.
+            steps: The number of steps in the round, in place of `epochs`.
             microbatch: Largest number of records in a batch; the weights then change only after the
                 last batch of a step. With 1, every record has its own pass, so any loss works.
-                Otherwise the loss must be the mean of one loss per record.
+                Otherwise the loss must be the mean of one loss per record. Step a scheduler only if
+                `loader.ends_step` is true.
 
         Raises:
             DataError: The round would exceed the budget (BudgetSpent).
             ContractError: The budget does not cover the model, the optimizer, the data or the loss.
         """
+        if steps is not None and (type(steps) is not int or steps < 1 or epochs != 1):
+            sentence = f"rnd.private: steps={steps!r} must be a whole number from 1"
+            raise ContractError("BadSteps", f"{sentence}, and cannot be combined with epochs=")
         if self._private is not None:
             return self._private.wrap(
                 model,
@@ -145,13 +151,21 @@ class Round:
                 patients=patients,
                 batch=batch,
                 epochs=epochs,
+                steps=steps,
                 microbatch=microbatch,
             )
         from fedtrain.privacy import ordinary
 
         ranks = self._midround.ranks
         return ordinary.wrap(
-            model, optimizer, data, batch=batch, epochs=epochs, seed=self.seed, ranks=ranks
+            model,
+            optimizer,
+            data,
+            batch=batch,
+            epochs=epochs,
+            steps=steps,
+            seed=self.seed,
+            ranks=ranks,
         )
 
     def attach(self, optimizer: Any) -> None:

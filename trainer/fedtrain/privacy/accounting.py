@@ -116,14 +116,21 @@ class NoisePlan:
 
 
 def plan(
-    budget: Mapping[str, Any], patients: int, batch: int, epochs: float, count: float | None = None
+    budget: Mapping[str, Any],
+    patients: int,
+    batch: int,
+    epochs: float,
+    count: float | None = None,
+    *,
+    steps: int | None = None,
 ) -> NoisePlan:
     """Plan the noisy steps with which a participant stays within a training's privacy budget.
 
     budget: the training's {"epsilon", "delta", "rounds"}. patients: the noisy patient count; never
     the exact one, which the result and the errors would reveal. batch: mean number of patients in a
     step. epochs: how often a round draws each patient, in the mean. count: the noise in `patients`,
-    by default `count_noise`. Raises ValueError with a sentence that names the number to change.
+    by default `count_noise`. steps: the steps of a round, in place of `epochs`. Raises ValueError
+    with a sentence that names the number to change.
     """
     rounds, patients = operator.index(budget["rounds"]), operator.index(patients)
     limit, delta = float(budget["epsilon"]), float(budget["delta"])
@@ -145,7 +152,7 @@ def plan(
             f"delta {delta:g} is too large for about {patients} patients; use a delta below "
             f"{1 / (10 * patients):.1g}"
         )
-    rate, steps = batch / patients, math.ceil(epochs * patients / batch)
+    rate, steps = batch / patients, steps or math.ceil(epochs * patients / batch)
     planned = NoisePlan(noise=0, rate=rate, steps=steps, patients=patients, rounds=rounds)
     counted = (count or count_noise(limit, delta), 1.0, 1)
     return replace(planned, noise=noise_for(limit, delta, rate, planned.total_steps, [counted]))

@@ -41,13 +41,15 @@ class AttemptBudget:
         )
         self._accepted = accepted
 
-    def plan(self, patients: int, batch: int, epochs: float) -> LedgerLine:
+    def plan(
+        self, patients: int, batch: int, epochs: float, steps: int | None = None
+    ) -> LedgerLine:
         """Plan this round's private steps, and return the round's line for the privacy ledger.
 
         The first attempt of a training adds noise to the exact number `patients`, and records the
         result; nothing else depends on the exact number. Later rounds use the numbers of the first
-        round. Raises DataError (BudgetSpent, BudgetUnusable, LedgerMissing, LedgerDamaged) and
-        ContractError (BudgetChanged, NoScratch).
+        round. `steps`, if given, takes the place of `epochs`. Raises DataError (BudgetSpent,
+        BudgetUnusable, LedgerMissing, LedgerDamaged) and ContractError (BudgetChanged, NoScratch).
         """
         task = self._task
         with _explained(task):
@@ -60,7 +62,7 @@ class AttemptBudget:
                 "delta": self._budget.delta,
                 "rounds": int(self._given["rounds"]),
                 "batch": batch,
-                "epochs": epochs,
+                **({"epochs": epochs} if steps is None else {"steps": steps}),
             }
             if before := known.of(task.uid):
                 line = replace(before[0], **numbers)
@@ -68,15 +70,15 @@ class AttemptBudget:
                 if known.is_new:
                     say(f"the privacy ledger in {known.folder} is new; nothing is spent yet")
                 known = ledger.change(known.folder, lambda now: self._with_count(now, patients))
-                steps = self._plan_steps(known, batch, epochs)
+                plan = self._plan_steps(known, batch, epochs, steps)
+                derived = {"steps": plan.steps, "epochs": plan.steps * plan.rate}
                 line = LedgerLine(
                     training=task.training,
                     uid=task.uid,
-                    patients=steps.patients,
-                    noise=steps.noise,
-                    rate=steps.rate,
-                    steps=steps.steps,
-                    **numbers,
+                    patients=plan.patients,
+                    noise=plan.noise,
+                    rate=plan.rate,
+                    **(derived | numbers),
                 )
             known.with_line(line)
             return line
@@ -157,17 +159,19 @@ class AttemptBudget:
                 events.append(accounting.whole_budget(entry.epsilon, entry.delta))
         return events
 
-    def _plan_steps(self, known: Ledger, batch: int, epochs: float) -> accounting.NoisePlan:
+    def _plan_steps(
+        self, known: Ledger, batch: int, epochs: float, steps: int | None
+    ) -> accounting.NoisePlan:
         """The steps whose noise lets all rounds fit into the budget and into every limit."""
         count = known.count_of(self._task.uid)
         assert count is not None, "the patients are counted first"
-        steps = accounting.plan(self._given, count.patients, batch, epochs, count.noise)
+        plan = accounting.plan(self._given, count.patients, batch, epochs, count.noise, steps=steps)
         spent = [*self._spent_by_others(known), count.event]
         needed = (
-            accounting.noise_for(limit.epsilon, limit.delta, steps.rate, steps.total_steps, spent)
+            accounting.noise_for(limit.epsilon, limit.delta, plan.rate, plan.total_steps, spent)
             for limit in known.limits_for(self._task.uid)
         )
-        return replace(steps, noise=max([steps.noise, *needed]))
+        return replace(plan, noise=max([plan.noise, *needed]))
 
 
 def draw_noise(deviation: float) -> float:

@@ -84,6 +84,12 @@ class PrivateLoader:
         """The number of private steps that are left in the round."""
         return self.schedule.planned - self.schedule.taken
 
+    @property
+    def ends_step(self) -> bool:
+        """Whether the current batch is the last one of its step, after which a scheduler steps."""
+        waiting = self.schedule.waiting
+        return not self.schedule.is_mid_step if waiting is None else waiting.last
+
     def __iter__(self) -> Iterator[Any]:
         if self._begun:
             raise ContractError(

@@ -16,29 +16,40 @@ from fedtrain.ranks.collective import Ranks
 
 
 def wrap(
-    model: Any, optimizer: Any, data: Any, *, batch: int, epochs: float, seed: int, ranks: Ranks
+    model: Any,
+    optimizer: Any,
+    data: Any,
+    *,
+    batch: int,
+    epochs: float,
+    steps: int | None,
+    seed: int,
+    ranks: Ranks,
 ) -> tuple[Any, Any, "Passes"]:
     """(model, optimizer, loader) for the script's loop; batch: records in a step of all ranks."""
     source = source_of(data)
     if ranks.world == 1:
         chance = torch.Generator().manual_seed(seed)
         loader = like(source, batch_size=batch, shuffle=True, generator=chance)
-        return model, optimizer, Passes(loader, epochs)
+        return model, optimizer, Passes(loader, epochs, steps)
     sampler: DistributedSampler[Any] = DistributedSampler(
         source.dataset, ranks.world, ranks.rank, seed=seed
     )
     loader = like(source, batch_size=max(1, batch // ranks.world), sampler=sampler)
     if not isinstance(model, DistributedDataParallel):
         model = DistributedDataParallel(model)
-    return model, optimizer, Passes(loader, epochs)
+    return model, optimizer, Passes(loader, epochs, steps)
 
 
 class Passes:
     """Batches of several passes over the data, in another order in each pass."""
 
-    def __init__(self, loader: "DataLoader[Any]", epochs: float) -> None:
+    ends_step = True
+    """As in `PrivateLoader`; without a budget, every batch is a whole step."""
+
+    def __init__(self, loader: "DataLoader[Any]", epochs: float, steps: int | None) -> None:
         self._loader = loader
-        self._count = math.ceil(epochs * len(loader))
+        self._count = steps if steps and len(loader) else math.ceil(epochs * len(loader))
         self._passes = 0
 
     def __len__(self) -> int:

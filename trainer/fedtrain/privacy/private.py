@@ -59,6 +59,7 @@ class PrivateRound:
         patients: Iterable[Any] | None,
         batch: int,
         epochs: float,
+        steps: int | None,
         microbatch: int | None,
     ) -> Wrapped:
         """Make the model, optimizer and loader that `Round.private` returns; collective."""
@@ -70,7 +71,9 @@ class PrivateRound:
             raise ContractError("BadMicrobatch", f"{sentence}; use 1 or more")
         source = source_of(data)
         own = self._ranks.act(lambda: Patients(patients, len(source.dataset), self._ranks))  # type: ignore[arg-type]
-        self._line = line = self._together(lambda: self._budget.plan(own.count, batch, epochs))
+        self._line = line = self._together(
+            lambda: self._budget.plan(own.count, batch, epochs, steps)
+        )
         self._schedule.planned = line.steps
         self._gradients = _choose_gradients(model, microbatch)
         private = PrivateOptimizer(
@@ -131,8 +134,8 @@ class PrivateRound:
             raise ContractError(
                 "BudgetNotUsed",
                 f"the script took {taken} of {planned} private steps; run the loader to its end, "
-                "or lower epochs=, because a stop that depends on patients is not covered by the "
-                "budget; nothing was sent",
+                "or lower epochs= or steps=, because a stop that depends on patients is not "
+                "covered by the budget; nothing was sent",
             )
         changed = self.untouched.changed()
         if changed is not None:
