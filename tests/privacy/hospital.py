@@ -52,13 +52,15 @@ class Hospital:
     def ledger(self) -> ledger.Ledger:
         return ledger.read(self.federation.scratch)
 
-    def enter(self, number: int = 1, attempt: int = 1, **changes: Any) -> Any:
+    def enter(
+        self, number: int = 1, attempt: int = 1, optimizer: Any = None, **changes: Any
+    ) -> Any:
         """The iterator over rounds that the participant's script gets from `fedtrain.rounds` in one
         attempt.
         """
         task = self.federation.exchange.train(round=number, attempt=attempt, budget=self.budget)
         self.federation.perform(replace(task, **changes))
-        return rounds(self.model)
+        return rounds(self.model, optimizer=optimizer)
 
     def train(
         self,

@@ -179,7 +179,7 @@ def measure(hospital_with, monkeypatch):
     draws = itertools.cycle([torch.arange(1, OTHERS + 1), torch.arange(OTHERS + 1)])
     monkeypatch.setattr(Patients, "draw", lambda self, rate: next(draws))
 
-    def run(loss, odd, microbatch, model=None, data=None):
+    def run(loss, odd, microbatch, model=None, data=None, epochs=0.25):
         run.hospital = hospital = hospital_with(model or make_model())
         monkeypatch.setattr(torch.Tensor, "normal_", lambda self, **_: self.zero_())
         trained, sums = [p for p in hospital.model.parameters() if p.requires_grad], []
@@ -189,13 +189,13 @@ def measure(hospital_with, monkeypatch):
         )
         data = data or DataLoader(make_records(odd), collate_fn=pad)
         for rnd in hospital.enter():
-            given = {"patients": None, "batch": BATCH, "epochs": 0.25, "microbatch": microbatch}
+            given = {"patients": None, "batch": BATCH, "epochs": epochs, "microbatch": microbatch}
             net, optimizer, loader = rnd.private(hospital.model, sgd, data, **given)
             for x, y in loader:
                 loss(net, x, y).backward()
                 optimizer.step()
             rnd.submit(samples=300)
-        return sums[0], sums[1]
+        return sums[:2]
 
     return run
 
@@ -236,6 +236,23 @@ def test_without_the_check_the_measurement_finds_the_fault(measure, monkeypatch,
     monkeypatch.setattr("fedtrain.privacy.losses.LossCheck.begin", lambda *_: None)
     without, with_patient = measure(*LOSSES[name][:2], None)
     assert (with_patient - without).norm() > 2 * CLIP
+
+
+@pytest.mark.parametrize("microbatch", [None, 20])
+@pytest.mark.parametrize("name", ["a mean over padding", "a factor from the batch"])
+def test_a_round_of_a_single_batch_refuses_a_scale_that_it_cannot_compare(
+    measure, name, microbatch
+):
+    assert_refused(measure, [REFUSED], *LOSSES[name][:2], microbatch, epochs=0.05)
+
+
+@pytest.mark.parametrize(
+    ("name", "microbatch"),
+    [("plain", None), ("a sum times one over the records", None), ("a mean over padding", 1)],
+)
+def test_a_round_of_a_single_step_trains_if_no_scale_is_in_doubt(measure, name, microbatch):
+    (total,) = measure(*LOSSES[name][:2], microbatch, epochs=0.05)
+    assert total.any()
 
 
 @pytest.mark.parametrize("microbatch", [None, 1])

@@ -190,19 +190,23 @@ def test_frozen_layers_get_no_noise(hospital):
     assert changed == {"0.weight": False, "0.bias": False, "2.weight": True, "2.bias": True}
 
 
-def test_a_scheduler_and_adam_work_with_the_private_optimizer(hospital):
+@pytest.mark.parametrize("microbatch", [None, 1, 7])
+def test_a_scheduler_and_adam_work_with_the_private_optimizer(hospital, microbatch):
     rates = []
     for rnd in hospital.enter():
         adam = torch.optim.Adam(hospital.model.parameters(), lr=0.1)
         net, optimizer, loader = rnd.private(
-            hospital.model, adam, records(), patients=None, batch=20
+            hospital.model, adam, records(), patients=None, batch=20, microbatch=microbatch
         )
         scheduler = torch.optim.lr_scheduler.StepLR(optimizer, 2, gamma=0.5)
         for x, y in loader:
             nn.functional.cross_entropy(net(x), y).backward()
+            is_last = loader.ends_step
             optimizer.step()
-            rates.append(optimizer.param_groups[0]["lr"])
-            scheduler.step()
+            assert loader.ends_step == is_last
+            if loader.ends_step:
+                rates.append(optimizer.param_groups[0]["lr"])
+                scheduler.step()
         rnd.submit(samples=1)
     assert rates == [0.1, 0.1, 0.05, 0.05, 0.025, 0.025]
 

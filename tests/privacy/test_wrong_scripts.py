@@ -178,6 +178,36 @@ def adds_parameters(net, optimizer, loader):
     optimizer.add_param_group({"params": [nn.Parameter(torch.ones(1))]})
 
 
+def steps_without_noise_at_rate_zero(net, optimizer, loader):
+    optimizer.param_groups[0]["lr"] = 0.0
+    train(net, optimizer.optimizer, loader)
+
+
+def schedules_by_batch(net, optimizer, loader):
+    scheduler = torch.optim.lr_scheduler.LinearLR(optimizer, total_iters=1000)
+    for x, y in loader:
+        nn.functional.cross_entropy(net(x), y).backward()
+        optimizer.step()
+        scheduler.step()
+
+
+def test_a_scheduler_that_counts_the_drawn_patients_is_refused(hospital):
+    how = {"body": schedules_by_batch, "microbatch": 1}
+    refused(hospital, "OptimizerUnsupported", r"only `if loader\.ends_step`", **how)
+
+
+@pytest.mark.parametrize("microbatch", [None, 1])
+@pytest.mark.parametrize("scale", [1024.0, 3e38], ids=["fits", "overflows"])
+def test_a_grad_scaler_is_refused_at_the_first_batch(hospital, microbatch, scale):
+    def body(net, optimizer, loader):
+        scaler = torch.amp.GradScaler("cpu", init_scale=scale)
+        x, y = next(iter(loader))
+        scaler.scale(100 * nn.functional.cross_entropy(net(x), y)).backward()
+        scaler.step(optimizer)
+
+    refused(hospital, "OptimizerUnsupported", "GradScaler", body=body, microbatch=microbatch)
+
+
 @pytest.mark.parametrize(
     ("body", "reason", "sentence"),
     [
@@ -185,6 +215,7 @@ def adds_parameters(net, optimizer, loader):
         (skips_a_batch, "StepMismatch", "a batch had no optimizer.step"),
         (stops_early, "BudgetNotUsed", "took 4 of 6 private steps; run the loader to its end"),
         (two_passes, "LoaderUsed", "remove the loop over epochs, and pass epochs="),
+        (steps_without_noise_at_rate_zero, "ChangedOutsideBudget", "would step without noise"),
         (two_steps, "StepMismatch", "without a new batch"),
         (two_backwards, "GradientMissing", r"backward\(\) was called twice"),
         (more_records, "GradientMissing", "one gradient per record"),
@@ -237,12 +268,9 @@ def test_an_epsilon_that_no_noise_can_reach_is_refused(hospital):
 @pytest.mark.parametrize(
     ("changes", "sentence"),
     [
-        ({"proximal": 0.1}, "a proximal term; use FedAvg"),
         ({"strategy": "SCAFFOLD"}, "SCAFFOLD, which needs the steps"),
         ({"strategy": "FedNova"}, "FedNova, which needs the steps"),
-        ({"optimizer_state": "Keep"}, "optimizerState Keep; use Reset"),
         ({"pull": 0.5}, "a personal model; remove personal="),
-        ({"role": Role.EVALUATE}, "an evaluation by a participant"),
         ({"role": Role.PERSONALIZE}, "personalization, which publishes metrics"),
     ],
 )

@@ -81,7 +81,7 @@ class Round:
         self._midround.submitting()
         seconds = time.monotonic() - self._entered
         try:
-            count = samples_of(samples)
+            count = samples_of(samples, private=self._private is not None)
             said = Steps(steps=operator.index(steps), learning_rate=learning_rate)
             took = self._correction.counted(said, momentum)
             told: Submission | FedtrainError = Submission(
@@ -144,7 +144,7 @@ class Round:
             sentence = f"rnd.private: steps={steps!r} must be a whole number from 1"
             raise ContractError("BadSteps", f"{sentence}, and cannot be combined with epochs=")
         if self._private is not None:
-            return self._private.wrap(
+            wrapped = self._private.wrap(
                 model,
                 optimizer,
                 data,
@@ -154,6 +154,10 @@ class Round:
                 steps=steps,
                 microbatch=microbatch,
             )
+            # The script's optimizer steps only with noisy gradients, so FedProx's term joins them
+            # after the clipping. Attaching also turns `proximal_term` into zero.
+            self._correction.attach(optimizer)
+            return wrapped
         from fedtrain.privacy import ordinary
 
         ranks = self._midround.ranks

@@ -227,12 +227,16 @@ class Session:
         `PrivateRound.check` and `PrivateRound.spend`.
         """
         line = self.ranks.act(private.check)
+        self._keep_metrics(submission)
+        epsilon = self.together(lambda: private.spend(line))
+        return Submission(samples=line.patients, steps=line.steps, metrics={}, epsilon=epsilon)
+
+    def _keep_metrics(self, submission: Submission) -> None:
+        """Write numbers that have no noise to the scratch volume; collective."""
         task, samples = self.store.task, submission.samples
         file = self.together(lambda: keep_metrics(task, samples, submission.metrics))
-        epsilon = self.together(lambda: private.spend(line))
         if self.ranks.rank == 0:
             say(f"metrics stay at this participant, in {file}")
-        return Submission(samples=line.patients, steps=line.steps, metrics={}, epsilon=epsilon)
 
     def _agreed(self, told: Submission | FedtrainError) -> Submission:
         """Compare the submissions of all ranks, and return the submission of rank 0.
@@ -275,12 +279,18 @@ class Session:
         return correction
 
     def evaluate(self, evaluate: Evaluate | None) -> None:
-        """Measure the global model on every rank; only rank 0's metrics are published."""
+        """Measure the global model on every rank; only rank 0's metrics are published.
+
+        With a privacy budget they go to the scratch volume, and the receipt has no numbers.
+        """
         started = time.monotonic()
         metrics, samples = self._measured(evaluate)
         submission = Submission(
             samples=samples, metrics=metrics, seconds=time.monotonic() - started
         )
+        if self.store.task.budget is not None:
+            self._keep_metrics(submission)
+            submission = Submission(samples=0, metrics={})
         receipt = self.together(lambda: self.store.publish_evaluation(submission))
         self.done(self.store.task, receipt)
 
@@ -332,7 +342,9 @@ class Session:
         if evaluate is None:
             sentence = "the task is an evaluation; pass evaluate= to rounds(...)"
             raise ContractError("NoEvaluate", sentence)
-        metrics, samples = measured(evaluate(self.model))
+        metrics, samples = measured(
+            evaluate(self.model), private=self.store.task.budget is not None
+        )
         if self.home.personal is not None:
             own, _ = measured(evaluate(self.home.personal.model))
             named = {f"personal_{name}": value for name, value in own.items()}

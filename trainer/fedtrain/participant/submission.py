@@ -78,28 +78,34 @@ def checked_metrics(metrics: Any, *, private: bool = False) -> dict[str, float]:
     return checked
 
 
-def measured(metrics: Any) -> tuple[dict[str, float], int]:
-    """Check the result of `evaluate`; return its metrics and its number of samples (default: 1)."""
+def measured(metrics: Any, *, private: bool = False) -> tuple[dict[str, float], int]:
+    """Check the result of `evaluate`; return its metrics and its number of samples (default: 1).
+
+    private: whether the result has to stay secret, also from the log and from errors.
+    """
     if not isinstance(metrics, Mapping):
         sentence = f"evaluate(model) returned a {type(metrics).__name__}; return metrics by name"
         raise ContractError("BadMetric", sentence)
     rest = dict(metrics)
-    samples = samples_of(rest.pop("samples", 1))
-    return checked_metrics(rest), samples
+    samples = samples_of(rest.pop("samples", 1), private=private)
+    return checked_metrics(rest, private=private), samples
 
 
-def samples_of(samples: Any) -> int:
-    """Return `samples` as an int; a whole float is allowed, as a sum of lengths may be a float."""
+def samples_of(samples: Any, *, private: bool = False) -> int:
+    """Return `samples` as an int; a whole float is allowed, as a sum of lengths may be a float.
+
+    private: whether the number has to stay secret. Errors then leave it out, and 0 is no error.
+    """
+    given = f"samples (a {type(samples).__name__})" if private else f"samples={samples!r}"
     try:
         whole = isinstance(samples, float | np.floating) and float(samples).is_integer()
         count = int(samples) if whole else operator.index(samples)
     except TypeError as error:
-        sentence = f"samples={samples!r} is not a whole number"
-        raise ContractError("BadSamples", sentence) from error
+        raise ContractError("BadSamples", f"{given} is not a whole number") from error
     if isinstance(samples, bool) or count < 0:
-        raise ContractError("BadSamples", f"samples={samples!r} is not a number of samples")
+        raise ContractError("BadSamples", f"{given} is not a number of samples")
     if count > MOST_SAMPLES:
-        raise ContractError("BadSamples", f"samples={count} is more than 2**53")
-    if count == 0:
+        raise ContractError("BadSamples", f"{given} is more than 2**53")
+    if count == 0 and not private:
         raise DataError("NoSamples", "samples=0: this participant has no data to train on")
     return count

@@ -249,16 +249,12 @@ def check_task(task: ParticipantTask, *, arrays: bool, sharded: bool, personal: 
     if task.budget is None:
         return
     refused = {
-        "an evaluation by a participant, which publishes metrics of its patients; use an evaluator "
-        "whose patients nobody trains on": task.role is Role.EVALUATE,
         "personalization, which publishes metrics of patients": task.role is Role.PERSONALIZE,
         "a model of numpy arrays; use a torch module": arrays,
         "a sharded model; use the plain module on each rank": sharded,
         "a personal model; remove personal= and spec.personalization": personal
         or task.pull is not None,
-        "a proximal term; use FedAvg": task.proximal > 0,
         f"{task.strategy}, which needs the steps of each participant": task.strategy in COUNTING,
-        "optimizerState Keep; use Reset": task.optimizer_state == "Keep",
     }
     for what, found in refused.items():
         if found:

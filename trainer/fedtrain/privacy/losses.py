@@ -9,8 +9,8 @@ class weights or the number of its tokens, or if it is a sum, because Opacus ass
 reduced the batch to `backward()`. It refuses what it cannot follow. It decides from arguments and
 shapes, never from values, because a refusal that depends on a value would show that a certain
 patient was drawn. It cannot see coupling before the reduction, as in contrastive losses. It notices
-a scale that depends on the batch only by comparing the batches of a round. A batch of one record
-needs no check.
+a scale that depends on the batch by comparing the batches of a round, so in a round of a single
+batch it accepts no scale at all. A batch of one record needs no check.
 """
 
 import math
@@ -38,6 +38,10 @@ _LINEAR = {
 }
 _SUM = "it is a sum over the batch, or is not divided by the number of records"
 _SCALE = "its scale changes from batch to batch, as with a mean over padded tokens"
+_UNCOMPARED = (
+    "it has a factor or a mean over further dimensions, and a round of a single batch cannot show "
+    "that they are constant"
+)
 _TOKENS = "it is a mean over something other than the records, such as all tokens of the batch"
 _WEIGHTS = "its weight= makes it divide by the batch's sum of weights"
 _KEEP_WEIGHTS = "pass reduction='none' to the loss, and call .mean() on the result"
@@ -62,11 +66,13 @@ class _Reduction:
 class LossCheck(TorchFunctionMode):
     """Checks the losses of one round; call `begin` before each batch, and `end` after it.
 
-    fault: why a loss of this round coupled its records, or None.
+    is_single_batch: whether the round may have no second batch to compare scales with. fault: why a
+    loss of this round coupled its records, or None.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_single_batch: bool = False) -> None:
         super().__init__()
+        self._is_single_batch = is_single_batch
         self.fault: str | None = None
         self._records = 0
         self._reductions: MutableMapping[Tensor, _Reduction] = WeakTensorKeyDictionary()
@@ -191,6 +197,8 @@ class LossCheck(TorchFunctionMode):
             first = self._scales.setdefault(len(known.scales), known.scales)
             if not all(map(math.isclose, first, known.scales)):
                 self.fault = _SCALE
+            if self._is_single_batch and not all(math.isclose(one, 1) for one in known.scales):
+                self.fault = _UNCOMPARED
             self.fault = known.fault or (_SUM if known.is_sum else self.fault)
 
 

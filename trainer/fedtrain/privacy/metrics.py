@@ -1,6 +1,7 @@
-"""Keeps the metrics of a round with a privacy budget on the participant's scratch volume.
+"""Keeps the metrics of a task with a privacy budget on the participant's scratch volume.
 
-    $FEDTRAIN_SCRATCH/<training>-<uid8>/<participant>/metrics.jsonl
+    $FEDTRAIN_SCRATCH/<training>-<uid8>/<participant>/metrics.jsonl        of training
+    $FEDTRAIN_SCRATCH/<training>-<uid8>/<participant>/evaluations.jsonl    of evaluations
 
 Metrics have no noise, so they belong neither in the receipt nor in the log, which the coordinator
 can read if the participant trains in the coordinator's cluster.
@@ -10,13 +11,22 @@ import json
 from collections.abc import Mapping
 from pathlib import Path
 
-from fedtrain.contract import ParticipantTask
+from fedtrain.contract import ParticipantTask, Role
+from fedtrain.errors import ContractError
 from fedtrain.scratch import memory
 
 METRICS_FILE = "metrics.jsonl"
+EVALUATIONS_FILE = "evaluations.jsonl"
 
 
 def keep_metrics(task: ParticipantTask, samples: int, metrics: Mapping[str, float]) -> Path:
-    """Append a line for this attempt, and return the file. Raises TryAgain."""
+    """Append a line for this attempt, and return the file.
+
+    Raises TryAgain, and ContractError (NoScratch) if the file would be lost with this process.
+    """
+    if not memory.lasting():
+        sentence = "with a privacy budget, metrics stay on the scratch volume"
+        raise ContractError("NoScratch", f"{sentence}; give {task.participant} a scratch")
+    name = EVALUATIONS_FILE if task.role is Role.EVALUATE else METRICS_FILE
     line = {"round": task.round, "attempt": task.attempt, "samples": samples, "metrics": metrics}
-    return memory.append(task, METRICS_FILE, json.dumps(line) + "\n")
+    return memory.append(task, name, json.dumps(line) + "\n")

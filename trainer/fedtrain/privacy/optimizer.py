@@ -7,6 +7,9 @@ each rank adds the gradients of its share of the patients, and rank 0 alone adds
 
 A gradient that is not finite counts as zero. Failing instead would show the coordinator exactly
 when a certain patient was drawn, which no epsilon covers.
+
+The script's optimizer only ever steps with noisy gradients. Its state, and the terms that hooks add
+in its step (FedProx), are therefore post-processing and cost no privacy.
 """
 
 from collections.abc import Callable
@@ -32,6 +35,10 @@ class PrivateOptimizer(torch.optim.Optimizer):
     adds to the sum of gradients.
     """
 
+    _step_supports_amp_scaling = True
+    """Makes a GradScaler set `found_inf` and call `step`, which refuses it. Otherwise the scaler
+    would skip the batches that overflow, depending on their records."""
+
     def __init__(
         self,
         optimizer: torch.optim.Optimizer,
@@ -51,6 +58,14 @@ class PrivateOptimizer(torch.optim.Optimizer):
         self._trained = self._trainable()
         self._sums: list[Tensor] = []
         self._rates: list[float] = []
+        self._is_stepping = False
+        self._state: list[tuple[Tensor, int]] | None = None
+        self._guard = optimizer.register_step_pre_hook(self._refuse_direct_step)
+
+    @property
+    def optimizer(self) -> torch.optim.Optimizer:
+        """The script's optimizer, under the name that Accelerate's wrapper has for it."""
+        return self._inner
 
     def __getattr__(self, name: str) -> Any:
         if name == "_inner":  # `_inner` is missing while the object is copied or unpickled
@@ -62,6 +77,11 @@ class PrivateOptimizer(torch.optim.Optimizer):
         """Add the gradients of the last batch; take the private step if the batch completes it."""
         if closure is not None:
             raise _unsupported("step() takes no closure; use an optimizer without one")
+        if "found_inf" in vars(self):
+            raise _unsupported(
+                "a GradScaler skips steps and scales gradients depending on the patients; remove "
+                "it, and use bfloat16 or float32 instead of float16"
+            )
         batch = self._schedule.trained()
         if [id(p) for p in self._trainable()] != [id(p) for p in self._trained]:
             raise _unsupported("its trainable parameters changed; choose them before rnd.private")
@@ -75,13 +95,14 @@ class PrivateOptimizer(torch.optim.Optimizer):
             ]
         elif rates != self._rates:
             sentence = "the learning rate changed between two batches of one step"
-            raise _unsupported(f"{sentence}; change it between rounds, or leave out microbatch=")
+            raise _unsupported(f"{sentence}; step the scheduler only `if loader.ends_step`")
         if batch.counts:
             _add_clipped(self._sums, gradients)
         if batch.last:
             self._take_step()
 
     def _take_step(self) -> None:
+        self.check_state()
         self._untouched.compare(self._trained)
         for group in self._inner.param_groups:
             for parameter in group["params"]:
@@ -96,9 +117,43 @@ class PrivateOptimizer(torch.optim.Optimizer):
                 dist.all_reduce(total)
             parameter.grad = total.div_(self._batch).to(parameter.dtype)
         self._sums = []
-        self._inner.step()
+        self._is_stepping = True
+        try:
+            self._inner.step()
+        finally:
+            self._is_stepping = False
         self._schedule.taken += 1
         self._untouched.accept(self._trained)
+        self._state = [(tensor, tensor._version) for tensor in self._state_tensors()]
+
+    def check_state(self) -> None:
+        """Raises ContractError if the optimizer's state has changed since the last private step.
+
+        The state reaches later updates, with `optimizerState: Keep` also those of later rounds.
+        """
+        if self._state is None:
+            return
+        now = [(id(tensor), tensor._version) for tensor in self._state_tensors()]
+        if now != [(id(tensor), version) for tensor, version in self._state]:
+            sentence = "the optimizer's state was changed by something other than a private step"
+            raise ContractError("ChangedOutsideBudget", f"{sentence}; nothing was sent")
+
+    def remove(self) -> None:
+        """Let the script's optimizer step by itself again."""
+        self._guard.remove()
+
+    def _refuse_direct_step(self, *_: Any) -> None:
+        # With a learning rate of 0, as in a warm-up, such a step would change only the state.
+        if not self._is_stepping:
+            raise ContractError(
+                "ChangedOutsideBudget",
+                "the optimizer that was passed to rnd.private would step without noise; call "
+                "step() on the optimizer that rnd.private returned",
+            )
+
+    def _state_tensors(self) -> list[Tensor]:
+        values = (v for p in self._trained for v in self._inner.state.get(p, {}).values())
+        return [value for value in values if isinstance(value, Tensor)]
 
     def _trainable(self) -> list[Tensor]:
         groups = self._inner.param_groups

@@ -48,6 +48,7 @@ class PrivateRound:
         self._line: LedgerLine | None = None
         self._schedule = Schedule(planned=0)
         self._gradients: Gradients | None = None
+        self._optimizer: PrivateOptimizer | None = None
         self.untouched = Untouched(model, tensors)
 
     def wrap(
@@ -65,6 +66,8 @@ class PrivateRound:
         """Make the model, optimizer and loader that `Round.private` returns; collective."""
         if self._line is not None:
             raise ContractError("PrivateTwice", "rnd.private was called twice in one round")
+        if isinstance(optimizer, PrivateOptimizer):  # the script got it in an earlier round
+            optimizer = optimizer.optimizer
         self._check_model(model, optimizer)
         if microbatch is not None and microbatch < 1:
             sentence = f"rnd.private: microbatch={microbatch} is not a number of records"
@@ -75,8 +78,11 @@ class PrivateRound:
             lambda: self._budget.plan(own.count, batch, epochs, steps)
         )
         self._schedule.planned = line.steps
-        self._gradients = _choose_gradients(model, microbatch)
-        private = PrivateOptimizer(
+        # Decided from public numbers, although the draws decide how many batches there really are.
+        is_split = microbatch is not None and 2 * microbatch * self._ranks.world <= batch
+        is_single_batch = line.steps == 1 and not is_split
+        self._gradients = _choose_gradients(model, microbatch, is_single_batch=is_single_batch)
+        self._optimizer = PrivateOptimizer(
             optimizer,
             noise=line.noise,
             batch=batch,
@@ -94,7 +100,7 @@ class PrivateRound:
             rate=line.rate,
             microbatch=microbatch,
         )
-        return model, private, loader
+        return model, self._optimizer, loader
 
     def _check_model(self, model: Any, optimizer: Any) -> None:
         if model is not self._model:
@@ -125,7 +131,7 @@ class PrivateRound:
         Raises ContractError (BudgetNotUsed, ChangedOutsideBudget), and the errors of
         `Gradients.check_round`.
         """
-        if self._line is None or self._gradients is None:
+        if self._line is None or self._gradients is None or self._optimizer is None:
             sentence = "the spec has a budget, but the script never called rnd.private"
             raise ContractError("BudgetNotUsed", f"{sentence}; nothing was sent")
         self._gradients.check_round()
@@ -137,6 +143,7 @@ class PrivateRound:
                 "or lower epochs= or steps=, because a stop that depends on patients is not "
                 "covered by the budget; nothing was sent",
             )
+        self._optimizer.check_state()
         changed = self.untouched.changed()
         if changed is not None:
             sentence = (
@@ -151,6 +158,8 @@ class PrivateRound:
 
     def state_dict(self) -> dict[str, Any]:
         """The progress that a snapshot of the round needs, see `Round.resume`."""
+        if self._optimizer is not None:
+            self._optimizer.check_state()
         return {
             "event": None if self._line is None else self._line.event,
             "taken": self._schedule.taken,
@@ -173,15 +182,19 @@ class PrivateRound:
         self.untouched.begin()
 
     def remove(self) -> None:
-        """Remove the hooks from the model."""
+        """Remove the hooks from the model and the optimizer."""
+        if self._optimizer is not None:
+            self._optimizer.remove()
         if self._gradients is not None:
             self._gradients.remove()
 
 
-def _choose_gradients(model: nn.Module, microbatch: int | None) -> Gradients:
+def _choose_gradients(
+    model: nn.Module, microbatch: int | None, *, is_single_batch: bool
+) -> Gradients:
     if microbatch == 1:
         return SingleRecordGradients(model)
     # Only larger batches need Opacus, which is slow to import and may not be installed.
     from fedtrain.privacy.samples import SampleGradients
 
-    return SampleGradients(model)
+    return SampleGradients(model, is_single_batch=is_single_batch)

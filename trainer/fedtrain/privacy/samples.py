@@ -5,10 +5,13 @@ shape [n, *parameter.shape]. The script's loss must be the mean of one loss for 
 `fedtrain.privacy.losses` checks.
 """
 
+import contextlib
 import logging
 import warnings
+from collections.abc import Iterator
 from typing import Any
 
+import torch
 from torch import Tensor, nn
 from torch.nn.modules.batchnorm import _BatchNorm
 
@@ -43,14 +46,17 @@ _REPLACED = {
 class SampleGradients:
     """`Gradients` for batches of any size; Opacus' hooks stay in the model until `remove`.
 
-    Raises ContractError (ModelUnsupported) if a layer mixes the records of a batch, or if Opacus
-    cannot compute its gradients.
+    is_single_batch: see `LossCheck`. Raises ContractError (ModelUnsupported) if a layer mixes the
+    records of a batch, or if Opacus cannot compute its gradients.
     """
 
-    def __init__(self, model: nn.Module) -> None:
+    def __init__(self, model: nn.Module, *, is_single_batch: bool = False) -> None:
         self._model = model
         self._hooks: Any = None
-        self._norms, self._losses = RunningStatistics(model), LossCheck()
+        self._norms, self._losses = (
+            RunningStatistics(model),
+            LossCheck(is_single_batch=is_single_batch),
+        )
         _check(model)
         # Opacus' hooks need the output of a layer, which the next layer must not overwrite.
         self._inplace: list[Any] = [
@@ -95,8 +101,9 @@ class SampleGradients:
                 why = "the optimizer has a parameter that is not in the model"
             elif gradients is None:
                 why = (
-                    f"{name!r} got no gradient; if the model uses gradient checkpointing, "
-                    f"{_ONE_BY_ONE}; otherwise freeze the parameter, or use it in the loss"
+                    f"{name!r} got no gradient; with gradient checkpointing, LoRA on embeddings "
+                    f"or a mixture of experts, {_ONE_BY_ONE}; otherwise freeze the parameter, or "
+                    "use it in the loss"
                 )
             elif isinstance(gradients, list):
                 why = "backward() was called twice for a batch; add the losses and call it once"
@@ -127,12 +134,29 @@ class SampleGradients:
 
 
 class _Hooks(GradSampleHooks):  # type: ignore[misc]
+    def capture_activations_hook(self, module: nn.Module, *given: Any, **named: Any) -> None:
+        with _explained(module):
+            super().capture_activations_hook(module, *given, **named)
+
     def capture_backprops_hook(self, module: nn.Module, *given: Any, **named: Any) -> None:
         """Compute a layer's gradients. Raises ContractError if the layer is in evaluation mode."""
         if self.hooks_enabled and not module.training:
             sentence = f"a {type(module).__name__} got a gradient in evaluation mode"
             raise ContractError("GradientMissing", f"rnd.private: {sentence}; call model.train()")
-        super().capture_backprops_hook(module, *given, **named)
+        with _explained(module):
+            super().capture_backprops_hook(module, *given, **named)
+
+
+@contextlib.contextmanager
+def _explained(layer: nn.Module) -> Iterator[None]:
+    """Turn Opacus' errors about a layer's arguments and shapes into a refusal with a remedy."""
+    try:
+        yield
+    except torch.OutOfMemoryError:
+        raise
+    except (AttributeError, LookupError, RuntimeError, TypeError, ValueError) as error:
+        sentence = f"Opacus cannot compute the gradient of each record in a {type(layer).__name__}"
+        raise _unsupported(f"{sentence}; {_ONE_BY_ONE}") from error
 
 
 def _check(model: nn.Module) -> None:
