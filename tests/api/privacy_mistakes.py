@@ -21,23 +21,22 @@ OF_PRIVACY = (
         {
             "privacy": BUDGET,
             **SCRATCHES,
-            "strategy": {"name": "FedProx"},
+            "strategy": {"name": "SCAFFOLD"},
             "weight": {"by": "Tokens"},
-            "optimizerState": "Keep",
             "personalization": {"fineTune": {}},
             "evaluation": {"by": "north"},
             "stop": {"metric": "accuracy", "target": 0.9},
+            "keep": {"best": 1},
         },
         (
-            "spec.evaluation: the participants' metrics would reveal more about patients than "
-            "privacy.budget allows; add evaluation.evaluator with patients that nobody trains on, "
-            "or remove evaluation",
-            "spec.strategy.name: FedProx, SCAFFOLD and FedNova change the participants' steps, for "
-            "which privacy.budget fixes the noise; use another strategy, such as FedAvg",
+            "spec.stop: needs metrics, which participants do not send with privacy.budget; add "
+            "evaluation.evaluator with patients that nobody trains on, or remove stop",
+            "spec.keep.best: needs metrics, which participants do not send with privacy.budget; "
+            "add evaluation.evaluator with patients that nobody trains on, or use 0",
+            "spec.strategy.name: SCAFFOLD and FedNova do not work with privacy.budget; use another "
+            "strategy, such as FedAvg or FedProx",
             "spec.weight.by: Tokens does not work with privacy.budget, with which participants "
             "report only a noisy number of patients; use Samples or Uniform",
-            "spec.optimizerState: Keep does not work with privacy.budget, with which each round "
-            "has a new private optimizer; use Reset",
             "spec.personalization: trains models without the noise that privacy.budget needs; "
             "remove it",
         ),

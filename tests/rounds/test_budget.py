@@ -28,6 +28,24 @@ def test_the_tasks_of_participants_have_the_budget_and_an_evaluator_has_none() -
     assert budgets == {Role.INIT: budget, Role.TRAIN: budget, Role.EVALUATE: None}
 
 
+@pytest.mark.parametrize("by", ["Participants", "north"])
+def test_participants_evaluate_with_the_budget_and_the_status_takes_no_numbers(by: str) -> None:
+    world = a_private_world(rounds=1, evaluation={"by": by, "baselines": ["Initial"]}).to_the_end()
+    budgets = [w.task.budget for i, w in world.made.items() if i.role is Role.EVALUATE]
+    assert budgets == [{"epsilon": 3.0, "delta": 1e-5, "rounds": 1}] * (2 if by == "north" else 6)
+    # The pods of this world report an accuracy and a number of samples all the same.
+    for task in (*world.record(0).status.evaluation, *world.record(1).status.evaluation):
+        assert (task.state, task.metrics, task.samples) == ("Reported", {}, None)
+    assert (world.training.status.phase, world.training.status.metrics) == ("Succeeded", {})
+
+
+def test_a_budget_works_with_fedprox_and_a_kept_optimizer_state() -> None:
+    changes = {"strategy": {"name": "FedProx", "mu": 0.1}, "optimizerState": "Keep"}
+    world = a_private_world(rounds=1, **changes).to_the_end()
+    task = next(w.task for i, w in world.made.items() if i.role is Role.TRAIN)
+    assert (task.proximal, task.optimizer_state, task.budget["epsilon"]) == (0.1, "Keep", 3)
+
+
 def test_the_status_shows_the_largest_epsilon_and_nothing_that_patients_decide() -> None:
     world = a_private_world(affords=4).in_round(1)
     assert world.training.status.epsilon == ""

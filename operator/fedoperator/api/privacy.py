@@ -13,16 +13,15 @@ from pydantic import Field
 
 from fedoperator.api.base import Model, Rule
 from fedoperator.api.sealing import Fingerprint, KeyHolders
-from fedoperator.api.strategy import StrategyName
-
-NEEDS_DATA: tuple[StrategyName, ...] = ("FedProx", "SCAFFOLD", "FedNova")
-"""Strategies that correct the steps of the participants' own optimizers."""
+from fedoperator.api.strategy import COUNTING
 
 
 class Budget(Model):
     """The most that the whole training may reveal about each patient, as (epsilon, delta)
     differential privacy. Each participant adds noise to its training and counts how much of the
-    budget its patients have spent. A participant trains no further once the budget is spent."""
+    budget its patients have spent. A participant trains no further once the budget is spent. The
+    participants' metrics have no noise, so they stay on their scratch volumes, also those of
+    evaluations."""
 
     epsilon: Annotated[float, Field(gt=0, le=100, allow_inf_nan=False)]
     """Largest epsilon of each patient over all rounds. A smaller epsilon protects patients better,
@@ -75,6 +74,16 @@ def _with_budget(field: str, cel: str, holds: Callable[[Any], bool], says: str) 
     )
 
 
+def _participants_evaluate(spec: Any) -> bool:
+    return spec.evaluation is not None and spec.evaluator is None
+
+
+_NO_PARTICIPANT_EVALUATES = "!has(self.evaluation) || has(self.evaluation.evaluator)"
+_NEEDS_EVALUATOR = (
+    "needs metrics, which participants do not send with privacy.budget; add evaluation.evaluator "
+    "with patients that nobody trains on"
+)
+
 SPEC = (
     _with_budget(
         "privacy.budget",
@@ -84,18 +93,23 @@ SPEC = (
         "scratch to store it",
     ),
     _with_budget(
-        "evaluation",
-        "!has(self.evaluation) || has(self.evaluation.evaluator)",
-        lambda spec: spec.evaluation is None or spec.evaluator is not None,
-        "the participants' metrics would reveal more about patients than privacy.budget allows; "
-        "add evaluation.evaluator with patients that nobody trains on, or remove evaluation",
+        "stop",
+        f"!has(self.stop) || {_NO_PARTICIPANT_EVALUATES}",
+        lambda spec: spec.stop is None or not _participants_evaluate(spec),
+        f"{_NEEDS_EVALUATOR}, or remove stop",
+    ),
+    _with_budget(
+        "keep.best",
+        f"self.keep.best == 0 || {_NO_PARTICIPANT_EVALUATES}",
+        lambda spec: not spec.keep.best or not _participants_evaluate(spec),
+        f"{_NEEDS_EVALUATOR}, or use 0",
     ),
     _with_budget(
         "strategy.name",
-        f"!(self.strategy.name in {list(NEEDS_DATA)})",
-        lambda spec: spec.strategy.name not in NEEDS_DATA,
-        f"{', '.join(NEEDS_DATA[:-1])} and {NEEDS_DATA[-1]} change the participants' steps, for "
-        "which privacy.budget fixes the noise; use another strategy, such as FedAvg",
+        f"!(self.strategy.name in {list(COUNTING)})",
+        lambda spec: spec.strategy.name not in COUNTING,
+        f"{' and '.join(COUNTING)} do not work with privacy.budget; use another strategy, such as "
+        "FedAvg or FedProx",
     ),
     _with_budget(
         "weight.by",
@@ -103,13 +117,6 @@ SPEC = (
         lambda spec: spec.weight.by != "Tokens",
         "Tokens does not work with privacy.budget, with which participants report only a noisy "
         "number of patients; use Samples or Uniform",
-    ),
-    _with_budget(
-        "optimizerState",
-        "self.optimizerState == 'Reset'",
-        lambda spec: spec.optimizer_state == "Reset",
-        "Keep does not work with privacy.budget, with which each round has a new private "
-        "optimizer; use Reset",
     ),
     _with_budget(
         "personalization",

@@ -9,6 +9,7 @@ training ends with the last published model.
 
 import decimal
 
+from fedoperator.api.privacy import Budget
 from fedoperator.api.round import Assignment, Record, RoundStatus
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.rounds.observed import Failure, Trouble
@@ -16,6 +17,15 @@ from fedtrain.contract import BUDGET_SPENT, Role
 
 _TWO_DIGITS = decimal.Context(prec=2, rounding=decimal.ROUND_CEILING)
 _GIVEN_UP = "RoundGivenUp", "too few participants have privacy budget left for this round"
+
+
+def of_task(spec: TrainingSpec, role: Role, name: str) -> Budget | None:
+    """The privacy budget that a task carries, which also keeps its metrics at the participant.
+
+    Only the evaluator works without it, because nobody trains on its patients.
+    """
+    is_evaluator = spec.evaluator is not None and spec.evaluator.name == name
+    return None if role is Role.EVALUATE and is_evaluator else spec.budget
 
 
 def says_spent(spec: TrainingSpec, role: Role, failure: Failure, trouble: Trouble) -> bool:

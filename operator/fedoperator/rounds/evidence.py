@@ -71,10 +71,10 @@ def _settled(context: Context, role: Role, number: int, assignment: Assignment) 
             # An evaluator that never reports a result must not delay the training for ever.
             cost = Failure.COUNTED if role in _MEASURES else Failure.FREE
             return retry.after_failure(assignment, role, cost, lost, retries, context.now)
-        trains = role is Role.TRAIN
-        return results.reported(
-            assignment, result, context.training.spec.budget if trains else None
-        )
+        given = budget.of_task(context.training.spec, role, assignment.name)
+        if given is not None and role is Role.EVALUATE:
+            result = {}  # it has no numbers that the budget covers
+        return results.reported(assignment, result, given if role is Role.TRAIN else None)
     if child.state is ChildState.FAILED:
         failure = child.failure or Failure.COUNTED
         trouble = child.trouble or Trouble(reason="Failed", message="")

@@ -14,6 +14,7 @@ from fedoperator.api.strategy import DEFAULTS
 from fedoperator.api.trainer import TrainerFields, processes_per_node
 from fedoperator.api.training import Data, Scratch, Training, TrainingSpec
 from fedoperator.rounds import alone
+from fedoperator.rounds.budget import of_task
 from fedoperator.rounds.observed import Identity
 from fedtrain import contract
 from fedtrain.contract import ModelRef, Role, Task
@@ -251,8 +252,7 @@ def _participant(
         include=tuple(spec.exchange.include or ()),
         exclude=tuple(spec.exchange.exclude or ()),
         pull=None if spec.ditto is None else spec.ditto.pull,
-        # An evaluator needs no privacy budget, because nobody trains on its patients.
-        budget=None if role is Role.EVALUATE else budget(spec),
+        budget=None if of_task(spec, role, assignment.name) is None else budget(spec),
         # An evaluator needs no roster, because only participants sign and send updates.
         roster=None if spec.participant(assignment.name) is None else spec.roster,
         sealing=_sealed(spec, record, role, assignment),
