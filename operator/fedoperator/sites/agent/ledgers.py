@@ -105,6 +105,8 @@ def withholding(folder: Folder, offer: Offer, given: Given) -> Trouble | None:
             return None
         message = "the work has no privacy budget, and a limit is set; nothing was sent"
         return Trouble(reason="BudgetRequired", message=message)
+    if task.role is Role.EVALUATE:
+        return None  # it spends nothing, because `Output` sends its receipt without numbers
     if known.limits_for(task.uid) and not known.has_attempt(task.uid, task.round, task.attempt):
         message = (
             "the site's ledger lacks this update, so it was not sent; the training needs an image "
@@ -120,8 +122,8 @@ def withholding(folder: Folder, offer: Offer, given: Given) -> Trouble | None:
 
 
 def _has_budget(offer: Offer) -> bool:
-    """Whether a privacy budget bounds what the work reveals; it never covers metrics."""
-    return offer.task.budget is not None and offer.task.role is Role.TRAIN
+    """Whether a privacy budget bounds what the work reveals; it covers no personalization."""
+    return offer.task.budget is not None and offer.task.role in (Role.TRAIN, Role.EVALUATE)
 
 
 def _uncounted_claims(

@@ -12,7 +12,7 @@ from typing import Self
 from fedoperator.objects.remote import Offer
 from fedoperator.sites.agent import nofollow
 from fedoperator.sites.pieces import is_model_file
-from fedtrain.contract import MODEL_FILE, SCHEMA_FILE, UPDATE_FILE, Receipt, Role
+from fedtrain.contract import MODEL_FILE, SCHEMA_FILE, UPDATE_FILE, ParticipantTask, Receipt, Role
 
 RECEIPT_LIMIT = 2**20
 """Size in bytes of the largest receipt or manifest that the agent reads."""
@@ -45,6 +45,8 @@ class Output:
         else:
             names = [UPDATE_FILE] if role in (Role.TRAIN, Role.OPEN) else []
             receipt = filter_metrics(receipt, metrics)
+        if role is Role.EVALUATE and offer.task.budget is not None:
+            receipt = _empty_receipt(offer.task)
         files = {}
         for name in sorted(names):
             with nofollow.open_file(root, folder / name) as file:
@@ -85,6 +87,21 @@ def filter_metrics(text: str, allowed: Container[str] | None) -> str:
         for measured in (receipt.metrics, receipt.before)
     )
     return replace(receipt, metrics=metrics, before=before).to_json()
+
+
+def _empty_receipt(task: ParticipantTask) -> str:
+    """The receipt of an evaluation with a privacy budget. It has only what the task says, so the
+    owner's limit holds whatever the training's image has written."""
+    return Receipt(
+        training=task.uid,
+        round=task.round,
+        participant=task.participant,
+        attempt=task.attempt,
+        base=None if task.model is None else task.model.digest,
+        digest=None,
+        size=0,
+        samples=0,
+    ).to_json()
 
 
 def _is_number(value: object) -> bool:
