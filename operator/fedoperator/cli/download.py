@@ -25,7 +25,7 @@ from fedoperator.cli.source import OnCluster
 from fedoperator.local.folder import Refused
 from fedoperator.objects import jobs, volumes
 from fedoperator.objects.labels import ROLE_LABEL, TRAINING_LABEL
-from fedtrain.contract import MOUNT, Role
+from fedtrain.contract import BASE_FOLDER, MOUNT, Role, is_base_file
 
 CONTAINER = "download"
 """Name of the temporary pod's own container; webhooks may inject other containers into the pod."""
@@ -47,7 +47,8 @@ _HOPELESS = ("ImagePullBackOff", "InvalidImageName", "ErrImageNeverPull", "Creat
 
 _SEND = """
 import sys, tarfile
-with tarfile.open(fileobj=sys.stdout.buffer, mode="w|") as archive:
+is_base = "--base" in sys.argv
+with tarfile.open(fileobj=sys.stdout.buffer, mode="w|", dereference=is_base) as archive:
     archive.add(sys.argv[1], arcname=".")
 """
 
@@ -61,6 +62,13 @@ def download(found: OnCluster, model: GlobalModel, out: Path, image: str | None)
     with _pod(server, pod(training, image or _image(server, training))) as name:
         out.mkdir(parents=True, exist_ok=True)
         receive(server, name, f"{MOUNT}/{model.folder}", out)
+
+
+def download_base(found: OnCluster, out: Path, image: str | None) -> None:
+    """Copy the base model that was fetched from the hub into `out`. Raises like `download`."""
+    training, server = found.training(), found.server
+    with _pod(server, pod(training, image or _image(server, training))) as name:
+        receive(server, name, f"{MOUNT}/{BASE_FOLDER}", out, is_base=True)
 
 
 def pod(training: Training, image: str) -> dict[str, Any]:
@@ -183,9 +191,10 @@ def _trouble(status: dict[str, Any]) -> str:
     return ""
 
 
-def receive(server: Server, name: str, folder: str, out: Path) -> None:
+def receive(server: Server, name: str, folder: str, out: Path, *, is_base: bool = False) -> None:
     """Copy the files of a folder from the temporary pod into `out`. A command that `exec` starts in
-    the pod sends the files as a tar archive."""
+    the pod sends the files as a tar archive. is_base: whether the folder is a base model, which has
+    subfolders, and in which equal files may be hard links to each other."""
     try:
         with told():
             answer = _stream.stream(
@@ -193,7 +202,7 @@ def receive(server: Server, name: str, folder: str, out: Path) -> None:
                 name,
                 server.namespace,
                 container=CONTAINER,
-                command=["python", "-c", _SEND, folder],
+                command=["python", "-c", _SEND, folder, *(["--base"] if is_base else [])],
                 stdout=True,
                 stderr=True,
                 stdin=False,
@@ -207,12 +216,14 @@ def receive(server: Server, name: str, folder: str, out: Path) -> None:
     incoming: Any = Incoming(answer.sock)
     try:
         with tarfile.open(fileobj=incoming, mode="r|") as archive:
-            # Extract only the archive's regular files, directly into `out`, and ignore their modes
+            # Extract only the archive's regular files, never outside `out`, and ignore their modes
             # in the archive.
             for member in archive:
                 content = archive.extractfile(member) if member.isfile() else None
-                if content is not None:
-                    with (out / Path(member.name).name).open("xb") as file:
+                path = member.name.removeprefix("./") if is_base else Path(member.name).name
+                if content is not None and (is_base_file(path) or not is_base):
+                    (out / path).parent.mkdir(parents=True, exist_ok=True)
+                    with (out / path).open("xb") as file:
                         shutil.copyfileobj(content, file, _PIECE)
     except (
         tarfile.TarError,

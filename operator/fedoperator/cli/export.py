@@ -69,18 +69,22 @@ def act(options: argparse.Namespace) -> int:
     return export(folder, options, Folder(options.folder).read() if is_run else None)
 
 
-def export(folder: Path, options: argparse.Namespace, training: Training | None) -> int:
+def export(
+    folder: Path, options: argparse.Namespace, training: Training | None, base: Path | None = None
+) -> int:
     """Export the global model in `folder` with its model card, and return the exit code.
 
     Args:
         folder: The model's folder, global/<round>/<n>.
         options: `out`, and the options of `add_options`.
         training: The model's training, or None if it is unknown.
+        base: A copy of the training's base model to merge with; the card still gives its name.
     """
     if options.merge and not all(map(find_spec, ("torch", "transformers", "peft"))):
         raise Refused("--merge needs more packages: pip install torch transformers peft")
     program = "fedtrain.hf.merge" if options.merge else "fedtrain.export"
-    named = [] if options.base is None else [f"--base={options.base}"]
+    given = base or options.base
+    named = [] if given is None else [f"--base={given}"]
     code = sdk(program, str(folder), str(options.out), "--dtype", options.dtype, *named)
     if code == 0:
         try:

@@ -10,7 +10,7 @@ from typing import Any
 from fedoperator.api.base import GlobalModel
 from fedoperator.api.round import Record
 from fedoperator.api.training import Training
-from fedoperator.cli import export, source, table
+from fedoperator.cli import basecopy, export, source, table
 from fedoperator.cli import options as common
 from fedoperator.cli.source import InFolder, OnCluster, Source
 from fedoperator.local import report
@@ -61,6 +61,13 @@ def add(commands: common.Commands) -> None:
             "--image", help="image of the temporary pod; default: one of the training"
         )
         common.cluster(parser)
+    download.add_argument(
+        "--base-out",
+        metavar="DIR",
+        type=Path,
+        help="also copy the base model of spec.model.base.hub into this new folder, for "
+        "`export --base DIR`",
+    )
     export.add_options(push)
     download.set_defaults(act=_download)
     push.set_defaults(act=_push)
@@ -136,7 +143,13 @@ def listed(training: Training, records: list[Record], found: Source) -> Iterator
 
 
 def _download(options: argparse.Namespace) -> int:
-    return fetched(source.of(options.name, options), options, options.out)
+    found = source.of(options.name, options)
+    if options.base_out is not None:
+        basecopy.check(found.training(), options.base_out)
+    code = fetched(found, options, options.out)
+    if code == 0 and options.base_out is not None:
+        basecopy.copy(found, options.base_out, options.image)
+    return code
 
 
 def _push(options: argparse.Namespace) -> int:
@@ -145,9 +158,14 @@ def _push(options: argparse.Namespace) -> int:
         folder = _in_folder(found, _model(found, options.round))
         return export.export(folder, options, found.training())
     with tempfile.TemporaryDirectory(prefix="fedtrain-") as place:
-        folder = Path(place) / "model"
-        code = fetched(found, options, folder)
-        return code or export.export(folder, options, found.training())
+        folder, training, base = Path(place) / "model", found.training(), None
+        if code := fetched(found, options, folder):
+            return code
+        if options.merge and options.base is None and training.status.base is not None:
+            # This machine may have no access to the hub or mirror that the cluster has used.
+            base = Path(place) / "base"
+            basecopy.copy(found, base, options.image)
+        return export.export(folder, options, training, base)
 
 
 def _verify(options: argparse.Namespace) -> int:
