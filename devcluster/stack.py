@@ -13,6 +13,7 @@ EXAMPLE = ROOT / "examples" / "01-digits"
 _CONTROLLER = "localhost/fedtrain/controller:dev"
 _TRACKER = "localhost/fedtrain/tracker:dev"
 _TRAINER = "localhost/fedtrain/trainer:dev"
+_RECIPES = "localhost/fedtrain/recipes:dev"
 _DIGITS = "localhost/fedtrain/digits:dev"
 _NUMPY = "localhost/fedtrain/numpy:dev"
 _FEDTRAIN = "/apis/fedtrain.dev/v1alpha1"
@@ -44,6 +45,11 @@ def load_images() -> Images:
 def load_controller() -> str:
     """Build and push only the controller's image, in seconds. Return the image's name for pods."""
     return _loaded(images.Build(tag=_CONTROLLER, context=ROOT, target="controller"))
+
+
+def load_recipes() -> str:
+    """Build and push the image for spec.recipe, which has gigabytes. Return its name for pods."""
+    return _loaded(images.Build(tag=_RECIPES, context=ROOT, target="recipes"))
 
 
 def load_numpy() -> str:
