@@ -22,6 +22,7 @@ write another aggregator or another kind of participant. The source is
 TASKS = (
     contract.ParticipantTask,
     contract.PrepareTask,
+    contract.FetchTask,
     contract.ImportTask,
     contract.AggregateTask,
 )

@@ -125,6 +125,11 @@ OF_ADAPTERS = (
         ("spec.model.base: revision belongs to hub; remove it, or use hub",),
     ),
     Mistake(
+        "a Secret for a claim",
+        a_base(secretName="hub"),
+        ("spec.model.base: secretName belongs to hub; remove it, or use hub",),
+    ),
+    Mistake(
         "a folder of a model on the hub",
         {"model": {"base": {"hub": "gpt2", "path": "onnx"}}},
         ("spec.model.base: path is a folder of a claim; remove it, or use claimName",),

@@ -99,12 +99,6 @@ def test_apply_creates_and_changes_a_training_and_prints_the_changes(
     assert stored["spec"]["rounds"] == 20
 
 
-def test_apply_refuses_a_base_model_from_the_hub(place: Place, capsys: Said) -> None:
-    place.write(model={"base": {"hub": "org/tiny"}})
-    assert place.fedtrain("apply", str(place.file)) == 1
-    assert "spec.model.base.hub: " in capsys.readouterr().err
-
-
 def test_apply_creates_and_changes_the_sites_beside_a_training(place: Place, capsys: Said) -> None:
     alone = place.file.read_text()
     for key, said in (("1", "created"), ("1", "already matches the file"), ("2", "changed:")):

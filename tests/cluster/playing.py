@@ -40,6 +40,7 @@ def plausible(role: str, of: str, candidates: int) -> Object:
     digests = {"digest": digest(of)}
     return {
         "prepare": {},
+        "fetch": {**digests, "commit": "a" * 40},
         "init": {**digests, "size": 1024},
         "train": {**digests, "samples": 100, "seconds": 1.5, "metrics": {"loss": 0.5}},
         "evaluate": {"samples": 10, "metrics": {"accuracy": 0.9}},

@@ -328,15 +328,14 @@ async def test_a_training_that_changed_since_it_was_read_gets_no_write(stage, mo
     assert not await stage.jobs()
 
 
-async def test_a_base_model_from_the_hub_blocks_and_starts_no_pod(stage):
+async def test_a_base_model_from_the_hub_is_fetched_and_recorded(stage):
     training = a_training()
-    training["spec"]["model"] = {"base": {"hub": "org/tiny"}}
+    training["spec"]["model"] = {"base": {"hub": "org/tiny", "secretName": "hub"}}
     await stage.apply(training)
-    await stage.settle()
-    status = await stage.status()
-    assert (status["phase"], status["reason"]) == ("Blocked", "InvalidSpec")
-    assert status["message"].startswith("spec.model.base.hub: ")
-    assert not await stage.jobs()
+    await _to_the_end(stage, 3)
+    fetch = (await stage.records())[0]["status"]["fetch"]
+    recorded = {"hub": "org/tiny", "commit": "a" * 40, "digest": fetch["digest"]}
+    assert (await stage.status())["base"] == recorded
 
 
 async def test_a_spec_of_a_newer_version_blocks_with_the_field_and_a_remedy(stage, monkeypatch):

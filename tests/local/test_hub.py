@@ -1,97 +1,25 @@
 """`fedtrain run` fetches `model.base.hub`; a small server on this machine stands in for the hub."""
 
-import hashlib
-import json
 import os
 import sys
-import threading
 from collections.abc import Iterator
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
 import pytest
 from huggingface_hub import constants
 
-from fedoperator.api.training import Participant, Training
+from fedoperator.api.training import Training
 from fedoperator.cli import main
 from fedoperator.local import applied, basemodel
 from fedoperator.local.folder import Folder, Refused
 from fedtrain.files.basemodel import digest
-
-OLD, NEW = "a" * 40, "b" * 40
-MODEL = {"config.json": b"{}", "model.safetensors": b"weights", "tokenizer.json": b"tokens"}
-OTHERS = {
-    "README.md": b"#",
-    "modeling.py": b"1/0",
-    "pytorch_model.bin": b"",
-    "onnx/config.json": b"",
-}
-INDEX = json.dumps({"weight_map": {"w": "model-1-of-2.safetensors"}}).encode()
-REPOSITORIES = {
-    "org/tiny": {OLD: MODEL | OTHERS, NEW: MODEL | {"model.safetensors": b"newer"}},
-    "org/gated": {OLD: MODEL},
-    "org/pickled": {OLD: {"config.json": b"{}", "pytorch_model.bin": b""}},
-    "org/sharded": {OLD: {"model.safetensors.index.json": INDEX, "model-1-of-2.safetensors": b"w"}},
-    "org/torn": {OLD: {"model.safetensors.index.json": INDEX}},
-}
-
-
-class Hub(ThreadingHTTPServer):
-    def __init__(self) -> None:
-        super().__init__(("127.0.0.1", 0), Handler)
-        self.url = f"http://127.0.0.1:{self.server_port}"
-        self.refs = {"main": OLD, "v2": NEW}
-        self.downloads: list[str] = []
-
-    def stop(self) -> None:
-        self.shutdown()
-        self.server_close()
-
-
-class Handler(BaseHTTPRequestHandler):
-    server: Hub
-
-    def do_GET(self) -> None:
-        owner, model, *rest = self.path.partition("?")[0].removeprefix("/api/models")[1:].split("/")
-        name, (route, revision, *path) = f"{owner}/{model}", rest or ("revision", "main")
-        commit = self.server.refs.get(revision, revision)
-        if name not in REPOSITORIES:
-            return self.answer(401, b"", {"X-Error-Code": "RepoNotFound"})
-        if (files := REPOSITORIES[name].get(commit)) is None:
-            return self.answer(404, b"", {"X-Error-Code": "RevisionNotFound"})
-        if route == "revision":
-            info = {"id": name, "sha": commit, "siblings": [{"rfilename": f} for f in files]}
-            return self.answer(200, json.dumps(info).encode(), {})
-        tags = {file: hashlib.sha256(body).hexdigest()[:40] for file, body in files.items()}
-        if route == "tree":
-            tree = [
-                {"type": "file", "path": f, "size": len(files[f]), "oid": tags[f]} for f in files
-            ]
-            return self.answer(200, json.dumps(tree).encode(), {})
-        if model == "gated":
-            return self.answer(401, b"", {"X-Error-Code": "GatedRepo"})
-        file = "/".join(path)
-        if self.command == "GET":
-            self.server.downloads.append(file)
-        return self.answer(200, files[file], {"X-Repo-Commit": commit, "ETag": tags[file]})
-
-    def do_HEAD(self) -> None:
-        self.do_GET()
-
-    def answer(self, status: int, body: bytes, headers: dict[str, str]) -> None:
-        self.send_response(status)
-        for name, value in {**headers, "Content-Length": str(len(body))}.items():
-            self.send_header(name, value)
-        self.end_headers()
-        if self.command == "GET":
-            self.wfile.write(body)
+from tests.support.mirror import MODEL, NEW, OLD, REPOSITORIES, Mirror
 
 
 @pytest.fixture
-def hub(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Hub]:
-    server, home = Hub(), tmp_path / "home"
-    threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+def hub(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Mirror]:
+    server, home = Mirror(), tmp_path / "home"
     for name in [name for name in os.environ if name.startswith("HF_")]:
         monkeypatch.delenv(name)
     monkeypatch.setenv("HF_ENDPOINT", server.url)
@@ -134,7 +62,7 @@ def snapshot(tmp_path: Path) -> Path:
 
 
 def test_only_weights_config_and_tokenizer_are_fetched_once_and_hashed(
-    hub: Hub, tmp_path: Path
+    hub: Mirror, tmp_path: Path
 ) -> None:
     first = provide(a_training(), tmp_path / "first").status.base
     (snapshot(tmp_path) / "modeling.py").write_text("fetched by another program")
@@ -145,14 +73,14 @@ def test_only_weights_config_and_tokenizer_are_fetched_once_and_hashed(
     assert (first.commit, first.digest) == (OLD, digest(tmp_path / "second/base/hub"))
 
 
-def test_a_revision_chooses_the_commit_and_shards_are_fetched(hub: Hub, tmp_path: Path) -> None:
+def test_a_revision_chooses_the_commit_and_shards_are_fetched(hub: Mirror, tmp_path: Path) -> None:
     provide(a_training(revision="v2"), tmp_path)
     assert files_in(tmp_path / "base/hub") == REPOSITORIES["org/tiny"][NEW]
     provide(a_training(hub="org/sharded"), tmp_path)
     assert files_in(tmp_path / "base/hub") == REPOSITORIES["org/sharded"][OLD]
 
 
-def test_a_started_training_keeps_its_commit_also_offline(hub: Hub, tmp_path: Path) -> None:
+def test_a_started_training_keeps_its_commit_also_offline(hub: Mirror, tmp_path: Path) -> None:
     started = provide(a_training(), tmp_path)
     hub.refs["main"] = NEW
     assert provide(a_training(), tmp_path / "other").status != started.status
@@ -176,14 +104,14 @@ def test_a_started_training_keeps_its_commit_also_offline(hub: Hub, tmp_path: Pa
     ],
 )
 def test_a_model_that_cannot_be_used_is_refused_with_the_cause(
-    hub: Hub, tmp_path: Path, base: dict[str, str], refusal: str
+    hub: Mirror, tmp_path: Path, base: dict[str, str], refusal: str
 ) -> None:
     with pytest.raises(Refused, match=f"^spec.model.base.{refusal}"):
         provide(a_training(None, **base), tmp_path)
 
 
 def test_a_missing_network_or_package_is_named(
-    hub: Hub, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    hub: Mirror, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     hub.stop()
     with pytest.raises(Refused, match=f"{hub.url}.*network"):
@@ -193,7 +121,17 @@ def test_a_missing_network_or_package_is_named(
         provide(a_training(), tmp_path)
 
 
-def test_an_own_copy_may_have_more_files_but_no_other_weights(hub: Hub, tmp_path: Path) -> None:
+@pytest.mark.parametrize("route", ["revision", "tree"])
+def test_a_hub_that_stays_silent_is_given_up(
+    hub: Mirror, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, route: str
+) -> None:
+    monkeypatch.setattr(constants, "HF_HUB_DOWNLOAD_TIMEOUT", 0.5)
+    hub.silent = route
+    with pytest.raises(Refused, match="no answer within HF_HUB_DOWNLOAD_TIMEOUT"):
+        provide(a_training(), tmp_path)
+
+
+def test_an_own_copy_may_have_more_files_but_no_other_weights(hub: Mirror, tmp_path: Path) -> None:
     (copy := tmp_path / "copy").mkdir()
     for name, body in (MODEL | {"README.md": b"#"}).items():
         (copy / name).write_bytes(body)
@@ -205,27 +143,19 @@ def test_an_own_copy_may_have_more_files_but_no_other_weights(hub: Hub, tmp_path
         provide(training, tmp_path, own=copy)
 
 
-def test_sites_are_refused_because_they_would_get_no_base_model() -> None:
-    spec = a_training().spec.model_copy(
-        update={"participants": [Participant(name="a", site="far")]}
-    )
-    with pytest.raises(Refused, match=r"^spec.model.base.hub: .*baseFolder"):
-        applied.check_sites(spec, {"far": ["key"]})
-
-
 def test_validate_and_plan_fetch_nothing(
-    hub: Hub, federation: Any, capsys: pytest.CaptureFixture[str]
+    hub: Mirror, federation: Any, capsys: pytest.CaptureFixture[str]
 ) -> None:
     federation.of({"a": []}, model={"base": {"hub": "org/tiny"}})
     assert main.main(["plan", str(federation.file), "--parameters", "1M"]) == 0
     assert main.main(["validate", str(federation.file)]) == 0
-    assert "spec.model.base.hub: " in capsys.readouterr().out
+    assert "spec.model.base.hub: " not in capsys.readouterr().out
     assert hub.downloads == []
 
 
 @pytest.mark.processes
 def test_scripts_get_the_model_and_their_data_and_a_run_continues_offline(
-    hub: Hub, federation: Any
+    hub: Mirror, federation: Any
 ) -> None:
     script = federation.folder / "train.py"
     script.write_text(

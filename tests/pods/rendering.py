@@ -41,7 +41,9 @@ def workloads(training: Training, parties: int | None = None) -> Iterator[Worklo
     spec = RoundSpec(training=training.name, round=3, generation=1, invited=names)
     record = Record(name=f"{training.name}-00003", spec=spec, status=status)
     for role in Role:
-        own = role in (Role.PREPARE, Role.GATHER, Role.AGGREGATE)
+        if role is Role.FETCH and training.spec.model.hub is None:
+            continue
+        own = role in (Role.PREPARE, Role.FETCH, Role.GATHER, Role.AGGREGATE)
         for name in [""] if own else names[:parties]:
             if role is Role.OPEN and training.spec.participant(name) is None:
                 continue  # an evaluator holds no keys to open sealed updates

@@ -18,6 +18,8 @@ def at(role: Role) -> World:
     """A training at the first moment at which a task of the given role runs."""
     is_sealed = role in (Role.GATHER, Role.OPEN)
     world = a_world(rounds=1, **sealed()) if is_sealed else a_world(2, rounds=1, **EVERYTHING)
+    if role is Role.FETCH:
+        world = a_world(rounds=1, model={"base": {"hub": "org/tiny"}})
     world.settle()
     for _ in range(9):
         if world.live(role):

@@ -63,8 +63,9 @@ def _is_peer(peers: Sequence[Any] | None, pod: Pod, namespace: str) -> bool:
 
 def _is_one(peer: Mapping[str, Any], pod: Pod, namespace: str) -> bool:
     if "ipBlock" in peer:
-        network = ipaddress.ip_network(peer["ipBlock"]["cidr"])
-        return ipaddress.ip_address(pod.address) in network
+        block, address = peer["ipBlock"], ipaddress.ip_address(pod.address)
+        left_out = any(address in ipaddress.ip_network(cidr) for cidr in block.get("except", ()))
+        return address in ipaddress.ip_network(block["cidr"]) and not left_out
     if pod.labels is None:
         return False
     if "namespaceSelector" in peer:

@@ -14,12 +14,15 @@ import os
 import shutil
 import socket
 import sys
+import tempfile
 import time
 import uuid
-from collections.abc import Callable, MutableMapping, Sequence
+from collections.abc import Callable, Iterator, MutableMapping, Sequence
 from pathlib import Path
 
 from fedtrain.contract import (
+    BASE_ENV,
+    BASE_NAME_ENV,
     DATA_CLAIM_ENV,
     DATA_ENV,
     DEFAULT_MESSAGE_PATH,
@@ -39,7 +42,7 @@ from fedtrain.contract import (
     result_of,
 )
 from fedtrain.errors import FedtrainError, TryAgain
-from fedtrain.files import publication
+from fedtrain.files import hubmodel, publication
 from fedtrain.log import say
 from fedtrain.supervisor.hang import HangWatch
 from fedtrain.supervisor.outcome import Ended, Verdict, judge
@@ -79,7 +82,7 @@ def _run(command: list[str], task: ParticipantTask, folder: Path) -> Verdict:
     environment = dict(os.environ)
     prepare_environment(environment, nodes)
     command = without_agent(command, environment)
-    with ProcessGroup(environment) as process:
+    with hide_other_files(environment), ProcessGroup(environment) as process:
         master = environment.get("PET_MASTER_ADDR", "")
         if nodes > 1 and not wait_for_name(master, process.linger):
             return _unresolved(master)
@@ -154,6 +157,23 @@ def prepare_environment(environment: MutableMapping[str, str], nodes: int) -> No
         # By default, torchrun waits ten minutes for the last node, which is too short if nodes pull
         # images at different speeds. The operator ends a round that passes its deadline.
         environment.setdefault("PET_RDZV_CONF", "timeout=3600")
+
+
+@contextlib.contextmanager
+def hide_other_files(environment: MutableMapping[str, str]) -> Iterator[None]:
+    """Show the command only those files of its base model that a fetch from the hub would get.
+
+    A participant's own copy may have more, such as a README or an adapter. The digest does not
+    cover them, so the script must not load them: FEDTRAIN_BASE becomes a folder of links.
+    """
+    copy = environment.get(BASE_ENV)
+    if not (copy and environment.get(BASE_NAME_ENV) and hubmodel.has_other_files(Path(copy))):
+        yield
+        return
+    with tempfile.TemporaryDirectory(prefix="fedtrain-base-") as links:
+        hubmodel.link_files(Path(copy).absolute(), Path(links))
+        environment[BASE_ENV] = links
+        yield
 
 
 def without_agent(command: list[str], environment: MutableMapping[str, str]) -> list[str]:

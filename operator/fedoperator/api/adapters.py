@@ -78,10 +78,6 @@ Revision = Annotated[
     ),
 ]
 
-HUB_NOT_ON_CLUSTERS = (
-    "spec.model.base.hub: only `fedtrain run` can fetch a model; for a cluster, copy it to a "
-    "PersistentVolumeClaim and give claimName instead of hub"
-)
 HUB_NOT_AT_SITES = (
     "spec.model.base.hub: a fetched model is not sent to sites; give claimName instead of hub and "
     "its folder with --claim, and let each site name its copy in its consent (give.baseFolder, or "
@@ -109,14 +105,24 @@ class BaseModel(Model):
             holds=lambda base: base.hub is not None or base.revision is None,
             says="revision belongs to hub; remove it, or use hub",
         ),
+        Rule(
+            cel="has(self.hub) || !has(self.secretName)",
+            holds=lambda base: base.hub is not None or base.secret_name is None,
+            says="secretName belongs to hub; remove it, or use hub",
+        ),
     )
 
     hub: HubName | None = None
-    """Name of the model on the Hugging Face Hub. `fedtrain run` fetches its safetensors, config and
-    tokenizer, and records the commit in status.base. Clusters and sites need claimName instead."""
+    """Name of the model on the Hugging Face Hub. Its safetensors, config and tokenizer are fetched
+    once, and status.base records the commit and the digest."""
 
     revision: Revision | None = None
     """Branch, tag or commit of `hub`. Default: main when the training starts."""
+
+    secret_name: ObjectName | None = None
+    """Name of a Secret in the training's namespace for the Job that fetches `hub`. The Job gets
+    only the keys HF_TOKEN, HF_ENDPOINT, HTTPS_PROXY, HTTP_PROXY, NO_PROXY, HF_HUB_DOWNLOAD_TIMEOUT
+    and HF_HUB_ETAG_TIMEOUT. `fedtrain run` takes these variables from your shell instead."""
 
     claim_name: ObjectName | None = None
     """Name of the PersistentVolumeClaim with the base model, in the namespace of the training."""

@@ -17,7 +17,7 @@ def _is_cidr(text: str) -> bool:
 
 
 class Egress(Model):
-    """Addresses that participants' pods may connect to, such as an object store or a model hub."""
+    """Addresses that pods may connect to, such as an object store or a model hub."""
 
     rules: ClassVar[tuple[Rule, ...]] = (
         Rule(
@@ -62,3 +62,7 @@ class Network(Model):
     egress: Annotated[list[Egress], Field(max_length=32)] = []
     """Addresses that participants' pods may connect to, in addition to those that `policy`
     allows."""
+
+    fetch_egress: Annotated[list[Egress], Field(min_length=1, max_length=32)] | None = None
+    """Addresses that the Job which fetches model.base.hub may connect to, such as your mirror or
+    proxy. No other pod may use them. Default: port 443 of public addresses."""

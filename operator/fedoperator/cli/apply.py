@@ -4,7 +4,6 @@ import argparse
 from typing import TYPE_CHECKING, Any
 
 from fedoperator.api import admission, site
-from fedoperator.api.adapters import HUB_NOT_ON_CLUSTERS
 from fedoperator.api.training import TrainingSpec
 from fedoperator.cli import changes, federation
 from fedoperator.cli import options as common
@@ -98,8 +97,6 @@ def applied(
     Returns a line for each change, or None if the training is new. Raises Refused with a line for
     each problem, such as a changed field that is fixed once the training has started.
     """
-    if TrainingSpec.model_validate(document["spec"]).model.hub is not None:
-        raise Refused(HUB_NOT_ON_CLUSTERS)
     metadata = document["metadata"]
     wanted = {**document, "metadata": {**metadata, "namespace": server.namespace}}
     found = server.read(server.ours(name=metadata["name"]))

@@ -5,7 +5,6 @@ from dataclasses import dataclass, field
 from decimal import Decimal
 from typing import TYPE_CHECKING, Any
 
-from fedoperator.api.adapters import HUB_NOT_ON_CLUSTERS
 from fedoperator.api.training import Training
 from fedoperator.forecast import forecast
 from fedoperator.forecast.forecast import Forecast, quantity
@@ -45,8 +44,6 @@ class Cluster:
 
 def shortfalls(training: Training, needs: Forecast, cluster: Cluster) -> Iterator[str]:
     """A sentence for each thing that the cluster lacks for the training, with the remedy."""
-    if training.spec.model.hub is not None:
-        yield HUB_NOT_ON_CLUSTERS
     if cluster.nodes is not None:
         yield from _nodes(needs, cluster.nodes)
     yield from _claims(training, cluster)

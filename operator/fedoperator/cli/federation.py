@@ -7,8 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from fedoperator.api import API_VERSION, admission, consent, round, site
-from fedoperator.api.adapters import HUB_NOT_ON_CLUSTERS
-from fedoperator.api.training import KIND, TrainingSpec
+from fedoperator.api.training import KIND
 from fedoperator.local import yamltext
 from fedoperator.local.folder import Refused
 from fedoperator.local.yamltext import Unreadable as Unreadable
@@ -155,9 +154,7 @@ def verdicts(found: Sequence[dict[str, Any]]) -> Iterator[tuple[dict[str, Any], 
 def remarks(document: dict[str, Any], found: Sequence[dict[str, Any]]) -> Iterator[str]:
     """A note about each site that a valid training names, but whose FederatedSite is missing in the
     training's file. A missing FederatedSite is no problem, because the cluster may have it
-    already. There is also a note if the training can only run on this machine."""
-    if not is_site(document) and TrainingSpec.model_validate(document["spec"]).model.hub:
-        yield HUB_NOT_ON_CLUSTERS
+    already."""
     there = [name_of(one) for one in found if is_site(one)]
     people = () if is_site(document) else document["spec"]["participants"]
     for name in dict.fromkeys(participant.get("site") for participant in people):

@@ -17,7 +17,6 @@ from datetime import UTC, datetime, timedelta
 
 from fedoperator import errors
 from fedoperator.api import admission
-from fedoperator.api.adapters import HUB_NOT_ON_CLUSTERS
 from fedoperator.api.base import Condition, timestamp
 from fedoperator.api.round import Record, record_name, round_of
 from fedoperator.api.status import TrainingStatus
@@ -338,10 +337,7 @@ def _parsed(read: Object) -> Training:
         found = [str(problem) for problem in admission.problems(None, read)]
         if found:
             raise ValueError("; ".join(found))
-    training = Training.from_object(read)
-    if training.spec.model.hub is not None:
-        raise ValueError(HUB_NOT_ON_CLUSTERS)
-    return training
+    return Training.from_object(read)
 
 
 def _waited_for(records: Sequence[Record]) -> Iterator[Identity]:

@@ -1,35 +1,20 @@
 """Fetches the base model that `spec.model.base.hub` names, for `fedtrain run`.
 
 The files go to the usual Hugging Face cache. A snapshot there may hold whatever other programs have
-downloaded, so scripts get `base/hub` in --out instead, which links to the `FILES` only. A
-participant's own copy is linked in the same way. Scripts thus see exactly what the digest covers.
+downloaded, so scripts get `base/hub` in --out instead, which links to the fetched files only.
+A participant's own copy is linked in the same way. Scripts thus see exactly what the digest covers.
 """
 
-import fnmatch
 import hashlib
-import json
 import shutil
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from pathlib import Path
 
 from fedoperator.api.status import FetchedModel
 from fedoperator.api.training import Training
 from fedoperator.local.folder import Folder, Refused
 from fedtrain import contract
-
-FILES = (
-    *("model.safetensors", "model.safetensors.index.json", "model*-of-*.safetensors"),
-    *("config.json", "generation_config.json", "preprocessor_config.json", "processor_config.json"),
-    *("tokenizer.json", "tokenizer_config.json", "special_tokens_map.json", "added_tokens.json"),
-    *("vocab.json", "vocab.txt", "merges.txt", "tekken.json", "source.spm", "target.spm"),
-    *("tokenizer.model", "spiece.model", "spm.model", "sentencepiece*.model"),
-    *("chat_template.jinja", "chat_template.json", "additional_chat_templates/*.jinja"),
-    # Sentence Transformers describes its layers in these.
-    *("modules.json", "config_sentence_transformers.json", "sentence_bert_config.json"),
-    *("[0-9]_*/config.json", "[0-9]_*/model.safetensors"),
-)
-"""The weights, config and tokenizer of a model; no code and no pickles. Changing this list changes
-digests, so that runs of an earlier version could not continue."""
+from fedtrain.files import hubmodel
 
 _FIELD = "spec.model.base"
 
@@ -46,13 +31,11 @@ def provide(
     assert base is not None
     assert base.hub is not None
     snapshot = _download(base.hub, recorded.commit if recorded else base.revision, quiet=quiet)
-    _check_weights(snapshot, base.hub)
     digest = _link(snapshot, folder.base())
-    if base.digest not in (None, digest):
-        raise Refused(
-            f"{_FIELD}.digest: commit {snapshot.name} of {base.hub} has the digest {digest}; "
-            "correct the digest or the revision"
-        )
+    try:
+        hubmodel.check_digest(base.hub, snapshot.name, digest, base.digest)
+    except hubmodel.FetchError as error:
+        raise Refused(str(error)) from error
     if recorded is not None and recorded.digest != digest:
         raise Refused(
             f"{_FIELD}.hub: the files in {snapshot} have changed since the training started; "
@@ -71,9 +54,9 @@ def provide(
 
 
 def _download(name: str, revision: str | None, *, quiet: bool) -> Path:
-    """Return the model's snapshot in the cache, which is named after its commit."""
+    """Return the model's snapshot in the cache. Raises Refused."""
     try:
-        import huggingface_hub
+        from huggingface_hub import constants
         from huggingface_hub.utils.tqdm import disable_progress_bars
     except ImportError as error:
         remedy = "pip install 'fedtrain[hub]'"
@@ -81,56 +64,20 @@ def _download(name: str, revision: str | None, *, quiet: bool) -> Path:
     if quiet:
         disable_progress_bars()
     try:
-        return Path(
-            huggingface_hub.snapshot_download(name, revision=revision, allow_patterns=[*FILES])
-        )
-    except Exception as error:  # the errors of its HTTP client differ between its versions
-        raise Refused(_explain(error, name, revision)) from error
-
-
-def _explain(error: Exception, name: str, revision: str | None) -> str:
-    from huggingface_hub import constants, errors
-
-    login = "run `hf auth login` or set HF_TOKEN"
-    if isinstance(error, errors.GatedRepoError):
-        page = f"{constants.ENDPOINT}/{name}"
-        return f"{_FIELD}.hub: {name} is gated; ask for access at {page}, then {login}"
-    if isinstance(error, errors.RepositoryNotFoundError | errors.HFValidationError):
-        return (
-            f"{_FIELD}.hub: there is no model {name}; check the name, or if it is private, {login}"
-        )
-    if isinstance(error, errors.RevisionNotFoundError):
-        return f"{_FIELD}.revision: {name} has no branch, tag or commit {revision}; use one it has"
-    cause = error.__cause__ or error
-    why = str(cause).strip().partition("\n")[0] or type(cause).__name__
-    if isinstance(error, OSError) and error.errno is not None and error.filename is not None:
-        return f"{_FIELD}.hub: {name} cannot be cached ({why}); set HF_HUB_CACHE to another folder"
-    return (
-        f"{_FIELD}.hub: {name} is not in the cache, and fetching it from {constants.ENDPOINT} "
-        f"failed ({why}); check your network, HF_ENDPOINT, HF_TOKEN and HF_HUB_OFFLINE, or use a "
-        "folder with claimName and --claim"
-    )
-
-
-def _check_weights(snapshot: Path, name: str) -> None:
-    """Raise Refused unless the snapshot has model.safetensors, or an index and all its shards."""
-    index, wanted = snapshot / contract.MODEL_INDEX_FILE, {contract.MODEL_FILE}
-    if index.is_file() and not (snapshot / contract.MODEL_FILE).is_file():
-        try:
-            wanted = set(map(str, json.loads(index.read_bytes())["weight_map"].values()))
-        except (ValueError, KeyError, TypeError, AttributeError) as error:
-            raise Refused(f"{_FIELD}.hub: {index} is not an index; use another revision") from error
-    if missing := sorted(wanted - set(_select_files(snapshot))):
-        raise Refused(
-            f"{_FIELD}.hub: found no {missing[0]} for {name}, and weights in other formats are not "
-            "fetched because they can run code; use a revision with safetensors, or save the model "
-            "with save_pretrained() and use claimName and --claim"
-        )
-
-
-def _select_files(source: Path) -> Iterable[str]:
-    names = (path.relative_to(source).as_posix() for path in source.rglob("*") if path.is_file())
-    return sorted(name for name in names if any(fnmatch.fnmatchcase(name, p) for p in FILES))
+        return hubmodel.download(name, revision)
+    except OSError as error:
+        remedy = "set HF_HUB_CACHE to another folder"
+        raise Refused(f"{_FIELD}.hub: {name} cannot be cached ({error}); {remedy}") from error
+    except hubmodel.FetchError as error:
+        login = "run `hf auth login` or set HF_TOKEN"
+        remedies = {
+            hubmodel.GATED: f"; ask for access at {constants.ENDPOINT}/{name}, then {login}",
+            hubmodel.NOT_FOUND: f"; check the name, or if it is private, {login}",
+            hubmodel.FAILED: f"; it is not in the cache, and the hub is {constants.ENDPOINT}; "
+            "check your network, HF_ENDPOINT, HF_TOKEN and HF_HUB_OFFLINE, or use a folder with "
+            "claimName and --claim",
+        }
+        raise Refused(f"{error}{remedies.get(error.reason, '')}") from error
 
 
 def _link(source: Path, target: Path) -> str:
@@ -139,9 +86,7 @@ def _link(source: Path, target: Path) -> str:
     try:
         if target.exists():
             shutil.rmtree(target)
-        for name in _select_files(source):
-            (target / name).parent.mkdir(parents=True, exist_ok=True)
-            (target / name).symlink_to(source / name)
+        for name in hubmodel.link_files(source, target):
             with (target / name).open("rb") as file:
                 hashes[name] = hashlib.file_digest(file, "sha256").hexdigest()
     except OSError as error:

@@ -459,6 +459,10 @@ def environment(workload: Workload, root: str) -> dict[str, str]:
             variables[contract.LEDGER_ENV] = f"{contract.LEDGER_MOUNT}/{part}"
     if workload.data is not None:
         variables[contract.DATA_CLAIM_ENV] = workload.data.mount_path
+    if workload.fetched is not None:
+        variables[contract.BASE_ENV] = contract.BASE_MOUNT
+        variables[contract.BASE_NAME_ENV] = workload.fetched.hub
+        variables[contract.BASE_REVISION_ENV] = workload.fetched.commit
     if workload.base is not None:
         variables[contract.BASE_ENV] = workload.base.folder
     if workload.secret is not None:
@@ -495,4 +499,24 @@ def _environment(workload: Workload) -> list[Object]:
         index = f"metadata.annotations['{INDEX_ANNOTATION}']"
         variables.append(_from_pod("PET_NODE_RANK", index))
         variables.extend(workload.trainer.to_dict().get("env", []))
+    if isinstance(workload.task, contract.FetchTask):
+        variables.extend(_fetch_variables(workload.task.secret))
+    return variables
+
+
+def _fetch_variables(secret: str | None) -> list[Object]:
+    """The settings of huggingface_hub. Only known keys are taken from the Secret, because others,
+    such as PYTHONPATH or LD_PRELOAD, could change what the pod runs."""
+    settings = {
+        "HF_HUB_DISABLE_PROGRESS_BARS": "1",
+        "HF_HUB_DISABLE_TELEMETRY": "1",
+        # Plain HTTP needs little memory, and has the same time limit as the other requests.
+        "HF_HUB_DISABLE_XET": "1",
+        # Its warnings quote addresses, and more users may read logs than Secrets.
+        "HF_HUB_VERBOSITY": "critical",
+    }
+    variables: list[Object] = [{"name": name, "value": value} for name, value in settings.items()]
+    for key in contract.FETCH_KEYS if secret is not None else ():
+        source = {"secretKeyRef": {"name": secret, "key": key, "optional": True}}
+        variables.append({"name": key, "valueFrom": source})
     return variables

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from ipaddress import ip_network
 from typing import Any
 
+from fedoperator.api.network import Egress
 from fedoperator.api.training import Training
 from fedoperator.objects.labels import PARTICIPANT_LABEL, RESIDENT_LABEL, ROLE_LABEL, TRAINING_LABEL
 from fedoperator.rounds.workloads import Workload
@@ -25,6 +26,16 @@ _ON_THE_NODE = "169.254.0.0/16"
 """Addresses of name servers that are no pods, such as NodeLocal DNSCache (169.254.20.10), Cloud DNS
 of GKE (169.254.169.254) and LocalDNS of AKS (169.254.10.11)."""
 
+_NOT_PUBLIC = {
+    "0.0.0.0/0": (
+        *("0.0.0.0/8", "10.0.0.0/8", "100.64.0.0/10", "127.0.0.0/8", _ON_THE_NODE),
+        *("172.16.0.0/12", "192.168.0.0/16", "198.18.0.0/15", "224.0.0.0/3"),
+    ),
+    "2000::/3": (),
+}
+"""The internet's addresses, each range with those parts of it that clusters, private networks and
+the metadata services of clouds use."""
+
 
 def policies(
     workload: Workload, operator_namespace: str, name_servers: Sequence[str] = ()
@@ -41,6 +52,8 @@ def policies(
             found.append(_outside(training))
         if workload.stays:
             found += [_hub(training, operator_namespace), _callers(training)]
+    elif workload.identity.role is Role.FETCH:
+        found.append(_fetch(training))
     elif workload.trainer is not None and workload.nodes > 1:
         found.append(_among_nodes(training, workload.identity.participant))
     return found
@@ -56,8 +69,26 @@ def _nobody_else(training: Training, name_servers: Sequence[str]) -> Object:
 
 
 def _outside(training: Training) -> Object:
+    rules = _egress_rules(training.spec.network.egress)
+    return _policy(training, "outside", _participants(training), egress=rules)
+
+
+def _fetch(training: Training) -> Object:
+    """Let the pod that fetches the base model reach the hub. Its addresses change, and a
+    NetworkPolicy knows no host names, so by default the pod may use HTTPS to the whole internet."""
+    rules = _egress_rules(training.spec.network.fetch_egress or ())
+    if not rules:
+        to = [
+            {"ipBlock": {"cidr": cidr, **({"except": list(private)} if private else {})}}
+            for cidr, private in _NOT_PUBLIC.items()
+        ]
+        rules = [{"to": to, "ports": [{"protocol": "TCP", "port": 443}]}]
+    return _policy(training, "fetch", _of(training, {ROLE_LABEL: str(Role.FETCH)}), egress=rules)
+
+
+def _egress_rules(egress: Sequence[Egress]) -> list[Object]:
     rules = []
-    for allowed in training.spec.network.egress:
+    for allowed in egress:
         rule: Object = {"to": [{"ipBlock": {"cidr": allowed.cidr}}]}
         protocol = {"protocol": allowed.protocol or "TCP"}
         if allowed.ports:
@@ -65,7 +96,7 @@ def _outside(training: Training) -> Object:
         elif allowed.protocol is not None:
             rule["ports"] = [protocol]
         rules.append(rule)
-    return _policy(training, "outside", _participants(training), egress=rules)
+    return rules
 
 
 def _among_nodes(training: Training, participant: str) -> Object:

@@ -57,6 +57,10 @@ def _asked_for(workload: Workload) -> tuple[list[Object], list[Object]]:
             mount["subPath"] = f"{folder}/{path}".rstrip("/")
         mounts.append({**mount, "readOnly": True} if read_only else mount)
 
+    if role is Role.FETCH:
+        # The one pod that may leave the cluster sees neither models nor updates.
+        exchange(contract.BASE_FOLDER.partition("/")[0], read_only=False)
+        return volumes, mounts
     if workload.trainer is None:
         exchange("", read_only=False)
         if isinstance(workload.task, contract.ImportTask):
@@ -89,6 +93,9 @@ def _own_volumes(workload: Workload, volumes: list[Object], mounts: list[Object]
         claim = {"claimName": workload.base.claim_name, "readOnly": True}
         volumes.append({"name": "base", "persistentVolumeClaim": claim})
         mounts.append({"name": "base", "mountPath": contract.BASE_MOUNT, "readOnly": True})
+    elif workload.fetched is not None:
+        fetched = {"name": "exchange", "subPath": workload.base_path, "readOnly": True}
+        mounts.append({**fetched, "mountPath": contract.BASE_MOUNT})
     if workload.secret is not None:
         secret = {"secretName": workload.secret}
         volumes.append({"name": "identity", "secret": secret})

@@ -5,12 +5,12 @@ pods is missing, no new pod starts a participant's script, and no round begins. 
 is added, all retries wait for the task `prepare`."""
 
 import hashlib
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 from fedoperator.api.base import timestamp
 from fedoperator.api.round import Assignment, Record
 from fedoperator.api.training import Training, TrainingSpec
-from fedoperator.rounds import resident, retry
+from fedoperator.rounds import fetching, resident, retry
 from fedoperator.rounds.context import Context
 from fedtrain.contract import Role
 
@@ -31,14 +31,20 @@ def has_folders(training: Training, records: Iterable[Record]) -> bool:
     return status.folders == folders(training.spec) or training.generation in made
 
 
-def is_done(context: Context, records: Iterable[Record]) -> bool:
+def is_done(context: Context, records: Collection[Record]) -> bool:
     """Whether pods that run participants' scripts may start."""
+    return _is_ready(context, records) and not fetching.is_missing(context.training, records)
+
+
+def _is_ready(context: Context, records: Iterable[Record]) -> bool:
     return context.has_hub and has_folders(context.training, records)
 
 
-def asked_for(context: Context, record: Record, records: Iterable[Record]) -> Record:
+def asked_for(context: Context, record: Record, records: Collection[Record]) -> Record:
     """Add a new task `prepare` to a round's record, unless such a task is unfinished or the
-    training is suspended."""
+    training is suspended. If only the base model is missing, add the task `fetch` instead."""
+    if _is_ready(context, records) and not context.training.spec.suspend:
+        return fetching.request(record, forgotten(context, Role.FETCH, record.spec.round))
     tasks = [r.status.prepare for r in records]
     if context.training.spec.suspend or any(task is not None and task.is_open for task in tasks):
         return record

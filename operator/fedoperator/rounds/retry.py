@@ -12,7 +12,7 @@ A = TypeVar("A", bound=Assignment)
 _FIRST = timedelta(seconds=2)
 LONGEST = timedelta(minutes=5)
 
-ENDLESS = frozenset({Role.PREPARE, Role.INIT, Role.GATHER, Role.AGGREGATE})
+ENDLESS = frozenset({Role.PREPARE, Role.FETCH, Role.INIT, Role.GATHER, Role.AGGREGATE})
 """Roles of the tasks that the whole round waits for; the operator retries these tasks without
 limit."""
 
@@ -29,7 +29,7 @@ def after_failure(
     counts = failure is Failure.COUNTED
     failures = task.failures + counts
     if role in ENDLESS:
-        final = role is Role.INIT and failure is Failure.CONTRACT
+        final = role in (Role.FETCH, Role.INIT) and failure is Failure.CONTRACT
     else:
         final = failure in (Failure.CONTRACT, Failure.DATA) or (counts and failures > retries)
     # After a failure that counts against spec.retries, only failures of this kind lengthen the

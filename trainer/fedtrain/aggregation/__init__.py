@@ -4,6 +4,7 @@
 
     `process`     runs the aggregator's task, writes a termination message, returns an exit code.
     `prepare`     creates the folders of a training on the exchange volume.
+    `fetching`    fetches the base model from the Hugging Face Hub, with huggingface_hub.
     `importing`   publishes a checkpoint as the first global model.
     `foreign`     explains to the user why a file cannot be imported as a checkpoint.
     `engine`      runs one aggregation, from the check of the updates to the new global model.

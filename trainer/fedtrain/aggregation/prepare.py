@@ -13,7 +13,7 @@ import uuid
 from pathlib import Path
 
 from fedtrain.aggregation.log import say
-from fedtrain.contract import HUB_FILE, TEMPORARY_PREFIX, Message, PrepareTask
+from fedtrain.contract import BASE_FOLDER, HUB_FILE, TEMPORARY_PREFIX, Message, PrepareTask
 from fedtrain.errors import ExchangeError, is_disk_full
 from fedtrain.files.publication import make_folder, rename_without_replacing
 
@@ -33,6 +33,8 @@ def prepare(task: PrepareTask, root: Path) -> Message:
     """
     folders = [root, root / "global", root / "global" / "0", root / "updates"]
     folders += [root / "updates" / participant for participant in task.participants]
+    if task.fetches:
+        folders.append((root / BASE_FOLDER).parent)
     for folder in folders:
         try:
             make_folder(folder)

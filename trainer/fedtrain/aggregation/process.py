@@ -12,7 +12,7 @@ from pathlib import Path
 from types import FrameType
 from typing import Any, NoReturn
 
-from fedtrain.aggregation import engine, importing, prepare
+from fedtrain.aggregation import engine, fetching, importing, prepare
 from fedtrain.aggregation.log import say
 from fedtrain.aggregation.peers import Peers, SingleShard
 from fedtrain.aggregation.verdicts import VerdictsError
@@ -27,6 +27,7 @@ from fedtrain.contract import (
     TASK_ENV,
     AggregateTask,
     Exit,
+    FetchTask,
     ImportTask,
     Message,
     PrepareTask,
@@ -109,6 +110,8 @@ def perform(environment: Mapping[str, str]) -> Message:
     match task:
         case PrepareTask():
             return prepare.prepare(task, root)
+        case FetchTask():
+            return fetching.fetch_model(task, root, environment)
         case ImportTask():
             algorithm = algorithm_of(environment.get(DIGESTS_ENV, ""))
             return importing.import_model(task, root, algorithm)

@@ -16,8 +16,9 @@
     `lfs`          recognises Git LFS pointers.
     `basemodel`    checks that all participants have the same frozen base model for adapters.
     `fingerprint`  describes that model's tensors, whatever dtype they were loaded in.
+    `hubmodel`     downloads a base model from the Hugging Face Hub.
     `pagecache`    advises Linux which bytes of a file to keep in memory.
     `publication`  publishes a folder with all its files by one rename.
 
-All modules of `fedtrain.files` use numpy, blake3 and the standard library only.
+These modules use numpy, blake3 and the standard library only; a download needs huggingface_hub.
 """

@@ -1,0 +1,89 @@
+"""A small server on this machine that stands in for the Hugging Face Hub, or a proxy before it."""
+
+import hashlib
+import json
+import threading
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from urllib.parse import urlsplit
+
+TOKEN = "hf_madeup"
+OLD, NEW = "a" * 40, "b" * 40
+MODEL = {"config.json": b"{}", "model.safetensors": b"weights", "tokenizer.json": b"tokens"}
+OTHERS = {
+    "README.md": b"#",
+    "modeling.py": b"1/0",
+    "pytorch_model.bin": b"",
+    "onnx/config.json": b"",
+}
+INDEX = json.dumps({"weight_map": {"w": "model-1-of-2.safetensors"}}).encode()
+REPOSITORIES = {
+    "org/tiny": {OLD: MODEL | OTHERS, NEW: MODEL | {"model.safetensors": b"newer"}},
+    "org/gated": {OLD: MODEL},
+    "org/pickled": {OLD: {"config.json": b"{}", "pytorch_model.bin": b""}},
+    "org/sharded": {OLD: {"model.safetensors.index.json": INDEX, "model-1-of-2.safetensors": b"w"}},
+    "org/torn": {OLD: {"model.safetensors.index.json": INDEX}},
+}
+
+
+class Mirror(ThreadingHTTPServer):
+    """Serves `repositories` until `stop`. The model `org/gated` needs the token `TOKEN`.
+
+    silent: a route, such as "tree", whose requests get no answer.
+    """
+
+    def __init__(self, host: str = "127.0.0.1") -> None:
+        super().__init__((host, 0), Handler)
+        self.url = f"http://{host}:{self.server_port}"
+        self.repositories = dict(REPOSITORIES)
+        self.silent: str | None = None
+        self.stopped = threading.Event()
+        self.refs = {"main": OLD, "v2": NEW}
+        self.downloads: list[str] = []
+        threading.Thread(target=self.serve_forever, args=(0.01,), daemon=True).start()
+
+    def stop(self) -> None:
+        self.stopped.set()
+        self.shutdown()
+        self.server_close()
+
+
+class Handler(BaseHTTPRequestHandler):
+    server: Mirror
+
+    def do_GET(self) -> None:
+        owner, model, *rest = urlsplit(self.path).path.removeprefix("/api/models")[1:].split("/")
+        name, (route, revision, *path) = f"{owner}/{model}", rest or ("revision", "main")
+        commit = self.server.refs.get(revision, revision)
+        if route == self.server.silent:
+            self.server.stopped.wait(60)
+            return None
+        if name not in self.server.repositories:
+            return self.answer(401, b"", {"X-Error-Code": "RepoNotFound"})
+        if (files := self.server.repositories[name].get(commit)) is None:
+            return self.answer(404, b"", {"X-Error-Code": "RevisionNotFound"})
+        if route == "revision":
+            info = {"id": name, "sha": commit, "siblings": [{"rfilename": f} for f in files]}
+            return self.answer(200, json.dumps(info).encode(), {})
+        tags = {file: hashlib.sha256(body).hexdigest()[:40] for file, body in files.items()}
+        if route == "tree":
+            tree = [
+                {"type": "file", "path": f, "size": len(files[f]), "oid": tags[f]} for f in files
+            ]
+            return self.answer(200, json.dumps(tree).encode(), {})
+        if model == "gated" and self.headers.get("Authorization") != f"Bearer {TOKEN}":
+            return self.answer(401, b"", {"X-Error-Code": "GatedRepo"})
+        file = "/".join(path)
+        if self.command == "GET":
+            self.server.downloads.append(file)
+        return self.answer(200, files[file], {"X-Repo-Commit": commit, "ETag": tags[file]})
+
+    def do_HEAD(self) -> None:
+        self.do_GET()
+
+    def answer(self, status: int, body: bytes, headers: dict[str, str]) -> None:
+        self.send_response(status)
+        for name, value in {**headers, "Content-Length": str(len(body))}.items():
+            self.send_header(name, value)
+        self.end_headers()
+        if self.command == "GET":
+            self.wfile.write(body)
