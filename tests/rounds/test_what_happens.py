@@ -11,7 +11,10 @@ from fedoperator.rounds.observed import Failure
 from fedtrain.contract import Role
 from tests.support.world import World, a_world, sealed
 
-EVERYTHING = {"evaluation": {"by": "north"}, "personalization": {"fineTune": {}}}
+EVERYTHING = {
+    "evaluation": {"by": "Participants", "baselines": ["Alone"]},
+    "personalization": {"fineTune": {}},
+}
 
 
 def at(role: Role) -> World:
