@@ -74,7 +74,7 @@ class ConsentFolder:
             # reads the file.
             with contextlib.suppress(Refused):
                 consentfile.change(self._path(name), status=consent.status)
-        return Answer(consent, refused, lacks)
+        return Answer(consent, refused, lacks, has_copy=consent.spec.give.base_folder is not None)
 
     def ask(self, offer: Offer) -> None:
         name = name_for(offer)

@@ -51,7 +51,7 @@ class ConsentObjects:
             return Answer(consent, [str(unfit)])
         if is_newest and new.status != consent.status:
             self._write(document, new.status)
-        return Answer(new, refused, lacks)
+        return Answer(new, refused, lacks, has_copy=new.spec.give.base is not None)
 
     def ask(self, offer: Offer) -> None:
         """Do nothing: an agent on a cluster has no terminal, so the owner answers with `fedtrain

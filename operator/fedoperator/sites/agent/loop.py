@@ -45,7 +45,6 @@ from fedoperator.sites.agent.requests import Requests
 from fedoperator.sites.agent.steps import SENT, Action, WorkState, next_step
 from fedoperator.sites.agent.terminal import Terminal
 from fedoperator.sites.agent.transfers import Transfers
-from fedoperator.sites.agent.workloads import downloads_base
 from fedoperator.sites.agent.workplace import Answer, Consents, Workplace
 from fedoperator.sites.consent import Consent, name_for
 from fedtrain.contract import Role
@@ -230,9 +229,7 @@ class Agent:
     def _has_base(self, offer: Offer, answer: Answer) -> bool:
         """Whether the work needs no base model from the gateway, or the kept one is unchanged since
         the agent hashed it for this training."""
-        if offer.base is None or answer.consent is None:
-            return True
-        if not downloads_base(offer, answer.consent.spec.give):
+        if offer.base is None or answer.has_copy or offer.task.role is Role.OPEN:
             return True
         stamps = self.verified.get((offer.task.uid, offer.base.digest))
         path = self.folder.root / basemodels.subpath(offer.base.digest)

@@ -14,7 +14,6 @@ from fedoperator.local.machine import Machine
 from fedoperator.objects.remote import Offer
 from fedoperator.rounds.workloads import Workload, without_script
 from fedoperator.sites.agent import basemodels, ledgers
-from fedtrain.contract import Role
 
 CLAIM = "fedtrain-site"
 """Name of the PersistentVolumeClaim with the agent's folder; the Helm chart makes the claim."""
@@ -93,12 +92,6 @@ def pod_workload(offer: Offer, given: Given, namespace: str, security: Security)
         ledger=str(ledgers.participant_path(offer, given)),
     )
     return without_script(found)
-
-
-def downloads_base(offer: Offer, given: Given) -> bool:
-    """Whether the work uses a base model from the gateway, not the site's own copy."""
-    has_copy = given.base is not None or given.base_folder is not None
-    return offer.base is not None and not has_copy and offer.task.role is not Role.OPEN
 
 
 def machine_for(offer: Offer, given: Given, machine: Machine) -> Machine:

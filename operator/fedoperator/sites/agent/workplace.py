@@ -21,12 +21,14 @@ class Answer:
 
     refusals: why the work may not start; empty if it may. lacks: what the site still needs before
     it can start work that the owner allows. The coordinator sees only the first sentence of
-    `refusals` or `lacks`, which quotes no field of spec.give.
+    `refusals` or `lacks`, which quotes no field of spec.give. has_copy: whether the consent names
+    the site's own copy of the base model.
     """
 
     consent: Consent | None = None
     refusals: Sequence[str] = ()
     lacks: Sequence[str] = ()
+    has_copy: bool = False
 
     @property
     def is_final(self) -> bool:
