@@ -78,12 +78,6 @@ Revision = Annotated[
     ),
 ]
 
-HUB_NOT_AT_SITES = (
-    "spec.model.base.hub: a fetched model is not sent to sites; give claimName instead of hub and "
-    "its folder with --claim, and let each site name its copy in its consent (give.baseFolder, or "
-    "give.base on a cluster)"
-)
-
 
 class BaseModel(Model):
     """The pretrained model that scripts load from fedtrain.base_model(), with its tokenizer. Give
