@@ -328,9 +328,9 @@ def test_a_round_beyond_the_schedule_is_refused(north: Participant) -> None:
 
 
 @BOTH
-def test_a_round_with_a_privacy_budget_is_refused(north: Participant, mode: Any) -> None:
+def test_a_privacy_budget_needs_the_patients(north: Participant, mode: Any) -> None:
     (task,) = north.tasks(1, budget={"epsilon": 3, "delta": 1e-5, "rounds": 4})
-    with pytest.raises(ContractError, match=r"write a loop with rnd\.private"):
+    with pytest.raises(ContractError, match="patients=None"):
         north.perform(mode, north.trainer(), task)
 
 

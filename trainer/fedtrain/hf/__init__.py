@@ -11,7 +11,8 @@ data and the count of steps over the whole training. With `train_across_rounds`,
 the next `every` steps of one schedule over `max_steps`; round n begins after step (n-1)·every.
 `train_each_round` and `train_across_rounds` give the same result in one process for all rounds as
 in a new process for each round. `spec.optimizerState` decides whether the optimizer's state is
-kept, as for any script that passes its optimizer to `rounds`.
+kept, as for any script that passes its optimizer to `rounds`. With a privacy budget, both need
+`patients=`, and train with DP-SGD (`fedtrain.hf.private`).
 """
 
 from fedtrain.hf.trainer import measured, train_across_rounds, train_each_round

@@ -1,10 +1,9 @@
 """Drives a `Trainer` through the rounds of a federation; see `fedtrain.hf`."""
 
-import warnings
 from collections.abc import Callable, Iterator, Mapping
+from types import EllipsisType
 from typing import Any
 
-from torch.optim.lr_scheduler import LambdaLR
 from transformers import (
     PreTrainedTokenizerBase,
     ProcessorMixin,
@@ -17,11 +16,18 @@ from transformers import (
 )
 from transformers.trainer_utils import align_special_tokens, has_length
 
+from fedtrain.contract import ParticipantTask
 from fedtrain.errors import ContractError, DataError
+from fedtrain.hf.private import Patients, train_round
+from fedtrain.hf.privatelog import find_private_task, redirect_log
+from fedtrain.hf.privaterules import check_trainer
+from fedtrain.hf.schedule import seek
 from fedtrain.hf.texts import collect_texts
 from fedtrain.participant.loop import rounds
 from fedtrain.participant.round import Round
 from fedtrain.participant.session import Evaluate
+from fedtrain.ranks.collective import rank_of_this_process
+from fedtrain.supervisor import outcome
 
 _TOO_SHORT = (
     "TrainingArguments(max_steps={}) is too small: the schedule needs {} steps for each round of "
@@ -33,7 +39,11 @@ BeforeRound = Callable[[Round], None]
 
 
 def train_each_round(
-    trainer: Trainer, *, evaluate: Evaluate | None = None, before_round: BeforeRound | None = None
+    trainer: Trainer,
+    *,
+    evaluate: Evaluate | None = None,
+    before_round: BeforeRound | None = None,
+    patients: Patients | EllipsisType = ...,
 ) -> None:
     """Call `trainer.train()` once in each round and submit the result.
 
@@ -44,13 +54,20 @@ def train_each_round(
     the number of tokens that the participant trained on. before_round: a function that gets each
     round before it is trained, so that it can adjust the trainer to `rnd.number` and
     `rnd.parameters`. Raises ContractError if fedtrain does not support the trainer's settings.
+
+    With a privacy budget, DP-SGD takes the place of `train()`, and `patients` is required: the
+    column of the `train_dataset` with each record's patient, a function from that dataset to these
+    ids, or None to state that every record is another person's. Without a budget it has no effect.
     """
+    if (task := find_private_task()) is not None:
+        _train_privately(trainer, task, patients, evaluate, before_round, every=None)
+        return
     given = trainer.lr_scheduler
     for rnd in _rounds(trainer, evaluate):
         _unwrap_model(trainer)
         _begin(trainer, rnd, before_round)
         if given is not None:  # train() makes a new scheduler unless the user passed one
-            _seek(given, 0)
+            seek(given, 0)
         # Give train() the bare model, so that it makes a new DDP in each round.
         trainer.model_wrapped = trainer.model  # type: ignore[assignment]
         steps = _Steps(rnd)
@@ -72,19 +89,23 @@ def train_across_rounds(
     every: int,
     evaluate: Evaluate | None = None,
     before_round: BeforeRound | None = None,
+    patients: Patients | EllipsisType = ...,
 ) -> None:
     """Call `trainer.train()` once, and exchange the model after every `every` optimizer steps.
 
     `max_steps` in the trainer's arguments is the number of steps of the learning rate schedule over
     all rounds. If a callback stops the training, only the current round ends early. The trainer's
-    log counts rounds as epochs. `evaluate`, `before_round` and the participant's weight are the
-    same as in `train_each_round`. Raises ContractError if fedtrain does not support the trainer, if
-    the schedule is too short, or if the learning rate depends on more than the step.
+    log counts rounds as epochs. `evaluate`, `before_round`, `patients` and the participant's weight
+    are the same as in `train_each_round`. Raises ContractError if fedtrain does not support the
+    trainer, if the schedule is too short, or if the learning rate depends on more than the step.
     """
     if every < 1:
         raise ContractError("BadSchedule", f"every={every} is not a number of steps; use 1 or more")
     if trainer.args.max_steps < every:
         raise ContractError("ScheduleTooShort", _TOO_SHORT.format(trainer.args.max_steps, every))
+    if (task := find_private_task()) is not None:
+        _train_privately(trainer, task, patients, evaluate, before_round, every=every)
+        return
     yielded = _rounds(trainer, evaluate)
     first = next(yielded, None)
     if first is None:  # this process has no round to train
@@ -99,6 +120,45 @@ def train_across_rounds(
     finally:
         trainer.get_train_dataloader = own  # type: ignore[method-assign]
         trainer.remove_callback(exchange)
+
+
+def _train_privately(
+    trainer: Trainer,
+    task: ParticipantTask,
+    patients: Patients | EllipsisType,
+    evaluate: Evaluate | None,
+    before_round: BeforeRound | None,
+    *,
+    every: int | None,
+) -> None:
+    """Do this process's tasks within their privacy budget; see `fedtrain.hf.private`."""
+    try:
+        if not (patients is None or isinstance(patients, str) or callable(patients)):
+            raise ContractError(
+                "BadPatients",
+                "a privacy budget protects patients; give fedtrain.hf the column with their ids, "
+                "as in patients='patient_id', or patients=None if every record is another person's",
+            )
+        redirect_log(trainer, task)
+        check_trainer(trainer)
+    except ContractError as error:
+        # `rounds` reports errors with their reason, but it has not begun yet.
+        outcome.of_exception(error, rank_of_this_process()).leave()
+        raise
+    for rnd in _rounds(trainer, evaluate):
+        if every is not None:
+            _check_schedule(rnd, every, trainer.args.max_steps)
+        _begin(trainer, rnd, before_round)
+        train_round(trainer, rnd, patients, every)
+
+
+def _check_schedule(rnd: Round, every: int, max_steps: int) -> None:
+    if rnd.number * every > max_steps:
+        raise ContractError(
+            "ScheduleTooShort",
+            f"round {rnd.number} ends at step {rnd.number * every}; "
+            + _TOO_SHORT.format(max_steps, every),
+        )
 
 
 class _Steps(TrainerCallback):
@@ -177,19 +237,14 @@ class _Exchange(_Steps):
     def _enter(self, state: TrainerState) -> None:
         """Set the trainer to the round's first step, also in a process without earlier rounds."""
         trainer, begin = self._trainer, (self._round.number - 1) * self._every
-        if begin + self._every > state.max_steps:
-            raise ContractError(
-                "ScheduleTooShort",
-                f"round {self._round.number} ends at step {begin + self._every}; "
-                + _TOO_SHORT.format(state.max_steps, self._every),
-            )
+        _check_schedule(self._round, self._every, state.max_steps)
         _begin(trainer, self._round, self._before_round)
         # train() stored these counters before a callback could set the round's first step, so
         # correct them.
         trainer._initial_global_step += begin - state.global_step
         trainer._globalstep_last_logged += begin - state.global_step
         state.global_step = begin
-        _seek(trainer.lr_scheduler, begin)
+        seek(trainer.lr_scheduler, begin)
         self._losses = _Losses(begin)
         self._tokens = state.num_input_tokens_seen
 
@@ -326,13 +381,7 @@ def _unwrap_model(trainer: Trainer) -> None:
 
 
 def _begin(trainer: Trainer, rnd: Round, before_round: BeforeRound | None) -> None:
-    """Set the trainer's seeds and token counter for this round, as in a new process.
-
-    Raises ContractError if the round has a privacy budget.
-    """
-    if rnd._private is not None:
-        sentence = "a privacy budget does not work with the Trainer of Transformers"
-        raise ContractError("BudgetUnsupported", f"{sentence}; write a loop with rnd.private")
+    """Set the trainer's seeds and token counter for this round, as in a new process."""
     # All ranks use the same seed, because the Trainer's samplers must draw the same order on each
     # rank.
     set_seed(rnd.seed)
@@ -352,17 +401,3 @@ def _samples(trainer: Trainer, rnd: Round, steps: int, tokens: int) -> int:
     if has_length(trainer.train_dataset):
         return len(trainer.train_dataset)
     return steps * trainer.get_total_train_batch_size(trainer.args)
-
-
-def _seek(scheduler: Any, step: int) -> None:
-    """Set a learning rate schedule to its state after `step` steps, forwards or backwards."""
-    if not isinstance(scheduler, LambdaLR):
-        raise ContractError(
-            "BadSchedule",
-            f"{type(scheduler).__name__} does not work in a federation: the learning rate must "
-            "depend on the step alone; use another lr_scheduler_type, or a LambdaLR",
-        )
-    scheduler.last_epoch = step - 1
-    with warnings.catch_warnings():  # torch warns if the optimizer has not made a step yet
-        warnings.simplefilter("ignore", UserWarning)
-        scheduler.step()  # the scheduler sets the learning rates, which a reset may have changed
