@@ -1,7 +1,8 @@
 """Stores tokens in flat files, which are mapped into memory.
 
 For each split, `NAME.ids` has the tokens of all records (int32), `NAME.learned` a byte for each
-token, and `NAME.ends` the position at which each record ends (int64).
+token, and `NAME.ends` the position at which each record ends (int64). If the recipe names a column
+of patients, `NAME.patients` has a hash of each record's patient (int64).
 """
 
 import contextlib
@@ -18,7 +19,10 @@ from numpy.typing import NDArray
 from fedtrain.recipes.data.tokens import Tokens
 
 IGNORED = -100  # the label for which PyTorch's cross entropy computes no loss
-PARTS = (".ids", ".learned", ".ends")
+PARTS = (".ids", ".learned", ".ends", ".patients")
+
+Append = Callable[[Tokens, bytes], None]
+"""Takes a record's tokens, and the hash of its patient or no bytes."""
 
 
 class TokenDataset:
@@ -29,6 +33,11 @@ class TokenDataset:
         self._ids = _map(stem.with_suffix(".ids"), np.int32)
         self._learned = _map(stem.with_suffix(".learned"), np.bool_)
         self._ends = _map(stem.with_suffix(".ends"), np.int64)
+        self._patients = _map(stem.with_suffix(".patients"), np.int64)
+
+    def list_patients(self) -> NDArray[np.int64]:
+        """A number for each record's patient; without a column of patients, all numbers differ."""
+        return self._patients if len(self._patients) else np.arange(len(self))
 
     def __len__(self) -> int:
         return len(self._ends)
@@ -50,16 +59,17 @@ def _map(path: Path, dtype: type[np.generic]) -> NDArray[Any]:
 
 
 @contextlib.contextmanager
-def write_tokens(stem: Path) -> Iterator[Callable[[Tokens], None]]:
+def write_tokens(stem: Path) -> Iterator[Append]:
     """Yield a function that appends a record to the files of `TokenDataset(stem)`."""
     with contextlib.ExitStack() as stack:
         files = [stack.enter_context(stem.with_suffix(part).open("wb")) for part in PARTS]
-        ids, learned, ends = files
+        ids, learned, ends, patients = files
 
-        def append(tokens: Tokens) -> None:
+        def append(tokens: Tokens, patient: bytes) -> None:
             ids.write(tokens.ids.tobytes())
             learned.write(tokens.learned.tobytes())
             ends.write(np.int64(learned.tell()).tobytes())
+            patients.write(patient)
 
         yield append
         for file in files:

@@ -36,9 +36,10 @@ class Counts:
         self.skipped[kind] += 1
         self.first.setdefault(kind, f"{place}: {problem}")
 
-    def check(self) -> None:
+    def check(self, *, skip_all_unusable: bool = False) -> None:
         """Raise a `DataError` if there are no records, or more than a few are unusable."""
-        if self.skipped.total() > count_tolerated(self.read):
+        is_limited = not skip_all_unusable or not self.used
+        if is_limited and self.skipped.total() > count_tolerated(self.read):
             raise DataError(
                 "UnusableRecords",
                 f"{self.source}: {self.skipped.total()} of {self.read} records are unusable: "

@@ -10,9 +10,18 @@ from fedtrain.recipes.data.shapes import Example
 def is_held_out(example: Example, patient: str | None, share: float) -> bool:
     """Tell whether the hash of the patient, or else of the example, falls into `share`."""
     if patient is not None:
-        key = patient.strip().casefold()
+        digest = hash_patient(patient)
     elif isinstance(example, str):
-        key = example
+        digest = _hash(example)
     else:
-        key = json.dumps([turn.content for turn in example if turn.role != "system"])
-    return int.from_bytes(blake3(key.encode()).digest(8)) < share * 2**64
+        digest = _hash(json.dumps([turn.content for turn in example if turn.role != "system"]))
+    return int.from_bytes(digest) < share * 2**64
+
+
+def hash_patient(patient: str) -> bytes:
+    """Return eight bytes for a patient's id, whatever its case and the spaces around it."""
+    return _hash(patient.strip().casefold())
+
+
+def _hash(text: str) -> bytes:
+    return blake3(text.encode()).digest(8)

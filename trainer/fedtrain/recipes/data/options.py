@@ -13,7 +13,8 @@ class DataOptions:
     """The values of `spec.recipe` that decide what the tokens are.
 
     Args:
-        files: Glob patterns of the training files, relative to the data folder.
+        files: Glob patterns of the training files, relative to the data folder; none to read
+            only the test files.
         test_files: Patterns of the test files, which are never trained on.
         hold_out: The share of patients, or else of records, that is set aside for testing.
         columns: The name of the column for some of `ROLES`.
