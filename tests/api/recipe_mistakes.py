@@ -5,6 +5,11 @@ from typing import Any
 from tests.api.mistakes import Mistake, participants
 
 DATA = {"data": {"claimName": "records"}}
+NO_PATIENTS = (
+    "spec.recipe.data: privacy.budget protects patients; name the column with their ids in "
+    "columns.patient, also in a participant's own columns, or set oneRecordPerPatient if no person "
+    "has two records"
+)
 BY_TOKENS = {"weight": {"by": "Tokens"}}
 BY_PATIENT = {"files": ["train.*"], "columns": {"patient": "id"}}
 BUDGET = participants(*(DATA | {"scratch": {"claimName": name}} for name in "ns")) | {
@@ -94,7 +99,6 @@ OF_RECIPES = (
             "each patient; remove it",
             "spec.recipe.fsdp: does not work with spec.privacy.budget, which clips whole "
             "gradients; remove it",
-            "spec.privacy.budget: does not work with a recipe yet; write a script with rnd.private",
         ),
     ),
     Mistake(
@@ -103,7 +107,6 @@ OF_RECIPES = (
         (
             "spec.recipe.duration: does not work with spec.privacy.budget, which needs a fixed "
             "number of steps; remove it",
-            "spec.privacy.budget: does not work with a recipe yet; write a script with rnd.private",
         ),
     ),
     Mistake(
@@ -123,11 +126,19 @@ OF_RECIPES = (
         ),
     ),
     Mistake(
-        "a recipe with a privacy budget",
-        with_recipe()
-        | participants(*(DATA | {"scratch": {"claimName": name}} for name in "ns"))
-        | {"privacy": {"budget": {"epsilon": 3, "delta": 1e-5}}},
-        ("spec.privacy.budget: does not work with a recipe yet; write a script with rnd.private",),
+        "a recipe with a privacy budget and no patients",
+        with_recipe(data={"files": ["a"], "oneRecordPerPatient": False}) | BUDGET,
+        (NO_PATIENTS,),
+    ),
+    Mistake(
+        "a privacy budget and a participant whose own columns lack the patient",
+        with_recipe(data={"files": ["a"], "columns": {"patient": "id"}})
+        | BUDGET
+        | participants(
+            DATA | {"scratch": {"claimName": "n"}},
+            DATA | {"scratch": {"claimName": "s"}, "recipe": {"columns": {"text": "note"}}},
+        ),
+        (NO_PATIENTS,),
     ),
     Mistake(
         "a recipe with parameters",

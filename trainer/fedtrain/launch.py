@@ -50,6 +50,13 @@ from fedtrain.supervisor.process import ProcessGroup
 
 LINGER_SECONDS = 15.0
 RESOLVE_SECONDS = 60.0
+_QUIET_LIBRARIES = {
+    "HF_DATASETS_DISABLE_PROGRESS_BARS": "1",
+    "TRANSFORMERS_VERBOSITY": "error",
+    "ACCELERATE_LOG_LEVEL": "ERROR",
+}
+"""Defaults for a task with a privacy budget. While a script prepares its data, the progress bars of
+Hugging Face's libraries count the records, and their warnings quote lengths and text."""
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -81,6 +88,8 @@ def _run(command: list[str], task: ParticipantTask, folder: Path) -> Verdict:
     nodes, node = int(os.environ.get("PET_NNODES", "1")), int(os.environ.get("PET_NODE_RANK", "0"))
     environment = dict(os.environ)
     prepare_environment(environment, nodes)
+    if task.budget is not None:
+        environment = _QUIET_LIBRARIES | environment
     command = without_agent(command, environment)
     with hide_other_files(environment), ProcessGroup(environment) as process:
         master = environment.get("PET_MASTER_ADDR", "")

@@ -53,7 +53,8 @@ class Columns(Model):
     """Column with plain text, all of which the model learns."""
 
     patient: Text | None = None
-    """Column with the patient's id, so that holdOut never splits the records of a patient."""
+    """Column with the patient's id. A privacy budget protects all records of a patient together,
+    and holdOut never splits them."""
 
 
 class RecipeData(Model):
@@ -78,6 +79,9 @@ class RecipeData(Model):
     the files grow."""
 
     columns: Columns | None = None
+    one_record_per_patient: bool | None = None
+    """States that every record is another person's, so that privacy.budget needs no
+    columns.patient. A person with several records is then protected less than epsilon says."""
 
 
 class OwnRecipe(Model):
@@ -195,6 +199,8 @@ class Recipe(Model):
             ("micro-batch-size", own.micro_batch_size or self.micro_batch_size),
         ]
         arguments = [f"--{name}={value}" for name, value in options if value is not None]
+        if self.data.one_record_per_patient:
+            arguments.append("--one-record-per-patient")
         return [*arguments, "--lora"] if lora else arguments
 
     def build_parameters(self, rounds: int, *, lora: bool) -> dict[str, Any]:
@@ -233,6 +239,12 @@ def _without_budget(name: str, is_set: str, reason: str) -> Rule:
 
 def _names_no_script(trainer: str) -> str:
     return f"(!has({trainer}) || !(has({trainer}.command) || has({trainer}.args)))"
+
+
+def _knows_patients(spec: Any) -> bool:
+    data = spec.recipe.data
+    columns = ((p.recipe and p.recipe.columns) or data.columns for p in spec.participants)
+    return bool(data.one_record_per_patient or all(own and own.patient for own in columns))
 
 
 _EVALUATOR = "self.evaluation.evaluator"
@@ -306,10 +318,15 @@ SPEC = (
     _without_budget("packing", "self.recipe.packing", "needs a pass for each patient"),
     _without_budget("fsdp", "self.recipe.fsdp", "clips whole gradients"),
     _with_recipe(
-        "privacy.budget",
-        "!has(self.privacy) || !has(self.privacy.budget)",
-        lambda spec: spec.budget is None,
-        "does not work with a recipe yet; write a script with rnd.private",
+        "recipe.data",
+        "!has(self.privacy) || !has(self.privacy.budget) || "
+        "(has(self.recipe.data.oneRecordPerPatient) && self.recipe.data.oneRecordPerPatient) || "
+        "self.participants.all(p, has(p.recipe) && has(p.recipe.columns) ? "
+        "has(p.recipe.columns.patient) : "
+        "has(self.recipe.data.columns) && has(self.recipe.data.columns.patient))",
+        lambda spec: spec.budget is None or _knows_patients(spec),
+        "privacy.budget protects patients; name the column with their ids in columns.patient, also "
+        "in a participant's own columns, or set oneRecordPerPatient if no person has two records",
     ),
     _with_recipe(
         "personalization",

@@ -10,7 +10,7 @@ import argparse
 import functools
 import os
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -24,6 +24,7 @@ from fedtrain.errors import ContractError, FedtrainError
 from fedtrain.ranks.collective import rank_of_this_process
 from fedtrain.recipes.data import DataOptions, TokenDataset, prepare
 from fedtrain.recipes.sft.model import has_fast_bf16, limit_length, load_model
+from fedtrain.recipes.sft.private import PrivateRecipeTrainer, prepare_privately
 from fedtrain.recipes.sft.settings import parse_arguments, read_tuning
 from fedtrain.recipes.sft.trainer import RecipeTrainer
 from fedtrain.supervisor import outcome
@@ -48,7 +49,12 @@ def train(args: argparse.Namespace, temporary: Path) -> None:
     bf16 = has_fast_bf16()
     rank = fedtrain.adapter_rank(8) if args.lora else None
     model, tokenizer = load_model(fedtrain.base_model(), tuning, rank=rank, bf16=bf16)
-    trainer = RecipeTrainer(
+    read: Callable[..., tuple[TokenDataset, TokenDataset | None]] = prepare
+    kind = RecipeTrainer
+    if task is not None and task.budget is not None:
+        read = functools.partial(prepare_privately, task, args.one_record_per_patient)
+        kind = PrivateRecipeTrainer
+    trainer = kind(
         model,
         tokenizer,
         temporary,
@@ -60,9 +66,9 @@ def train(args: argparse.Namespace, temporary: Path) -> None:
 
     # The records are read on first use, because the task that makes the initial model has none.
     @functools.cache
-    def read_records() -> tuple[TokenDataset, TokenDataset | None]:
+    def read_records(*, training: bool) -> tuple[TokenDataset, TokenDataset | None]:
         options = DataOptions(
-            files=tuple(args.files),
+            files=tuple(args.files) if training else (),
             test_files=tuple(args.test_files),
             hold_out=args.hold_out,
             columns=dict(args.column),
@@ -70,14 +76,17 @@ def train(args: argparse.Namespace, temporary: Path) -> None:
             max_length=limit_length(model, tuning.max_length),
         )
         cache = Path(os.environ.get(SCRATCH_ENV) or temporary) / "tokens"
-        return prepare(fedtrain.data_dir(), options, tokenizer, cache)
+        return read(fedtrain.data_dir(), options, tokenizer, cache)
 
     def plan_round(rnd: fedtrain.Round) -> None:
         # A resident pod outlives a change of spec.rounds, so each round brings its own values.
-        trainer.plan_round(rnd, read_records()[0], read_tuning(rnd.parameters, lora=args.lora))
+        trainer.plan_round(
+            rnd, read_records(training=True)[0], read_tuning(rnd.parameters, lora=args.lora)
+        )
 
     def evaluate(_: Any) -> dict[str, float]:
-        tests = read_records()[1]
+        # An evaluator has test files only.
+        tests = read_records(training=not args.test_files)[1]
         if tests is None:
             sentence = "an evaluation needs records; set recipe.data.testFiles or holdOut"
             raise ContractError("NoEvaluate", sentence)
@@ -85,7 +94,12 @@ def train(args: argparse.Namespace, temporary: Path) -> None:
 
     # Outside a federation, `rounds` evaluates whenever it can.
     evaluates = task is not None or args.test_files or args.hold_out
-    hf.train_each_round(trainer, evaluate=evaluate if evaluates else None, before_round=plan_round)
+    hf.train_each_round(
+        trainer,
+        evaluate=evaluate if evaluates else None,
+        before_round=plan_round,
+        patients=TokenDataset.list_patients,
+    )
 
 
 def read_task() -> ParticipantTask | None:

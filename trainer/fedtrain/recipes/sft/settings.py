@@ -31,6 +31,7 @@ def parse_arguments(words: Sequence[str] | None = None) -> argparse.Namespace:
         metavar="ROLE=NAME",
         help="the column that has a role, such as prompt=diagnosis",
     )
+    add("--one-record-per-patient", action="store_true", help="no person has two records")
     add("--system-prompt", metavar="TEXT", help="the system message of every conversation")
     add("--micro-batch-size", type=_parse_size, metavar="N", help="records in one forward pass")
     add("--lora", action="store_true", help="train a LoRA adapter instead of all weights")
