@@ -85,7 +85,12 @@ def _load_base(adapter: Path, config: Any) -> tuple[Any, set[str]]:
         raise ValueError(f"{name} is quantized; name the unquantized model with --base")
     if (adapter / BASE_CONFIG_FILE).exists():
         trained = json.loads((adapter / BASE_CONFIG_FILE).read_text(encoding="utf-8"))
-        trained.pop("quantization_config", None)
+        if trained.pop("quantization_config", None) is not None:
+            print(
+                "the adapter was trained on quantized weights and is merged into the unquantized "
+                "ones, so the result's metrics differ from those of the training",
+                file=sys.stderr,
+            )
         trained.pop("use_cache", None)  # Training turns it off, which makes generating slow.
         settings = transformers.CONFIG_MAPPING[trained["model_type"]].from_dict(trained)
     kind = getattr(transformers, (settings.architectures or [""])[0], None)

@@ -49,7 +49,8 @@ def _capture(save: Callable[[str], object]) -> dict[str, str]:
 
 def _copy_config(model: Any) -> Any:
     config = copy.deepcopy(model.config)
-    config.architectures = [type(model).__name__]
+    # fully_shard gives the model a subclass whose name has this prefix.
+    config.architectures = [type(model).__name__.removeprefix("FSDP")]
     return config
 
 
