@@ -1,0 +1,99 @@
+"""Runs the recipe with `fedtrain run`, and opens what `fedtrain export` makes of it."""
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+import torch
+import transformers
+import yaml
+
+from fedtrain.recipes.data import DataOptions, prepare
+from fedtrain.recipes.sft.batches import pad_records
+from fedtrain.recipes.sft.model import has_fast_bf16
+from tests.nightly import nightly
+from tests.recipes.test_sft import a_model, a_tokenizer
+
+pytestmark = [nightly, pytest.mark.processes]
+
+ROUNDING = 2e-2 if has_fast_bf16() else 1e-4
+
+
+def fedtrain(*words: object) -> str:
+    command = [sys.executable, "-m", "fedoperator.cli", *map(str, words)]
+    ended = subprocess.run(command, capture_output=True, text=True, timeout=600)
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+    return ended.stderr
+
+
+def run_recipe(folder: Path, recipe: dict[str, Any], **fields: Any) -> float:
+    """Train for two rounds into `folder`/out, and return the reported loss."""
+    a_model(tie_word_embeddings=True).save_pretrained(folder / "base")
+    a_tokenizer().save_pretrained(folder / "base")
+    (folder / "data").mkdir()
+    rows = [{"prompt": f"w{5 + n} " * (1 + n % 4), "completion": "w21 w22"} for n in range(5)]
+    (folder / "data" / "all.jsonl").write_text("".join(json.dumps(row) + "\n" for row in rows))
+    (folder / "data" / "test.jsonl").write_text("".join(json.dumps(row) + "\n" for row in rows[:3]))
+    data = {"files": ["all.jsonl"], "testFiles": ["test.jsonl"]}
+    spec = {
+        "rounds": 2,
+        "pods": "Resident",
+        "model": {"base": {"claimName": "base"}},
+        "recipe": {"name": "SFT", "data": data, "steps": 2, "learningRate": 0.01} | recipe,
+        "evaluation": {"by": "Participants"},
+        "participants": [{"name": "north", "data": {"claimName": "data"}}],
+    }
+    kind = {"apiVersion": "fedtrain.dev/v1alpha1", "kind": "FederatedTraining"}
+    document = kind | {"metadata": {"name": "tiny"}, "spec": spec | fields}
+    (folder / "federation.yaml").write_text(yaml.safe_dump(document))
+    claims = [f"--claim={name}={folder / name}" for name in ("base", "data")]
+    fedtrain("run", folder / "federation.yaml", "--out", folder / "out", *claims)
+    return float(yaml.safe_load((folder / "out" / "status.yaml").read_text())["metrics"]["loss"])
+
+
+def measure_loss(model: Any, folder: Path) -> float:
+    options = DataOptions(files=("test.jsonl",))
+    records, _ = prepare(folder / "data", options, a_tokenizer(), folder / "cache")
+    with torch.no_grad():
+        return float(model(**pad_records(records[n] for n in range(len(records)))).loss)
+
+
+def test_all_weights_in_two_processes_give_the_same_model_with_ddp_and_fsdp(tmp_path: Path) -> None:
+    losses = []
+    for fsdp in (False, True):
+        folder = tmp_path / str(fsdp)
+        # The ranks have different numbers of micro-batches, in training and in evaluation.
+        recipe = {"batchSize": 5, "microBatchSize": 1, "fsdp": fsdp}
+        losses.append(run_recipe(folder, recipe, trainer={"processesPerNode": 2}))
+        fedtrain("export", folder / "out", folder / "model")
+        model = transformers.AutoModelForCausalLM.from_pretrained(folder / "model")
+        assert model.config.architectures == ["LlamaForCausalLM"]
+        assert measure_loss(model, folder) == pytest.approx(losses[-1], rel=ROUNDING)
+    assert losses[1] == pytest.approx(losses[0], rel=ROUNDING)
+    assert losses[0] < 0.8 * measure_loss(a_model(tie_word_embeddings=True), folder)
+
+
+@pytest.mark.filterwarnings("ignore")  # bitsandbytes warns about its CPU kernels
+def test_an_adapter_for_4_bit_weights_has_the_reported_loss_on_them(tmp_path: Path) -> None:
+    import peft
+
+    loss = run_recipe(tmp_path, {"quantization": "NF4"}, adapters={"rank": 4})
+    fedtrain("export", tmp_path / "out", tmp_path / "adapter")
+    config = transformers.BitsAndBytesConfig(
+        load_in_4bit=True, bnb_4bit_quant_type="nf4", bnb_4bit_use_double_quant=True
+    )
+    load = transformers.AutoModelForCausalLM.from_pretrained
+    base = load(tmp_path / "base", quantization_config=config, device_map="cpu")
+    model = peft.PeftModel.from_pretrained(base, tmp_path / "adapter").train()
+    assert measure_loss(model, tmp_path) == pytest.approx(loss, rel=ROUNDING)
+
+    said = fedtrain(
+        "export", tmp_path / "out", tmp_path / "merged", "--merge", "--base", tmp_path / "base"
+    )
+    assert "trained on quantized weights" in said
+    exact = peft.PeftModel.from_pretrained(load(tmp_path / "base"), tmp_path / "adapter")
+    merged = measure_loss(load(tmp_path / "merged"), tmp_path)
+    assert merged == pytest.approx(measure_loss(exact, tmp_path), rel=1e-4)
