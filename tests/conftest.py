@@ -101,10 +101,11 @@ class Kubectl:
 @pytest.fixture(scope="session")
 def api_server() -> Iterator[pathlib.Path]:
     """Start an empty API server. Yields the admin's kubeconfig."""
-    from devcluster import apiserver, settings
+    from devcluster import apiserver, binaries, shell
 
     # Older API servers have no PodGroups, and refuse to start with the flags for PodGroups.
-    flags = () if settings.settings().kubernetes else apiserver.POD_GROUPS
+    options = shell.run(binaries.built("kube-apiserver"), "--help")
+    flags = apiserver.POD_GROUPS if "GenericWorkload" in options else ()
     with apiserver.api_server(*flags) as kubeconfig:
         yield kubeconfig
 
