@@ -99,12 +99,53 @@ spec:
                     additionalProperties:
                       maxLength: 8192
                       type: string
+                  base:
+                    description: 'The training''s base model, if it names one with spec.model.base.hub.
+                      Default: the consent covers no such training, and the site downloads no base
+                      model.'
+                    properties:
+                      hub:
+                        description: Name of the model on the Hugging Face Hub, as the coordinator
+                          states it.
+                        example: HuggingFaceTB/SmolLM2-135M-Instruct
+                        maxLength: 193
+                        pattern: ^([A-Za-z0-9_][-A-Za-z0-9_.]*/)?[A-Za-z0-9_][-A-Za-z0-9_.]*$
+                        title: name of a model
+                        type: string
+                      commit:
+                        description: Commit of the model, as the coordinator states it.
+                        example: main
+                        maxLength: 253
+                        pattern: ^[A-Za-z0-9_][-A-Za-z0-9_.+]*(/[A-Za-z0-9_][-A-Za-z0-9_.+]*)*$
+                        title: branch, tag or commit
+                        type: string
+                      digest:
+                        description: Digest of the model's files, which the site checks.
+                        example: sha256:<64 hex digits>
+                        maxLength: 71
+                        pattern: ^sha256:[0-9a-f]{64}$
+                        title: digest
+                        type: string
+                      size:
+                        description: Bytes that the model's files may take on the site's disk.
+                        maximum: 17592186044416
+                        minimum: 0
+                        type: integer
+                    required:
+                    - hub
+                    - commit
+                    - digest
+                    - size
+                    type: object
                   roles:
                     description: 'Tasks that the site may do. Init: the site makes the untrained initial
                       model. Train: the site trains the global model with its data. Evaluate: the
                       site measures the global model with its data. Personalize: the site trains and
                       measures a model that never leaves the site. Open: the site, as a key holder,
-                      opens the sum of a round''s sealed updates.'
+                      opens the sum of a round''s sealed updates. Alone: the site repeats all rounds
+                      on its own data only, as a baseline, and sends just the metrics. Neither Train
+                      nor Personalize covers Alone, so a consent that was given without it needs a
+                      new answer.'
                     items:
                       enum:
                       - Init
@@ -112,8 +153,9 @@ spec:
                       - Evaluate
                       - Personalize
                       - Open
+                      - Alone
                       type: string
-                    maxItems: 5
+                    maxItems: 6
                     minItems: 1
                     type: array
                     x-kubernetes-list-type: atomic
@@ -315,7 +357,8 @@ spec:
                       limit` sets. Default: the ledger named default, which all participants at the
                       site share.'
                   base:
-                    description: PersistentVolumeClaim with the base model, if the training has one.
+                    description: PersistentVolumeClaim with the site's own copy of the base model.
+                      A training that has a base model needs it, unless the model is in `allow.base`.
                     properties:
                       claimName:
                         description: Name of the PersistentVolumeClaim with the base model, in the
@@ -473,8 +516,8 @@ spec:
                     maxLength: 1024
                     minLength: 1
                     type: string
-                    description: 'At a site without Kubernetes: folder with the base model, if the
-                      training has one.'
+                    description: 'At a site without Kubernetes: folder with the site''s own copy of
+                      the base model, in place of `base`.'
                 type: object
                 x-kubernetes-validations:
                 - fieldPath: .env
@@ -552,12 +595,53 @@ spec:
                     additionalProperties:
                       maxLength: 8192
                       type: string
+                  base:
+                    description: 'The training''s base model, if it names one with spec.model.base.hub.
+                      Default: the consent covers no such training, and the site downloads no base
+                      model.'
+                    properties:
+                      hub:
+                        description: Name of the model on the Hugging Face Hub, as the coordinator
+                          states it.
+                        example: HuggingFaceTB/SmolLM2-135M-Instruct
+                        maxLength: 193
+                        pattern: ^([A-Za-z0-9_][-A-Za-z0-9_.]*/)?[A-Za-z0-9_][-A-Za-z0-9_.]*$
+                        title: name of a model
+                        type: string
+                      commit:
+                        description: Commit of the model, as the coordinator states it.
+                        example: main
+                        maxLength: 253
+                        pattern: ^[A-Za-z0-9_][-A-Za-z0-9_.+]*(/[A-Za-z0-9_][-A-Za-z0-9_.+]*)*$
+                        title: branch, tag or commit
+                        type: string
+                      digest:
+                        description: Digest of the model's files, which the site checks.
+                        example: sha256:<64 hex digits>
+                        maxLength: 71
+                        pattern: ^sha256:[0-9a-f]{64}$
+                        title: digest
+                        type: string
+                      size:
+                        description: Bytes that the model's files may take on the site's disk.
+                        maximum: 17592186044416
+                        minimum: 0
+                        type: integer
+                    required:
+                    - hub
+                    - commit
+                    - digest
+                    - size
+                    type: object
                   roles:
                     description: 'Tasks that the site may do. Init: the site makes the untrained initial
                       model. Train: the site trains the global model with its data. Evaluate: the
                       site measures the global model with its data. Personalize: the site trains and
                       measures a model that never leaves the site. Open: the site, as a key holder,
-                      opens the sum of a round''s sealed updates.'
+                      opens the sum of a round''s sealed updates. Alone: the site repeats all rounds
+                      on its own data only, as a baseline, and sends just the metrics. Neither Train
+                      nor Personalize covers Alone, so a consent that was given without it needs a
+                      new answer.'
                     items:
                       enum:
                       - Init
@@ -565,8 +649,9 @@ spec:
                       - Evaluate
                       - Personalize
                       - Open
+                      - Alone
                       type: string
-                    maxItems: 5
+                    maxItems: 6
                     minItems: 1
                     type: array
                     x-kubernetes-list-type: atomic

@@ -357,6 +357,117 @@ spec:
                 description: Generation of the FederatedTraining for whose participants the task `prepare`
                   makes folders.
                 type: integer
+              fetch:
+                description: The task that fetches the base model from the Hugging Face Hub, on a
+                  cluster.
+                properties:
+                  name:
+                    description: Name of the participant that does the task; empty for the preparation
+                      and the aggregation.
+                    maxLength: 253
+                    title: text
+                    type: string
+                  state:
+                    description: State of the task. The state Accepted is final. If too few participants
+                      report, the operator again invites those that are Failed, Late, Rejected or
+                      Dropped.
+                    enum:
+                    - Invited
+                    - Running
+                    - Retrying
+                    - Suspended
+                    - Reported
+                    - Accepted
+                    - Rejected
+                    - Failed
+                    - Late
+                    - Dropped
+                    type: string
+                  attempt:
+                    description: Number of the task's latest attempt, counted from 1.
+                    type: integer
+                  failures:
+                    description: Number of failed attempts that count against spec.retries.
+                    type: integer
+                  failure:
+                    description: 'Class of the last failure, which is Free, Counted, Contract, Data
+                      or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
+                      goes back to the phase Training.'
+                    maxLength: 253
+                    title: text
+                    type: string
+                  lastFailure:
+                    description: Cause of the last failed attempt, kept when a later attempt succeeds.
+                    maxLength: 2048
+                    title: text
+                    type: string
+                  reason:
+                    description: 'Why the task makes no progress now: the reason of a failure, of
+                      a rejection, or of pods that cannot start.'
+                    maxLength: 253
+                    title: text
+                    type: string
+                  message:
+                    description: Why the task makes no progress now, in a sentence.
+                    maxLength: 2048
+                    title: text
+                    type: string
+                  startedAt:
+                    format: date-time
+                    type: string
+                    description: When all pods of the task's latest attempt were first ready. With
+                      500 or more invited participants, the operator removes startedAt when the task
+                      is over.
+                  notBefore:
+                    format: date-time
+                    type: string
+                    description: When the next attempt of the task starts.
+                  samples:
+                    type: integer
+                    description: Number of samples that the participant reported, in the unit of spec.weight.
+                  weight:
+                    type: number
+                    description: Share of the participant in the weighted mean of the updates, n_k/n.
+                  seconds:
+                    type: number
+                    description: Duration of the task in seconds, as its process measured it.
+                  norm:
+                    type: number
+                    description: Norm of the accepted update's parameters, to three digits; missing
+                      if there are more than about 100 updates.
+                  cosine:
+                    type: number
+                    description: Cosine between the accepted update and the combined update of the
+                      round, estimated from samples of both updates.
+                  digest:
+                    maxLength: 253
+                    title: text
+                    type: string
+                    description: Digest of the update or model that the task published.
+                  baseModel:
+                    maxLength: 253
+                    title: text
+                    type: string
+                    description: Digest of the frozen base model, computed by the task that makes
+                      the initial model.
+                  epsilon:
+                    type: number
+                    description: Privacy budget that each patient of the participant has spent in
+                      this training so far.
+                  metrics:
+                    description: Metrics that the training script reported for the task. If the training
+                      has a privacy budget, the metrics that a participant measures while it trains
+                      never leave the participant.
+                    maxProperties: 20
+                    type: object
+                    additionalProperties:
+                      type: number
+                  commit:
+                    maxLength: 253
+                    title: text
+                    type: string
+                    description: The commit that was fetched.
+                type: object
               init:
                 description: The task that makes or imports the initial model, in round 0.
                 properties:
@@ -1380,6 +1491,124 @@ spec:
                   - worst
                   - best
                   type: object
+              aloneSince:
+                format: date-time
+                type: string
+                description: When the baseline Alone began. The deadline of participants that have
+                  not started counts from aloneSince.
+              alone:
+                description: The tasks of the baseline Alone, in the last round, with the metrics
+                  of their models.
+                items:
+                  description: 'One task of a round, which may need several attempts: the work of
+                    a participant, or of fedtrain''s own pods.'
+                  properties:
+                    name:
+                      description: Name of the participant that does the task; empty for the preparation
+                        and the aggregation.
+                      maxLength: 253
+                      title: text
+                      type: string
+                    state:
+                      description: State of the task. The state Accepted is final. If too few participants
+                        report, the operator again invites those that are Failed, Late, Rejected or
+                        Dropped.
+                      enum:
+                      - Invited
+                      - Running
+                      - Retrying
+                      - Suspended
+                      - Reported
+                      - Accepted
+                      - Rejected
+                      - Failed
+                      - Late
+                      - Dropped
+                      type: string
+                    attempt:
+                      description: Number of the task's latest attempt, counted from 1.
+                      type: integer
+                    failures:
+                      description: Number of failed attempts that count against spec.retries.
+                      type: integer
+                    failure:
+                      description: 'Class of the last failure, which is Free, Counted, Contract, Data
+                        or Verdicts. Verdicts: the aggregation rejected too many updates, and the
+                        round goes back to the phase Training.'
+                      maxLength: 253
+                      title: text
+                      type: string
+                    lastFailure:
+                      description: Cause of the last failed attempt, kept when a later attempt succeeds.
+                      maxLength: 2048
+                      title: text
+                      type: string
+                    reason:
+                      description: 'Why the task makes no progress now: the reason of a failure, of
+                        a rejection, or of pods that cannot start.'
+                      maxLength: 253
+                      title: text
+                      type: string
+                    message:
+                      description: Why the task makes no progress now, in a sentence.
+                      maxLength: 2048
+                      title: text
+                      type: string
+                    startedAt:
+                      format: date-time
+                      type: string
+                      description: When all pods of the task's latest attempt were first ready. With
+                        500 or more invited participants, the operator removes startedAt when the
+                        task is over.
+                    notBefore:
+                      format: date-time
+                      type: string
+                      description: When the next attempt of the task starts.
+                    samples:
+                      type: integer
+                      description: Number of samples that the participant reported, in the unit of
+                        spec.weight.
+                    weight:
+                      type: number
+                      description: Share of the participant in the weighted mean of the updates, n_k/n.
+                    seconds:
+                      type: number
+                      description: Duration of the task in seconds, as its process measured it.
+                    norm:
+                      type: number
+                      description: Norm of the accepted update's parameters, to three digits; missing
+                        if there are more than about 100 updates.
+                    cosine:
+                      type: number
+                      description: Cosine between the accepted update and the combined update of the
+                        round, estimated from samples of both updates.
+                    digest:
+                      maxLength: 253
+                      title: text
+                      type: string
+                      description: Digest of the update or model that the task published.
+                    baseModel:
+                      maxLength: 253
+                      title: text
+                      type: string
+                      description: Digest of the frozen base model, computed by the task that makes
+                        the initial model.
+                    epsilon:
+                      type: number
+                      description: Privacy budget that each patient of the participant has spent in
+                        this training so far.
+                    metrics:
+                      description: Metrics that the training script reported for the task. If the
+                        training has a privacy budget, the metrics that a participant measures while
+                        it trains never leave the participant.
+                      maxProperties: 20
+                      type: object
+                      additionalProperties:
+                        type: number
+                  type: object
+                maxItems: 1000
+                type: array
+                x-kubernetes-list-type: atomic
               accepted:
                 description: Number of accepted updates and of invited participants, like 2/3.
                 maxLength: 253

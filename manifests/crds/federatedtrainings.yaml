@@ -596,14 +596,19 @@ spec:
                             pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
                             title: text without $( and $$
                             type: string
-                            description: Column with the patient's id, so that holdOut never splits
-                              the records of a patient.
+                            description: Column with the patient's id. A privacy budget protects all
+                              records of a patient together, and holdOut never splits them.
                         type: object
                         x-kubernetes-validations:
                         - message: records have one shape; name either messages, or prompt and completion,
                             or text
                           rule: '(has(self.messages) ? 1 : 0) + (has(self.text) ? 1 : 0) + (has(self.prompt)
                             || has(self.completion) ? 1 : 0) <= 1'
+                      oneRecordPerPatient:
+                        type: boolean
+                        description: States that every record is another person's, so that privacy.budget
+                          needs no columns.patient. A person with several records is then protected
+                          less than epsilon says.
                     required:
                     - files
                     type: object
@@ -630,6 +635,15 @@ spec:
                     type: number
                     description: Passes over the participant's data in each round; may be a fraction.
                     minimum: 0
+                  duration:
+                    example: 1h30m
+                    maxLength: 24
+                    minLength: 2
+                    pattern: ^([0-9]{1,5}h)?([0-9]{1,6}m)?([0-9]{1,8}s)?$
+                    title: duration
+                    type: string
+                    description: 'How long each participant trains in each round, so that a slow one
+                      holds nobody up. It finishes the step that it has begun. Needs weight.by: Tokens.'
                   batchSize:
                     default: 8
                     description: Records in one optimizer step, over all processes of a participant.
@@ -663,8 +677,8 @@ spec:
                     type: string
                   warmup:
                     default: 0.0
-                    description: Share of all rounds' steps in which the learning rate rises to its
-                      peak.
+                    description: Share of all rounds' steps, or of their duration, in which the learning
+                      rate rises to its peak.
                     maximum: 1
                     minimum: 0
                     type: number
@@ -679,6 +693,24 @@ spec:
                     default: false
                     description: Whether to save memory by computing activations twice.
                     type: boolean
+                  packing:
+                    default: false
+                    description: Whether to join the records of a step instead of padding them, which
+                      is faster if their lengths differ widely. Records do not see each other, and
+                      batchSize still counts records.
+                    type: boolean
+                  fsdp:
+                    default: false
+                    description: Whether a participant's processes shard the model, its gradients
+                      and the optimizer's state with FSDP2. Otherwise each process has a copy (DDP),
+                      which is faster if it fits.
+                    type: boolean
+                  quantization:
+                    type: string
+                    description: 'NF4: keep the base model''s linear layers in 4 bits (QLoRA). Needs
+                      spec.adapters.'
+                    enum:
+                    - NF4
                   loraAlpha:
                     maximum: 65536
                     minimum: 1
@@ -704,6 +736,15 @@ spec:
                 x-kubernetes-validations:
                 - message: steps and epochs exclude each other; remove one of them
                   rule: '!has(self.steps) || !has(self.epochs)'
+                - fieldPath: .duration
+                  message: takes the place of steps and epochs; remove it, or remove them
+                  rule: '!has(self.duration) || !(has(self.steps) || has(self.epochs))'
+                - fieldPath: .duration
+                  message: leaves no time to train; use 1s or more
+                  rule: '!has(self.duration) || self.duration.matches(''[1-9]'')'
+                - fieldPath: .quantization
+                  message: does not work with fsdp; remove one of them
+                  rule: '!has(self.quantization) || !self.fsdp'
               participants:
                 description: The owners of data, each with a name of its own.
                 items:
@@ -1222,8 +1263,8 @@ spec:
                               pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
                               title: text without $( and $$
                               type: string
-                              description: Column with the patient's id, so that holdOut never splits
-                                the records of a patient.
+                              description: Column with the patient's id. A privacy budget protects
+                                all records of a patient together, and holdOut never splits them.
                           type: object
                           x-kubernetes-validations:
                           - message: records have one shape; name either messages, or prompt and completion,
@@ -1483,7 +1524,8 @@ spec:
                     description: The most that the whole training may reveal about each patient, as
                       (epsilon, delta) differential privacy. Each participant adds noise to its training
                       and counts how much of the budget its patients have spent. A participant trains
-                      no further once the budget is spent.
+                      no further once the budget is spent. The participants' metrics have no noise,
+                      so they stay on their scratch volumes, also those of evaluations.
                     properties:
                       epsilon:
                         description: Largest epsilon of each patient over all rounds. A smaller epsilon
@@ -2101,9 +2143,9 @@ spec:
                         pattern: ^([A-Za-z0-9_][-A-Za-z0-9_.]*/)?[A-Za-z0-9_][-A-Za-z0-9_.]*$
                         title: name of a model
                         type: string
-                        description: Name of the model on the Hugging Face Hub. `fedtrain run` fetches
-                          its safetensors, config and tokenizer, and records the commit in status.base.
-                          Clusters and sites need claimName instead.
+                        description: Name of the model on the Hugging Face Hub. Its safetensors, config
+                          and tokenizer are fetched once, and status.base records the commit and the
+                          digest.
                       revision:
                         example: main
                         maxLength: 253
@@ -2112,6 +2154,17 @@ spec:
                         type: string
                         description: 'Branch, tag or commit of `hub`. Default: main when the training
                           starts.'
+                      secretName:
+                        example: hospital-a-data
+                        maxLength: 253
+                        minLength: 1
+                        pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                        title: name of a Kubernetes object
+                        type: string
+                        description: Name of a Secret in the training's namespace for the Job that
+                          fetches `hub`. The Job gets only the keys HF_TOKEN, HF_ENDPOINT, HTTPS_PROXY,
+                          HTTP_PROXY, NO_PROXY, HF_HUB_DOWNLOAD_TIMEOUT and HF_HUB_ETAG_TIMEOUT. `fedtrain
+                          run` takes these variables from your shell instead.
                       claimName:
                         example: hospital-a-data
                         maxLength: 253
@@ -2147,6 +2200,8 @@ spec:
                       rule: has(self.claimName) || !has(self.path)
                     - message: revision belongs to hub; remove it, or use hub
                       rule: has(self.hub) || !has(self.revision)
+                    - message: secretName belongs to hub; remove it, or use hub
+                      rule: has(self.hub) || !has(self.secretName)
                 type: object
                 x-kubernetes-validations:
                 - message: claimName and path go together; give both or neither
@@ -2698,6 +2753,19 @@ spec:
                     maximum: 10000
                     minimum: 1
                     type: integer
+                  baselines:
+                    items:
+                      enum:
+                      - Initial
+                      - Alone
+                      type: string
+                    maxItems: 2
+                    type: array
+                    x-kubernetes-list-type: set
+                    description: 'Models to compare the global model with, in status.baselines. Initial:
+                      the model of round 0. Alone: after the last round, each participant trains the
+                      initial model on its own data for as many rounds, and reports only its metrics.
+                      This doubles the participants'' work.'
                   lessIsBetter:
                     default:
                     - loss
@@ -2922,8 +2990,8 @@ spec:
                     description: Addresses that participants' pods may connect to, in addition to
                       those that `policy` allows.
                     items:
-                      description: Addresses that participants' pods may connect to, such as an object
-                        store or a model hub.
+                      description: Addresses that pods may connect to, such as an object store or
+                        a model hub.
                       properties:
                         cidr:
                           description: Range of addresses that the pods may connect to, in CIDR notation.
@@ -2961,6 +3029,52 @@ spec:
                         rule: isCIDR(self.cidr) && cidr(self.cidr) == cidr(self.cidr).masked()
                     maxItems: 32
                     type: array
+                    x-kubernetes-list-type: atomic
+                  fetchEgress:
+                    items:
+                      description: Addresses that pods may connect to, such as an object store or
+                        a model hub.
+                      properties:
+                        cidr:
+                          description: Range of addresses that the pods may connect to, in CIDR notation.
+                          example: 10.20.0.0/16
+                          maxLength: 49
+                          minLength: 4
+                          title: range of addresses
+                          type: string
+                        ports:
+                          default: []
+                          description: 'Ports that the pods may connect to. Default: the pods may
+                            connect to all ports.'
+                          items:
+                            maximum: 65535
+                            minimum: 1
+                            type: integer
+                          maxItems: 16
+                          type: array
+                          x-kubernetes-list-type: set
+                        protocol:
+                          enum:
+                          - TCP
+                          - UDP
+                          - SCTP
+                          type: string
+                          description: Protocol of the ports, which is TCP if left out. If `ports`
+                            is empty, the pods may use every protocol.
+                      required:
+                      - cidr
+                      type: object
+                      x-kubernetes-validations:
+                      - fieldPath: .cidr
+                        message: is not a range of addresses; write 10.20.0.0/16, or 10.20.30.40/32
+                          for one
+                        rule: isCIDR(self.cidr) && cidr(self.cidr) == cidr(self.cidr).masked()
+                    maxItems: 32
+                    minItems: 1
+                    type: array
+                    description: 'Addresses that the Job which fetches model.base.hub may connect
+                      to, such as your mirror or proxy. No other pod may use them. Default: port 443
+                      of public addresses.'
                     x-kubernetes-list-type: atomic
                 type: object
                 default: {}
@@ -3051,9 +3165,37 @@ spec:
             - rule: '!has(self.recipe) || (has(self.adapters) || !(has(self.recipe.loraAlpha) || has(self.recipe.targetModules)))'
               message: loraAlpha and targetModules are for LoRA; add spec.adapters, or remove them
               fieldPath: .recipe
-            - rule: '!has(self.recipe) || (!has(self.privacy) || !has(self.privacy.budget))'
-              message: does not work with a recipe yet; write a script with rnd.private
-              fieldPath: .privacy.budget
+            - rule: '!has(self.recipe) || (has(self.adapters) || !has(self.recipe.quantization))'
+              message: weights in 4 bits cannot be trained; add spec.adapters, or remove it
+              fieldPath: .recipe.quantization
+            - rule: '!has(self.recipe) || (!has(self.recipe.duration) || self.weight.by == ''Tokens''
+                || (has(self.privacy) && has(self.privacy.budget)))'
+              message: lets a fast participant train more than a slow one; set spec.weight.by to Tokens
+              fieldPath: .recipe.duration
+            - rule: '!has(self.recipe) || (!has(self.recipe.duration) || !has(self.quorum.deadline)
+                || duration(self.recipe.duration) < duration(self.quorum.deadline))'
+              message: would make every participant late; make it shorter than spec.quorum.deadline
+              fieldPath: .recipe.duration
+            - rule: '!has(self.recipe) || (!has(self.recipe.duration) || !(has(self.privacy) && has(self.privacy.budget)))'
+              message: does not work with spec.privacy.budget, which needs a fixed number of steps;
+                remove it
+              fieldPath: .recipe.duration
+            - rule: '!has(self.recipe) || (!self.recipe.packing || !(has(self.privacy) && has(self.privacy.budget)))'
+              message: does not work with spec.privacy.budget, which needs a pass for each patient;
+                remove it
+              fieldPath: .recipe.packing
+            - rule: '!has(self.recipe) || (!self.recipe.fsdp || !(has(self.privacy) && has(self.privacy.budget)))'
+              message: does not work with spec.privacy.budget, which clips whole gradients; remove
+                it
+              fieldPath: .recipe.fsdp
+            - rule: '!has(self.recipe) || (!has(self.privacy) || !has(self.privacy.budget) || (has(self.recipe.data.oneRecordPerPatient)
+                && self.recipe.data.oneRecordPerPatient) || self.participants.all(p, has(p.recipe)
+                && has(p.recipe.columns) ? has(p.recipe.columns.patient) : has(self.recipe.data.columns)
+                && has(self.recipe.data.columns.patient)))'
+              message: privacy.budget protects patients; name the column with their ids in columns.patient,
+                also in a participant's own columns, or set oneRecordPerPatient if no person has two
+                records
+              fieldPath: .recipe.data
             - rule: '!has(self.recipe) || (!has(self.personalization))'
               message: does not work with a recipe; remove it, or write a script
               fieldPath: .personalization
@@ -3131,6 +3273,16 @@ spec:
               message: TopK stores the values that an update leaves out for later rounds (error feedback);
                 give every participant a scratch, or use Int8
               fieldPath: .compression.codec
+            - rule: '!(has(self.evaluation) && has(self.evaluation.baselines) && ''Alone'' in self.evaluation.baselines)
+                || (self.evaluation.by == ''Participants'' && !has(self.evaluation.evaluator))'
+              message: Alone needs every participant to evaluate, because its models never leave them;
+                remove evaluation.by and evaluation.evaluator, or Alone
+              fieldPath: .evaluation.baselines
+            - rule: '!(has(self.evaluation) && has(self.evaluation.baselines) && ''Alone'' in self.evaluation.baselines)
+                || !has(self.privacy) || !has(self.privacy.budget)'
+              message: Alone reports metrics of a model without noise, which privacy.budget does not
+                cover; remove Alone
+              fieldPath: .evaluation.baselines
             - rule: '!has(self.evaluation) || self.evaluation.by == ''Participants'' || self.participants.exists(p,
                 p.name == self.evaluation.by)'
               messageExpression: '"%s is not a participant; use the name of one, or Participants for
@@ -3182,23 +3334,25 @@ spec:
               message: each participant keeps a ledger of what its patients have spent; give every
                 participant a scratch to store it
               fieldPath: .privacy.budget
-            - rule: '!has(self.privacy) || !has(self.privacy.budget) || !has(self.evaluation) || has(self.evaluation.evaluator)'
-              message: the participants' metrics would reveal more about patients than privacy.budget
-                allows; add evaluation.evaluator with patients that nobody trains on, or remove evaluation
-              fieldPath: .evaluation
-            - rule: '!has(self.privacy) || !has(self.privacy.budget) || !(self.strategy.name in [''FedProx'',
-                ''SCAFFOLD'', ''FedNova''])'
-              message: FedProx, SCAFFOLD and FedNova change the participants' steps, for which privacy.budget
-                fixes the noise; use another strategy, such as FedAvg
+            - rule: '!has(self.privacy) || !has(self.privacy.budget) || !has(self.stop) || !has(self.evaluation)
+                || has(self.evaluation.evaluator)'
+              message: needs metrics, which participants do not send with privacy.budget; add evaluation.evaluator
+                with patients that nobody trains on, or remove stop
+              fieldPath: .stop
+            - rule: '!has(self.privacy) || !has(self.privacy.budget) || self.keep.best == 0 || !has(self.evaluation)
+                || has(self.evaluation.evaluator)'
+              message: needs metrics, which participants do not send with privacy.budget; add evaluation.evaluator
+                with patients that nobody trains on, or use 0
+              fieldPath: .keep.best
+            - rule: '!has(self.privacy) || !has(self.privacy.budget) || !(self.strategy.name in [''SCAFFOLD'',
+                ''FedNova''])'
+              message: SCAFFOLD and FedNova do not work with privacy.budget; use another strategy,
+                such as FedAvg or FedProx
               fieldPath: .strategy.name
             - rule: '!has(self.privacy) || !has(self.privacy.budget) || self.weight.by != ''Tokens'''
               message: Tokens does not work with privacy.budget, with which participants report only
                 a noisy number of patients; use Samples or Uniform
               fieldPath: .weight.by
-            - rule: '!has(self.privacy) || !has(self.privacy.budget) || self.optimizerState == ''Reset'''
-              message: Keep does not work with privacy.budget, with which each round has a new private
-                optimizer; use Reset
-              fieldPath: .optimizerState
             - rule: '!has(self.privacy) || !has(self.privacy.budget) || !has(self.personalization)'
               message: trains models without the noise that privacy.budget needs; remove it
               fieldPath: .personalization
@@ -3480,6 +3634,114 @@ spec:
                   - worst
                   - best
                   type: object
+              baselines:
+                description: Each participant's metrics for spec.evaluation.baselines and for the
+                  global model.
+                properties:
+                  round:
+                    description: Number of the round whose global model has the metrics in `together`.
+                    type: integer
+                  participants:
+                    description: The metrics of each participant. With more than 25 participants,
+                      only some metrics fit.
+                    items:
+                      description: The metrics that one participant, or the evaluator, measured on
+                        its own data.
+                      properties:
+                        initial:
+                          description: Metrics of the initial model.
+                          maxProperties: 20
+                          type: object
+                          additionalProperties:
+                            type: number
+                        alone:
+                          description: Metrics of the model that the participant trained on its own
+                            data only.
+                          maxProperties: 20
+                          type: object
+                          additionalProperties:
+                            type: number
+                        together:
+                          description: Metrics of the global model.
+                          maxProperties: 20
+                          type: object
+                          additionalProperties:
+                            type: number
+                        name:
+                          description: Name of the participant or the evaluator.
+                          maxLength: 253
+                          title: text
+                          type: string
+                        missing:
+                          description: Why the task for initial, alone or together ended without a
+                            result.
+                          maxProperties: 3
+                          type: object
+                          additionalProperties:
+                            maxLength: 2048
+                            type: string
+                      required:
+                      - name
+                      type: object
+                    maxItems: 1000
+                    type: array
+                    x-kubernetes-list-type: atomic
+                  mean:
+                    description: Each metric's mean over the participants that measured it for all
+                      compared models, weighted as in status.metrics.
+                    properties:
+                      initial:
+                        description: Metrics of the initial model.
+                        maxProperties: 20
+                        type: object
+                        additionalProperties:
+                          type: number
+                      alone:
+                        description: Metrics of the model that the participant trained on its own
+                          data only.
+                        maxProperties: 20
+                        type: object
+                        additionalProperties:
+                          type: number
+                      together:
+                        description: Metrics of the global model.
+                        maxProperties: 20
+                        type: object
+                        additionalProperties:
+                          type: number
+                    type: object
+                  initialModel:
+                    description: The initial model, which stays on the exchange volume for the baseline
+                      Alone.
+                    properties:
+                      round:
+                        description: Number of the round that published the model.
+                        type: integer
+                      path:
+                        description: Path of the model's safetensors file, relative to the root of
+                          the exchange volume; for several files, the path of their index.
+                        maxLength: 253
+                        title: text
+                        type: string
+                      digest:
+                        description: Digest of the model, which is the same for one file and for several
+                          files. If the strategy has a state, such as momentum, the digest of the
+                          state follows after a plus sign.
+                        maxLength: 253
+                        title: text
+                        type: string
+                      baseModel:
+                        maxLength: 253
+                        title: text
+                        type: string
+                        description: Digest of the frozen base model with which the global model was
+                          trained.
+                    required:
+                    - round
+                    - path
+                    - digest
+                    type: object
+                type: object
               best:
                 description: The best global model so far, with which spec.stop compares new models.
                 properties:
@@ -3834,6 +4096,21 @@ spec:
           message: is fixed once the training has started, because the noise for privacy.budget depends
             on it; undo the change, or create a new training
           fieldPath: .spec.rounds
+        - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || !(has(self.spec.recipe) &&
+            (has(self.spec.evaluation) && has(self.spec.evaluation.baselines) && ''Alone'' in self.spec.evaluation.baselines))
+            || self.spec.rounds == oldSelf.spec.rounds'
+          message: is fixed with a recipe and the baseline Alone, which has to repeat the same learning
+            rates; undo the change, or remove Alone from spec.evaluation.baselines
+          fieldPath: .spec.rounds
+        - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || ((!(has(self.spec.evaluation)
+            && has(self.spec.evaluation.baselines) && ''Initial'' in self.spec.evaluation.baselines)
+            || (has(oldSelf.spec.evaluation) && has(oldSelf.spec.evaluation.baselines) && ''Initial''
+            in oldSelf.spec.evaluation.baselines)) && (!(has(self.spec.evaluation) && has(self.spec.evaluation.baselines)
+            && ''Alone'' in self.spec.evaluation.baselines) || (has(oldSelf.spec.evaluation) && has(oldSelf.spec.evaluation.baselines)
+            && ''Alone'' in oldSelf.spec.evaluation.baselines)))'
+          message: cannot be added once the training has started, because they need the initial model;
+            undo the change, or create a new training
+          fieldPath: .spec.evaluation.baselines
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || self.spec.strategy.name !=
             ''SCAFFOLD'' || (size(self.spec.participants) == size(oldSelf.spec.participants) && size(self.spec.participants
             + oldSelf.spec.participants) == size(oldSelf.spec.participants))'

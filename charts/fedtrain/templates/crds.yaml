@@ -106,12 +106,53 @@ spec:
                     additionalProperties:
                       maxLength: 8192
                       type: string
+                  base:
+                    description: 'The training''s base model, if it names one with spec.model.base.hub.
+                      Default: the consent covers no such training, and the site downloads no base
+                      model.'
+                    properties:
+                      hub:
+                        description: Name of the model on the Hugging Face Hub, as the coordinator
+                          states it.
+                        example: HuggingFaceTB/SmolLM2-135M-Instruct
+                        maxLength: 193
+                        pattern: ^([A-Za-z0-9_][-A-Za-z0-9_.]*/)?[A-Za-z0-9_][-A-Za-z0-9_.]*$
+                        title: name of a model
+                        type: string
+                      commit:
+                        description: Commit of the model, as the coordinator states it.
+                        example: main
+                        maxLength: 253
+                        pattern: ^[A-Za-z0-9_][-A-Za-z0-9_.+]*(/[A-Za-z0-9_][-A-Za-z0-9_.+]*)*$
+                        title: branch, tag or commit
+                        type: string
+                      digest:
+                        description: Digest of the model's files, which the site checks.
+                        example: sha256:<64 hex digits>
+                        maxLength: 71
+                        pattern: ^sha256:[0-9a-f]{64}$
+                        title: digest
+                        type: string
+                      size:
+                        description: Bytes that the model's files may take on the site's disk.
+                        maximum: 17592186044416
+                        minimum: 0
+                        type: integer
+                    required:
+                    - hub
+                    - commit
+                    - digest
+                    - size
+                    type: object
                   roles:
                     description: 'Tasks that the site may do. Init: the site makes the untrained initial
                       model. Train: the site trains the global model with its data. Evaluate: the
                       site measures the global model with its data. Personalize: the site trains and
                       measures a model that never leaves the site. Open: the site, as a key holder,
-                      opens the sum of a round''s sealed updates.'
+                      opens the sum of a round''s sealed updates. Alone: the site repeats all rounds
+                      on its own data only, as a baseline, and sends just the metrics. Neither Train
+                      nor Personalize covers Alone, so a consent that was given without it needs a
+                      new answer.'
                     items:
                       enum:
                       - Init
@@ -119,8 +160,9 @@ spec:
                       - Evaluate
                       - Personalize
                       - Open
+                      - Alone
                       type: string
-                    maxItems: 5
+                    maxItems: 6
                     minItems: 1
                     type: array
                     x-kubernetes-list-type: atomic
@@ -322,7 +364,8 @@ spec:
                       limit` sets. Default: the ledger named default, which all participants at the
                       site share.'
                   base:
-                    description: PersistentVolumeClaim with the base model, if the training has one.
+                    description: PersistentVolumeClaim with the site's own copy of the base model.
+                      A training that has a base model needs it, unless the model is in `allow.base`.
                     properties:
                       claimName:
                         description: Name of the PersistentVolumeClaim with the base model, in the
@@ -480,8 +523,8 @@ spec:
                     maxLength: 1024
                     minLength: 1
                     type: string
-                    description: 'At a site without Kubernetes: folder with the base model, if the
-                      training has one.'
+                    description: 'At a site without Kubernetes: folder with the site''s own copy of
+                      the base model, in place of `base`.'
                 type: object
                 x-kubernetes-validations:
                 - fieldPath: .env
@@ -559,12 +602,53 @@ spec:
                     additionalProperties:
                       maxLength: 8192
                       type: string
+                  base:
+                    description: 'The training''s base model, if it names one with spec.model.base.hub.
+                      Default: the consent covers no such training, and the site downloads no base
+                      model.'
+                    properties:
+                      hub:
+                        description: Name of the model on the Hugging Face Hub, as the coordinator
+                          states it.
+                        example: HuggingFaceTB/SmolLM2-135M-Instruct
+                        maxLength: 193
+                        pattern: ^([A-Za-z0-9_][-A-Za-z0-9_.]*/)?[A-Za-z0-9_][-A-Za-z0-9_.]*$
+                        title: name of a model
+                        type: string
+                      commit:
+                        description: Commit of the model, as the coordinator states it.
+                        example: main
+                        maxLength: 253
+                        pattern: ^[A-Za-z0-9_][-A-Za-z0-9_.+]*(/[A-Za-z0-9_][-A-Za-z0-9_.+]*)*$
+                        title: branch, tag or commit
+                        type: string
+                      digest:
+                        description: Digest of the model's files, which the site checks.
+                        example: sha256:<64 hex digits>
+                        maxLength: 71
+                        pattern: ^sha256:[0-9a-f]{64}$
+                        title: digest
+                        type: string
+                      size:
+                        description: Bytes that the model's files may take on the site's disk.
+                        maximum: 17592186044416
+                        minimum: 0
+                        type: integer
+                    required:
+                    - hub
+                    - commit
+                    - digest
+                    - size
+                    type: object
                   roles:
                     description: 'Tasks that the site may do. Init: the site makes the untrained initial
                       model. Train: the site trains the global model with its data. Evaluate: the
                       site measures the global model with its data. Personalize: the site trains and
                       measures a model that never leaves the site. Open: the site, as a key holder,
-                      opens the sum of a round''s sealed updates.'
+                      opens the sum of a round''s sealed updates. Alone: the site repeats all rounds
+                      on its own data only, as a baseline, and sends just the metrics. Neither Train
+                      nor Personalize covers Alone, so a consent that was given without it needs a
+                      new answer.'
                     items:
                       enum:
                       - Init
@@ -572,8 +656,9 @@ spec:
                       - Evaluate
                       - Personalize
                       - Open
+                      - Alone
                       type: string
-                    maxItems: 5
+                    maxItems: 6
                     minItems: 1
                     type: array
                     x-kubernetes-list-type: atomic
@@ -1496,14 +1581,19 @@ spec:
                             pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
                             title: text without $( and $$
                             type: string
-                            description: Column with the patient's id, so that holdOut never splits
-                              the records of a patient.
+                            description: Column with the patient's id. A privacy budget protects all
+                              records of a patient together, and holdOut never splits them.
                         type: object
                         x-kubernetes-validations:
                         - message: records have one shape; name either messages, or prompt and completion,
                             or text
                           rule: '(has(self.messages) ? 1 : 0) + (has(self.text) ? 1 : 0) + (has(self.prompt)
                             || has(self.completion) ? 1 : 0) <= 1'
+                      oneRecordPerPatient:
+                        type: boolean
+                        description: States that every record is another person's, so that privacy.budget
+                          needs no columns.patient. A person with several records is then protected
+                          less than epsilon says.
                     required:
                     - files
                     type: object
@@ -1530,6 +1620,15 @@ spec:
                     type: number
                     description: Passes over the participant's data in each round; may be a fraction.
                     minimum: 0
+                  duration:
+                    example: 1h30m
+                    maxLength: 24
+                    minLength: 2
+                    pattern: ^([0-9]{1,5}h)?([0-9]{1,6}m)?([0-9]{1,8}s)?$
+                    title: duration
+                    type: string
+                    description: 'How long each participant trains in each round, so that a slow one
+                      holds nobody up. It finishes the step that it has begun. Needs weight.by: Tokens.'
                   batchSize:
                     default: 8
                     description: Records in one optimizer step, over all processes of a participant.
@@ -1563,8 +1662,8 @@ spec:
                     type: string
                   warmup:
                     default: 0.0
-                    description: Share of all rounds' steps in which the learning rate rises to its
-                      peak.
+                    description: Share of all rounds' steps, or of their duration, in which the learning
+                      rate rises to its peak.
                     maximum: 1
                     minimum: 0
                     type: number
@@ -1579,6 +1678,24 @@ spec:
                     default: false
                     description: Whether to save memory by computing activations twice.
                     type: boolean
+                  packing:
+                    default: false
+                    description: Whether to join the records of a step instead of padding them, which
+                      is faster if their lengths differ widely. Records do not see each other, and
+                      batchSize still counts records.
+                    type: boolean
+                  fsdp:
+                    default: false
+                    description: Whether a participant's processes shard the model, its gradients
+                      and the optimizer's state with FSDP2. Otherwise each process has a copy (DDP),
+                      which is faster if it fits.
+                    type: boolean
+                  quantization:
+                    type: string
+                    description: 'NF4: keep the base model''s linear layers in 4 bits (QLoRA). Needs
+                      spec.adapters.'
+                    enum:
+                    - NF4
                   loraAlpha:
                     maximum: 65536
                     minimum: 1
@@ -1604,6 +1721,15 @@ spec:
                 x-kubernetes-validations:
                 - message: steps and epochs exclude each other; remove one of them
                   rule: '!has(self.steps) || !has(self.epochs)'
+                - fieldPath: .duration
+                  message: takes the place of steps and epochs; remove it, or remove them
+                  rule: '!has(self.duration) || !(has(self.steps) || has(self.epochs))'
+                - fieldPath: .duration
+                  message: leaves no time to train; use 1s or more
+                  rule: '!has(self.duration) || self.duration.matches(''[1-9]'')'
+                - fieldPath: .quantization
+                  message: does not work with fsdp; remove one of them
+                  rule: '!has(self.quantization) || !self.fsdp'
               participants:
                 description: The owners of data, each with a name of its own.
                 items:
@@ -2122,8 +2248,8 @@ spec:
                               pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
                               title: text without $( and $$
                               type: string
-                              description: Column with the patient's id, so that holdOut never splits
-                                the records of a patient.
+                              description: Column with the patient's id. A privacy budget protects
+                                all records of a patient together, and holdOut never splits them.
                           type: object
                           x-kubernetes-validations:
                           - message: records have one shape; name either messages, or prompt and completion,
@@ -2383,7 +2509,8 @@ spec:
                     description: The most that the whole training may reveal about each patient, as
                       (epsilon, delta) differential privacy. Each participant adds noise to its training
                       and counts how much of the budget its patients have spent. A participant trains
-                      no further once the budget is spent.
+                      no further once the budget is spent. The participants' metrics have no noise,
+                      so they stay on their scratch volumes, also those of evaluations.
                     properties:
                       epsilon:
                         description: Largest epsilon of each patient over all rounds. A smaller epsilon
@@ -3001,9 +3128,9 @@ spec:
                         pattern: ^([A-Za-z0-9_][-A-Za-z0-9_.]*/)?[A-Za-z0-9_][-A-Za-z0-9_.]*$
                         title: name of a model
                         type: string
-                        description: Name of the model on the Hugging Face Hub. `fedtrain run` fetches
-                          its safetensors, config and tokenizer, and records the commit in status.base.
-                          Clusters and sites need claimName instead.
+                        description: Name of the model on the Hugging Face Hub. Its safetensors, config
+                          and tokenizer are fetched once, and status.base records the commit and the
+                          digest.
                       revision:
                         example: main
                         maxLength: 253
@@ -3012,6 +3139,17 @@ spec:
                         type: string
                         description: 'Branch, tag or commit of `hub`. Default: main when the training
                           starts.'
+                      secretName:
+                        example: hospital-a-data
+                        maxLength: 253
+                        minLength: 1
+                        pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                        title: name of a Kubernetes object
+                        type: string
+                        description: Name of a Secret in the training's namespace for the Job that
+                          fetches `hub`. The Job gets only the keys HF_TOKEN, HF_ENDPOINT, HTTPS_PROXY,
+                          HTTP_PROXY, NO_PROXY, HF_HUB_DOWNLOAD_TIMEOUT and HF_HUB_ETAG_TIMEOUT. `fedtrain
+                          run` takes these variables from your shell instead.
                       claimName:
                         example: hospital-a-data
                         maxLength: 253
@@ -3047,6 +3185,8 @@ spec:
                       rule: has(self.claimName) || !has(self.path)
                     - message: revision belongs to hub; remove it, or use hub
                       rule: has(self.hub) || !has(self.revision)
+                    - message: secretName belongs to hub; remove it, or use hub
+                      rule: has(self.hub) || !has(self.secretName)
                 type: object
                 x-kubernetes-validations:
                 - message: claimName and path go together; give both or neither
@@ -3598,6 +3738,19 @@ spec:
                     maximum: 10000
                     minimum: 1
                     type: integer
+                  baselines:
+                    items:
+                      enum:
+                      - Initial
+                      - Alone
+                      type: string
+                    maxItems: 2
+                    type: array
+                    x-kubernetes-list-type: set
+                    description: 'Models to compare the global model with, in status.baselines. Initial:
+                      the model of round 0. Alone: after the last round, each participant trains the
+                      initial model on its own data for as many rounds, and reports only its metrics.
+                      This doubles the participants'' work.'
                   lessIsBetter:
                     default:
                     - loss
@@ -3822,8 +3975,8 @@ spec:
                     description: Addresses that participants' pods may connect to, in addition to
                       those that `policy` allows.
                     items:
-                      description: Addresses that participants' pods may connect to, such as an object
-                        store or a model hub.
+                      description: Addresses that pods may connect to, such as an object store or
+                        a model hub.
                       properties:
                         cidr:
                           description: Range of addresses that the pods may connect to, in CIDR notation.
@@ -3861,6 +4014,52 @@ spec:
                         rule: isCIDR(self.cidr) && cidr(self.cidr) == cidr(self.cidr).masked()
                     maxItems: 32
                     type: array
+                    x-kubernetes-list-type: atomic
+                  fetchEgress:
+                    items:
+                      description: Addresses that pods may connect to, such as an object store or
+                        a model hub.
+                      properties:
+                        cidr:
+                          description: Range of addresses that the pods may connect to, in CIDR notation.
+                          example: 10.20.0.0/16
+                          maxLength: 49
+                          minLength: 4
+                          title: range of addresses
+                          type: string
+                        ports:
+                          default: []
+                          description: 'Ports that the pods may connect to. Default: the pods may
+                            connect to all ports.'
+                          items:
+                            maximum: 65535
+                            minimum: 1
+                            type: integer
+                          maxItems: 16
+                          type: array
+                          x-kubernetes-list-type: set
+                        protocol:
+                          enum:
+                          - TCP
+                          - UDP
+                          - SCTP
+                          type: string
+                          description: Protocol of the ports, which is TCP if left out. If `ports`
+                            is empty, the pods may use every protocol.
+                      required:
+                      - cidr
+                      type: object
+                      x-kubernetes-validations:
+                      - fieldPath: .cidr
+                        message: is not a range of addresses; write 10.20.0.0/16, or 10.20.30.40/32
+                          for one
+                        rule: isCIDR(self.cidr) && cidr(self.cidr) == cidr(self.cidr).masked()
+                    maxItems: 32
+                    minItems: 1
+                    type: array
+                    description: 'Addresses that the Job which fetches model.base.hub may connect
+                      to, such as your mirror or proxy. No other pod may use them. Default: port 443
+                      of public addresses.'
                     x-kubernetes-list-type: atomic
                 type: object
                 default: {}
@@ -3951,9 +4150,37 @@ spec:
             - rule: '!has(self.recipe) || (has(self.adapters) || !(has(self.recipe.loraAlpha) || has(self.recipe.targetModules)))'
               message: loraAlpha and targetModules are for LoRA; add spec.adapters, or remove them
               fieldPath: .recipe
-            - rule: '!has(self.recipe) || (!has(self.privacy) || !has(self.privacy.budget))'
-              message: does not work with a recipe yet; write a script with rnd.private
-              fieldPath: .privacy.budget
+            - rule: '!has(self.recipe) || (has(self.adapters) || !has(self.recipe.quantization))'
+              message: weights in 4 bits cannot be trained; add spec.adapters, or remove it
+              fieldPath: .recipe.quantization
+            - rule: '!has(self.recipe) || (!has(self.recipe.duration) || self.weight.by == ''Tokens''
+                || (has(self.privacy) && has(self.privacy.budget)))'
+              message: lets a fast participant train more than a slow one; set spec.weight.by to Tokens
+              fieldPath: .recipe.duration
+            - rule: '!has(self.recipe) || (!has(self.recipe.duration) || !has(self.quorum.deadline)
+                || duration(self.recipe.duration) < duration(self.quorum.deadline))'
+              message: would make every participant late; make it shorter than spec.quorum.deadline
+              fieldPath: .recipe.duration
+            - rule: '!has(self.recipe) || (!has(self.recipe.duration) || !(has(self.privacy) && has(self.privacy.budget)))'
+              message: does not work with spec.privacy.budget, which needs a fixed number of steps;
+                remove it
+              fieldPath: .recipe.duration
+            - rule: '!has(self.recipe) || (!self.recipe.packing || !(has(self.privacy) && has(self.privacy.budget)))'
+              message: does not work with spec.privacy.budget, which needs a pass for each patient;
+                remove it
+              fieldPath: .recipe.packing
+            - rule: '!has(self.recipe) || (!self.recipe.fsdp || !(has(self.privacy) && has(self.privacy.budget)))'
+              message: does not work with spec.privacy.budget, which clips whole gradients; remove
+                it
+              fieldPath: .recipe.fsdp
+            - rule: '!has(self.recipe) || (!has(self.privacy) || !has(self.privacy.budget) || (has(self.recipe.data.oneRecordPerPatient)
+                && self.recipe.data.oneRecordPerPatient) || self.participants.all(p, has(p.recipe)
+                && has(p.recipe.columns) ? has(p.recipe.columns.patient) : has(self.recipe.data.columns)
+                && has(self.recipe.data.columns.patient)))'
+              message: privacy.budget protects patients; name the column with their ids in columns.patient,
+                also in a participant's own columns, or set oneRecordPerPatient if no person has two
+                records
+              fieldPath: .recipe.data
             - rule: '!has(self.recipe) || (!has(self.personalization))'
               message: does not work with a recipe; remove it, or write a script
               fieldPath: .personalization
@@ -4031,6 +4258,16 @@ spec:
               message: TopK stores the values that an update leaves out for later rounds (error feedback);
                 give every participant a scratch, or use Int8
               fieldPath: .compression.codec
+            - rule: '!(has(self.evaluation) && has(self.evaluation.baselines) && ''Alone'' in self.evaluation.baselines)
+                || (self.evaluation.by == ''Participants'' && !has(self.evaluation.evaluator))'
+              message: Alone needs every participant to evaluate, because its models never leave them;
+                remove evaluation.by and evaluation.evaluator, or Alone
+              fieldPath: .evaluation.baselines
+            - rule: '!(has(self.evaluation) && has(self.evaluation.baselines) && ''Alone'' in self.evaluation.baselines)
+                || !has(self.privacy) || !has(self.privacy.budget)'
+              message: Alone reports metrics of a model without noise, which privacy.budget does not
+                cover; remove Alone
+              fieldPath: .evaluation.baselines
             - rule: '!has(self.evaluation) || self.evaluation.by == ''Participants'' || self.participants.exists(p,
                 p.name == self.evaluation.by)'
               messageExpression: '"%s is not a participant; use the name of one, or Participants for
@@ -4082,23 +4319,25 @@ spec:
               message: each participant keeps a ledger of what its patients have spent; give every
                 participant a scratch to store it
               fieldPath: .privacy.budget
-            - rule: '!has(self.privacy) || !has(self.privacy.budget) || !has(self.evaluation) || has(self.evaluation.evaluator)'
-              message: the participants' metrics would reveal more about patients than privacy.budget
-                allows; add evaluation.evaluator with patients that nobody trains on, or remove evaluation
-              fieldPath: .evaluation
-            - rule: '!has(self.privacy) || !has(self.privacy.budget) || !(self.strategy.name in [''FedProx'',
-                ''SCAFFOLD'', ''FedNova''])'
-              message: FedProx, SCAFFOLD and FedNova change the participants' steps, for which privacy.budget
-                fixes the noise; use another strategy, such as FedAvg
+            - rule: '!has(self.privacy) || !has(self.privacy.budget) || !has(self.stop) || !has(self.evaluation)
+                || has(self.evaluation.evaluator)'
+              message: needs metrics, which participants do not send with privacy.budget; add evaluation.evaluator
+                with patients that nobody trains on, or remove stop
+              fieldPath: .stop
+            - rule: '!has(self.privacy) || !has(self.privacy.budget) || self.keep.best == 0 || !has(self.evaluation)
+                || has(self.evaluation.evaluator)'
+              message: needs metrics, which participants do not send with privacy.budget; add evaluation.evaluator
+                with patients that nobody trains on, or use 0
+              fieldPath: .keep.best
+            - rule: '!has(self.privacy) || !has(self.privacy.budget) || !(self.strategy.name in [''SCAFFOLD'',
+                ''FedNova''])'
+              message: SCAFFOLD and FedNova do not work with privacy.budget; use another strategy,
+                such as FedAvg or FedProx
               fieldPath: .strategy.name
             - rule: '!has(self.privacy) || !has(self.privacy.budget) || self.weight.by != ''Tokens'''
               message: Tokens does not work with privacy.budget, with which participants report only
                 a noisy number of patients; use Samples or Uniform
               fieldPath: .weight.by
-            - rule: '!has(self.privacy) || !has(self.privacy.budget) || self.optimizerState == ''Reset'''
-              message: Keep does not work with privacy.budget, with which each round has a new private
-                optimizer; use Reset
-              fieldPath: .optimizerState
             - rule: '!has(self.privacy) || !has(self.privacy.budget) || !has(self.personalization)'
               message: trains models without the noise that privacy.budget needs; remove it
               fieldPath: .personalization
@@ -4380,6 +4619,114 @@ spec:
                   - worst
                   - best
                   type: object
+              baselines:
+                description: Each participant's metrics for spec.evaluation.baselines and for the
+                  global model.
+                properties:
+                  round:
+                    description: Number of the round whose global model has the metrics in `together`.
+                    type: integer
+                  participants:
+                    description: The metrics of each participant. With more than 25 participants,
+                      only some metrics fit.
+                    items:
+                      description: The metrics that one participant, or the evaluator, measured on
+                        its own data.
+                      properties:
+                        initial:
+                          description: Metrics of the initial model.
+                          maxProperties: 20
+                          type: object
+                          additionalProperties:
+                            type: number
+                        alone:
+                          description: Metrics of the model that the participant trained on its own
+                            data only.
+                          maxProperties: 20
+                          type: object
+                          additionalProperties:
+                            type: number
+                        together:
+                          description: Metrics of the global model.
+                          maxProperties: 20
+                          type: object
+                          additionalProperties:
+                            type: number
+                        name:
+                          description: Name of the participant or the evaluator.
+                          maxLength: 253
+                          title: text
+                          type: string
+                        missing:
+                          description: Why the task for initial, alone or together ended without a
+                            result.
+                          maxProperties: 3
+                          type: object
+                          additionalProperties:
+                            maxLength: 2048
+                            type: string
+                      required:
+                      - name
+                      type: object
+                    maxItems: 1000
+                    type: array
+                    x-kubernetes-list-type: atomic
+                  mean:
+                    description: Each metric's mean over the participants that measured it for all
+                      compared models, weighted as in status.metrics.
+                    properties:
+                      initial:
+                        description: Metrics of the initial model.
+                        maxProperties: 20
+                        type: object
+                        additionalProperties:
+                          type: number
+                      alone:
+                        description: Metrics of the model that the participant trained on its own
+                          data only.
+                        maxProperties: 20
+                        type: object
+                        additionalProperties:
+                          type: number
+                      together:
+                        description: Metrics of the global model.
+                        maxProperties: 20
+                        type: object
+                        additionalProperties:
+                          type: number
+                    type: object
+                  initialModel:
+                    description: The initial model, which stays on the exchange volume for the baseline
+                      Alone.
+                    properties:
+                      round:
+                        description: Number of the round that published the model.
+                        type: integer
+                      path:
+                        description: Path of the model's safetensors file, relative to the root of
+                          the exchange volume; for several files, the path of their index.
+                        maxLength: 253
+                        title: text
+                        type: string
+                      digest:
+                        description: Digest of the model, which is the same for one file and for several
+                          files. If the strategy has a state, such as momentum, the digest of the
+                          state follows after a plus sign.
+                        maxLength: 253
+                        title: text
+                        type: string
+                      baseModel:
+                        maxLength: 253
+                        title: text
+                        type: string
+                        description: Digest of the frozen base model with which the global model was
+                          trained.
+                    required:
+                    - round
+                    - path
+                    - digest
+                    type: object
+                type: object
               best:
                 description: The best global model so far, with which spec.stop compares new models.
                 properties:
@@ -4734,6 +5081,21 @@ spec:
           message: is fixed once the training has started, because the noise for privacy.budget depends
             on it; undo the change, or create a new training
           fieldPath: .spec.rounds
+        - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || !(has(self.spec.recipe) &&
+            (has(self.spec.evaluation) && has(self.spec.evaluation.baselines) && ''Alone'' in self.spec.evaluation.baselines))
+            || self.spec.rounds == oldSelf.spec.rounds'
+          message: is fixed with a recipe and the baseline Alone, which has to repeat the same learning
+            rates; undo the change, or remove Alone from spec.evaluation.baselines
+          fieldPath: .spec.rounds
+        - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || ((!(has(self.spec.evaluation)
+            && has(self.spec.evaluation.baselines) && ''Initial'' in self.spec.evaluation.baselines)
+            || (has(oldSelf.spec.evaluation) && has(oldSelf.spec.evaluation.baselines) && ''Initial''
+            in oldSelf.spec.evaluation.baselines)) && (!(has(self.spec.evaluation) && has(self.spec.evaluation.baselines)
+            && ''Alone'' in self.spec.evaluation.baselines) || (has(oldSelf.spec.evaluation) && has(oldSelf.spec.evaluation.baselines)
+            && ''Alone'' in oldSelf.spec.evaluation.baselines)))'
+          message: cannot be added once the training has started, because they need the initial model;
+            undo the change, or create a new training
+          fieldPath: .spec.evaluation.baselines
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || self.spec.strategy.name !=
             ''SCAFFOLD'' || (size(self.spec.participants) == size(oldSelf.spec.participants) && size(self.spec.participants
             + oldSelf.spec.participants) == size(oldSelf.spec.participants))'
@@ -5125,6 +5487,117 @@ spec:
                 description: Generation of the FederatedTraining for whose participants the task `prepare`
                   makes folders.
                 type: integer
+              fetch:
+                description: The task that fetches the base model from the Hugging Face Hub, on a
+                  cluster.
+                properties:
+                  name:
+                    description: Name of the participant that does the task; empty for the preparation
+                      and the aggregation.
+                    maxLength: 253
+                    title: text
+                    type: string
+                  state:
+                    description: State of the task. The state Accepted is final. If too few participants
+                      report, the operator again invites those that are Failed, Late, Rejected or
+                      Dropped.
+                    enum:
+                    - Invited
+                    - Running
+                    - Retrying
+                    - Suspended
+                    - Reported
+                    - Accepted
+                    - Rejected
+                    - Failed
+                    - Late
+                    - Dropped
+                    type: string
+                  attempt:
+                    description: Number of the task's latest attempt, counted from 1.
+                    type: integer
+                  failures:
+                    description: Number of failed attempts that count against spec.retries.
+                    type: integer
+                  failure:
+                    description: 'Class of the last failure, which is Free, Counted, Contract, Data
+                      or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
+                      goes back to the phase Training.'
+                    maxLength: 253
+                    title: text
+                    type: string
+                  lastFailure:
+                    description: Cause of the last failed attempt, kept when a later attempt succeeds.
+                    maxLength: 2048
+                    title: text
+                    type: string
+                  reason:
+                    description: 'Why the task makes no progress now: the reason of a failure, of
+                      a rejection, or of pods that cannot start.'
+                    maxLength: 253
+                    title: text
+                    type: string
+                  message:
+                    description: Why the task makes no progress now, in a sentence.
+                    maxLength: 2048
+                    title: text
+                    type: string
+                  startedAt:
+                    format: date-time
+                    type: string
+                    description: When all pods of the task's latest attempt were first ready. With
+                      500 or more invited participants, the operator removes startedAt when the task
+                      is over.
+                  notBefore:
+                    format: date-time
+                    type: string
+                    description: When the next attempt of the task starts.
+                  samples:
+                    type: integer
+                    description: Number of samples that the participant reported, in the unit of spec.weight.
+                  weight:
+                    type: number
+                    description: Share of the participant in the weighted mean of the updates, n_k/n.
+                  seconds:
+                    type: number
+                    description: Duration of the task in seconds, as its process measured it.
+                  norm:
+                    type: number
+                    description: Norm of the accepted update's parameters, to three digits; missing
+                      if there are more than about 100 updates.
+                  cosine:
+                    type: number
+                    description: Cosine between the accepted update and the combined update of the
+                      round, estimated from samples of both updates.
+                  digest:
+                    maxLength: 253
+                    title: text
+                    type: string
+                    description: Digest of the update or model that the task published.
+                  baseModel:
+                    maxLength: 253
+                    title: text
+                    type: string
+                    description: Digest of the frozen base model, computed by the task that makes
+                      the initial model.
+                  epsilon:
+                    type: number
+                    description: Privacy budget that each patient of the participant has spent in
+                      this training so far.
+                  metrics:
+                    description: Metrics that the training script reported for the task. If the training
+                      has a privacy budget, the metrics that a participant measures while it trains
+                      never leave the participant.
+                    maxProperties: 20
+                    type: object
+                    additionalProperties:
+                      type: number
+                  commit:
+                    maxLength: 253
+                    title: text
+                    type: string
+                    description: The commit that was fetched.
+                type: object
               init:
                 description: The task that makes or imports the initial model, in round 0.
                 properties:
@@ -6148,6 +6621,124 @@ spec:
                   - worst
                   - best
                   type: object
+              aloneSince:
+                format: date-time
+                type: string
+                description: When the baseline Alone began. The deadline of participants that have
+                  not started counts from aloneSince.
+              alone:
+                description: The tasks of the baseline Alone, in the last round, with the metrics
+                  of their models.
+                items:
+                  description: 'One task of a round, which may need several attempts: the work of
+                    a participant, or of fedtrain''s own pods.'
+                  properties:
+                    name:
+                      description: Name of the participant that does the task; empty for the preparation
+                        and the aggregation.
+                      maxLength: 253
+                      title: text
+                      type: string
+                    state:
+                      description: State of the task. The state Accepted is final. If too few participants
+                        report, the operator again invites those that are Failed, Late, Rejected or
+                        Dropped.
+                      enum:
+                      - Invited
+                      - Running
+                      - Retrying
+                      - Suspended
+                      - Reported
+                      - Accepted
+                      - Rejected
+                      - Failed
+                      - Late
+                      - Dropped
+                      type: string
+                    attempt:
+                      description: Number of the task's latest attempt, counted from 1.
+                      type: integer
+                    failures:
+                      description: Number of failed attempts that count against spec.retries.
+                      type: integer
+                    failure:
+                      description: 'Class of the last failure, which is Free, Counted, Contract, Data
+                        or Verdicts. Verdicts: the aggregation rejected too many updates, and the
+                        round goes back to the phase Training.'
+                      maxLength: 253
+                      title: text
+                      type: string
+                    lastFailure:
+                      description: Cause of the last failed attempt, kept when a later attempt succeeds.
+                      maxLength: 2048
+                      title: text
+                      type: string
+                    reason:
+                      description: 'Why the task makes no progress now: the reason of a failure, of
+                        a rejection, or of pods that cannot start.'
+                      maxLength: 253
+                      title: text
+                      type: string
+                    message:
+                      description: Why the task makes no progress now, in a sentence.
+                      maxLength: 2048
+                      title: text
+                      type: string
+                    startedAt:
+                      format: date-time
+                      type: string
+                      description: When all pods of the task's latest attempt were first ready. With
+                        500 or more invited participants, the operator removes startedAt when the
+                        task is over.
+                    notBefore:
+                      format: date-time
+                      type: string
+                      description: When the next attempt of the task starts.
+                    samples:
+                      type: integer
+                      description: Number of samples that the participant reported, in the unit of
+                        spec.weight.
+                    weight:
+                      type: number
+                      description: Share of the participant in the weighted mean of the updates, n_k/n.
+                    seconds:
+                      type: number
+                      description: Duration of the task in seconds, as its process measured it.
+                    norm:
+                      type: number
+                      description: Norm of the accepted update's parameters, to three digits; missing
+                        if there are more than about 100 updates.
+                    cosine:
+                      type: number
+                      description: Cosine between the accepted update and the combined update of the
+                        round, estimated from samples of both updates.
+                    digest:
+                      maxLength: 253
+                      title: text
+                      type: string
+                      description: Digest of the update or model that the task published.
+                    baseModel:
+                      maxLength: 253
+                      title: text
+                      type: string
+                      description: Digest of the frozen base model, computed by the task that makes
+                        the initial model.
+                    epsilon:
+                      type: number
+                      description: Privacy budget that each patient of the participant has spent in
+                        this training so far.
+                    metrics:
+                      description: Metrics that the training script reported for the task. If the
+                        training has a privacy budget, the metrics that a participant measures while
+                        it trains never leave the participant.
+                      maxProperties: 20
+                      type: object
+                      additionalProperties:
+                        type: number
+                  type: object
+                maxItems: 1000
+                type: array
+                x-kubernetes-list-type: atomic
               accepted:
                 description: Number of accepted updates and of invited participants, like 2/3.
                 maxLength: 253
