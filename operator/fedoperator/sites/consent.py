@@ -142,7 +142,7 @@ def request(offer: Offer) -> Allowed:
         "args": trainer.args or [],
         "env": _variables(trainer),
         "base": offer.base,
-        "roles": get_args(RoleName),
+        "roles": [role for role in get_args(RoleName) if role != "Alone" or task.budget is None],
         "parameters": sorted(task.parameters),
         "tensors": {name: given for name, given in patterns.items() if given} or None,
         "budget": task.budget and {name: task.budget.get(name) for name in Budget.model_fields},
@@ -246,6 +246,8 @@ def _results(allow: Allowed, offer: Offer) -> Iterator[str]:
     role = offer.task.role.capitalize()
     if role not in allow.roles:
         yield f"roles: the request is for {role}, and the consent for {', '.join(allow.roles)}"
+    elif role == "Alone" and (allow.budget is not None or offer.task.budget is not None):
+        yield "roles: Alone sends metrics without noise, which no privacy budget covers"
     if more := sorted(set(offer.task.parameters) - set(allow.parameters)):
         yield f"parameters: the consent does not name {_shown(more)}"
     tensors = allow.tensors or TensorNames()
