@@ -31,6 +31,15 @@ def test_a_consent_for_all_other_roles_does_not_cover_it() -> None:
     assert refusals(replace(asked, spec=answer), offer, NOW) == []
 
 
+def test_no_consent_with_a_privacy_budget_covers_it() -> None:
+    private = an_offer({"budget": {"epsilon": 3.0, "delta": 1e-5, "rounds": 50}})
+    assert a_consent(private).spec.allow.roles == EARLIER_ROLES
+    edited = a_consent(private, roles=[*EARLIER_ROLES, "Alone"])
+    for budget in (private.task.budget, None):
+        found = refusals(edited, an_offer({"role": Role.ALONE, "budget": budget}), NOW)
+        assert found[0].startswith("roles: Alone sends metrics without noise")
+
+
 @pytest.mark.nightly
 @pytest.mark.processes
 def test_a_site_trains_alone_from_the_initial_model_of_the_gateway(tmp_path: Path) -> None:

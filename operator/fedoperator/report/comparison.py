@@ -40,6 +40,8 @@ def tabulate(training: Training, most: int = 1000) -> Comparison | None:
         for name, scores in listed
     ]
     notes = list(_explain_gaps(baselines, columns, most))
+    if "alone" in columns and training.status.abandoned_rounds:
+        notes.append("Training alone includes the rounds that the federation abandoned.")
     if not rows and not notes and baselines.round:
         cause = "no evaluation reported a metric"
         if spec.budget is not None and spec.evaluator is None:
