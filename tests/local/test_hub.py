@@ -182,3 +182,10 @@ def test_scripts_get_the_model_and_their_data_and_a_run_continues_offline(
         "commit": OLD,
         "digest": status["globalModel"]["baseModel"],
     }
+    copy = federation.folder / "copy"
+    download = ["models", "download", str(federation.out), "--base-out"]
+    assert main.main([*download, str(copy), f"{copy}-model"]) == 0
+    assert files_in(copy) == MODEL
+    (federation.out / "base/hub/config.json").write_text("damaged")
+    assert main.main([*download, f"{copy}-2", f"{copy}-model-2"]) == 1
+    assert not Path(f"{copy}-2").exists()

@@ -1,9 +1,15 @@
-"""A small server on this machine that stands in for the Hugging Face Hub, or a proxy before it."""
+"""A small server that stands in for the Hugging Face Hub, or a proxy before it.
 
+python mirror.py PORT FOLDER    # in a pod; also serves each FOLDER/OWNER/MODEL as a model
+"""
+
+import functools
 import hashlib
 import json
+import sys
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 from urllib.parse import urlsplit
 
 TOKEN = "hf_madeup"
@@ -18,7 +24,7 @@ OTHERS = {
 INDEX = json.dumps({"weight_map": {"w": "model-1-of-2.safetensors"}}).encode()
 REPOSITORIES = {
     "org/tiny": {OLD: MODEL | OTHERS, NEW: MODEL | {"model.safetensors": b"newer"}},
-    "org/gated": {OLD: MODEL},
+    "org/gated": {OLD: MODEL | {"1_Pooling/config.json": MODEL["config.json"]}},
     "org/pickled": {OLD: {"config.json": b"{}", "pytorch_model.bin": b""}},
     "org/sharded": {OLD: {"model.safetensors.index.json": INDEX, "model-1-of-2.safetensors": b"w"}},
     "org/torn": {OLD: {"model.safetensors.index.json": INDEX}},
@@ -31,20 +37,33 @@ class Mirror(ThreadingHTTPServer):
     silent: a route, such as "tree", whose requests get no answer.
     """
 
-    def __init__(self, host: str = "127.0.0.1") -> None:
-        super().__init__((host, 0), Handler)
+    def __init__(self, host: str = "127.0.0.1", port: int = 0) -> None:
+        super().__init__((host, port), Handler)
         self.url = f"http://{host}:{self.server_port}"
         self.repositories = dict(REPOSITORIES)
+        self.folder: Path | None = None
         self.silent: str | None = None
         self.stopped = threading.Event()
         self.refs = {"main": OLD, "v2": NEW}
         self.downloads: list[str] = []
         threading.Thread(target=self.serve_forever, args=(0.01,), daemon=True).start()
 
+    def find(self, name: str) -> dict[str, dict[str, bytes]] | None:
+        """The files of each commit of a model, or None if there is no such model."""
+        if self.folder and name not in self.repositories and (self.folder / name).is_dir():
+            files = {path.name: path.read_bytes() for path in (self.folder / name).iterdir()}
+            self.repositories[name] = {OLD: files}
+        return self.repositories.get(name)
+
     def stop(self) -> None:
         self.stopped.set()
         self.shutdown()
         self.server_close()
+
+
+@functools.cache
+def _tag(body: bytes) -> str:
+    return hashlib.sha256(body).hexdigest()[:40]
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -57,14 +76,14 @@ class Handler(BaseHTTPRequestHandler):
         if route == self.server.silent:
             self.server.stopped.wait(60)
             return None
-        if name not in self.server.repositories:
+        if (commits := self.server.find(name)) is None:
             return self.answer(401, b"", {"X-Error-Code": "RepoNotFound"})
-        if (files := self.server.repositories[name].get(commit)) is None:
+        if (files := commits.get(commit)) is None:
             return self.answer(404, b"", {"X-Error-Code": "RevisionNotFound"})
         if route == "revision":
             info = {"id": name, "sha": commit, "siblings": [{"rfilename": f} for f in files]}
             return self.answer(200, json.dumps(info).encode(), {})
-        tags = {file: hashlib.sha256(body).hexdigest()[:40] for file, body in files.items()}
+        tags = {file: _tag(body) for file, body in files.items()}
         if route == "tree":
             tree = [
                 {"type": "file", "path": f, "size": len(files[f]), "oid": tags[f]} for f in files
@@ -87,3 +106,9 @@ class Handler(BaseHTTPRequestHandler):
         self.end_headers()
         if self.command == "GET":
             self.wfile.write(body)
+
+
+if __name__ == "__main__":
+    mirror = Mirror("0.0.0.0", int(sys.argv[1]))
+    mirror.folder = Path(sys.argv[2])
+    mirror.stopped.wait()
