@@ -1,0 +1,144 @@
+"""With a privacy budget, the recipe bounds each patient's influence, and keeps counts to itself."""
+
+import json
+import math
+import re
+from dataclasses import replace
+
+import pytest
+import torch
+
+from fedtrain.errors import ContractError, DataError
+from fedtrain.privacy import budget, ledger
+from fedtrain.privacy.accounting import CLIP
+from tests.privacy.hospital import BUDGET
+from tests.privacy.language import BATCH, ODD, ORDINARY, PATIENTS, run_on_two_ranks, watch_steps
+from tests.recipes.test_sft import Site
+
+pytestmark = pytest.mark.thorough
+
+BY_ID = ("--column=patient=id",)
+
+
+@pytest.fixture
+def site(tmp_path, monkeypatch):
+    monkeypatch.setattr(budget, "draw_noise", lambda _: 4.0)
+    site = Site(tmp_path, monkeypatch)
+    write(site, ORDINARY)
+    write(site, ORDINARY[:3], "test.jsonl")
+    site.begin("--lora")
+    yield site
+    site.exchange.stop()
+
+
+def write(site, rows, name="train.jsonl"):
+    (site.data / name).write_text("".join(json.dumps(row) + "\n" for row in rows))
+
+
+def a_task(site, number=1, attempt=1, **parameters):
+    task = site.task(number, attempt, batchSize=BATCH, loraAlpha=160, **parameters)
+    return replace(task, budget=BUDGET, unit="Samples")
+
+
+def measure(site, rows, attempt, words=BY_ID):
+    """The sum of the clipped gradients in the first step on `rows`."""
+    if rows is not None:
+        write(site, rows)
+    with watch_steps(site.patch) as steps:
+        site.run(a_task(site, 1, attempt, steps=1), words=words)
+    return steps[0][0]
+
+
+def read_scratch(site, name):
+    (file,) = site.federation.scratch.rglob(name)
+    return file.read_text()
+
+
+def test_a_patient_with_many_records_moves_a_step_by_at_most_the_clipping_norm(site):
+    without = measure(site, ORDINARY, 1)
+    spelled = [
+        row | {"id": name} for row, name in zip(ODD, ["odd", " ODD", "Odd "] * 3, strict=True)
+    ]
+    assert without.norm() > CLIP
+    assert (measure(site, ORDINARY + spelled, 2) - without).norm() == pytest.approx(CLIP, rel=1e-4)
+    # The measurement finds the fault if the statement about the records is wrong.
+    wrongly = measure(site, ORDINARY + ODD, 3, words=("--one-record-per-patient",))
+    assert (wrongly - without).norm() == pytest.approx(len(ODD) * CLIP, rel=1e-4)
+
+
+@pytest.mark.nightly
+@pytest.mark.processes
+def test_the_bound_holds_with_two_ranks(site, tmp_path):
+    sums = []
+    for attempt, rows in enumerate([ORDINARY, ORDINARY + ODD], 1):
+        write(site, rows)
+        folder = tmp_path / f"ranks-{attempt}"
+        sums.append(run_on_two_ranks(lambda n=attempt: measure(site, None, n), folder))
+    assert (sums[1] - sums[0]).norm() == pytest.approx(CLIP, rel=1e-4)
+    torch.testing.assert_close(sums[0], measure(site, ORDINARY, 3))
+
+
+def test_one_schedule_spans_the_rounds_and_nothing_exact_leaves(site, capfd):
+    write(site, ORDINARY + [{"id": "x", "prompt": "w5", "completion": ""}] * 57)
+    options = {"epochs": 0.3, "schedule": "Linear", "warmup": 0.3, "gradientCheckpointing": True}
+    tasks = [a_task(site, number, **options) for number in (1, 3)]
+    capfd.readouterr()
+    with watch_steps(site.patch) as steps:
+        site.run(*tasks, words=BY_ID)
+    assert math.ceil(0.3 * (PATIENTS + 4) / BATCH) == 2, "of 6 steps, 2 are the warm-up"
+    assert [rate for _, rate in steps] == pytest.approx([0, 0.005, 0.005, 0.0025])
+    for task in tasks:
+        receipt = site.exchange.receipt(task)
+        assert (receipt.samples, receipt.metrics) == (PATIENTS + 4, {})
+    assert len(ledger.read(site.federation.scratch).lines) == 2
+    log = re.sub(r"/\S+", "", "".join(capfd.readouterr()))
+    assert "private step 2 of 2" in log
+    assert not re.search(r"loss|\b(57|123|180)\b|jsonl", log)
+    assert "read 180 records from 1 file, skipped 57" in read_scratch(site, "data.log")
+    lines = [json.loads(line) for line in read_scratch(site, "trainer-log.jsonl").splitlines()]
+    assert [(line["round"], line["step"]) for line in lines] == [(1, 2), (3, 2)]
+    assert all(1 < line["loss"] < 10 for line in lines)
+
+
+def test_the_place_of_an_unreadable_record_stays_on_the_scratch(site):
+    (site.data / "train.smith.csv").write_text('id,prompt,completion\n7,"w5,w6\n')
+    with pytest.raises(DataError, match=r"data\.log") as raised:
+        site.run(a_task(site), words=(*BY_ID, "--files=*.csv"))
+    assert "smith" not in str(raised.value)
+    assert raised.value.__context__ is None
+    assert f"{raised.value.reason}: train.smith.csv, line 2" in read_scratch(site, "data.log")
+
+
+def test_a_budget_needs_patients_or_the_statement(site):
+    with pytest.raises(ContractError, match="oneRecordPerPatient"):
+        site.run(a_task(site))
+
+
+def test_an_evaluator_needs_no_training_files(site):
+    (site.data / "train.jsonl").unlink()
+    task = site.exchange.evaluate()
+    site.run(task, words=BY_ID)
+    assert site.exchange.receipt(task).samples == 3
+
+
+@pytest.mark.parametrize(
+    ("parameter", "field"),
+    [({"seconds": 5}, "duration"), ({"packing": True}, "packing"), ({"fsdp": True}, "fsdp")],
+)
+def test_what_cannot_be_private_is_refused_at_the_participant_too(site, parameter, field):
+    with pytest.raises(ContractError, match=f"recipe.{field}"):
+        site.run(a_task(site, **parameter), words=BY_ID)
+
+
+@pytest.mark.nightly
+@pytest.mark.filterwarnings("ignore")  # bitsandbytes warns about its CPU kernels
+@pytest.mark.parametrize("bf16", [False, True])
+def test_4_bit_weights_fedprox_and_a_kept_optimizer_work_between_evaluations(site, bf16):
+    site.patch.setattr("fedtrain.recipes.sft.__main__.has_fast_bf16", lambda: bf16)
+    options = {"strategy": "FedProx", "proximal": 0.1, "optimizer_state": "Keep"}
+    tasks = [replace(a_task(site, n, steps=2, quantization="NF4"), **options) for n in (1, 2)]
+    evaluation = replace(site.exchange.evaluate(), budget=BUDGET)
+    site.run(tasks[0], evaluation, tasks[1], words=BY_ID)
+    assert all(site.update(task).any() for task in tasks)
+    assert site.exchange.receipt(evaluation).metrics == {}
+    assert json.loads(read_scratch(site, "evaluations.jsonl"))["samples"] == 3
