@@ -36,7 +36,7 @@ def train_round(trainer: Trainer, rnd: Round, patients: Patients, every: int | N
     check_trainer(trainer)  # again, because before_round may have changed it
     args: Any = trainer.args
     data = _check_data(trainer.train_dataset)
-    _enable_checkpointing(trainer)
+    _enable_checkpointing(trainer.model, args)
     steps = every or args.max_steps
     length: dict[str, Any] = {"steps": steps} if steps > 0 else {"epochs": args.num_train_epochs}
     model, optimizer, loader = rnd.private(
@@ -56,7 +56,7 @@ def train_round(trainer: Trainer, rnd: Round, patients: Patients, every: int | N
     model.train()
     for inputs in loader:
         batch = loader.schedule.waiting
-        loss = _backpropagate(trainer, inputs)
+        loss = _backpropagate(trainer, model, inputs)
         optimizer.step()
         if batch.counts:
             log.add(loss)
@@ -69,11 +69,11 @@ def train_round(trainer: Trainer, rnd: Round, patients: Patients, every: int | N
     rnd.submit(samples=len(data), steps=planned, metrics=log.metrics())
 
 
-def _backpropagate(trainer: Trainer, inputs: Any) -> torch.Tensor:
+def _backpropagate(trainer: Trainer, model: Any, inputs: Any) -> torch.Tensor:
     """Compute the gradient of one record's loss, which depends on no other record."""
     with trainer.accelerator.autocast(), trainer.compute_loss_context_manager():
         prepared = trainer._prepare_inputs(inputs)
-        loss: Any = trainer.compute_loss(trainer.model, prepared, num_items_in_batch=None)
+        loss: Any = trainer.compute_loss(model, prepared, num_items_in_batch=None)
     loss.backward()
     detached: torch.Tensor = loss.detach()
     return detached
@@ -135,16 +135,15 @@ def _build_loader(trainer: Trainer, data: Any) -> "DataLoader[Any]":
     )
 
 
-def _enable_checkpointing(trainer: Trainer) -> None:
+def _enable_checkpointing(model: Any, args: Any) -> None:
     """Do what `train()` does for gradient checkpointing, which Transformers 5.23 has renamed."""
-    args: Any = trainer.args
     is_renamed = hasattr(args, "activation_checkpointing")
     name = "activation_checkpointing" if is_renamed else "gradient_checkpointing"
     if getattr(args, name):
         options = dict(getattr(args, f"{name}_kwargs") or {})
         own = {key: options.pop(key) for key in ("every_n_layers", "offload") if key in options}
-        enable: Any = getattr(trainer.model, f"{name}_enable", None)
-        (enable or trainer.model.gradient_checkpointing_enable)(options or None, **own)
+        enable = getattr(model, f"{name}_enable", None)
+        (enable or model.gradient_checkpointing_enable)(options or None, **own)
 
 
 def _begin_schedule(trainer: Trainer, step: int, total: int) -> None:
@@ -155,7 +154,7 @@ def _begin_schedule(trainer: Trainer, step: int, total: int) -> None:
         is_local_process_zero=trainer.is_local_process_zero(),
         is_world_process_zero=trainer.is_world_process_zero(),
     )
-    trainer.state.compute_steps(trainer.args, total)
+    trainer.state.compute_steps(trainer.args, total)  # type: ignore[no-untyped-call]
     if trainer._created_lr_scheduler:  # it was made for an earlier round
         trainer.lr_scheduler = None
     seek(trainer.create_scheduler(total), step)

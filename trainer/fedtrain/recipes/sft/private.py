@@ -29,7 +29,7 @@ class PrivateRecipeTrainer(RecipeTrainer):
     """Gives `fedtrain.hf` the mean loss of one record's learned tokens, and the round's plan."""
 
     # The recipe's own versions spread a step over the ranks, which `rnd.private` does here.
-    training_step = Trainer.training_step  # type: ignore[assignment]
+    training_step = Trainer.training_step
     get_train_dataloader = Trainer.get_train_dataloader
 
     def __init__(self, *given: Any, **named: Any) -> None:
