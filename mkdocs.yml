@@ -75,6 +75,7 @@ nav:
   - Fine-tune:
     - Without code: how-to/recipe.md
     - With TRL: how-to/trl.md
+    - Privately: how-to/private-llm.md
     - Use, serve or upload the model: how-to/serve.md
   - Bring:
     - Your torch script: how-to/script.md
