@@ -83,9 +83,17 @@ def test_scripts_have_the_folder_before_they_call_rounds(folder, monkeypatch):
     assert base_model("elsewhere") == folder
     monkeypatch.delenv(BASE_ENV)
     assert str(base_model("elsewhere")) == "elsewhere"
-    assert basemodel.check("sha256:1", None) is None
+    assert basemodel.check(None, None) is None
     with pytest.raises(ContractError, match=r"set spec\.model\.base"):
         base_model()
+
+
+@pytest.mark.parametrize("digests", [("sha256:1", None), (None, "sha256:1")])
+def test_a_participant_without_the_federations_base_model_fails(monkeypatch, digests):
+    monkeypatch.delenv(BASE_ENV, raising=False)
+    with pytest.raises(DataError) as raised:
+        basemodel.check(*digests)
+    assert raised.value.reason == "BaseModelMissing"
 
 
 def test_the_first_participant_s_digest_is_everybody_s(folder, tmp_path, a_training, monkeypatch):

@@ -46,11 +46,14 @@ def check(said: str | None, learned: str | None) -> str | None:
 
     said: the base model's digest in the spec. learned: the base model's digest in the global
     model's manifest. Raises DataError if the digests differ (BaseModelMismatch) or the base model
-    cannot be read (BaseModelMissing). Such an error ends only this participant's training, not the
-    whole round.
+    is missing or unreadable (BaseModelMissing). Such an error ends only this participant's
+    training, not the whole round.
     """
     folder = os.environ.get(BASE_ENV)
     if folder is None:
+        if said or learned:
+            sentence = f"the federation uses the base model {said or learned}, and none was given"
+            raise DataError("BaseModelMissing", f"{sentence}; name your copy in the site's consent")
         return None
     scratch = os.environ.get(SCRATCH_ENV)
     try:
