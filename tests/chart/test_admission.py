@@ -3,6 +3,7 @@
 import copy
 import uuid
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +16,7 @@ from fedoperator.sites import allowlist, consent
 from fedtrain.contract import Role
 from tests.chart.conftest import Document
 from tests.chart.hospital import NAME, Hospital, a_backup, try_job, wait_for
+from tests.sites.test_base_offers import BASE
 from tests.sites.test_consent import PINNED, an_offer
 
 pytestmark = pytest.mark.apiserver
@@ -122,6 +124,8 @@ REFUSED = {
     "all trainings": mount(subPath="exchange"),
     "another training": mount(subPath="exchange/other-4f0c1d2e/global"),
     "another participant": mount(subPath="exchange/digits-4f0c1d2e/updates/hospital-b"),
+    "a writable base model": mount(subPath=f"base/{'d' * 64}"),
+    "all base models": mount(subPath="base", readOnly=True),
     "a computed subPath": mount(subPathExpr="$(SPLIT)"),
     "mount propagation": mount(name="tmp", mountPropagation="HostToContainer"),
     "a Secret in a variable": variable(secretKeyRef={**KEY, "key": "key"}),
@@ -191,6 +195,14 @@ def test_the_agent_can_mount_the_default_ledger_and_a_named_one(hospital):
         mounts = job["spec"]["template"]["spec"]["containers"][0]["volumeMounts"]
         assert ledger in [mount.get("subPath") for mount in mounts]
         assert try_job(hospital.agent, job) == ""
+
+
+def test_the_agent_can_mount_a_kept_base_model(hospital):
+    offer = replace(an_offer({"training": "other"}, image=OTHER), base=BASE)
+    job = hospital.make_job(offer, "other.hospital-a")  # its consent names no own copy
+    mounts = job["spec"]["template"]["spec"]["containers"][0]["volumeMounts"]
+    assert f"base/{'d' * 64}" in [mount.get("subPath") for mount in mounts]
+    assert try_job(hospital.agent, job) == ""
 
 
 def test_an_agent_of_the_first_release_can_start_its_jobs(hospital, job):
