@@ -44,6 +44,7 @@ def plausible(role: str, of: str, candidates: int) -> Object:
         "init": {**digests, "size": 1024},
         "train": {**digests, "samples": 100, "seconds": 1.5, "metrics": {"loss": 0.5}},
         "evaluate": {"samples": 10, "metrics": {"accuracy": 0.9}},
+        "alone": {"samples": 10, "metrics": {"accuracy": 0.7}},
         "gather": {**digests, "verdicts": "." * candidates, "reasons": {}},
         "open": digests,
         "aggregate": {
