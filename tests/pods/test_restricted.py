@@ -68,7 +68,7 @@ def _of_the_context(field: str, value: Any) -> Callable[[Object], None]:
 
 
 def _host_path(pod: Object) -> None:
-    pod["spec"]["volumes"].append({"name": "host", "hostPath": {"path": "/"}})
+    pod["spec"].setdefault("volumes", []).append({"name": "host", "hostPath": {"path": "/"}})
 
 
 def _host_port(pod: Object) -> None:
