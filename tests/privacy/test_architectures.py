@@ -8,6 +8,7 @@ from torch import nn
 
 from fedtrain.errors import ContractError
 from fedtrain.privacy.patients import Patients
+from fedtrain.privacy.untouched import Untouched
 
 pytestmark = [
     pytest.mark.nightly,  # Transformers takes long to import
@@ -104,3 +105,13 @@ def test_larger_batches_are_refused_with_the_remedy(hospital_with, monkeypatch, 
     with pytest.raises(ContractError, match="pass microbatch=1"):
         take_a_step(hospital, monkeypatch, None)
     assert hospital.sent() == []
+
+
+def test_a_change_of_frozen_experts_below_lora_is_noticed():
+    model = make_model("LoRA on Qwen2-MoE")
+    untouched = Untouched(model, dict)
+    loss_of(model, TEXTS[:1])
+    assert untouched.changed() is None
+    name, experts = next(one for one in model.named_parameters() if one[0].endswith("gate_up_proj"))
+    experts.data[1, 2, 3] += 0.001
+    assert untouched.changed() == name

@@ -8,10 +8,12 @@ the round, so no step waits for them.
 Tensors that are not exchanged matter too, such as the base model below an adapter: if patients
 changed them without noise, they would influence the gradients of all later patients. The base
 model's buffers are copied like exchanged tensors. Its parameters are too large for that, so only
-their version counters are compared.
+their version counters are compared. PEFT advances the counter of a parameter in every pass if it
+adapts the parameter itself, as in a mixture of experts, so those get a checksum instead.
 """
 
 from collections.abc import Callable, Iterable, Mapping
+from typing import Any
 
 import torch
 from torch import Tensor, nn
@@ -31,6 +33,7 @@ class Untouched:
         self._model, self._exchanged = model, tensors
         self._kept: dict[str, Tensor] = {}
         self._versions: dict[str, int] = {}
+        self._checksums: dict[str, int] = {}
         self._differ: dict[str, Tensor] = {}
         self._names: dict[int, str] = {}
         self._before: str | None = None
@@ -43,8 +46,11 @@ class Untouched:
         changed: a tensor that `changed` returned when the snapshot was saved.
         """
         self._before, self._differ, self._kept, self._versions = changed, {}, {}, {}
-        exchanged = self._exchanged()
+        self._checksums = {}
+        exchanged, adapted = self._exchanged(), _find_adapted_parameters(self._model)
         for name, tensor in self._tensors().items():
+            if id(tensor) in adapted and not tensor.requires_grad and name not in exchanged:
+                self._checksums[name] = _checksum(tensor)
             if name in exchanged or not isinstance(tensor, nn.Parameter):
                 self._kept[name] = tensor.detach().clone()
             self._versions[name] = tensor._version
@@ -91,6 +97,8 @@ class Untouched:
         # A tensor that was changed and restored counts as changed, because gradients may depend on
         # the change.
         differs = torch.tensor(self._versions.get(name) != tensor._version)
+        if name in self._checksums:
+            differs = torch.tensor(self._checksums[name] != _checksum(tensor))
         kept = self._kept.get(name)
         if kept is not None and (kept.shape, kept.dtype) != (tensor.shape, tensor.dtype):
             differs = torch.tensor(True)
@@ -100,6 +108,17 @@ class Untouched:
             differs = differs | (_bits(tensor) != _bits(kept)).any()
         known = self._differ.get(name)
         self._differ[name] = differs if known is None else known | differs
+
+
+def _find_adapted_parameters(model: nn.Module) -> set[int]:
+    """The ids of the parameters below PEFT's `ParamWrapper`, which `target_parameters` adds."""
+    layers: Iterable[Any] = model.modules()
+    return {id(layer.get_param()) for layer in layers if type(layer).__name__ == "ParamWrapper"}
+
+
+def _checksum(tensor: Tensor) -> int:
+    parts = torch.split(_bits(tensor).reshape(-1), 1 << 22)  # sum() widens a part to 64 bits
+    return hash(tuple(int(part.sum()) for part in parts))
 
 
 def _bits(tensor: Tensor) -> Tensor:
