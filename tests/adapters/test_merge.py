@@ -10,8 +10,16 @@ import torch
 
 from fedoperator.cli import main
 from fedtrain.contract import BASE_ENV
+from fedtrain.files.adapterbase import BASE_CONFIG_FILE
 from tests.adapters.test_export import TOKENS, a_language_model
-from tests.adapters.test_hf_export import a_checkpoint, a_tokenizer, adapt, an_encoder, train
+from tests.adapters.test_hf_export import (
+    a_checkpoint,
+    a_tokenizer,
+    adapt,
+    an_encoder,
+    texts_of,
+    train,
+)
 
 pytestmark = pytest.mark.thorough
 
@@ -71,6 +79,47 @@ def test_a_merged_model_has_the_trained_logits_and_texts(a_training, tmp_path, m
     assert AutoTokenizer.from_pretrained(out).chat_template == "{{ messages }}"
     narrow = merge(folder, tmp_path / "narrow", mount, "bf16")
     assert AutoModelForCausalLM.from_pretrained(narrow).dtype == torch.bfloat16
+
+
+@pytest.mark.parametrize(
+    ("kind", "bits"),
+    [("gpt2", 4), *(pytest.param("llama", bits, marks=pytest.mark.nightly) for bits in (4, 8))],
+)
+@pytest.mark.filterwarnings("ignore")  # bitsandbytes warns about its CPU kernels
+def test_an_adapter_is_merged_into_the_quantized_weights_that_it_was_trained_on(
+    a_training, tmp_path, mount, kind, bits
+):
+    from peft import LoraConfig, get_peft_model
+    from transformers import AutoConfig, AutoModelForCausalLM, BitsAndBytesConfig
+
+    sizes = {"vocab_size": 11, "hidden_size": 64, "num_hidden_layers": 1, "num_attention_heads": 2}
+    sizes |= {"intermediate_size": 64} if kind == "llama" else {}
+    torch.manual_seed(0)
+    config = AutoConfig.for_model(kind, **sizes, initializer_range=0.2)
+    AutoModelForCausalLM.from_config(config).save_pretrained(mount)
+    quantization = BitsAndBytesConfig(**{f"load_in_{bits}bit": True})
+    base = AutoModelForCausalLM.from_pretrained(mount, quantization_config=quantization)
+    for layer in base.modules():
+        layer.support_avx512bf16_for_cpu = False  # that kernel would round to bfloat16
+    model = get_peft_model(base, LoraConfig(r=2, target_modules="all-linear")).eval()
+    out = merge(train(a_training(), model, tmp_path), tmp_path / "out", mount)
+    found, expected = AutoModelForCausalLM.from_pretrained(out)(TOKENS), model(TOKENS)
+    # With 8 bits, the training also rounded the activations.
+    tolerance = 1e-4 if bits == 4 else 5e-2
+    assert found.logits.dist(expected.logits) < tolerance * expected.logits.norm()
+
+
+@pytest.mark.parametrize(("method", "said"), [("gptq", "gptq"), ("bitsandbytes", "install bits")])
+def test_a_quantization_that_cannot_be_repeated_is_refused(
+    a_training, tmp_path, mount, monkeypatch, method, said
+):
+    training, model = a_training(), adapt(mount)
+    texts = texts_of(model, None, tmp_path)
+    config = json.loads(texts[BASE_CONFIG_FILE]) | {"quantization_config": {"quant_method": method}}
+    training.begin(model, files=texts | {BASE_CONFIG_FILE: json.dumps(config)})
+    monkeypatch.setitem(sys.modules, "bitsandbytes", None)
+    with pytest.raises(ValueError, match=said):
+        merge(training.folder, tmp_path / "out", mount)
 
 
 def test_a_merged_classifier_keeps_its_new_head_and_labels(a_training, tmp_path):

@@ -1,21 +1,25 @@
 """Merges an adapter into its base model, for `fedtrain export --merge`.
 
 The result is a whole model, which `from_pretrained` and inference servers open without PEFT. The
-merge runs on the CPU in fp32, so it needs four bytes of memory for each parameter.
+merge runs on the CPU in fp32, so it needs four bytes of memory for each parameter. An adapter
+that was trained on weights quantized by bitsandbytes is merged into their dequantized values.
 """
 
+import importlib.util
 import json
 import os
 import shutil
 import sys
 import tempfile
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import peft
 import torch
 import transformers
+from peft.utils.integrations import dequantize_module_weight
 
 from fedtrain import export
 from fedtrain.contract import MANIFEST_FILE
@@ -83,28 +87,49 @@ def _load_base(adapter: Path, config: Any) -> tuple[Any, set[str]]:
     settings = transformers.AutoConfig.from_pretrained(name, trust_remote_code=False, **options)
     if getattr(settings, "quantization_config", None) is not None:
         raise ValueError(f"{name} is quantized; name the unquantized model with --base")
+    quantization = None
     if (adapter / BASE_CONFIG_FILE).exists():
         trained = json.loads((adapter / BASE_CONFIG_FILE).read_text(encoding="utf-8"))
-        if trained.pop("quantization_config", None) is not None:
-            print(
-                "the adapter was trained on quantized weights and is merged into the unquantized "
-                "ones, so the result's metrics differ from those of the training",
-                file=sys.stderr,
-            )
+        quantization = _read_quantization(trained.pop("quantization_config", None))
         trained.pop("use_cache", None)  # Training turns it off, which makes generating slow.
         settings = transformers.CONFIG_MAPPING[trained["model_type"]].from_dict(trained)
     kind = getattr(transformers, (settings.architectures or [""])[0], None)
     if kind is None:
         raise ValueError(f"Transformers has no class for the architecture {settings.architectures}")
-    model, report = kind.from_pretrained(
-        name,
-        config=settings,
-        dtype=torch.float32,
-        ignore_mismatched_sizes=True,
-        output_loading_info=True,
-        **options,
+    load = partial(
+        kind.from_pretrained, name, config=settings, ignore_mismatched_sizes=True, **options
     )
+    dtype = settings.dtype or torch.float32
+    model, report = load(dtype=torch.float32, output_loading_info=True)
+    if quantization is not None:
+        _copy_dequantized(
+            load(dtype=dtype, quantization_config=quantization, device_map="cpu"), model
+        )
     return model, {*report["missing_keys"], *(tensor for tensor, *_ in report["mismatched_keys"])}
+
+
+def _read_quantization(recorded: dict[str, Any] | None) -> Any:
+    """The training's BitsAndBytesConfig, or None. Raises ValueError if it cannot be repeated."""
+    if recorded is None:
+        return None
+    if (method := recorded.get("quant_method")) != "bitsandbytes":
+        raise ValueError(
+            f"the adapter was trained on weights quantized with {method}, which the merge cannot "
+            "reproduce; export the adapter without --merge"
+        )
+    if importlib.util.find_spec("bitsandbytes") is None:
+        raise ValueError("the adapter was trained on quantized weights; install bitsandbytes")
+    return transformers.BitsAndBytesConfig.from_dict(recorded)
+
+
+def _copy_dequantized(quantized: Any, model: Any) -> None:
+    """Give `model` the rounded weights of `quantized`, whose errors the adapter has learned."""
+    for name, layer in quantized.named_modules():
+        if type(getattr(layer, "weight", None)).__name__ in ("Params4bit", "Int8Params"):
+            weight, target = dequantize_module_weight(layer).float(), model.get_submodule(name)
+            # GPT-2's Conv1D stores its weight transposed, until bitsandbytes makes it a Linear.
+            weight = weight.T if type(target).__name__ == "Conv1D" else weight
+            target.weight = torch.nn.Parameter(weight.contiguous())
 
 
 def _check_base(name: str, manifest: Manifest) -> None:
