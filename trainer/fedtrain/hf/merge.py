@@ -119,7 +119,7 @@ def _read_quantization(recorded: dict[str, Any] | None) -> Any:
         )
     if importlib.util.find_spec("bitsandbytes") is None:
         raise ValueError("the adapter was trained on quantized weights; install bitsandbytes")
-    return transformers.BitsAndBytesConfig.from_dict(recorded)
+    return transformers.BitsAndBytesConfig.from_dict(recorded)  # type: ignore[no-untyped-call]
 
 
 def _copy_dequantized(quantized: Any, model: Any) -> None:
