@@ -229,3 +229,19 @@ def test_test_files_are_not_trained_on(tmp_path):
 def test_a_json_list_may_be_longer_than_the_window_that_reads_it(tmp_path):
     train, _ = load(tmp_path, "a.json", json.dumps(RECORDS * 400, indent=20))
     assert list(train) == list(load(tmp_path, "b.json", json.dumps(RECORDS))[0]) * 400
+
+
+def test_an_empty_last_column_does_not_hide_a_separator_without_quotes(tmp_path):
+    header, good = "prompt,completion,note\n", "a,b,\n"
+    with pytest.raises(DataError, match="line 3: the row has more cells"):
+        load(tmp_path, "a.csv", header + good + "fever, cough,b,\n")
+    train, _ = load(tmp_path, "a.csv", header + "a,b,c,\n" * 2 + good)
+    assert len(train) == 3, "a file may end its rows with a separator"
+
+
+def test_patients_are_held_out_whole_although_the_first_json_record_has_none(tmp_path):
+    rows = [{"text": "x"}, *({"text": f"{n % 20} {n}", "patient": n % 20} for n in range(200))]
+    sets = load(tmp_path, "a.jsonl", "\n".join(map(json.dumps, rows)), hold_out=0.3)
+    train, test = ({text.split()[0] for text, _ in decode(each)} for each in sets)
+    assert test
+    assert not train & test

@@ -77,6 +77,9 @@ def _pick_columns(
             cause = value if isinstance(value, Unusable) else "is not a JSON object"
             yield Record(here, Unusable(f"the record {cause}"))
         elif roles := roles or columns.match(list(value)):
+            # An export may leave out empty values, so the first record need not have this column.
+            if "patient" in value and "patient" not in roles.values():
+                roles.setdefault("patient", "patient")
             yield Record(here, {role: value.get(name) for role, name in roles.items()})
         else:
             first = first or here

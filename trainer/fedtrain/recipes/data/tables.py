@@ -1,5 +1,6 @@
 """Makes records of the rows of a table, whichever format it has."""
 
+import sys
 from collections.abc import Iterable, Iterator, Sequence
 
 from fedtrain.recipes.data.columns import Columns
@@ -32,22 +33,26 @@ def read_rows(
     """Yield a record for each row below `header` that is neither empty nor the header again.
 
     In a `delimited` file, a row of another width means that a separator or line break in a cell
-    lacks its quotes, so its cells are in the wrong columns.
+    lacks its quotes, so its cells are in the wrong columns. Rows may end with more separators than
+    the header only if all earlier rows did, because a shifted row can end with an empty cell too.
     """
     start, names = header
     positions = columns.locate(names, place.at(start))
     width = measure_width(names)
     # Spaces around the header's names show that the file is aligned, and are no part of the values.
     padded = delimited and any(name != name.strip() for name in names[:width])
+    shortest = sys.maxsize
     for number, cells in rows:
         filled = measure_width(cells)
         if number <= start or not filled or cells[:filled] == names[:width]:
             continue
-        if delimited and (filled > width or len(cells) < width):
-            more = "more" if filled > width else "fewer"
+        is_wide = filled > width or len(cells) > max(shortest, len(names))
+        if delimited and (is_wide or len(cells) < width):
+            more = "more" if is_wide else "fewer"
             cause = f"the row has {more} cells than the header; check its quotes"
             yield Record(place.at(number), Unusable(cause))
             continue
+        shortest = min(shortest, len(cells))
         values = {role: cells[at] if at < len(cells) else "" for role, at in positions.items()}
         yield Record(
             place.at(number), {r: v.strip() for r, v in values.items()} if padded else values
