@@ -1,6 +1,7 @@
 """`fedtrain.hf` trains a Trainer or TRL's SFTTrainer within a privacy budget, or says why not."""
 
 import json
+import logging
 import re
 import subprocess
 import sys
@@ -207,6 +208,22 @@ def test_a_participant_evaluates_without_printing(script, capfd):
     assert not script.exchange.receipt(task).metrics
 
 
+def test_a_script_with_verbose_transformers_does_not_log_its_test_records(script, caplog):
+    """Transformers' example scripts call `set_verbosity_info()`, which `log_level` leaves alone."""
+    logger = logging.getLogger("transformers.trainer")
+    script.patch.setattr(logger, "handlers", [caplog.handler])
+    caplog.set_level(logging.NOTSET, logger.name)
+    caplog.set_level(logging.INFO, "transformers")
+    trainer = script.plain()
+    trainer.evaluate()
+    assert "Num examples" in caplog.text
+    caplog.clear()
+    task = replace(script.exchange.evaluate(), budget=script.hospital.budget)
+    script.hospital.federation.perform(task)
+    hf.train_each_round(trainer, patients="id")
+    assert "Num examples" not in caplog.text
+
+
 @pytest.mark.parametrize(
     ("name", "value"),
     [
@@ -220,6 +237,7 @@ def test_a_participant_evaluates_without_printing(script, capfd):
         ("eval_strategy", transformers.IntervalStrategy.STEPS),
         ("save_strategy", "epoch"),
         ("neftune_noise_alpha", 5),
+        ("bf16_full_eval", True),
         ("optim", "galore_adamw_layerwise"),
     ],
 )

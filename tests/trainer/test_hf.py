@@ -276,6 +276,16 @@ def test_an_evaluation_after_a_round_sees_what_it_would_in_a_new_process(
     assert (trainer.args.seed, trainer.args.data_seed) == (5, None)
 
 
+@BOTH
+def test_a_model_that_an_evaluation_has_rounded_is_not_trained(
+    north: Participant, mode: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tasks = north.exchange.evaluate(), *north.tasks(1)
+    monkeypatch.setattr(hf.trainer, "rounds", north.live_through(*tasks))
+    with pytest.raises(ContractError, match="bf16_full_eval"):
+        mode(north.trainer(bf16_full_eval=True))
+
+
 @pytest.mark.parametrize("options", [{}, {"every": EVERY}])
 def test_a_script_can_adjust_its_trainer_to_each_round(
     north: Participant, options: dict[str, Any], monkeypatch: pytest.MonkeyPatch

@@ -6,6 +6,7 @@ Losses and counts have no noise, and the coordinator may be able to read the pod
 """
 
 import json
+import logging
 import os
 from typing import Any
 
@@ -31,6 +32,10 @@ def redirect_log(trainer: Trainer, task: ParticipantTask) -> None:
     for printing in (PrinterCallback, ProgressCallback, ScratchLog):
         trainer.remove_callback(printing)
     trainer.add_callback(ScratchLog(task))
+    # At the level INFO, which a script can also set for all of Transformers or only for the other
+    # ranks, `evaluate` logs the number of test records.
+    logger = logging.getLogger(Trainer.__module__)
+    logger.setLevel(max(logger.getEffectiveLevel(), logging.WARNING))
 
 
 class ScratchLog(TrainerCallback):

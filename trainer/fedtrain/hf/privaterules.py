@@ -34,6 +34,8 @@ _ARGUMENTS: dict[str, tuple[tuple[Any, ...], str]] = {
     "enable_jit_checkpoint": ((False, None), _CHECKPOINTS),
     "include_num_input_tokens_seen": (("no",), _MISSING),
     "neftune_noise_alpha": ((None,), _MISSING),
+    "bf16_full_eval": ((False,), _MISSING),
+    "fp16_full_eval": ((False,), _MISSING),
     "torch_compile": ((False,), _MISSING),
     "torch_empty_cache_steps": ((None,), _MISSING),
     "use_liger_kernel": ((False,), _MISSING),

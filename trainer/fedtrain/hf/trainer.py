@@ -313,7 +313,25 @@ def _rounds(trainer: Trainer, evaluate: Evaluate | None) -> Iterator[Round]:
         evaluate = lambda _: measured(trainer)  # noqa: E731
     if evaluate is not None:
         evaluate = _keep_seeds(trainer, evaluate)
-    return rounds(trainer.model, optimizer=optimizer, evaluate=evaluate, files=files)
+    yielded = rounds(trainer.model, optimizer=optimizer, evaluate=evaluate, files=files)
+    for name in ("bf16_full_eval", "fp16_full_eval"):
+        if getattr(trainer.args, name):
+            return _refuse_rounded_model(trainer, yielded, name)
+    return yielded
+
+
+def _refuse_rounded_model(trainer: Trainer, yielded: Iterator[Round], name: str) -> Iterator[Round]:
+    """Yield the rounds, unless `evaluate()` has cast the model, which the Trainer never undoes."""
+    model: Any = trainer.model
+    dtypes = [parameter.dtype for parameter in model.parameters()]
+    for rnd in yielded:
+        if dtypes != [parameter.dtype for parameter in model.parameters()]:
+            raise ContractError(
+                "ModelUnsupported",
+                f"with {name}=True, an evaluation has rounded the model's weights to 16 bits, and "
+                "this process would train them that way; remove it",
+            )
+        yield rnd
 
 
 def _keep_seeds(trainer: Trainer, evaluate: Evaluate) -> Evaluate:
