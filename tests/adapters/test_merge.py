@@ -146,6 +146,21 @@ def test_a_merge_needs_the_base_model_of_the_training(a_training, tmp_path, moun
         merge(folder, mount, mount)
 
 
+def test_a_merge_is_refused_if_the_script_changed_the_base_model(a_training, tmp_path, mount):
+    model = adapt(mount)
+    with torch.no_grad():  # as if the script had merged an earlier adapter
+        model.get_base_model().model.layers[0].self_attn.v_proj.weight.mul_(1.05)
+    folder = train(a_training(), model, tmp_path)
+    with pytest.raises(ValueError, match="v_proj"):
+        merge(folder, tmp_path / "out", mount)
+
+
+def test_a_copy_of_a_fetched_base_model_may_have_other_files(a_training, tmp_path, mount):
+    folder = train(a_training(), adapt(mount), tmp_path)
+    (mount / "README.md").write_text("#")
+    assert (merge(folder, tmp_path / "out", mount) / "model.safetensors").exists()
+
+
 @pytest.mark.filterwarnings("ignore::UserWarning")
 def test_a_merge_that_changes_the_outputs_is_refused(a_training, tmp_path, mount):
     folder = train(a_training(), adapt(mount, target_modules=["lm_head"]), tmp_path)

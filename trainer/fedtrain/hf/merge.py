@@ -22,13 +22,15 @@ import transformers
 from peft.utils.integrations import dequantize_module_weight
 
 from fedtrain import export
-from fedtrain.contract import MANIFEST_FILE
-from fedtrain.files import basemodel, lfs
+from fedtrain.contract import MANIFEST_FILE, SCHEMA_FILE
+from fedtrain.files import basemodel, fingerprint, hubmodel, lfs
 from fedtrain.files.adapterbase import BASE_CONFIG_FILE
 from fedtrain.files.manifest import Manifest
 from fedtrain.files.modelfiles import open_model
 from fedtrain.files.pairs import CONFIG_FILE
 from fedtrain.files.tensorfile import read_text
+from fedtrain.models.frozen import find_base_parameters, take_fingerprint
+from fedtrain.ranks.collective import SingleRank
 
 _PREFIX = "base_model.model."
 _TOLERANCE = 1e-3
@@ -50,7 +52,9 @@ def merge(folder: Path, out: Path, dtype: str = "fp32", base: str | None = None)
     with tempfile.TemporaryDirectory(prefix="fedtrain-") as place:
         adapter = Path(place)
         export.export(folder, adapter, base=base)
-        merged = _merge_layers(_load(adapter, manifest, base))
+        adapted = _load(adapter, manifest, base)
+        _compare_frozen(adapted, folder)
+        merged = _merge_layers(adapted)
         merged.to(torch.bfloat16 if dtype == "bf16" else torch.float32).save_pretrained(out)
         for name in manifest.files.keys() - {CONFIG_FILE, BASE_CONFIG_FILE, "config.json"}:
             shutil.copyfile(adapter / name, out / name)
@@ -135,8 +139,35 @@ def _copy_dequantized(quantized: Any, model: Any) -> None:
 def _check_base(name: str, manifest: Manifest) -> None:
     if manifest.base_model is None or not os.path.isdir(name):
         print(f"{name} was not compared with the base model of the training", file=sys.stderr)
-    elif (found := basemodel.digest(Path(name))) != manifest.base_model:
+        return
+    found = basemodel.digest(Path(name))
+    if found != manifest.base_model and _hash_fetched_files(Path(name)) != manifest.base_model:
         raise ValueError(f"{name} has the digest {found}, not {manifest.base_model} as in training")
+
+
+def _hash_fetched_files(folder: Path) -> str | None:
+    """The digest that `folder` has as a copy of `model.base.hub`, if it has other files too."""
+    if not hubmodel.has_other_files(folder):
+        return None
+    with tempfile.TemporaryDirectory(prefix="fedtrain-base-") as links:
+        hubmodel.link_files(folder.absolute(), Path(links))
+        return basemodel.digest(Path(links))
+
+
+def _compare_frozen(adapted: Any, folder: Path) -> None:
+    """Raise ValueError unless the frozen tensors are those that the adapter was trained on.
+
+    The files' digest cannot show that, because a script may change the model after loading it.
+    """
+    expected = fingerprint.read_from_schema(read_text(folder / SCHEMA_FILE)) or {}
+    found = take_fingerprint(find_base_parameters(adapted, ()), SingleRank())
+    for name in sorted(found.keys() & expected.keys()):
+        if not found[name].matches(expected[name]):
+            raise ValueError(
+                f"{name!r} of the base model differs from the tensor that the adapter was trained "
+                "on; name the right model with --base, or if the script changed it, export without "
+                "--merge and load the adapter on the model as the script builds it"
+            )
 
 
 def _merge_layers(adapted: Any) -> Any:
