@@ -93,6 +93,7 @@ def test_a_gated_model_is_fetched_with_the_token_through_the_proxy(hub, tmp_path
         (None, {"name": "org/typo"}, Exit.CONTRACT, "ModelNotFound"),
         (None, {"name": "org/gated"}, Exit.CONTRACT, "ModelGated"),
         (None, {"name": "org/pickled"}, Exit.CONTRACT, "NoSafetensors"),
+        (None, {"name": "org/disguised"}, Exit.CONTRACT, "NoSafetensors"),
         (None, {"revision": "v3"}, Exit.CONTRACT, "RevisionNotFound"),
         (None, {"digest": f"sha256:{'0' * 64}"}, Exit.CONTRACT, "BaseModelMismatch"),
     ],

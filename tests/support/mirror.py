@@ -27,6 +27,12 @@ REPOSITORIES = {
     "org/gated": {OLD: MODEL | {"1_Pooling/config.json": MODEL["config.json"]}},
     "org/pickled": {OLD: {"config.json": b"{}", "pytorch_model.bin": b""}},
     "org/sharded": {OLD: {"model.safetensors.index.json": INDEX, "model-1-of-2.safetensors": b"w"}},
+    "org/disguised": {
+        OLD: {
+            "model.safetensors.index.json": b'{"weight_map": {"w": "vocab.txt"}}',
+            "vocab.txt": b"w",
+        }
+    },
     "org/torn": {OLD: {"model.safetensors.index.json": INDEX}},
 }
 

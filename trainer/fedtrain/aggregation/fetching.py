@@ -79,10 +79,13 @@ def _add_remedy(error: hubmodel.FetchError, secret: str | None) -> FedtrainError
         remedy = (
             f"check HF_ENDPOINT, HF_TOKEN and the proxy in the Secret {secret}"
             if secret
-            else "check that pods can reach huggingface.co, or name a Secret with HF_ENDPOINT or "
-            "HTTPS_PROXY in spec.model.base.secretName"
+            else "check that pods can reach huggingface.co, or create the training again with "
+            "HF_ENDPOINT or HTTPS_PROXY in a Secret (spec.model.base.secretName)"
         )
-        network = "a private address or a port other than 443 needs spec.network.fetchEgress"
+        network = (
+            "a private address or a port other than 443 needs a new training with "
+            "spec.network.fetchEgress"
+        )
         return TryAgain(error.reason, f"{error}; {remedy}; {network}")
     first = {
         hubmodel.GATED: "ask for access on its page, then",

@@ -161,7 +161,9 @@ def _check_weights(snapshot: Path, name: str) -> None:
         except (ValueError, KeyError, TypeError, AttributeError) as error:
             cause = f"{index.name} of {name} is not an index; use another revision"
             raise FetchError("NoSafetensors", cause) from error
-    if missing := sorted(wanted - set(list_files(snapshot))):
+    # Transformers would unpickle a shard with another ending, such as vocab.txt.
+    shards = {file for file in list_files(snapshot) if file.endswith(".safetensors")}
+    if missing := sorted(wanted - shards):
         raise FetchError(
             "NoSafetensors",
             f"found no {missing[0]} for {name}, and weights in other formats are not fetched "
