@@ -245,3 +245,11 @@ def test_patients_are_held_out_whole_although_the_first_json_record_has_none(tmp
     train, test = ({text.split()[0] for text, _ in decode(each)} for each in sets)
     assert test
     assert not train & test
+
+
+def test_a_repeated_header_is_no_record_and_must_keep_the_order(tmp_path):
+    records, _ = load(tmp_path, "a.csv", "prompt,completion\na,b\nPrompt,Completion\nc,d\n")
+    assert len(records) == 2
+    with pytest.raises(DataError, match="line 3") as raised:
+        load(tmp_path, "b.csv", "prompt,completion\na,b\ncompletion,prompt\nd,c\n")
+    assert raised.value.reason == "DataUnreadable"

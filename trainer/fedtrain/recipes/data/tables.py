@@ -4,7 +4,7 @@ import sys
 from collections.abc import Iterable, Iterator, Sequence
 
 from fedtrain.recipes.data.columns import Columns
-from fedtrain.recipes.data.records import Place, Record, Unusable
+from fedtrain.recipes.data.records import Place, Record, Unusable, unreadable
 
 MAX_TITLE_ROWS = 50
 
@@ -41,11 +41,16 @@ def read_rows(
     width = measure_width(names)
     # Spaces around the header's names show that the file is aligned, and are no part of the values.
     padded = delimited and any(name != name.strip() for name in names[:width])
-    shortest = sys.maxsize
+    shortest, titles = sys.maxsize, _fold(names[:width])
     for number, cells in rows:
         filled = measure_width(cells)
-        if number <= start or not filled or cells[:filled] == names[:width]:
+        if number <= start or not filled:
             continue
+        if filled == width and sorted(folded := _fold(cells[:filled])) == sorted(titles):
+            if folded == titles:
+                continue
+            cause = "a second header has the columns in another order; put that table in a new file"
+            raise unreadable(place.at(number), cause)
         is_wide = filled > width or len(cells) > max(shortest, len(names))
         if delimited and (is_wide or len(cells) < width):
             more = "more" if is_wide else "fewer"
@@ -57,3 +62,7 @@ def read_rows(
         yield Record(
             place.at(number), {r: v.strip() for r, v in values.items()} if padded else values
         )
+
+
+def _fold(cells: Sequence[str]) -> list[str]:
+    return [cell.strip().casefold() for cell in cells]
