@@ -85,14 +85,14 @@ def _find_base(
 ) -> tuple[str | None, str | None]:
     """The base model's name and revision on the Hub. A folder means nothing to a card's reader."""
     candidates: list[tuple[Any, Any]] = [] if given is None else [given.partition("@")[::2]]
-    if training is not None and training.status.base is not None:
-        candidates.append((training.status.base.hub, training.status.base.commit))
     path = folder / "adapter_config.json"
     try:
         config = json.loads(path.read_text(encoding="utf-8")) if path.exists() else {}
         candidates.append((config.get("base_model_name_or_path"), config.get("revision")))
     except (ValueError, AttributeError):
         pass  # A script may publish any text under this name, and then it names no base model.
+    if training is not None and training.status.base is not None:
+        candidates.append((training.status.base.hub, training.status.base.commit))
     for name, revision in candidates:
         if isinstance(name, str) and _HUB_NAME.fullmatch(name) and not Path(name).is_dir():
             return name, revision or None
