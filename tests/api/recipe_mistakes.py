@@ -7,8 +7,7 @@ from tests.api.mistakes import Mistake, participants
 DATA = {"data": {"claimName": "records"}}
 NO_PATIENTS = (
     "spec.recipe.data: privacy.budget protects patients; name the column with their ids in "
-    "columns.patient, also in a participant's own columns, or set oneRecordPerPatient if no person "
-    "has two records"
+    "columns.patient, or set oneRecordPerPatient if no person has two records"
 )
 BY_TOKENS = {"weight": {"by": "Tokens"}}
 BY_PATIENT = {"files": ["train.*"], "columns": {"patient": "id"}}
@@ -131,11 +130,11 @@ OF_RECIPES = (
         (NO_PATIENTS,),
     ),
     Mistake(
-        "a privacy budget and a participant whose own columns lack the patient",
-        with_recipe(data={"files": ["a"], "columns": {"patient": "id"}})
+        "a privacy budget and only one participant who names the patients",
+        with_recipe(data={"files": ["a"]})
         | BUDGET
         | participants(
-            DATA | {"scratch": {"claimName": "n"}},
+            DATA | {"scratch": {"claimName": "n"}, "recipe": {"columns": {"patient": "id"}}},
             DATA | {"scratch": {"claimName": "s"}, "recipe": {"columns": {"text": "note"}}},
         ),
         (NO_PATIENTS,),

@@ -31,6 +31,16 @@ def test_what_selects_the_data_becomes_arguments(a_training):
     assert south.args == [*shared, *own, "--lora"]
 
 
+def test_own_columns_keep_the_shared_column_of_patients(a_training):
+    data = {"files": ["a"], "holdOut": 0.1, "columns": {"text": "note", "patient": "id"}}
+    owns = [{"text": "Befund"}, {"text": "Befund", "patient": "Nr"}]
+    parties = participants(*(DATA | {"recipe": {"columns": own}} for own in owns))
+    spec = TrainingSpec.model_validate(a_training(**with_recipe(data=data) | parties)["spec"])
+    north, south = (spec.trainer_of(one).args for one in spec.participants)
+    assert north[-2:] == ["--column=text=Befund", "--column=patient=id"]
+    assert south[-2:] == ["--column=text=Befund", "--column=patient=Nr"]
+
+
 def test_tuning_values_become_parameters_with_defaults(a_training):
     spec = TrainingSpec.model_validate(a_training(rounds=4, **with_recipe())["spec"])
     assert spec.script_parameters == {

@@ -1642,8 +1642,8 @@ spec:
                     title: number of records
                     type: integer
                     description: 'Largest number of records that a process has in memory at once;
-                      the recipe accumulates their gradients. Default: the process''s whole share
-                      of a batch.'
+                      the recipe accumulates their gradients. Default: as many as fit into 4,096 tokens
+                      on a GPU, or 1,024 on a CPU.'
                   learningRate:
                     exclusiveMinimum: true
                     maximum: 1
@@ -2212,6 +2212,7 @@ spec:
                       properties:
                         columns:
                           description: The participant's own columns, in place of recipe.data.columns.
+                            Without a `patient` of its own, it keeps the shared one.
                           properties:
                             messages:
                               maxLength: 256
@@ -4174,12 +4175,10 @@ spec:
                 it
               fieldPath: .recipe.fsdp
             - rule: '!has(self.recipe) || (!has(self.privacy) || !has(self.privacy.budget) || (has(self.recipe.data.oneRecordPerPatient)
-                && self.recipe.data.oneRecordPerPatient) || self.participants.all(p, has(p.recipe)
-                && has(p.recipe.columns) ? has(p.recipe.columns.patient) : has(self.recipe.data.columns)
-                && has(self.recipe.data.columns.patient)))'
+                && self.recipe.data.oneRecordPerPatient) || (has(self.recipe.data.columns) && has(self.recipe.data.columns.patient))
+                || self.participants.all(p, has(p.recipe) && has(p.recipe.columns) && has(p.recipe.columns.patient)))'
               message: privacy.budget protects patients; name the column with their ids in columns.patient,
-                also in a participant's own columns, or set oneRecordPerPatient if no person has two
-                records
+                or set oneRecordPerPatient if no person has two records
               fieldPath: .recipe.data
             - rule: '!has(self.recipe) || (!has(self.personalization))'
               message: does not work with a recipe; remove it, or write a script

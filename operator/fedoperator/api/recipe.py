@@ -90,7 +90,8 @@ class OwnRecipe(Model):
     model_config = {"json_schema_extra": ATOMIC}
 
     columns: Columns | None = None
-    """The participant's own columns, in place of recipe.data.columns."""
+    """The participant's own columns, in place of recipe.data.columns. Without a `patient`
+    of its own, it keeps the shared one."""
 
     micro_batch_size: MicroBatchSize | None = None
     """The participant's own value for recipe.microBatchSize, such as a smaller one for a GPU with
@@ -149,7 +150,7 @@ class Recipe(Model):
 
     micro_batch_size: MicroBatchSize | None = None
     """Largest number of records that a process has in memory at once; the recipe accumulates their
-    gradients. Default: the process's whole share of a batch."""
+    gradients. Default: as many as fit into 4,096 tokens on a GPU, or 1,024 on a CPU."""
 
     learning_rate: Annotated[float, Field(gt=0, le=1)] | None = None
     """Peak learning rate of AdamW. Default: 0.0002 with adapters, and 0.00002 without."""
@@ -186,10 +187,17 @@ class Recipe(Model):
     """Names of the layers that get a LoRA adapter, such as q_proj. Default: all linear layers
     except the output layer."""
 
+    def find_columns(self, own: OwnRecipe | None) -> Columns:
+        """The columns at a participant whose own settings are `own`."""
+        shared = self.data.columns or Columns()
+        if own is None or own.columns is None:
+            return shared
+        return own.columns.model_copy(update={"patient": own.columns.patient or shared.patient})
+
     def build_arguments(self, own: OwnRecipe | None, *, lora: bool) -> list[str]:
         """The script's arguments at a participant whose own settings are `own`."""
         own = own or OwnRecipe()
-        columns = own.columns or self.data.columns or Columns()
+        columns = self.find_columns(own)
         options: list[tuple[str, object]] = [
             *(("files", pattern) for pattern in self.data.files),
             *(("test-files", pattern) for pattern in self.data.test_files or ()),
@@ -242,9 +250,8 @@ def _names_no_script(trainer: str) -> str:
 
 
 def _knows_patients(spec: Any) -> bool:
-    data = spec.recipe.data
-    columns = ((p.recipe and p.recipe.columns) or data.columns for p in spec.participants)
-    return bool(data.one_record_per_patient or all(own and own.patient for own in columns))
+    columns = (spec.recipe.find_columns(one.recipe) for one in spec.participants)
+    return bool(spec.recipe.data.one_record_per_patient or all(own.patient for own in columns))
 
 
 _EVALUATOR = "self.evaluation.evaluator"
@@ -321,12 +328,12 @@ SPEC = (
         "recipe.data",
         "!has(self.privacy) || !has(self.privacy.budget) || "
         "(has(self.recipe.data.oneRecordPerPatient) && self.recipe.data.oneRecordPerPatient) || "
-        "self.participants.all(p, has(p.recipe) && has(p.recipe.columns) ? "
-        "has(p.recipe.columns.patient) : "
-        "has(self.recipe.data.columns) && has(self.recipe.data.columns.patient))",
+        "(has(self.recipe.data.columns) && has(self.recipe.data.columns.patient)) || "
+        "self.participants.all(p, has(p.recipe) && has(p.recipe.columns) && "
+        "has(p.recipe.columns.patient))",
         lambda spec: spec.budget is None or _knows_patients(spec),
-        "privacy.budget protects patients; name the column with their ids in columns.patient, also "
-        "in a participant's own columns, or set oneRecordPerPatient if no person has two records",
+        "privacy.budget protects patients; name the column with their ids in columns.patient, or "
+        "set oneRecordPerPatient if no person has two records",
     ),
     _with_recipe(
         "personalization",

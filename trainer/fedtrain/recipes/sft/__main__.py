@@ -87,6 +87,9 @@ def train(args: argparse.Namespace, temporary: Path) -> None:
     def evaluate(_: Any) -> dict[str, float]:
         # An evaluator has test files only.
         tests = read_records(training=not args.test_files)[1]
+        if tests is None and args.hold_out:
+            sentence = "recipe.data.holdOut selects no record; raise it, or set testFiles instead"
+            raise ContractError("NoEvaluate", sentence)
         if tests is None:
             sentence = "an evaluation needs records; set recipe.data.testFiles or holdOut"
             raise ContractError("NoEvaluate", sentence)
