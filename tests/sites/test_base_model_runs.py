@@ -12,7 +12,6 @@ from typing import Any
 
 import pytest
 import yaml
-from tests.support.mirror import MODEL, OLD, OTHERS, Mirror
 
 from fedoperator.local import machine, processes
 from fedoperator.sites import keys
@@ -20,6 +19,7 @@ from tests.local.conftest import SCRIPT
 from tests.nightly import nightly
 from tests.sites.relay import Relay
 from tests.support.coordinator import PATHS, until
+from tests.support.mirror import MODEL, OLD, OTHERS, Mirror
 
 pytestmark = pytest.mark.processes
 
