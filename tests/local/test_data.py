@@ -9,7 +9,7 @@ import pytest
 
 import fedtrain
 from fedoperator.api.consent import Given
-from fedoperator.api.training import Security
+from fedoperator.api.training import Security, TrainingSpec
 from fedoperator.local.folder import Folder
 from fedoperator.local.machine import Machine
 from fedoperator.objects import jobs
@@ -95,6 +95,22 @@ def test_a_claim_without_a_folder_gets_a_remark_and_no_refusal(tmp_path: Path) -
         machine = Machine(folder=Folder(tmp_path), scripts=tmp_path, claims=claims)
         assert list(machine.refusals(spec)) == []
         assert sum("--claim scans=FOLDER" in line for line in machine.remarks(spec)) == remarks
+
+
+def test_a_recipe_does_not_start_without_the_folders_of_its_data(tmp_path: Path) -> None:
+    spec = TrainingSpec.model_validate(
+        {
+            "rounds": 1,
+            "recipe": {"name": "SFT", "data": {"files": ["*"]}},
+            "model": {"base": {"hub": "org/model"}},
+            "trainer": {"image": "recipes"},
+            "exchange": {"size": "1Gi"},
+            "participants": [{"name": n, "data": {"claimName": n}} for n in ("north", "south")],
+        }
+    )
+    machine = Machine(folder=Folder(tmp_path), scripts=tmp_path, claims={"north": tmp_path})
+    (refusal,) = machine.refusals(spec)
+    assert "--claim south=FOLDER" in refusal
 
 
 def test_a_script_without_data_gets_its_default_or_an_error() -> None:

@@ -74,8 +74,8 @@ def _download(name: str, revision: str | None, *, quiet: bool) -> Path:
             hubmodel.GATED: f"; ask for access at {constants.ENDPOINT}/{name}, then {login}",
             hubmodel.NOT_FOUND: f"; check the name, or if it is private, {login}",
             hubmodel.FAILED: f"; it is not in the cache, and the hub is {constants.ENDPOINT}; "
-            "check your network, HF_ENDPOINT, HF_TOKEN and HF_HUB_OFFLINE, or use a folder with "
-            "claimName and --claim",
+            "check the name, your network, HF_ENDPOINT, HF_TOKEN and HF_HUB_OFFLINE, or use a "
+            "folder with claimName and --claim",
         }
         raise Refused(f"{error}{remedies.get(error.reason, '')}") from error
 

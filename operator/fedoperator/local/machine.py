@@ -127,6 +127,12 @@ class Machine:
         for name, claim in _models(spec):
             if claim not in self.claims:
                 yield f"{name}: {claim} is not on this machine; add --claim {claim}=FOLDER"
+        for party in spec.parties if spec.recipe else ():
+            variables = {variable.name for variable in spec.trainer_of(party).env or []}
+            if party.data is None or contract.DATA_ENV in variables:
+                continue
+            if (claim := party.data.claim_name) not in self.claims:
+                yield f"the recipe needs the data of {party.name}; add --claim {claim}=FOLDER"
         for index, participant in enumerate(spec.participants):
             if participant.site and spec.roster is not None:
                 where = f"participants[{index}].site"

@@ -56,8 +56,8 @@ def remarks(folder: Folder, spec: TrainingSpec, claims: Claims) -> Iterator[str]
     ]
     if spec.budget is not None and new:
         yield (
-            f"new privacy ledger for {', '.join(new)}: earlier trainings count only if "
-            "--claim CLAIM=FOLDER names the scratch that they used"
+            f"new privacy ledger for {', '.join(new)}: to count earlier trainings with the same "
+            "patients, pass their scratch folder with --claim CLAIM=FOLDER"
         )
     for limit in sorted(folder.root.glob(f"scratch/*/{ledger.FOLDER}/{ledger.LIMIT_FILE}")):
         if (unread := limit.parent.parent).name not in paths:

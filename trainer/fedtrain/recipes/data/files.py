@@ -46,7 +46,9 @@ def find_files(folder: Path, patterns: Iterable[str], field: str) -> list[str]:
             for path in _walk(match)
         }
         if not found:
-            raise DataError("NoDataFiles", f"{field}: no file in {folder} matches {pattern}")
+            remedy = "every pattern must match at every participant; train.* matches any format"
+            cause = f"{field}: no file in {folder} matches {pattern}"
+            raise DataError("NoDataFiles", f"{cause} ({remedy})")
         names |= found
     for name in sorted(names):
         if PurePosixPath(name).suffix.lower() not in EXTENSIONS:
