@@ -64,3 +64,16 @@ def test_the_card_of_a_whole_model_names_the_base_model_that_was_fetched(a_train
     modelcard.write_card(folder, tmp_path, lab.a_training(base=fetched), None)
     rows = rows_of((tmp_path / "README.md").read_text())
     assert (rows["Base model"], rows["Revision of the base model"]) == ("org/model", "c0ffee")
+
+
+def test_a_card_has_the_recipes_system_prompt_as_text():
+    recipe = {"name": "SFT", "data": {"files": ["a"]}, "systemPrompt": "Be brief.\n# <b>Really"}
+    spec = {
+        "recipe": recipe,
+        "model": {"base": {"hub": "org/model"}},
+        "trainer": {"image": "recipes"},
+        "participants": [{"name": "a", "data": {"claimName": "a"}}],
+    }
+    training = lab.a_training(spec=spec)
+    card = modelcard.render_card(MANIFEST, training, (None, None), is_adapter=False)
+    assert card.endswith("\n\n    Be brief.\n    # <b>Really\n")

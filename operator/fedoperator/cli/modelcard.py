@@ -66,6 +66,13 @@ def render_card(
         "| | |\n|---|---|",
         *(f"| {key} | {value} |" for key, value in rows.items() if value is not None),
     ]
+    if training is not None and training.spec.recipe and training.spec.recipe.system_prompt:
+        # In an indented block, Markdown and HTML in the prompt stay text.
+        prompt = [f"    {line}" for line in training.spec.recipe.system_prompt.splitlines()]
+        lines += [
+            "\nIt was trained with this system prompt, so send it with every request:\n",
+            *prompt,
+        ]
     return "\n".join(lines) + "\n"
 
 
