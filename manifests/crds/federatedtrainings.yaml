@@ -606,9 +606,9 @@ spec:
                             || has(self.completion) ? 1 : 0) <= 1'
                       oneRecordPerPatient:
                         type: boolean
-                        description: States that every record is another person's, so that privacy.budget
-                          needs no columns.patient. A person with several records is then protected
-                          less than epsilon says.
+                        description: States that each record belongs to a different patient, so that
+                          privacy.budget needs no columns.patient. A patient with several records
+                          is then protected less than epsilon says.
                     required:
                     - files
                     type: object

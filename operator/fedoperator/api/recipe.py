@@ -80,8 +80,8 @@ class RecipeData(Model):
 
     columns: Columns | None = None
     one_record_per_patient: bool | None = None
-    """States that every record is another person's, so that privacy.budget needs no
-    columns.patient. A person with several records is then protected less than epsilon says."""
+    """States that each record belongs to a different patient, so that privacy.budget needs no
+    columns.patient. A patient with several records is then protected less than epsilon says."""
 
 
 class OwnRecipe(Model):
