@@ -6,6 +6,7 @@ install.yaml differs from the chart's defaults in one thing: the operator watche
 """
 
 import pathlib
+import re
 import subprocess
 
 from devcluster import binaries
@@ -39,4 +40,5 @@ def render(helm: pathlib.Path) -> str:
     # Remove Helm's comments that name each document's template, because they change with the
     # chart's files.
     lines = [line for line in result.stdout.splitlines() if not line.startswith("# Source: ")]
-    return BEGIN + "\n".join(lines).rstrip() + "\n"
+    # Versions of Helm differ in the empty lines that they leave at the end of a document.
+    return BEGIN + re.sub(r"\n+(?=---$)", "\n", "\n".join(lines), flags=re.M).rstrip() + "\n"

@@ -1,10 +1,11 @@
 """The committed generated files are equal to newly generated files."""
 
+import dataclasses
 from pathlib import Path
 
 import pytest
 
-from devcluster import binaries
+from devcluster import binaries, settings
 from generate import __main__ as generate
 
 # tests/chart compares the plain install file, whose generation needs helm.
@@ -43,6 +44,8 @@ def test_without_go_all_other_files_are_written_and_a_sentence_says_what_is_miss
 ) -> None:
     for cached in (binaries.path, binaries._built_into, binaries._go_version):
         cached.cache_clear()
+    without_assets = dataclasses.replace(settings.settings(), assets=None)
+    monkeypatch.setattr(settings, "settings", lambda: without_assets)
     monkeypatch.setenv("PATH", str(tmp_path))
     assert generate.main([], tmp_path) == 1
     assert capsys.readouterr().err == (
