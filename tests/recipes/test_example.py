@@ -1,6 +1,5 @@
 """The showcase, examples/02-lora-llm, with its pretrained model."""
 
-import csv
 import os
 import re
 import runpy
@@ -34,14 +33,32 @@ def test_no_hospital_trains_on_a_category_that_is_tested():
         assert 0.8 < own / len(codes) < 0.95
 
 
+def measure_loss(root, recipe):
+    """The loss of the exported model on north's test records, as Transformers computes it."""
+    import transformers
+
+    from fedtrain.recipes.data import DataOptions, prepare
+    from fedtrain.recipes.sft.batches import pad_records
+
+    tokenizer = transformers.AutoTokenizer.from_pretrained(root / "runs/specialties-model")
+    model = transformers.AutoModelForCausalLM.from_pretrained(root / "runs/specialties-model")
+    options = DataOptions(
+        files=("test.csv",), columns=recipe["data"]["columns"], system_prompt=recipe["systemPrompt"]
+    )
+    records, _ = prepare(root / "runs/data/north", options, tokenizer, root / "tokens")
+    batch = pad_records(records[index] for index in range(len(records)))
+    return model.requires_grad_(False)(**batch).loss.item()
+
+
 @pytest.mark.processes
-def test_make_finetune_exports_a_model_with_the_reported_score(tmp_path):
+def test_make_finetune_exports_a_model_with_the_reported_loss(tmp_path):
     """A short version: one hospital, one round, and one test record of each specialty. The tests'
     environment replaces .venv, so that make installs nothing."""
     for name in ("Makefile", "constraints.txt", "operator", "pyproject.toml", "trainer"):
         (tmp_path / name).symlink_to(ROOT / name)
     (tmp_path / ".venv").mkdir()
-    (tmp_path / ".venv" / "bin").symlink_to(Path(sys.executable).parent)
+    for name in ("bin", "lib", "pyvenv.cfg"):
+        (tmp_path / ".venv" / name).symlink_to(Path(sys.prefix) / name)
     (tmp_path / ".venv" / "ready").touch()
     (tmp_path / ".venv" / "finetune").touch()
     example = shutil.copytree(ROOT / EXAMPLE, tmp_path / EXAMPLE)
@@ -67,8 +84,7 @@ def test_make_finetune_exports_a_model_with_the_reported_score(tmp_path):
     status = yaml.safe_load((tmp_path / "runs/specialties/status.yaml").read_text())
     mean = status["baselines"]["mean"]
     assert mean["together"]["loss"] < mean["initial"]["loss"] / 2
-    with (tmp_path / "runs/data/north/test.csv").open() as file:
-        tests = list(csv.DictReader(file))
-    (right,) = re.findall(rf"^(\d+) of {len(tests)} answers are right", ended.stdout, re.M)
-    assert int(right) == round(status["metrics"]["accuracy"] * len(tests)) > 0
+    # On a processor with bfloat16, the recipe evaluates in it, and the export is float32.
+    assert measure_loss(tmp_path, spec["recipe"]) == pytest.approx(mean["together"]["loss"], 0.03)
+    assert re.search(r"^\d of 6 answers are right", ended.stdout, re.M)
     assert status["base"]["commit"] in (tmp_path / "runs/specialties-model/README.md").read_text()
