@@ -29,9 +29,10 @@ def install_released(helm, kubeconfig: Path, folder: Path) -> Hospital:
     hospital.install(chart=RELEASED)
     owner = hospital.owner
     wait_for(lambda: hospital.kubectl("get", "federatedconsents")[0] == 0)
-    hospital.write_consent(until="2999-06-30T00:00:00+02:00")
-    hospital.write_consent("bare.hospital-a", {})
-    hospital.write_consent("over.hospital-a", until="2020-06-30T00:00:00Z")
+    roles = ["Init", "Train", "Evaluate", "Personalize", "Open"]  # all that 0.1.0 has
+    hospital.write_consent(roles=roles, until="2999-06-30T00:00:00+02:00")
+    hospital.write_consent("bare.hospital-a", {}, roles=roles)
+    hospital.write_consent("over.hospital-a", roles=roles, until="2020-06-30T00:00:00Z")
     kind = {"apiVersion": "fedtrain.dev/v1alpha1", "kind": "FederatedConsent"}
     for name, more in (("asked.a", {}), ("refused.a", {"spec": {"refuse": "1a2b3c4d-0000"}})):
         owner.post(owner.ours("federatedconsents"), {**kind, "metadata": {"name": name}, **more})
