@@ -21,6 +21,7 @@ RELEASED = Path(__file__).with_name("fedtrain-0.1.0.tgz")
 
 UNLISTED = f"registry.example.com/unlisted@sha256:{'5' * 64}"
 IMAGES = {NAME: PINNED, "bare.hospital-a": PINNED, "deleted.hospital-a": "left-behind"}
+ROLES = ["Init", "Train", "Evaluate", "Personalize", "Open"]  # all that 0.1.0 has
 
 
 def install_released(helm, kubeconfig: Path, folder: Path) -> Hospital:
@@ -29,10 +30,9 @@ def install_released(helm, kubeconfig: Path, folder: Path) -> Hospital:
     hospital.install(chart=RELEASED)
     owner = hospital.owner
     wait_for(lambda: hospital.kubectl("get", "federatedconsents")[0] == 0)
-    roles = ["Init", "Train", "Evaluate", "Personalize", "Open"]  # all that 0.1.0 has
-    hospital.write_consent(roles=roles, until="2999-06-30T00:00:00+02:00")
-    hospital.write_consent("bare.hospital-a", {}, roles=roles)
-    hospital.write_consent("over.hospital-a", roles=roles, until="2020-06-30T00:00:00Z")
+    hospital.write_consent(roles=ROLES, until="2999-06-30T00:00:00+02:00")
+    hospital.write_consent("bare.hospital-a", {}, roles=ROLES)
+    hospital.write_consent("over.hospital-a", roles=ROLES, until="2020-06-30T00:00:00Z")
     kind = {"apiVersion": "fedtrain.dev/v1alpha1", "kind": "FederatedConsent"}
     for name, more in (("asked.a", {}), ("refused.a", {"spec": {"refuse": "1a2b3c4d-0000"}})):
         owner.post(owner.ours("federatedconsents"), {**kind, "metadata": {"name": name}, **more})
@@ -53,7 +53,7 @@ def test_an_upgrade_carries_the_consents_over(helm, tmp_path):
             "bare.hospital-a",
             NAME,
         ]
-        hospital.write_consent("unlisted.hospital-a", image=UNLISTED)  # 0.1.0 does not start it
+        hospital.write_consent("unlisted.hospital-a", roles=ROLES, image=UNLISTED)  # never started
         with pytest.raises(HelmError, match=r"federatedallowlists\.yaml"):
             hospital.upgrade("--set=crds.enabled=false")
 
