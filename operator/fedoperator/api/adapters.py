@@ -59,6 +59,15 @@ class BaseCopy(Model):
         return f"{contract.BASE_MOUNT}/{self.path or ''}".rstrip("/")
 
 
+BaseDigest = Annotated[
+    str,
+    Field(
+        pattern="^sha256:[0-9a-f]{64}$",
+        max_length=71,
+        title="digest",
+        json_schema_extra={"example": "sha256:<64 hex digits>"},
+    ),
+]
 HubName = Annotated[
     str,
     Field(
@@ -124,18 +133,7 @@ class BaseModel(Model):
     path: RelativePath | None = None
     """Folder of the base model on the claim `claimName`. Default: the claim's root folder."""
 
-    digest: (
-        Annotated[
-            str,
-            Field(
-                pattern="^sha256:[0-9a-f]{64}$",
-                max_length=71,
-                title="digest",
-                json_schema_extra={"example": "sha256:<64 hex digits>"},
-            ),
-        ]
-        | None
-    ) = None
+    digest: BaseDigest | None = None
     """Digest that the base model's files must have at every participant. Default: the digest of the
     first participant's base model when the training begins."""
 

@@ -12,7 +12,7 @@ from typing import Annotated, Literal
 
 from pydantic import BeforeValidator, Field
 
-from fedoperator.api.adapters import BaseCopy, HubName, Revision
+from fedoperator.api.adapters import BaseCopy, BaseDigest, HubName, Revision
 from fedoperator.api.base import (
     KEYED_BY_NAME,
     UID_PATTERN,
@@ -117,15 +117,7 @@ class NamedBase(Model):
     commit: Revision
     """Commit of the model, as the coordinator states it."""
 
-    digest: Annotated[
-        str,
-        Field(
-            pattern="^sha256:[0-9a-f]{64}$",
-            max_length=71,
-            title="digest",
-            json_schema_extra={"example": "sha256:<64 hex digits>"},
-        ),
-    ]
+    digest: BaseDigest
     """Digest of the model's files, which the site checks."""
 
     size: Annotated[int, Field(ge=0, le=2**44)]
