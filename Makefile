@@ -88,12 +88,14 @@ tools:
 	$(PYTHON) -c 'from devcluster import packages; packages.ensure()'
 	$(PYTHON) -c 'from devcluster import binaries, cluster; binaries.build_all([*cluster.PROGRAMS, "helm"])'
 
-# The aggregator forks, and processes with torch fork slowly, so its tests have workers without torch.
+# The aggregator and the hub fork, and processes with torch fork slowly, so their tests have workers
+# without torch.
+FORKING = tests/aggregation tests/files tests/hub
 # Tests that mostly wait have more workers than there are cores.
 .PHONY: test
 test: tools check ## All tests but the nightly ones, on a real API server and a real cluster too
-	$(TEST) -n 2 -m "(thorough or processes) and $(ALONE)" tests/aggregation
-	$(TEST) -n 3 -m "(thorough or processes) and $(ALONE)" --ignore=tests/aggregation
+	$(TEST) -n 2 -m "(thorough or processes) and $(ALONE)" $(FORKING)
+	$(TEST) -n 3 -m "(thorough or processes) and $(ALONE)" $(addprefix --ignore=,$(FORKING))
 	$(TEST) -n 3 -m "apiserver and not cluster and not nightly"
 	$(TEST) -n 3 -m "cluster and not nightly"
 
@@ -103,11 +105,11 @@ PART ?= $(PARTS)
 .PHONY: nightly $(addprefix nightly-,$(PARTS))
 nightly: $(addprefix nightly-,$(PART)) ## The long tests, in nine parts: make nightly PART=crashes
 nightly-tests: tools # tests that `make test` skips; PART=crashes does what test_crashes.py does
-	$(TEST) -n 2 -m "nightly and not cluster" --ignore=tests/aggregation --ignore=tests/faults/test_crashes.py
+	$(TEST) -n 2 -m "nightly and not cluster" $(addprefix --ignore=,$(FORKING)) --ignore=tests/faults/test_crashes.py
 nightly-cluster: tools # tests on a real cluster that `make test` skips
 	$(TEST) -n 2 -m "nightly and cluster"
 nightly-fuzz: tools # the aggregator's long tests, five minutes of fuzzing, new examples for properties
-	$(TEST) -n 2 -m nightly tests/aggregation
+	$(TEST) -n 2 -m nightly $(FORKING)
 	FEDTRAIN_FUZZ_SECONDS=300 $(TEST) -n 0 tests/aggregation/test_fuzz.py
 	$(TEST) -n 2 --hypothesis-profile=night -m "not processes and $(ALONE)"
 # Warnings that old packages cause in each other: torch 2.9, matplotlib 3.9 and peft 0.18.
@@ -119,8 +121,9 @@ nightly-lowest nightly-newest: nightly-%: tools # with the oldest and the newest
 		pytest -q --dist loadfile -n 2 $(WARNINGS_$*) -m "not apiserver and not cluster and not nightly" \
 		--ignore=tests/strategies/test_against_byzfl.py # byzfl's torchvision needs the pinned torch
 nightly-older: tools # tests with an API server, on the oldest supported Kubernetes
-	FEDTRAIN_KUBERNETES=1.32 $(TEST) -n 4 -m "apiserver and not nightly" tests/api tests/cluster tests/pods \
-		--ignore=tests/api/test_played.py # it would build all controllers of that version
+	FEDTRAIN_KUBERNETES=1.32 $(TEST) -n 4 -m "apiserver and not nightly" tests/api \
+		tests/controller tests/kube tests/resources tests/sites/*/test_kubernetes*.py \
+		--ignore=tests/api/test_random_trainings_finish.py # it would build all controllers of that version
 nightly-crashes: tools # the operator is killed at every write, in every scenario
 	$(RUN) python -m tests.faults
 nightly-mixes: tools # random double crashes and mixes of faults
@@ -128,7 +131,7 @@ nightly-mixes: tools # random double crashes and mixes of faults
 nightly-outages: tools # an API server that dies, two operators that get each lease in turn, odd trainings
 	$(RUN) python -m tests.faults --outages 600
 	$(RUN) python -m tests.faults --rivals 300
-	$(RUN) python -m tests.api.played --count 50 --seed "$$(date +%F)"
+	$(RUN) python -m tests.support.api.random_runs --count 50 --seed "$$(date +%F)"
 
 .PHONY: bench
 bench: $(KERNEL) ## Measure rounds and aggregation; write tables to benchmarks/results/

@@ -22,7 +22,7 @@ import pytest
 
 from benchmarks import page
 from fedtrain.contract import DIGESTS_ENV
-from tests.sealing.conftest import SealedFederation
+from tests.support.sealing.federation import SealedFederation
 
 NAMES = ("north", "south", "west")
 

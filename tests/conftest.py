@@ -2,20 +2,25 @@
 
 import contextlib
 import fcntl
-import json
+import os
 import pathlib
 import re
 import subprocess
+import sys
 import time
-from collections.abc import AsyncIterator, Iterator
-from dataclasses import dataclass
+from collections.abc import AsyncIterator, Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
 import hypothesis
 import pytest
 
+# Before the first import of the helpers, so that their failed asserts show the values too.
+pytest.register_assert_rewrite("tests.support")
+
+from tests.support.kubectl import ROOT, Kubectl, installed  # noqa: E402
+
 if TYPE_CHECKING:
-    from tests.browser import Reader
+    from tests.support.browser import Reader
 
 # Hypothesis gets no time limit for an example, because other programs may slow the machine down.
 # This file imports Hypothesis, because a later import beside kopf's thread can fail in Python 3.11.
@@ -30,8 +35,6 @@ for profile, examples in (("day", 25), ("night", 500)):  # pytest --hypothesis-p
         suppress_health_check=[hypothesis.HealthCheck.too_slow],
     )
 hypothesis.settings.load_profile("day")
-
-ROOT = pathlib.Path(__file__).parent.parent
 
 
 def pytest_ignore_collect(collection_path: pathlib.Path, config: pytest.Config) -> bool | None:
@@ -54,8 +57,8 @@ def pytest_ignore_collect(collection_path: pathlib.Path, config: pytest.Config) 
 LONGEST = (
     "tests/faults/test_crashes.py",
     "tests/faults/test_faults.py",
-    "tests/trainer/test_midround.py",
-    "tests/aggregation/test_hostile.py",
+    "tests/participant/test_resume.py",
+    "tests/aggregation/test_hostile_updates.py",
     "tests/notebook/test_local.py",
     "tests/tracking/test_mlflow.py",
 )
@@ -69,35 +72,6 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     items.sort(key=lambda item: rank.get(item.nodeid.partition("::")[0], len(rank)))
 
 
-@dataclass(frozen=True, slots=True)
-class Kubectl:
-    """Runs kubectl as a user does. `kubectl("get", "pods")` returns (exit code, output with
-    errors).
-    """
-
-    program: pathlib.Path
-    kubeconfig: pathlib.Path
-
-    def __call__(self, *words: str, document: Any = None) -> tuple[int, str]:
-        result = subprocess.run(
-            [self.program, f"--kubeconfig={self.kubeconfig}", *words],
-            input="" if document is None else json.dumps(document),
-            capture_output=True,
-            text=True,
-            timeout=60,
-        )
-        # If a value is too large to show, older API servers write its type into the error message;
-        # newer API servers omit the type.
-        said = (result.stdout + result.stderr).replace('value: "object": ', "value: ")
-        return result.returncode, said
-
-    def read(self, *words: str) -> Any:
-        """The JSON that `kubectl get -o json` prints; the command must succeed."""
-        code, answer = self("get", "-o", "json", *words)
-        assert code == 0, answer
-        return json.loads(answer)
-
-
 @pytest.fixture(scope="session")
 def api_server() -> Iterator[pathlib.Path]:
     """Start an empty API server. Yields the admin's kubeconfig."""
@@ -108,40 +82,6 @@ def api_server() -> Iterator[pathlib.Path]:
     flags = apiserver.POD_GROUPS if "GenericWorkload" in options else ()
     with apiserver.api_server(*flags) as kubeconfig:
         yield kubeconfig
-
-
-def installed(kubeconfig: pathlib.Path) -> Kubectl:
-    """Install fedtrain's CRDs and admission policy, and wait until the API server uses them."""
-    from devcluster import binaries
-
-    kubectl = Kubectl(binaries.built("kubectl"), kubeconfig)
-    crds = ROOT / "manifests" / "crds"
-    code, answer = kubectl("apply", "--server-side", "--validate=strict", "-f", str(crds))
-    assert code == 0, answer
-    for _ in range(20):
-        wait = ("wait", "--for=condition=Established", "--timeout=30s", "-f", str(crds))
-        code, answer = kubectl(*wait)
-        if code == 0:
-            code, answer = kubectl("get", "fedt,fedr,feds", "--all-namespaces")
-        if code == 0 or "timed out" in answer:
-            break
-        # `kubectl wait` and `kubectl get` fail at once if a CRD has no status yet, or if its
-        # storage is not ready.
-        time.sleep(0.5)
-    assert code == 0, answer
-    policy = ROOT / "manifests" / "policy.yaml"
-    code, answer = kubectl("apply", "--server-side", "--validate=strict", "-f", str(policy))
-    assert code == 0, answer
-    return kubectl
-
-
-@contextlib.contextmanager
-def serving() -> Iterator[Kubectl]:
-    """Yield kubectl for a new API server with fedtrain's CRDs, for programs outside pytest."""
-    from devcluster import apiserver
-
-    with apiserver.api_server() as kubeconfig:
-        yield installed(kubeconfig)
 
 
 @pytest.fixture(scope="session")
@@ -191,7 +131,29 @@ def reader() -> Iterator["Reader"]:
     The browser ends after the module's tests, because the browser's event loop disturbs tests that
     start an event loop.
     """
-    from tests import browser
+    from tests.support import browser
 
     with browser.chromium() as started:
         yield browser.Reader(started)
+
+
+@pytest.fixture(scope="session")
+def forkrun(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[..., list[str]]]:
+    """A function that returns a command like torchrun's, whose ranks need not import torch.
+
+    The function's arguments are the number of processes, the script, and the script's arguments.
+    """
+    program = str(ROOT / "tests/support/participant/forkrun.py")
+    path = tmp_path_factory.mktemp("forkrun") / "socket"
+    paths = f"{ROOT / 'trainer'}:{ROOT}"
+    environment = {**os.environ, "PYTHONPATH": paths, "OMP_NUM_THREADS": "1"}
+    server = subprocess.Popen([sys.executable, program, "serve", str(path)], env=environment)
+    deadline = time.monotonic() + 120
+    while not path.exists():
+        assert server.poll() is None, "forkrun did not start"
+        assert time.monotonic() < deadline, "torch was not imported in two minutes"
+        time.sleep(0.05)
+    python = [sys.executable, "-S", program, "run", str(path)]
+    yield lambda processes, *words: [*python, str(processes), *map(str, words)]
+    server.kill()
+    server.wait()

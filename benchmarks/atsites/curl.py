@@ -8,7 +8,7 @@ from pathlib import Path
 from fedoperator.objects.remote import Offer
 from fedoperator.sites import keys, pieces
 from fedtrain.contract import MODEL_FILE, UPDATE_FILE
-from tests.support.coordinator import Coordinator
+from tests.support.sites.coordinator import Coordinator
 
 SITE = "curl"
 """Name of the site whose requests curl sends."""

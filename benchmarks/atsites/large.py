@@ -16,8 +16,8 @@ from benchmarks.page import Row
 from fedoperator.sites.agent.upload import AT_ONCE
 from fedoperator.sites.pieces import PIECE_BYTES
 from fedtrain.contract import MODEL_FILE, RECEIPT_FILE, UPDATE_FILE
-from tests.sites.nginx import nginx
-from tests.support.coordinator import coordinating, until
+from tests.support.sites.coordinator import coordinating, until
+from tests.support.sites.nginx import nginx
 
 MIB, GB = 2**20, 1e9
 LIMIT = MIB

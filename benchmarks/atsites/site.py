@@ -9,7 +9,7 @@ from pathlib import Path
 
 from benchmarks.federations import watching
 from fedtrain import contract
-from tests.support.coordinator import UID, Coordinator
+from tests.support.sites.coordinator import UID, Coordinator
 
 SCRIPT = """
 import os, time

@@ -8,7 +8,7 @@ from benchmarks.atsites import memory
 from benchmarks.atsites.site import site
 from benchmarks.federations import watching
 from benchmarks.page import Row
-from tests.support.coordinator import coordinating
+from tests.support.sites.coordinator import coordinating
 
 MIB = 2**20
 NUMBERS = 1000

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.nightly import some
+from tests.support.nightly import some
 
 pytestmark = pytest.mark.processes
 
@@ -26,9 +26,8 @@ PLANTED = {
 def fuzzer(
     *words: str, planted: str = "", timeout: float = 120
 ) -> subprocess.CompletedProcess[str]:
-    program = (
-        f"{planted}\nfrom tests.aggregation.fuzz.__main__ import main\nraise SystemExit(main())"
-    )
+    run = "from tests.support.aggregation.fuzz.__main__ import main\nraise SystemExit(main())"
+    program = f"{planted}\n{run}"
     path = os.pathsep.join([str(ROOT), str(ROOT / "trainer")])
     return subprocess.run(
         [sys.executable, "-c", program, *words],

@@ -10,10 +10,10 @@ import pytest
 
 from fedtrain.contract import MANIFEST_FILE
 from fedtrain.files.manifest import Manifest
-from tests.aggregation.hostile.processes import aggregated
-from tests.aggregation.hostile.rounds import Attack, published
-from tests.aggregation.hostile.values import VALUES
-from tests.nightly import some
+from tests.support.aggregation.hostile.processes import aggregated
+from tests.support.aggregation.hostile.rounds import Attack, published
+from tests.support.aggregation.hostile.values import VALUES
+from tests.support.nightly import some
 
 pytestmark = pytest.mark.processes
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.nightly import nightly, some
+from tests.support.nightly import nightly, some
 
 pytestmark = pytest.mark.processes
 

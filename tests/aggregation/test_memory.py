@@ -21,7 +21,7 @@ import numpy as np
 import pytest
 
 from fedtrain.contract import AggregateTask, encode_task, global_folder
-from tests.nightly import nightly, some
+from tests.support.nightly import nightly, some
 
 pytestmark = pytest.mark.processes
 

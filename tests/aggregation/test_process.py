@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from fedtrain.contract import Message, ParticipantTask, PrepareTask, Role
-from tests.nightly import crossed
+from tests.support.nightly import crossed
 
 pytestmark = pytest.mark.processes
 

@@ -12,17 +12,17 @@ from typing import Any
 import pytest
 
 from fedtrain.contract import UPDATE_FILE, global_folder
-from tests.aggregation.hostile.forgery import Forgery
-from tests.aggregation.hostile.races import CHANGES, at_read
-from tests.aggregation.hostile.rounds import (
+from tests.support.aggregation.hostile.forgery import Forgery
+from tests.support.aggregation.hostile.races import CHANGES, at_read
+from tests.support.aggregation.hostile.rounds import (
     a_round,
     forged,
     published,
     removed,
     unprivileged,
 )
-from tests.aggregation.hostile.values import holds
-from tests.nightly import crossed
+from tests.support.aggregation.hostile.values import holds
+from tests.support.nightly import crossed
 
 pytestmark = pytest.mark.processes
 

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from benchmarks.mean import mean_of
 from fedtrain.aggregation.sums import GROUP, exponent_of, sum_of, widened
-from tests.nightly import crossed
+from tests.support.nightly import crossed
 
 pytestmark = pytest.mark.thorough
 

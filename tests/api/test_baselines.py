@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from fedoperator.api import admission, changes
-from tests.api.recipe_mistakes import with_recipe
+from tests.support.api.mistakes.recipes import with_recipe
 
 RECIPE = with_recipe(data={"files": ["train.*"], "holdOut": 0.1})
 ADDED = f"spec.evaluation.baselines: {changes.BASELINE_ADDED}"

@@ -12,7 +12,7 @@ from fedoperator.api import admission
 from fedoperator.api.strategy import COORDINATEWISE, COUNTING, StrategySpec
 from fedoperator.api.trainer import Trainer, TrainerOverride, merged, processes_per_node
 from fedoperator.api.training import TrainingSpec
-from tests.api.strategies import STRATEGIES
+from tests.support.api.strategy_specs import STRATEGIES
 
 NAMES = st.from_regex(r"[a-z]([-a-z0-9]{0,20}[a-z0-9])?", fullmatch=True)
 OBJECTS = st.from_regex(r"[a-z0-9]([-a-z0-9.]{0,20}[a-z0-9])?", fullmatch=True)
@@ -191,7 +191,7 @@ def test_a_valid_spec_has_no_problems_and_survives_the_round_trip(a_training, sp
 
 
 @pytest.mark.apiserver
-@pytest.mark.nightly  # `make test` compares fedtrain and the API server in test_admitted.py
+@pytest.mark.nightly  # `make test` compares both in test_validation_parity.py
 @settings(max_examples=15, deadline=None, suppress_health_check=list(HealthCheck))
 @given(spec=specs())
 def test_the_api_server_accepts_what_problems_accepts(a_training, kubectl, spec) -> None:

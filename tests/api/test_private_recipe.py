@@ -4,8 +4,8 @@ import pytest
 
 from fedoperator.api import admission
 from fedoperator.api.training import TrainingSpec
-from tests.api import admitted
-from tests.api.recipe_mistakes import BUDGET, BY_PATIENT, with_recipe
+from tests.support.api import validation_parity
+from tests.support.api.mistakes.recipes import BUDGET, BY_PATIENT, with_recipe
 
 OWN = {"recipe": {"columns": {"patient": "Fallnummer"}}}
 EACH = pytest.mark.parametrize(
@@ -36,4 +36,4 @@ def test_the_patients_are_an_argument_that_a_consent_covers(a_training, fields, 
 @pytest.mark.apiserver
 @EACH
 async def test_the_api_server_accepts_it_too(a_training, transport, fields, argument):
-    assert await admitted.new_one(transport, "default")(a_training(**fields)) is None
+    assert await validation_parity.new_one(transport, "default")(a_training(**fields)) is None

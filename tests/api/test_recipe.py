@@ -5,9 +5,9 @@ import pytest
 from fedoperator.api import admission, changes
 from fedoperator.api.training import TrainingSpec
 from fedoperator.local import applied
-from tests.api import admitted
-from tests.api.mistakes import participants
-from tests.api.recipe_mistakes import DATA, with_recipe
+from tests.support.api import validation_parity
+from tests.support.api.mistakes.base import participants
+from tests.support.api.mistakes.recipes import DATA, with_recipe
 
 FILES = {"files": ["train.*", "more/*"], "holdOut": 0.1, "columns": {"prompt": "diagnosis"}}
 OWN = {"columns": {"text": "Befund = Text"}, "microBatchSize": 1}
@@ -87,4 +87,4 @@ def test_a_laptop_needs_no_trainer_beside_a_recipe(a_training):
 
 @pytest.mark.apiserver
 async def test_the_api_server_accepts_a_recipe_in_place_of_a_command(a_training, transport):
-    assert await admitted.new_one(transport, "default")(a_training(**FULL)) is None
+    assert await validation_parity.new_one(transport, "default")(a_training(**FULL)) is None

@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 from fedoperator.api import admission
-from tests.api.mistakes import a_trainer, participants
-from tests.api.site_mistakes import PINNED, with_a_site
+from tests.support.api.mistakes.base import a_trainer, participants
+from tests.support.api.mistakes.sites import PINNED, with_a_site
 
 KEY = f"sha256:{'7c' * 32}"
 

@@ -23,7 +23,7 @@ from fedoperator.api.strategy import (
 )
 from fedtrain import strategies
 from fedtrain.files import codecs
-from tests.api.strategies import STRATEGIES, VALUES
+from tests.support.api.strategy_specs import STRATEGIES, VALUES
 
 EACH = pytest.mark.parametrize("name", NAMES)
 

@@ -9,7 +9,7 @@ import yaml
 from fedoperator.cli import federation, main, validate
 from fedoperator.local import yamltext
 from fedoperator.local.folder import Refused
-from tests.api.site_mistakes import with_a_site
+from tests.support.api.mistakes.sites import with_a_site
 
 
 @pytest.fixture

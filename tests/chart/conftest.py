@@ -6,19 +6,10 @@ import os
 import pathlib
 import subprocess
 from collections.abc import Callable
-from typing import Any
 
 import pytest
-import yaml
 
-ROOT = pathlib.Path(__file__).parents[2]
-CHART = ROOT / "charts" / "fedtrain"
-
-Document = dict[str, Any]
-
-
-class HelmError(Exception):
-    """Raised if helm fails, with helm's error message as the exception's text."""
+from tests.support.chart.documents import CHART, Document, HelmError, loaded
 
 
 @pytest.fixture(scope="session")
@@ -69,26 +60,6 @@ def rendered(helm: Callable[..., str]) -> Callable[..., list[Document]]:
         return documents(*(f"--set-json={name}={json.dumps(value)}" for name, value in given))
 
     return run
-
-
-def loaded(text: str) -> list[Document]:
-    """The YAML documents in the output of `helm template`, which no test may change."""
-    return [document for part in text.split("\n---\n") if (document := _document(part))]
-
-
-@functools.cache
-def _document(text: str) -> Document | None:
-    """One document. Most renderings contain the same long CRDs, so the function parses equal texts
-    only once.
-    """
-    found: Document | None = yaml.load(text, yaml.CSafeLoader)
-    return found
-
-
-def only(documents: list[Document], kind: str, name: str = "fedtrain") -> Document:
-    """The only document of the kind `kind` with the name `name`."""
-    (found,) = (d for d in documents if d["kind"] == kind and d["metadata"]["name"] == name)
-    return found
 
 
 @pytest.fixture(scope="session")

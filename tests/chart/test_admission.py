@@ -14,10 +14,9 @@ from fedoperator.api import API_VERSION
 from fedoperator.cli.server import Unserved
 from fedoperator.sites import allowlist, consent
 from fedtrain.contract import Role
-from tests.chart.conftest import Document
-from tests.chart.hospital import NAME, Hospital, a_backup, try_job, wait_for
-from tests.sites.test_base_offers import BASE
-from tests.sites.test_consent import PINNED, an_offer
+from tests.support.chart.documents import Document
+from tests.support.chart.installed_site import NAME, Hospital, a_backup, try_job, wait_for
+from tests.support.sites.offers import BASE, PINNED, an_offer
 
 pytestmark = pytest.mark.apiserver
 

@@ -8,7 +8,7 @@ import subprocess
 import pytest
 import yaml
 
-from tests.chart.conftest import CHART, ROOT, only
+from tests.support.chart.documents import CHART, ROOT, only
 
 RULES = CHART / "alerts" / "rules.yaml"
 TESTS = ROOT / "tests" / "chart" / "alerts_test.yaml"

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.chart.conftest import CHART, ROOT, Document, loaded
-from tests.chart.settings import OTHER_HALF, SITE, put_all
+from tests.support.chart.documents import CHART, ROOT, Document, loaded
+from tests.support.chart.sample_values import OTHER_HALF, SITE, put_all
 
 pytestmark = pytest.mark.thorough
 

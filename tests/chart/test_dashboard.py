@@ -25,8 +25,8 @@ from fedoperator.api.status import TrainingStatus
 from fedoperator.cluster.telemetry import Seen
 from fedoperator.settings import Settings
 from fedoperator.sites.gateway.metrics import GatewayMetrics
-from tests.chart.conftest import only
-from tests.chart.expressions import PAGES, expressions
+from tests.support.chart.dashboard_queries import PAGES, expressions
+from tests.support.chart.documents import only
 
 NOW = datetime(2026, 11, 23, tzinfo=UTC)
 

@@ -7,8 +7,8 @@ import tomllib
 
 import pytest
 
-from tests.chart.conftest import ROOT
-from tests.release.test_pins import OTHER_SYSTEMS
+from tests.support.chart.documents import ROOT
+from tests.support.pins import OTHER_SYSTEMS
 
 DOCKERFILE = (ROOT / "Dockerfile").read_text()
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]

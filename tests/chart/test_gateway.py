@@ -13,9 +13,9 @@ from fedoperator.objects.reported import job_status
 from fedoperator.sites.gateway import __main__ as gateway
 from fedoperator.sites.pieces import PIECE_BYTES
 from fedtrain.contract import MOUNT
-from tests.chart.conftest import only
-from tests.chart.test_rbac import granted, used
-from tests.cluster import rbac
+from tests.support.chart.documents import only
+from tests.support.chart.permissions import granted, used
+from tests.support.controller import rbac
 
 NAME = "fedtrain-gateway"
 VALUES = {"gateway.host": "fed.example.org", "gateway.exchange.size": "500Gi"}

@@ -1,8 +1,6 @@
 """Installs the chart: its CRDs on an API server of their own, the operator on a real cluster."""
 
-import json
 import pathlib
-import subprocess
 import time
 import uuid
 from collections.abc import Callable, Iterator
@@ -10,44 +8,12 @@ from collections.abc import Callable, Iterator
 import pytest
 import yaml
 
-from tests.chart import settings
-from tests.chart.conftest import CHART, ROOT, Document
+from tests.support.chart import sample_values
+from tests.support.chart.cluster import Cluster
+from tests.support.chart.documents import CHART, ROOT, Document
 
 DEFINITIONS = {"federatedtrainings.fedtrain.dev", "federatedrounds.fedtrain.dev"}
 RESTRICTED = {"pod-security.kubernetes.io/enforce": "restricted"}
-
-
-class Cluster:
-    """Runs helm and kubectl in one namespace of a cluster."""
-
-    def __init__(self, helm: Callable[..., str], kubeconfig: pathlib.Path, namespace: str) -> None:
-        from devcluster import binaries
-
-        self._helm = helm
-        self._kubectl = binaries.built("kubectl")
-        self._where = [f"--kubeconfig={kubeconfig}", f"--namespace={namespace}"]
-        self.namespace = namespace
-
-    def helm(self, *words: str | pathlib.Path) -> str:
-        return self._helm(*words, *self._where)
-
-    def kubectl(self, *words: str, document: Document | None = None) -> str:
-        result = subprocess.run(
-            [self._kubectl, *self._where, *words],
-            capture_output=True,
-            text=True,
-            timeout=150,
-            input="" if document is None else json.dumps(document),
-        )
-        assert result.returncode == 0, f"kubectl {' '.join(words)}: {result.stderr}"
-        return result.stdout
-
-    def get(self, path: str) -> str:
-        """The operator's answer to a GET request for `path`, which the API server forwards to the
-        operator's Service.
-        """
-        service = f"/api/v1/namespaces/{self.namespace}/services/fedtrain:metrics/proxy"
-        return self.kubectl("get", "--raw", f"{service}/{path}")
 
 
 # The tests of CRDs have an API server of their own. A cluster has only one set of CRDs, and
@@ -103,7 +69,7 @@ def test_an_api_server_accepts_everything_that_can_be_switched_on(bare, tmp_path
         "metrics__prometheusRule__enabled": False,
     }
     file = tmp_path / "values.yaml"
-    file.write_text(yaml.safe_dump(settings.put_all(settings.EVERYTHING, **here)))
+    file.write_text(yaml.safe_dump(sample_values.put_all(sample_values.EVERYTHING, **here)))
     text = bare.helm("template", "fedtrain", CHART, "--values", file)
     documents = [d for d in yaml.load_all(text, yaml.CSafeLoader) if d]
     assert {"PodDisruptionBudget", "NetworkPolicy", "Pod"} < {d["kind"] for d in documents}

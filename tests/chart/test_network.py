@@ -3,8 +3,8 @@
 import pytest
 
 from fedtrain.contract import HUB_PORT
-from tests.chart.conftest import only
-from tests.support.policies import Pod, may_connect
+from tests.support.chart.documents import only
+from tests.support.resources.network_policies import Pod, may_connect
 
 
 @pytest.mark.parametrize("everywhere", [False, True])

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.chart.conftest import CHART
+from tests.support.chart.documents import CHART
 
 
 @pytest.fixture(scope="module")

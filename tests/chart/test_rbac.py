@@ -2,24 +2,9 @@
 
 import pytest
 
-from tests.chart.conftest import only
-from tests.cluster import rbac
-
-
-def granted(role) -> set[tuple[str, str, str, str]]:
-    """(group, resource, verb, name or "") of every permission that the role grants."""
-    return {
-        (group, resource, verb, name)
-        for rule in role["rules"]
-        for group in rule["apiGroups"]
-        for resource in rule["resources"]
-        for verb in rule["verbs"]
-        for name in rule.get("resourceNames", [""])
-    }
-
-
-def used(table) -> set[tuple[str, str, str, str]]:
-    return {(group, resource, verb, "") for group, resource, v in table for verb in v.split()}
+from tests.support.chart.documents import only
+from tests.support.chart.permissions import granted, used
+from tests.support.controller import rbac
 
 
 def test_the_role_grants_exactly_the_verbs_that_are_used(rendered):

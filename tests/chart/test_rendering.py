@@ -8,7 +8,7 @@ import fedtrain
 from fedoperator.cli import installed
 from fedoperator.settings import Settings
 from generate import install
-from tests.chart.conftest import CHART, ROOT, only
+from tests.support.chart.documents import CHART, ROOT, only
 
 
 def test_helm_lint_passes(helm):

@@ -10,18 +10,14 @@ from fedoperator.api import allowlist
 from fedoperator.sites import keys
 from fedoperator.sites.agent import __main__ as agent
 from fedoperator.sites.agent import workloads
-from tests.chart.conftest import CHART, HelmError, only
-from tests.chart.hospital import Hospital
-from tests.chart.test_rbac import granted, used
-from tests.cluster import rbac
-from tests.support.policies import Pod, may_connect
+from tests.support.chart.documents import CHART, HelmError, only
+from tests.support.chart.installed_site import Hospital
+from tests.support.chart.permissions import granted, used
+from tests.support.chart.site_values import VALUES
+from tests.support.controller import rbac
+from tests.support.resources.network_policies import Pod, may_connect
 
 NAME = "fedtrain-agent"
-VALUES = {
-    "site.name": "hospital-a",
-    "site.gateway": "https://fed.example.org",
-    "site.exchange.size": "200Gi",
-}
 SET = [f"--set={name}={value}" for name, value in VALUES.items()]
 
 

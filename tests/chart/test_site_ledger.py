@@ -1,8 +1,8 @@
 """A site's privacy ledger outlives its Helm release."""
 
 from fedoperator.sites.agent import workloads
-from tests.chart.conftest import only
-from tests.chart.test_site import VALUES
+from tests.support.chart.documents import only
+from tests.support.chart.site_values import VALUES
 
 
 def test_helm_keeps_the_claim_with_the_ledger(rendered):

@@ -8,11 +8,11 @@ import pytest
 
 from devcluster import apiserver, binaries, played
 from fedoperator.cli import allowlist as command
-from tests.chart.conftest import Document, HelmError
-from tests.chart.hospital import NAME, Hospital, a_backup, try_job, wait_for
-from tests.conftest import Kubectl
-from tests.nightly import nightly
-from tests.sites.test_consent import PINNED
+from tests.support.chart.documents import Document, HelmError
+from tests.support.chart.installed_site import NAME, Hospital, a_backup, try_job, wait_for
+from tests.support.kubectl import Kubectl
+from tests.support.nightly import nightly
+from tests.support.sites.offers import PINNED
 
 pytestmark = pytest.mark.apiserver
 

@@ -8,9 +8,17 @@ from typing import Any, NamedTuple
 import pytest
 import yaml
 
-from tests.chart import branches
-from tests.chart.conftest import CHART, Document, HelmError, loaded, only
-from tests.chart.settings import CASES, EVERYTHING, OTHERWISE, SITE, leaves, put, put_all
+from tests.support.chart import branches
+from tests.support.chart.documents import CHART, Document, HelmError, loaded, only
+from tests.support.chart.sample_values import (
+    CASES,
+    EVERYTHING,
+    OTHERWISE,
+    SITE,
+    leaves,
+    put,
+    put_all,
+)
 
 pytestmark = pytest.mark.thorough
 

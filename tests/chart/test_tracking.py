@@ -7,19 +7,14 @@ import re
 import pytest
 import yaml
 
-from tests.chart.conftest import HelmError, only
-from tests.chart.test_rbac import granted
+from tests.support.chart.documents import HelmError, only
+from tests.support.chart.permissions import READS, granted
 
 NAME = "fedtrain-tracker"
 BOTH = {
     "tracking.enabled": True,
     "tracking.mlflow.uri": "http://mlflow.example.com:5000",
     "tracking.tensorboard.claimName": "boards",
-}
-READS = {
-    ("fedtrain.dev", "federatedtrainings", "get", ""),
-    ("fedtrain.dev", "federatedtrainings", "list", ""),
-    ("fedtrain.dev", "federatedrounds", "get", ""),
 }
 
 

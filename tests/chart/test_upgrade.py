@@ -8,8 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from devcluster import report, stack
-from tests.nightly import nightly
-from tests.support.federation import (
+from tests.support.e2e import (
     NAMESPACE,
     a_federation,
     a_script,
@@ -21,6 +20,7 @@ from tests.support.federation import (
     status_of,
     wait_until,
 )
+from tests.support.nightly import nightly
 
 pytestmark = pytest.mark.cluster
 
@@ -150,8 +150,8 @@ def test_helm_test_passes(installed):
     assert "the operator at fedtrain-replicas works\n" in said
 
 
-# `make test` checks in tests/cluster/test_operator.py that an operator without a permission is not
-# ready.
+# `make test` checks in tests/controller/test_operator.py that an operator without a permission is
+# not ready.
 @nightly
 def test_helm_test_fails_when_the_operator_has_lost_a_right(installed):
     is_ready(True)

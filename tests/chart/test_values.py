@@ -11,8 +11,8 @@ import pytest
 import yaml
 
 from generate import values
-from tests.chart.conftest import CHART, HelmError
-from tests.chart.settings import DEFAULTS, OTHERWISE, Path, leaves, objects, put
+from tests.support.chart.documents import CHART, HelmError
+from tests.support.chart.sample_values import DEFAULTS, OTHERWISE, Path, leaves, objects, put
 
 SCHEMA = json.loads((CHART / "values.schema.json").read_text())
 OF_EVERY_TYPE = {str: "a word", int: 3, bool: True, list: ["a"], dict: {"a": {"b": []}}}

@@ -17,7 +17,7 @@ from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.cli import download
 from fedoperator.local.folder import Refused
-from tests.pods.restricted import offences
+from tests.support.resources.pod_security import offences
 
 
 def a_training(**spec: Any) -> Training:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from fedoperator.local.folder import Folder
-from tests.report.lab import a_round, a_training, accepted
+from tests.support.reports import a_round, a_training, accepted
 
 PATHS = os.pathsep.join(str(Path(__file__).parents[2] / name) for name in ("operator", "trainer"))
 Follow = Callable[..., subprocess.Popen[str]]

@@ -14,7 +14,7 @@ from fedoperator.local import applied
 from fedoperator.local.folder import Folder
 from fedoperator.sites.agent import storage
 from fedtrain.privacy import accounting, ledger
-from tests.api.privacy_mistakes import BUDGET
+from tests.support.api.mistakes.privacy import BUDGET
 
 BUDGETED = {**BUDGET["budget"], "rounds": 50}
 

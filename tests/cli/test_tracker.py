@@ -15,7 +15,7 @@ import yaml
 from fedoperator.cli.server import Server
 from fedoperator.cli.tracker import Platform
 from fedoperator.tracking.patient import Patient, Telling
-from tests.tracking.test_figures import Heard
+from tests.support.tracking.rounds import Heard
 
 DEEP = '{"a":' * 5000 + "1" + "}" * 5000
 SPEC: dict[str, Any] = {

@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from devcluster import download
-from tests.nightly import nightly
+from tests.support.nightly import nightly
 
 pytestmark = pytest.mark.processes
 

@@ -2,10 +2,8 @@
 another test.
 """
 
-import os
 import re
 import shlex
-import subprocess
 import sys
 import tomllib
 from pathlib import Path
@@ -14,7 +12,7 @@ import pytest
 import yaml
 
 from fedoperator.local import processes
-from tests.docs.conftest import DOCS, ROOT, blocks, commands, write_files
+from tests.support.docs import DOCS, ROOT, blocks, commands, run, write_files
 
 LAPTOP, CLUSTER = DOCS / "tutorial" / "laptop.md", DOCS / "tutorial" / "cluster.md"
 README = ROOT / "README.md"
@@ -26,7 +24,7 @@ ELSEWHERE = {
     "fedtrain run examples/01-digits/federation.yaml": "tests/e2e/test_digits.py, three rounds",
     "fedtrain plan examples/01-digits/federation.yaml --cluster": "tests/cli/test_cluster.py",
     "fedtrain models download digits": "tests/e2e/test_cli.py",
-    "helm": "tests/chart/test_documented.py",
+    "helm": "tests/chart/test_documented_commands.py",
     "make run": "test_the_readme_the_tutorial_and_make_run_do_what_they_say",
     "make": "test_the_targets_of_make_exist; `make test` is what runs this, and demo is its parts",
     "curl -L https://dl.k8s.io/": "tests/devcluster/test_binaries.py, without the download",
@@ -50,29 +48,6 @@ def test_each_page_has_commands_and_all_are_of_known_kinds() -> None:
 
 def on_a_cluster(command: str) -> bool:
     return " -n fedtrain" in command
-
-
-def run(command: str, folder: Path, **environment: str) -> str:
-    """Run a command in a shell in `folder`, as a reader of the documentation types it.
-
-    Returns the command's output.
-    """
-    tools = folder.parent / "tools"
-    tools.mkdir(exist_ok=True)
-    if not (tools / "fedtrain").exists():
-        (tools / "fedtrain").write_text('#!/bin/sh\nexec python -m fedoperator.cli "$@"\n')
-        (tools / "fedtrain").chmod(0o755)
-    paths = [str(tools), *filter(None, [environment.pop("tools", "")]), os.environ["PATH"]]
-    ended = subprocess.run(
-        ["bash", "-ec", command],
-        cwd=folder,
-        env=os.environ | environment | {"PATH": os.pathsep.join(paths)},
-        capture_output=True,
-        text=True,
-        timeout=300,
-    )
-    assert ended.returncode == 0, f"{command}\n{ended.stdout}{ended.stderr}"
-    return ended.stdout + ended.stderr
 
 
 @pytest.fixture

@@ -8,9 +8,8 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.docs.conftest import DOCS, ROOT, blocks, write_files
-from tests.docs.test_commands import run
-from tests.nightly import nightly
+from tests.support.docs import DOCS, ROOT, blocks, run, write_files
+from tests.support.nightly import nightly
 
 PAGES = {name: DOCS / "how-to" / f"from-{name}.md" for name in ("flower", "flare")}
 OURS = ("task.py", "train.py", "federation.yaml")

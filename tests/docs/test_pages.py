@@ -9,7 +9,7 @@ from pydantic.alias_generators import to_camel
 
 from fedoperator.api.strategy import DEFAULTS
 from generate import hooks
-from tests.docs.conftest import DOCS, ROOT
+from tests.support.docs import DOCS, ROOT
 
 PAGES = sorted(
     page

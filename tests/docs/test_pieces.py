@@ -7,7 +7,7 @@ import yaml
 
 from fedoperator.api import admission
 from fedoperator.api.training import TrainingSpec
-from tests.docs.conftest import DOCS, ROOT, blocks
+from tests.support.docs import DOCS, ROOT, blocks
 
 WHOLE: dict[str, Any] = {
     "apiVersion": "fedtrain.dev/v1alpha1",

@@ -15,9 +15,9 @@ from typing import Any
 import pytest
 from playwright.sync_api import Page
 
-from tests.browser import Reader, overflow
-from tests.docs.conftest import DOCS
-from tests.nightly import nightly
+from tests.support.browser import Reader, overflow
+from tests.support.docs import DOCS
+from tests.support.nightly import nightly
 
 pytestmark = pytest.mark.processes
 SHOTS = os.environ.get("FEDTRAIN_SHOTS")

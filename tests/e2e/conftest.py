@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 
 from devcluster import stack
-from tests.support.federation import NAMESPACE, a_script, publish_script
+from tests.support.e2e import NAMESPACE, a_script, publish_script
 
 
 @pytest.fixture(scope="session")

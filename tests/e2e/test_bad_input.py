@@ -5,7 +5,7 @@ sentence, and no data is lost.
 import pytest
 
 from devcluster import stack
-from tests.support.federation import (
+from tests.support.e2e import (
     NAMESPACE,
     a_federation,
     a_script,

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from devcluster import cluster, stack
-from tests.nightly import nightly
-from tests.support.federation import NAMESPACE, a_federation, pods, reaches, record_of, wait_until
+from tests.support.e2e import NAMESPACE, a_federation, pods, reaches, record_of, wait_until
+from tests.support.nightly import nightly
 
 pytestmark = pytest.mark.cluster
 

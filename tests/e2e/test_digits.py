@@ -13,8 +13,8 @@ import yaml
 
 from devcluster import prometheus, stack
 from generate import metrics as table
-from tests.nightly import nightly
-from tests.support.federation import NAMESPACE, publish_script, reaches, record_of
+from tests.support.e2e import NAMESPACE, publish_script, reaches, record_of
+from tests.support.nightly import nightly
 
 pytestmark = pytest.mark.cluster
 
@@ -107,7 +107,7 @@ def test_status_records_events_metrics_and_receipts_tell_one_story(on_the_cluste
         assert manifest["digest"] == model["digest"]
         assert [a for a in told if model["digest"] in a and f"round {number} " in a]
     with prometheus.prometheus(target) as metrics:
-        from tests.support.federation import wait_until
+        from tests.support.e2e import wait_until
 
         query = 'fedtrain_training_round{training="digits"}'
         series = wait_until("metrics", lambda: metrics.query(query), seconds=30)
@@ -135,7 +135,7 @@ ONLY_IN_TROUBLE = {
     "fedtrain_training_epsilon",
 }
 """Metrics that a run without errors, GPUs and a privacy budget does not have;
-tests/cluster/test_watched.py and tests/privacy/test_operator.py test them.
+tests/controller/test_prometheus.py and tests/privacy/test_reporting.py test them.
 """
 
 

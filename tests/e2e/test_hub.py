@@ -15,9 +15,8 @@ from fedoperator.objects.jobs import NO_PRIVILEGES, NO_ROOT
 from fedtrain import contract
 from fedtrain.files import hubmodel
 from fedtrain.files.basemodel import digest
-from tests.nightly import nightly
-from tests.support import mirror
-from tests.support.federation import (
+from tests.support import hf_mirror
+from tests.support.e2e import (
     NAMESPACE,
     a_federation,
     a_script,
@@ -26,6 +25,7 @@ from tests.support.federation import (
     reaches,
     record_of,
 )
+from tests.support.nightly import nightly
 
 pytestmark = pytest.mark.cluster
 
@@ -67,7 +67,7 @@ def fedtrain(*words: object) -> str:
 def hub(installed: str) -> dict[str, Any]:
     """The mirror's address for a Secret, and spec.network. Its pod also has the claims `hub-north`
     and `hub-south`, so that tests can fill them."""
-    publish_script("mirror", Path(mirror.__file__).read_text())
+    publish_script("mirror", Path(hf_mirror.__file__).read_text())
     sources: dict[str, Any] = {
         "code": {"configMap": {"name": "mirror"}},
         "models": {"emptyDir": {}},
@@ -103,7 +103,7 @@ def hub(installed: str) -> dict[str, Any]:
 def test_a_gated_model_blocks_until_the_secret_has_a_token_and_then_everybody_has_it(
     installed: str, hub: dict[str, Any], tmp_path: Path
 ) -> None:
-    files = mirror.REPOSITORIES["org/gated"][mirror.OLD]
+    files = hf_mirror.REPOSITORIES["org/gated"][hf_mirror.OLD]
     for name, body in (files | {"README.md": b"#"}).items():
         (tmp_path / "own" / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / "own" / name).write_bytes(body)
@@ -129,12 +129,12 @@ def test_a_gated_model_blocks_until_the_secret_has_a_token_and_then_everybody_ha
     assert "HF_TOKEN that may read it into the Secret gated" in blocked["message"]
     assert not pods("fetched", "fedtrain.dev/participant")
 
-    apply("Secret", "gated", stringData=secret | {"HF_TOKEN": mirror.TOKEN})
+    apply("Secret", "gated", stringData=secret | {"HF_TOKEN": hf_mirror.TOKEN})
     status = reaches("fetched", "Succeeded")
     fedtrain("models", "download", "fetched", tmp_path / "model", "--base-out", tmp_path / "base")
     copied = {name: (tmp_path / "base" / name).read_bytes() for name in files}
     assert (copied, status["reported"]) == (files, "2/2")
-    recorded = {"hub": "org/gated", "commit": mirror.OLD, "digest": digest(tmp_path / "base")}
+    recorded = {"hub": "org/gated", "commit": hf_mirror.OLD, "digest": digest(tmp_path / "base")}
     assert status["base"] == recorded
     assert status["globalModel"]["baseModel"] == recorded["digest"]
 
@@ -183,7 +183,11 @@ def test_the_recipe_fine_tunes_a_pretrained_model_and_its_merged_export_opens(
     fedtrain("apply", tmp_path / "federation.yaml")
     status = reaches("specialties", "Succeeded", seconds=900)
     print(fedtrain("describe", "specialties"))
-    assert status["base"] == {"hub": SMOL, "commit": mirror.OLD, "digest": digest(tmp_path / SMOL)}
+    assert status["base"] == {
+        "hub": SMOL,
+        "commit": hf_mirror.OLD,
+        "digest": digest(tmp_path / SMOL),
+    }
     assert status["metrics"]["loss"] < record_of("specialties", 0)["status"]["metrics"]["loss"]
 
     fedtrain("models", "push", "specialties", tmp_path / "merged", "--merge")

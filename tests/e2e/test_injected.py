@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from devcluster import cluster, stack
-from tests.nightly import nightly
-from tests.support.federation import NAMESPACE, a_federation, pods, reaches, record_of
+from tests.support.e2e import NAMESPACE, a_federation, pods, reaches, record_of
+from tests.support.nightly import nightly
 
 pytestmark = [pytest.mark.cluster, nightly]
 

@@ -5,8 +5,7 @@ import time
 import pytest
 
 from devcluster import stack
-from tests.nightly import nightly
-from tests.support.federation import (
+from tests.support.e2e import (
     NAMESPACE,
     a_federation,
     kill,
@@ -14,6 +13,7 @@ from tests.support.federation import (
     record_of,
     running_pod,
 )
+from tests.support.nightly import nightly
 
 pytestmark = pytest.mark.cluster
 

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from devcluster import stack
-from tests.support.federation import (
+from tests.support.e2e import (
     NAMESPACE,
     a_federation,
     publish_script,

@@ -5,8 +5,7 @@ import json
 import pytest
 
 from devcluster import stack
-from tests.nightly import nightly
-from tests.support.federation import (
+from tests.support.e2e import (
     NAMESPACE,
     a_federation,
     pods,
@@ -16,6 +15,7 @@ from tests.support.federation import (
     status_of,
     wait_until,
 )
+from tests.support.nightly import nightly
 
 pytestmark = [pytest.mark.cluster, nightly]
 

@@ -9,7 +9,7 @@ import pytest
 from devcluster import stack
 from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.roster import Roster
-from tests.support.federation import NAMESPACE, a_federation, reaches, record_of
+from tests.support.e2e import NAMESPACE, a_federation, reaches, record_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
 

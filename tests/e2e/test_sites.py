@@ -18,10 +18,10 @@ import pytest
 import yaml
 
 from devcluster import binaries, cluster, settings, shell, stack
-from tests.conftest import Kubectl
-from tests.sites.certificates import a_certificate
-from tests.sites.entrance import an_entrance
-from tests.support.federation import NAMESPACE, helm, reaches, status_of, wait_until
+from tests.support.e2e import NAMESPACE, helm, reaches, status_of, wait_until
+from tests.support.kubectl import Kubectl
+from tests.support.sites.certificates import a_certificate
+from tests.support.sites.tls_proxy import an_entrance
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
 

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from devcluster import settings, stack
-from tests.support.federation import NAMESPACE, a_federation, helm, reaches, record_of, wait_until
-from tests.tracking.conftest import mlflow_server, runs, steps
+from tests.support.e2e import NAMESPACE, a_federation, helm, reaches, record_of, wait_until
+from tests.support.tracking.mlflow_server import mlflow_server, runs, steps
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
 

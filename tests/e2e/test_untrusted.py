@@ -6,8 +6,8 @@ import pytest
 import yaml
 
 from devcluster import stack
-from tests.nightly import nightly
-from tests.support.federation import NAMESPACE, pods, reaches, record_of
+from tests.support.e2e import NAMESPACE, pods, reaches, record_of
+from tests.support.nightly import nightly
 
 pytestmark = [pytest.mark.cluster, nightly]
 

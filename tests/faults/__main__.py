@@ -17,12 +17,12 @@ import time
 from collections.abc import AsyncIterator, Sequence
 
 from devcluster import apiserver
-from tests.conftest import installed
 from tests.faults import bench, outages
 from tests.faults.bench import Bench
 from tests.faults.faults import POSITIONS
 from tests.faults.run import Outcome, Point
 from tests.faults.scenarios import SCENARIOS
+from tests.support.kubectl import installed
 
 PROGRESS = 15.0
 """Seconds between two lines about the bench's progress."""

@@ -18,13 +18,13 @@ from kubernetes.aio import client as kubernetes
 
 from fedoperator import errors
 from fedoperator.cluster import api
-from tests.cluster import rbac
 from tests.faults.faults import POSITIONS, Fault, a_mix, two_crashes
 from tests.faults.mirror import Mirror, path
 from tests.faults.processes import Processes
 from tests.faults.proxy import Upstream
 from tests.faults.run import Outcome, Point, Run, Surroundings
 from tests.faults.verdict import differences
+from tests.support.controller import rbac
 
 AT_ONCE = int(os.environ.get("FEDTRAIN_FAULTS_AT_ONCE", 4 * (os.cpu_count() or 2)))
 """Number of parallel runs. Each run mostly waits, and needs a fifth of a core."""

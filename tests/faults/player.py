@@ -21,12 +21,12 @@ from fedoperator.objects.remote import Progress
 from fedoperator.objects.reported import job_status
 from fedtrain import contract
 from fedtrain.contract import Message
-from tests.cluster import playing
-from tests.cluster.stage import NAME
 from tests.faults.mirror import Name, Object, View, path
 from tests.faults.processes import Process, Processes
 from tests.faults.scenarios import Outcome, Scenario, participants, result
 from tests.faults.staying import DISRUPTED, FOREVER
+from tests.support.controller import job_statuses
+from tests.support.controller.stage import NAME
 
 
 class JobIsGone(Exception):
@@ -88,7 +88,7 @@ class Player:
 
     async def _play_at_a_site(self, job: Object, life: int) -> None:
         """Write the status of a remote Job, as the gateway does after the reports of a site."""
-        task = playing.task(job)
+        task = job_statuses.task(job)
         outcome = self._scenario.outcome(task, life)
         if outcome.away:
             for progress in (Progress(state="Ready"), Progress(reason="SiteAway")):
@@ -114,11 +114,11 @@ class Player:
         await self._job(job, job_status(job, progress, datetime.now(UTC)))
 
     async def _play_once(self, job: Object, pod: Object, life: int) -> None:
-        task = playing.task(job)
+        task = job_statuses.task(job)
         outcome = self._scenario.outcome(task, life)
         # Only long tasks get a status with a running pod, because short tasks end too soon
         if outcome.seen or outcome.seconds is None:
-            await self._job(job, playing.job_ready())
+            await self._job(job, job_statuses.job_ready())
         if outcome.seen:
             await self._view.until(self._says(task, "Running", ""))
         await asyncio.sleep(FOREVER if outcome.seconds is None else outcome.seconds)
@@ -130,10 +130,10 @@ class Player:
     async def _play_staying(self, job: Object, pod: Object) -> None:
         process = await self._process(job)
         try:
-            if playing.task(job)["role"] == "prepare":
+            if job_statuses.task(job)["role"] == "prepare":
                 await self._listens(process)
-            await self._write("pods", pod, playing.running(pod, self._address))
-            await self._job(job, playing.job_ready())
+            await self._write("pods", pod, job_statuses.running(pod, self._address))
+            await self._job(job, job_statuses.job_ready())
             code = await process.ended
         finally:
             process.kill()
@@ -145,18 +145,18 @@ class Player:
     async def _ends(self, job: Object, pod: Object, outcome: Outcome, told: Message) -> None:
         name = job["metadata"]["name"]
         if not (outcome.silent or outcome.disrupted):
-            await self._write("pods", pod, playing.ended(pod, outcome.code, told))
+            await self._write("pods", pod, job_statuses.ended(pod, outcome.code, told))
         if outcome.disrupted:
-            await self._job(job, playing.job_disrupted(name))
+            await self._job(job, job_statuses.job_disrupted(name))
         elif outcome.code:
-            await self._job(job, playing.job_failed(name, outcome.code))
+            await self._job(job, job_statuses.job_failed(name, outcome.code))
         else:
-            await self._job(job, playing.job_succeeded())
+            await self._job(job, job_statuses.job_succeeded())
 
     # Processes of resident pods ---------------------------------------------------------------
 
     async def _process(self, job: Object) -> Process:
-        task = playing.task(job)
+        task = job_statuses.task(job)
         container = job["spec"]["template"]["spec"]["containers"][0]
         given = {e["name"]: e["value"].replace("$$", "$") for e in container["env"] if "value" in e}
         environment: Mapping[str, str] = {
@@ -183,7 +183,7 @@ class Player:
     # Writes to the API server ------------------------------------------------------------------
 
     async def _made_pod(self, job: Object) -> Object:
-        document = playing.pod(job, uuid.uuid4().hex[:5])
+        document = job_statuses.pod(job, uuid.uuid4().hex[:5])
         where = path("pods", self._namespace)
         while True:
             try:
@@ -194,7 +194,7 @@ class Player:
                 return await self._read(f"{where}/{document['metadata']['name']}")
 
     async def _job(self, job: Object, status: Object) -> None:
-        await self._write("jobs", job, playing.with_status(job, status)["status"])
+        await self._write("jobs", job, job_statuses.with_status(job, status)["status"])
 
     async def _write(self, plural: str, it: Object, status: Mapping[str, Any]) -> None:
         """Write the object's status, unless the object was deleted or replaced.

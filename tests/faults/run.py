@@ -14,7 +14,6 @@ from typing import Any
 from fedoperator import errors
 from fedoperator.cluster.api import Api
 from fedoperator.cluster.workqueue import RESYNC
-from tests.cluster.stage import NAME
 from tests.faults import verdict
 from tests.faults.faults import Fault
 from tests.faults.garbage import Collector
@@ -25,6 +24,7 @@ from tests.faults.processes import Processes
 from tests.faults.proxy import Proxy, Upstream
 from tests.faults.scenarios import SCENARIOS, Scenario, User
 from tests.faults.verdict import End
+from tests.support.controller.stage import NAME
 
 STUCK = float(os.environ.get("FEDTRAIN_FAULTS_SECONDS", "60"))
 """Seconds without a write after which a run has failed, unless its training is at its end.

@@ -12,9 +12,9 @@ from typing import Any
 
 from fedoperator.objects.labels import PARTICIPANT_LABEL
 from fedtrain.contract import Exit
-from tests.cluster import playing
-from tests.cluster.stage import NAME, a_training, with_sites
 from tests.faults.mirror import Object, View
+from tests.support.controller import job_statuses
+from tests.support.controller.stage import NAME, a_training, with_sites
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -87,7 +87,7 @@ def result(task: Mapping[str, Any], outcome: Outcome) -> Object:
     model = (task.get("model") or {}).get("digest", "")
     accepted = [n for n, _ in task.get("candidates") or () if n not in outcome.rejects]
     of = f"{task['role']} {task['round']} {task.get('participant', accepted)} {model}"
-    told = playing.plausible(task["role"], of, len(task.get("candidates") or ()))
+    told = job_statuses.plausible(task["role"], of, len(task.get("candidates") or ()))
     if outcome.rejects:
         names = [name for name, _ in task["candidates"]]
         told["verdicts"] = "".join("a" if name in outcome.rejects else "." for name in names)

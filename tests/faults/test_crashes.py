@@ -9,7 +9,7 @@ import pytest
 from tests.faults import bench
 from tests.faults.bench import Bench
 from tests.faults.scenarios import SCENARIOS
-from tests.nightly import nightly
+from tests.support.nightly import nightly
 
 pytestmark = [pytest.mark.apiserver, pytest.mark.asyncio(loop_scope="module")]
 

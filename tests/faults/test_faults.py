@@ -4,11 +4,11 @@ simple kills.
 
 import pytest
 
-from tests.cluster import rbac
 from tests.faults import bench, run
 from tests.faults.bench import Bench
 from tests.faults.run import Point
-from tests.nightly import nightly
+from tests.support.controller import rbac
+from tests.support.nightly import nightly
 
 pytestmark = [pytest.mark.apiserver, pytest.mark.asyncio(loop_scope="module")]
 
@@ -82,7 +82,7 @@ async def test_a_training_applied_again_is_not_misled_by_what_was_there_before(f
     assert len(outcome.hit) == lists
 
 
-@nightly  # `make test` checks the same in tests/cluster/test_outdated.py, without a real hub
+@nightly  # `make test` checks the same in tests/controller/test_stale_list.py, without a real hub
 async def test_an_old_list_after_a_kill_replaces_no_resident_pods(faults):
     """The mix kills the operator after round 1, and the next lists lack the participants' Jobs."""
     writes = len((await faults.undisturbed("resident")).written)

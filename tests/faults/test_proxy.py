@@ -9,7 +9,7 @@ from aiohttp import web
 
 from tests.faults.faults import Fault
 from tests.faults.proxy import Proxy, Upstream
-from tests.support.gateways import until
+from tests.support.sites.gateways import until
 
 
 @contextlib.asynccontextmanager

@@ -8,8 +8,8 @@ from collections.abc import Iterator, Mapping, Set
 from dataclasses import dataclass
 from typing import Any
 
-from tests.cluster.stage import NAME
 from tests.faults.mirror import Object, View
+from tests.support.controller.stage import NAME
 
 _TIME = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d")
 _MEASURED = frozenset({"durations", "accelerators"})

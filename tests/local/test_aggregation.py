@@ -10,7 +10,7 @@ import pytest
 from safetensors import numpy as safetensors
 
 from fedoperator.notebook import LocalRun
-from tests.nightly import nightly
+from tests.support.nightly import nightly
 
 pytestmark = pytest.mark.processes
 

@@ -19,8 +19,8 @@ from fedoperator.sites.agent import workloads
 from fedtrain import launch
 from fedtrain.contract import Role
 from fedtrain.errors import ContractError
-from tests.rounds.test_workloads import workloads_of
-from tests.support.world import a_world
+from tests.support.resources.jobs import workloads_of
+from tests.support.rounds.world import a_world
 
 CLAIM = {"data": {"claimName": "scans", "mountPath": "/scans"}}
 OWN = {"trainer": {"env": [{"name": "DATA", "value": "/own"}]}}

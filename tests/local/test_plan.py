@@ -14,7 +14,7 @@ from fedoperator.cli import logs, main, modelsize
 from fedoperator.forecast import forecast, rehearsal
 from fedoperator.forecast.forecast import Forecast
 from fedtrain.contract import Role
-from tests.nightly import nightly
+from tests.support.nightly import nightly
 
 pytestmark = pytest.mark.processes
 

@@ -11,10 +11,9 @@ import pytest
 from playwright.sync_api import Page
 
 from fedoperator.report import page as report_page
-from tests import browser
-from tests.browser import Reader, Scheme
-from tests.nightly import crossed
-from tests.report import lab
+from tests.support import browser, reports
+from tests.support.browser import Reader, Scheme
+from tests.support.nightly import crossed
 
 pytestmark = pytest.mark.processes
 ROOT = Path(__file__).parents[2]
@@ -145,13 +144,13 @@ def test_hostile_texts_are_read_and_never_run(reader: Reader, tmp_path: Path) ->
     text = (
         "</script><script>document.title='run'</script><img src=x onerror=\"document.title='run'\">"
     )
-    record = lab.a_round(
+    record = reports.a_round(
         1,
-        lab.failed(text, reason=text, message=text),
-        lab.accepted("north", metrics={text: 1.0}, digest=text),
+        reports.failed(text, reason=text, message=text),
+        reports.accepted("north", metrics={text: 1.0}, digest=text),
         metrics={text: 2.0},
     )
-    training = lab.a_training(name=text, phase="Blocked", reason=text, message=text)
+    training = reports.a_training(name=text, phase="Blocked", reason=text, message=text)
     path = tmp_path / "hostile.html"
     path.write_text(report_page.html(training, [record]))
     with reader.reading(path.as_uri(), width=360) as page:
@@ -169,9 +168,12 @@ def test_metrics_may_have_any_name_and_any_size(reader: Reader, tmp_path: Path) 
     """Metrics may have the names of JavaScript's properties, and values that no plot can show."""
     extremes = {"constructor": 1.5, "toString": 1e300, "__proto__": 1.0}
     others = {"toString": -1e300, "__proto__": 1.0000000000000002}
-    north, south = lab.accepted("north", metrics=extremes), lab.accepted("south", metrics=others)
+    north, south = (
+        reports.accepted("north", metrics=extremes),
+        reports.accepted("south", metrics=others),
+    )
     path = tmp_path / "page.html"
-    path.write_text(report_page.html(lab.a_training(), [lab.a_round(1, north, south)]))
+    path.write_text(report_page.html(reports.a_training(), [reports.a_round(1, north, south)]))
     with reader.reading(path.as_uri()) as page:
         assert page.locator("[data-curve] .plot svg").count() == 3
         heads = page.locator("#table-round thead th").all_inner_texts()
@@ -187,11 +189,11 @@ def test_metrics_may_have_any_name_and_any_size(reader: Reader, tmp_path: Path) 
 def test_a_metric_of_every_other_round_is_drawn_as_a_line(reader: Reader, tmp_path: Path) -> None:
     metrics = [{"loss": 1 / n} if n % 2 == 0 else {} for n in range(1, 6)]
     records = [
-        lab.a_round(n, lab.accepted("north", metrics=m), metrics=m)
+        reports.a_round(n, reports.accepted("north", metrics=m), metrics=m)
         for n, m in enumerate(metrics, 1)
     ]
     path = tmp_path / "page.html"
-    path.write_text(report_page.html(lab.a_training(), records))
+    path.write_text(report_page.html(reports.a_training(), records))
     with reader.reading(path.as_uri()) as page:
         plot = page.locator("figure[data-curve=model-loss] .plot")
         assert (plot.locator(".centre").get_attribute("d") or "").count("L") == 1

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.nightly import nightly
+from tests.support.nightly import nightly
 
 pytestmark = pytest.mark.processes
 

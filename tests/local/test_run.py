@@ -16,7 +16,7 @@ from fedoperator.api.status import TrainingStatus
 from fedoperator.cluster.families import FAMILIES
 from fedoperator.cluster.series import Seen
 from fedoperator.cluster.telemetry import Telemetry
-from tests.nightly import nightly
+from tests.support.nightly import nightly
 
 pytestmark = pytest.mark.processes
 

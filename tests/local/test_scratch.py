@@ -9,7 +9,7 @@ from fedoperator.local import scratch
 from fedoperator.local.folder import Folder
 from fedoperator.local.machine import Machine
 from fedtrain.privacy import ledger
-from tests.privacy.test_ledger import LINE
+from tests.support.privacy.ledger_entries import LINE
 
 SPEC = TrainingSpec.model_validate(
     {

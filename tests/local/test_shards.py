@@ -16,8 +16,8 @@ from fedoperator.local.processes import Command
 from fedoperator.rounds.observed import Child, ChildState, Failure
 from fedoperator.rounds.workloads import Workload
 from fedtrain.contract import MESSAGE_ENV, Exit, Message, Role
-from tests.rounds.test_workloads import workloads_of
-from tests.support.world import a_world
+from tests.support.resources.jobs import workloads_of
+from tests.support.rounds.world import a_world
 
 pytestmark = pytest.mark.processes
 

@@ -19,7 +19,7 @@ import yaml
 from fedoperator.cli import main
 from fedoperator.local import machine, processes
 from fedoperator.sites import keys
-from tests.sites.certificates import a_certificate
+from tests.support.sites.certificates import a_certificate
 
 pytestmark = pytest.mark.processes
 

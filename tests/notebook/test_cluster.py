@@ -14,7 +14,7 @@ import pytest
 
 from fedoperator.notebook import ClusterRun, Failed, FederatedTraining, Refused
 from fedtrain import contract
-from tests.support.coordinator import global_model
+from tests.support.sites.coordinator import global_model
 
 pytestmark = pytest.mark.apiserver
 

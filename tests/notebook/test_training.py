@@ -16,7 +16,7 @@ from fedoperator.api import admission, crd
 from fedoperator.api.training import Data, Participant, Quorum, TrainingSpec
 from fedoperator.notebook import FederatedTraining, Invalid
 from fedoperator.notebook.document import plain
-from tests.api.test_refusals import MISTAKES
+from tests.support.api.mistakes.catalog import MISTAKES
 
 EXAMPLES = sorted((Path(__file__).parents[2] / "examples").glob("*/federation.yaml"))
 SPEC = {

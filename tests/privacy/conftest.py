@@ -7,8 +7,8 @@ from collections.abc import Iterator
 import pytest
 
 from fedtrain.privacy import budget
-from tests.privacy.hospital import BUDGET, Hospital
-from tests.trainer.conftest import Exchange, Federation
+from tests.support.participant.exchange import Exchange, Federation
+from tests.support.privacy.hospital import BUDGET, Hospital
 
 
 @pytest.fixture(autouse=True)

@@ -15,9 +15,9 @@ from fedtrain.participant.session import Session
 from fedtrain.privacy import ledger
 from fedtrain.privacy.budget import AttemptBudget
 from fedtrain.ranks.sharedfile import SharedWriter
-from tests.nightly import some
-from tests.privacy import forks
-from tests.privacy.hospital import train
+from tests.support.nightly import some
+from tests.support.privacy import forks
+from tests.support.privacy.hospital import train
 
 pytestmark = pytest.mark.processes
 

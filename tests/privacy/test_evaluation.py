@@ -9,8 +9,8 @@ from fedtrain import rounds
 from fedtrain.contract import SCRATCH_ENV
 from fedtrain.errors import ContractError
 from fedtrain.privacy import ledger
-from tests.privacy.hospital import BUDGET
-from tests.trainer.conftest import Exchange
+from tests.support.participant.exchange import Exchange
+from tests.support.privacy.hospital import BUDGET
 
 RESULT = {"samples": 31719, "mean_age": 61.37, "broken": float("nan")}
 SECRETS = ("31719", "mean_age", "61.37", "broken")

@@ -14,8 +14,8 @@ import yaml
 from torch import nn
 
 from fedtrain.privacy import ledger
-from tests.docs.conftest import DOCS, blocks
-from tests.trainer.conftest import Exchange, Federation
+from tests.support.docs import DOCS, blocks
+from tests.support.participant.exchange import Exchange, Federation
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "06-private"
 

@@ -20,7 +20,7 @@ from fedtrain.errors import ContractError
 from fedtrain.hf import private
 from fedtrain.hf.privaterules import check_trainer
 from fedtrain.privacy.accounting import CLIP
-from tests.privacy.language import (
+from tests.support.privacy.language import (
     BATCH,
     DRAWN,
     ODD,
@@ -29,7 +29,7 @@ from tests.privacy.language import (
     run_on_two_ranks,
     watch_steps,
 )
-from tests.recipes.test_sft import a_model, a_tokenizer
+from tests.support.recipes.sft import a_model, a_tokenizer
 
 pytestmark = [pytest.mark.thorough, pytest.mark.filterwarnings("ignore")]  # of TRL and PEFT
 
@@ -129,7 +129,7 @@ def test_gradients_below_the_clipping_norm_are_not_scaled_by_other_patients(scri
         return script.measure(script.plain(rows, Gentle), attempt, **given)
 
     others, both = measure(ORDINARY, 1), measure(ORDINARY + ODD[:1], 2, patients=None)
-    script.patch.setattr("tests.privacy.language.DRAWN", 0)
+    script.patch.setattr("tests.support.privacy.language.DRAWN", 0)
     alone = measure(ORDINARY + ODD, 3, patients=lambda data: [row["id"] for row in data])
     assert 0 < alone.norm() < CLIP / 2
     torch.testing.assert_close(both, others + alone)
@@ -287,7 +287,7 @@ def test_trainers_and_data_that_the_budget_does_not_cover_are_refused(script):
 
 PREPARING = """
 import datasets, trl
-from tests.recipes.test_sft import a_model, a_tokenizer
+from tests.support.recipes.sft import a_model, a_tokenizer
 tokenizer = a_tokenizer()
 tokenizer.model_max_length = 4
 rows = datasets.Dataset.from_list([{"prompt": "w5 w6 w7 w8 w1", "completion": "7 w9"}] * 137)

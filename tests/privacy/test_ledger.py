@@ -4,23 +4,8 @@ from dataclasses import replace
 import pytest
 
 from fedtrain.privacy import ledger
-from fedtrain.privacy.ledger import Changed, LedgerError, LedgerLine, Limit, Spent
-
-LINE = LedgerLine(
-    training="sepsis",
-    uid="8c1f",
-    round=1,
-    attempt=1,
-    epsilon=3,
-    delta=1e-5,
-    rounds=5,
-    patients=2000,
-    batch=64,
-    epochs=10,
-    noise=2.2,
-    rate=0.032,
-    steps=320,
-)
+from fedtrain.privacy.ledger import Changed, LedgerError, Limit, Spent
+from tests.support.privacy.ledger_entries import LINE
 
 
 def test_a_volume_without_files_has_a_ledger_without_lines(tmp_path):

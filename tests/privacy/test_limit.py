@@ -11,10 +11,10 @@ from fedtrain.contract import LEDGER_ENV, SCRATCH_ENV, Role
 from fedtrain.errors import ContractError, DataError
 from fedtrain.privacy import accounting, ledger
 from fedtrain.privacy.budget import AttemptBudget, check_limit
-from tests.privacy import forks
-from tests.privacy.hospital import BUDGET, PATIENTS
-from tests.privacy.test_ledger import LINE
-from tests.sites.test_consent import an_offer
+from tests.support.privacy import forks
+from tests.support.privacy.hospital import BUDGET, PATIENTS
+from tests.support.privacy.ledger_entries import LINE
+from tests.support.sites.offers import an_offer
 
 RELEASED = Path(__file__).parent / "released" / "privacy"
 """Written by version 0.1.0: a limit of 9, and round 1 of 3 of the training OLD, which ran twice."""

@@ -8,7 +8,7 @@ from torch import nn
 
 from fedtrain.errors import ContractError
 from fedtrain.privacy.patients import Patients
-from tests.privacy.hospital import PATIENTS, records, small_model
+from tests.support.privacy.hospital import PATIENTS, records, small_model
 
 BATCH, STEPS, DRAWN = 20, 3, list(range(5))
 

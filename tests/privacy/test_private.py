@@ -15,7 +15,7 @@ from fedtrain.contract import SCRATCH_ENV
 from fedtrain.errors import ContractError, DataError
 from fedtrain.participant.loop import rounds
 from fedtrain.privacy import ledger, randomness
-from tests.privacy.hospital import PATIENTS, Hospital, records, train
+from tests.support.privacy.hospital import PATIENTS, Hospital, records, train
 
 
 def test_a_round_is_trained_written_down_and_sent_without_numbers_of_patients(hospital):

@@ -13,8 +13,8 @@ import torch.distributed as dist
 from torch import nn
 from torch.utils.data import TensorDataset
 
-from tests.privacy import forks
-from tests.privacy.hospital import records
+from tests.support.privacy import forks
+from tests.support.privacy.hospital import records
 
 pytestmark = pytest.mark.processes
 

@@ -9,7 +9,7 @@ import torch
 from torch import nn
 
 from fedtrain.errors import ContractError
-from tests.privacy.hospital import PATIENTS, records
+from tests.support.privacy.hospital import PATIENTS, records
 
 
 class Interrupted(Exception):

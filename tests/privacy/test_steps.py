@@ -20,7 +20,7 @@ from fedtrain.privacy.patients import Patients
 from fedtrain.privacy.samples import SampleGradients
 from fedtrain.privacy.untouched import Untouched
 from fedtrain.ranks.collective import SingleRank
-from tests.privacy.hospital import small_model
+from tests.support.privacy.hospital import small_model
 
 RARE = 5
 """A normally distributed number is more than this many standard deviations from its mean less than

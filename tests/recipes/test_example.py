@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.docs.conftest import DOCS, ROOT, blocks
+from tests.support.docs import DOCS, ROOT, blocks
 
 EXAMPLE = Path("examples/02-lora-llm")
 

@@ -8,8 +8,8 @@ import sys
 import pytest
 import yaml
 
-from tests.privacy.language import ODD, ORDINARY
-from tests.recipes.test_sft import a_model, a_tokenizer
+from tests.support.privacy.language import ODD, ORDINARY
+from tests.support.recipes.sft import a_model, a_tokenizer
 
 pytestmark = [pytest.mark.nightly, pytest.mark.processes]
 

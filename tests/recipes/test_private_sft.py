@@ -11,9 +11,16 @@ import torch
 from fedtrain.errors import ContractError, DataError
 from fedtrain.privacy import budget, ledger
 from fedtrain.privacy.accounting import CLIP
-from tests.privacy.hospital import BUDGET
-from tests.privacy.language import BATCH, ODD, ORDINARY, PATIENTS, run_on_two_ranks, watch_steps
-from tests.recipes.test_sft import Site
+from tests.support.privacy.hospital import BUDGET
+from tests.support.privacy.language import (
+    BATCH,
+    ODD,
+    ORDINARY,
+    PATIENTS,
+    run_on_two_ranks,
+    watch_steps,
+)
+from tests.support.recipes.sft import Site
 
 pytestmark = pytest.mark.thorough
 

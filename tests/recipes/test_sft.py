@@ -8,100 +8,25 @@ from typing import Any
 
 import numpy as np
 import pytest
-import tokenizers
 import torch
-import transformers
 
-from fedtrain import Round, hf, rounds
-from fedtrain.contract import BASE_ENV, DATA_ENV, ModelRef, ParticipantTask
+from fedtrain import Round, hf
+from fedtrain.contract import BASE_ENV, DATA_ENV
 from fedtrain.errors import ContractError
-from fedtrain.files.tensorfile import TensorFile
-from fedtrain.recipes.data import DataOptions, prepare
 from fedtrain.recipes.sft import __main__ as sft
 from fedtrain.recipes.sft.batches import RoundBatches, pad_records
 from fedtrain.recipes.sft.logits import compute_logits, find_head
 from fedtrain.recipes.sft.settings import read_tuning
 from fedtrain.recipes.sft.trainer import RecipeTrainer
-from tests.trainer.conftest import Exchange, Federation
+from tests.support.recipes.sft import (
+    RECORDS,
+    Site,
+    a_model,
+    a_tokenizer,
+    distance,
+)
 
 pytestmark = pytest.mark.thorough
-
-TEMPLATE = "{% for m in messages %}{{ 'w3' if m.role == 'user' else 'w4' }} {{ m.content }} w2 "
-TEMPLATE += "{% endfor %}{% if add_generation_prompt %}w4 {% endif %}"
-SIZES = {"vocab_size": 32, "hidden_size": 16, "intermediate_size": 32, "num_hidden_layers": 1}
-SIZES |= {"num_attention_heads": 2, "num_key_value_heads": 2, "head_dim": 8}
-FILES = ["--files=train.jsonl", "--test-files=test.jsonl"]
-RECORDS = 7
-
-
-def a_model(kind: str = "llama", **options: Any) -> Any:
-    torch.manual_seed(0)
-    config = transformers.AutoConfig.for_model(kind, **SIZES, initializer_range=0.3, **options)
-    return transformers.AutoModelForCausalLM.from_config(config)
-
-
-def a_tokenizer() -> Any:
-    words = tokenizers.Tokenizer(tokenizers.models.WordLevel({f"w{n}": n for n in range(32)}, "w0"))
-    words.pre_tokenizer = tokenizers.pre_tokenizers.Whitespace()
-    return transformers.PreTrainedTokenizerFast(
-        tokenizer_object=words, eos_token="w2", pad_token="w0", chat_template=TEMPLATE
-    )
-
-
-class Site:
-    """A participant with a base model and records of different lengths."""
-
-    def __init__(self, folder: Path, patch: pytest.MonkeyPatch) -> None:
-        self.base, self.data, self.patch = folder / "base", folder / "data", patch
-        self.exchange = Exchange(folder)
-        self.federation = Federation(self.exchange, folder, patch)
-        a_model().save_pretrained(self.base)
-        a_tokenizer().save_pretrained(self.base)
-        self.data.mkdir()
-        rows = [
-            {"prompt": f"w{5 + n} " * (1 + n % 4) + "w20", "completion": "w21 " * (n % 3) + "w22"}
-            for n in range(RECORDS)
-        ]
-        (self.data / "train.jsonl").write_text("".join(json.dumps(row) + "\n" for row in rows))
-        (self.data / "test.jsonl").write_text('{"prompt": "w30 w20", "completion": "w22"}\n')
-        patch.setenv(BASE_ENV, str(self.base))
-        patch.setattr(sft, "has_fast_bf16", lambda: False)  # the same numbers on every machine
-        self.words = FILES
-
-    def begin(self, *words: str) -> None:
-        """Publish the initial model, without a data folder."""
-        self.words = [*FILES, *words]
-        self.run(self.exchange.init())
-        manifest = json.loads((self.exchange.root / "global/0/1/manifest.json").read_text())
-        self.exchange.model = ModelRef(path="global/0/1", digest=manifest["digest"])
-        self.patch.setenv(DATA_ENV, str(self.data))
-
-    def task(self, number: int = 1, attempt: int = 1, **parameters: Any) -> ParticipantTask:
-        parameters = {"rounds": 3, "learningRate": 0.01} | parameters
-        return self.exchange.train(
-            round=number, attempt=attempt, parameters=parameters, unit="Tokens"
-        )
-
-    def run(self, *tasks: ParticipantTask, words: tuple[str, ...] = ()) -> None:
-        """Do all tasks in one run of the script, as a resident pod does."""
-
-        def do_tasks(*given: Any, **named: Any) -> Iterator[Round]:
-            for task in tasks:
-                self.federation.perform(task)
-                yield from rounds(*given, **named)
-
-        self.federation.perform(tasks[0])
-        self.patch.setattr(hf.trainer, "rounds", do_tasks)
-        sft.main([*self.words, *words])
-
-    def update(self, task: ParticipantTask) -> np.ndarray:
-        with TensorFile.open(self.exchange.root / task.output / "update.safetensors") as file:
-            return np.concatenate([file.read(name).ravel() for name in sorted(file.tensors)])
-
-    def records(self) -> list[Any]:
-        options = DataOptions(files=("train.jsonl",))
-        found, _ = prepare(self.data, options, a_tokenizer(), self.data.parent / "cache")
-        return [found[index] for index in range(len(found))]
 
 
 @pytest.fixture
@@ -109,10 +34,6 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
     site = Site(tmp_path, monkeypatch)
     yield site
     site.exchange.stop()
-
-
-def distance(one: np.ndarray, other: np.ndarray) -> float:
-    return float(np.linalg.norm(one - other) / np.linalg.norm(other))
 
 
 @pytest.mark.filterwarnings("ignore")  # of TRL and its dependencies

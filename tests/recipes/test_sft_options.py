@@ -16,8 +16,8 @@ from fedtrain.recipes.sft import clock
 from fedtrain.recipes.sft.batches import pad_records
 from fedtrain.recipes.sft.packing import check_packing, pack_batch
 from fedtrain.recipes.sft.trainer import RecipeTrainer
-from tests.nightly import nightly
-from tests.recipes.test_sft import RECORDS, Site, a_model, distance
+from tests.support.nightly import nightly
+from tests.support.recipes.sft import RECORDS, Site, a_model, distance
 
 pytestmark = pytest.mark.thorough
 

@@ -14,8 +14,8 @@ import yaml
 from fedtrain.recipes.data import DataOptions, prepare
 from fedtrain.recipes.sft.batches import pad_records
 from fedtrain.recipes.sft.model import has_fast_bf16
-from tests.nightly import nightly
-from tests.recipes.test_sft import a_model, a_tokenizer
+from tests.support.nightly import nightly
+from tests.support.recipes.sft import a_model, a_tokenizer
 
 pytestmark = [nightly, pytest.mark.processes]
 

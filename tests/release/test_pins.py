@@ -10,12 +10,11 @@ import pytest
 
 from fedtrain import contract
 from release import pins, sbom
-from tests.nightly import some
+from tests.support.nightly import some
+from tests.support.pins import OTHER_SYSTEMS
 
 ROOT = Path(__file__).parents[2]
 IMAGES = sorted(pins.EXTRAS)
-OTHER_SYSTEMS = {"tzdata", "colorama", "httpx2-jsfetch"}
-"""Packages for other systems, which are not in constraints.txt because it was written on Linux."""
 ENTRY = re.compile(
     r"^([\w.-]+)==([\w.]+)(?: ; [^\\\n]+)? \\\n((?:    --hash=sha256:[0-9a-f]{64}(?: \\)?\n)+)",
     re.M,

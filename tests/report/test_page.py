@@ -9,9 +9,9 @@ import pytest
 from fedoperator.api.round import Record
 from fedoperator.api.training import Training
 from fedoperator.report import figures, page
-from tests.nightly import nightly
-from tests.report import lab
-from tests.report.lab import Page, a_round, a_training, accepted, failed
+from tests.support import reports
+from tests.support.nightly import nightly
+from tests.support.reports import Page, a_round, a_training, accepted, failed
 
 HOSTILE = [
     "</script><script>alert(1)</script>",
@@ -97,7 +97,7 @@ def test_plots_are_drawn_of_the_same_figures() -> None:
         "weight": 0.75,
         "seconds": 12.5,
         "metrics": {"loss": 0.25},
-        "digest": lab.DIGEST,
+        "digest": reports.DIGEST,
     }
 
 
@@ -194,11 +194,11 @@ def test_the_page_of_a_training_that_has_not_begun_says_so() -> None:
 
 
 def test_a_first_round_under_way_has_no_values_without_a_measurement() -> None:
-    running = {"name": "north", "state": "Running", "startedAt": lab.moment(4)}
+    running = {"name": "north", "state": "Running", "startedAt": reports.moment(4)}
     unfinished = {"publishedAt": None, "globalModel": None, "aggregation": None}
-    since = {"phase": "Training", "phaseSince": lab.moment(0), "durations": {}}
+    since = {"phase": "Training", "phaseSince": reports.moment(0), "durations": {}}
     record = a_round(1, running, **unfinished, **since)
-    found = read(a_training(phase="Training", round=1, startedAt=lab.moment(-5)), [record])
+    found = read(a_training(phase="Training", round=1, startedAt=reports.moment(-5)), [record])
     assert "No round has measured anything yet." in found.words
     assert found.figures["rounds"][0]["spans"] == [["Starting", 0, 4]]
     assert found.figures["strips"][0] == ["north", "o"]

@@ -4,7 +4,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from fedoperator.report import curves, timing
-from tests.report.lab import a_round, a_training, accepted, moment
+from tests.support.reports import a_round, a_training, accepted, moment
 
 moments = st.none() | st.integers(-5, 60).map(moment)
 durations = st.dictionaries(

@@ -13,8 +13,8 @@ from fedoperator.rounds import abandonment, summary
 from fedoperator.rounds.observed import Failure
 from fedoperator.tracking import figures
 from fedtrain.contract import Role
-from tests.support.residentworld import a_resident_world
-from tests.support.world import a_world, sealed
+from tests.support.rounds.resident_world import a_resident_world
+from tests.support.rounds.world import a_world, sealed
 
 BUDGET = {"epsilon": 3, "delta": 1e-5}
 

@@ -4,7 +4,7 @@ FederatedRound records.
 
 from fedoperator.rounds.observed import Failure
 from fedtrain.contract import Role
-from tests.support.world import World, a_spec, a_world
+from tests.support.rounds.world import World, a_spec, a_world
 
 GPUS = {**a_spec()["trainer"], "nodes": 2, "resources": {"limits": {"nvidia.com/gpu": 4}}}
 

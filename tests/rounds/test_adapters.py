@@ -4,7 +4,7 @@ from fedoperator.api.training import TrainingSpec
 from fedoperator.objects import jobs
 from fedoperator.rounds.workloads import Workload
 from fedtrain.contract import Role
-from tests.support.world import World, a_world
+from tests.support.rounds.world import World, a_world
 
 DIGEST = "sha256:" + "7" * 64
 PARTICIPANTS = [

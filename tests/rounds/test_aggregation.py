@@ -8,8 +8,8 @@ from fedoperator.objects import jobs
 from fedoperator.objects.labels import INDEX_ANNOTATION
 from fedoperator.rounds.workloads import Workload
 from fedtrain.contract import AggregateTask, ParticipantTask, Role, decode_task, encode_task
-from tests.rounds.test_workloads import rendered, workloads_of
-from tests.support.world import World, a_world
+from tests.support.resources.jobs import rendered, workloads_of
+from tests.support.rounds.world import World, a_world
 
 
 def everything(**spec) -> World:

@@ -9,8 +9,8 @@ from fedoperator.cli import describe
 from fedoperator.report import comparison, page
 from fedoperator.rounds.observed import Failure
 from fedtrain.contract import Role
-from tests.support.residentworld import a_resident_world
-from tests.support.world import World, a_world
+from tests.support.rounds.resident_world import a_resident_world
+from tests.support.rounds.world import World, a_world
 
 BOTH = {"baselines": ["Initial", "Alone"]}
 

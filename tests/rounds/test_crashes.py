@@ -18,8 +18,8 @@ from hypothesis.stateful import (
 from fedoperator.rounds import budget, quarantine
 from fedoperator.rounds.observed import Failure
 from fedtrain.contract import BUDGET_SPENT, Role
-from tests.support.residentworld import a_resident_world
-from tests.support.world import World, a_world, with_a_budget
+from tests.support.rounds.resident_world import a_resident_world
+from tests.support.rounds.world import World, a_world, with_a_budget
 
 pytestmark = pytest.mark.thorough
 

@@ -4,7 +4,7 @@ from dataclasses import replace
 from datetime import timedelta
 
 from fedoperator.rounds.observed import ChildState, Trouble
-from tests.support.world import a_world
+from tests.support.rounds.world import a_world
 
 QUORUM = {"minimum": 2, "deadline": "10m"}
 

@@ -9,7 +9,7 @@ from fedoperator.api.training import TrainingSpec
 from fedoperator.rounds import stop
 from fedoperator.rounds.observed import Failure
 from fedtrain.contract import Role
-from tests.support.world import a_world
+from tests.support.rounds.world import a_world
 
 
 def test_a_model_is_evaluated_beside_the_next_round():
@@ -124,7 +124,7 @@ def test_rounds_lowered_to_the_current_one_end_the_training_with_an_evaluation()
 
 @pytest.mark.parametrize(("mode", "value", "expected"), [("Max", 0.9, True), ("Min", 0.9, False)])
 def test_a_target_is_a_floor_or_a_ceiling(mode, value, expected):
-    from tests.support.world import a_spec
+    from tests.support.rounds.world import a_spec
 
     rules = {"metric": "m", "target": 0.5, "mode": mode}
     spec = TrainingSpec.model_validate(a_spec(stop=rules, evaluation={}))
@@ -144,7 +144,7 @@ def test_a_target_is_a_floor_or_a_ceiling(mode, value, expected):
     ],
 )
 def test_a_metric_follows_the_listed_name_that_it_ends_with(metric, less):
-    from tests.support.world import a_spec
+    from tests.support.rounds.world import a_spec
 
     assert TrainingSpec.model_validate(a_spec()).less_is_better(metric) is less
 
@@ -159,7 +159,7 @@ def test_a_metric_follows_the_listed_name_that_it_ends_with(metric, less):
     ],
 )
 def test_without_a_mode_less_of_it_is_better_if_the_evaluation_says_so(listed, mode, expected):
-    from tests.support.world import a_spec
+    from tests.support.rounds.world import a_spec
 
     rules = {"metric": "loss", "target": 0.5, **({"mode": mode} if mode else {})}
     spec = TrainingSpec.model_validate(a_spec(stop=rules, evaluation={"lessIsBetter": listed}))

@@ -4,8 +4,8 @@ import pytest
 
 from fedoperator.rounds.observed import Failure, Trouble
 from fedtrain.contract import Role
-from tests.support.residentworld import a_resident_world
-from tests.support.world import a_world
+from tests.support.rounds.resident_world import a_resident_world
+from tests.support.rounds.world import a_world
 
 
 def test_a_counted_failure_is_tried_again_after_a_back_off():

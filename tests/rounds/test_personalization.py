@@ -4,7 +4,7 @@ import pytest
 
 from fedoperator.rounds.observed import Failure
 from fedtrain.contract import Role
-from tests.support.world import World, a_world
+from tests.support.rounds.world import World, a_world
 
 FINE_TUNE = {"fineTune": {"parameters": {"lr": 0.5}}}
 

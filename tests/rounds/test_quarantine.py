@@ -17,7 +17,7 @@ from fedoperator.rounds.context import Context
 from fedoperator.rounds.observed import Failure
 from fedoperator.rounds.selection import select
 from fedtrain.contract import Role
-from tests.support.world import START, World, a_spec, a_training, a_world
+from tests.support.rounds.world import START, World, a_spec, a_training, a_world
 
 OUT_OF_TWO = {"after": 2, "rounds": 2}
 

@@ -8,10 +8,10 @@ from fedoperator.objects import jobs, reading
 from fedoperator.objects.labels import ATTEMPT_LABEL
 from fedoperator.rounds.observed import ChildState
 from fedtrain.contract import Role
-from tests.pods.rendering import job_of, pod_of, training_of, workloads
-from tests.pods.restricted import offences
-from tests.support.residentworld import a_resident_world
-from tests.support.world import a_training, a_world
+from tests.support.resources.pod_security import offences
+from tests.support.resources.rendering import job_of, pod_of, training_of, workloads
+from tests.support.rounds.resident_world import a_resident_world
+from tests.support.rounds.world import a_training, a_world
 
 QUEUED = {"scheduling": {"queueName": "team-a"}}
 TWO_NODES = {"image": "digits", "command": ["torchrun", "train.py"], "nodes": 2}

@@ -4,7 +4,7 @@ import pytest
 
 from fedoperator.rounds.observed import Failure
 from fedtrain.contract import Role
-from tests.support.world import a_world
+from tests.support.rounds.world import a_world
 
 
 def test_a_round_waits_for_everyone_while_they_may_still_report():

@@ -6,7 +6,7 @@ from fedoperator.rounds.observed import ChildState, Failure, Identity, Observed,
 from fedoperator.rounds.resident import GOODBYE, SETTLING, Carrier, carriers, settles_at
 from fedoperator.rounds.workloads import BACKSTOP
 from fedtrain.contract import Role
-from tests.support.residentworld import ResidentWorld, a_resident_world
+from tests.support.rounds.resident_world import ResidentWorld, a_resident_world
 
 
 def trained(world: ResidentWorld) -> list[str]:

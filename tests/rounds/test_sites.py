@@ -7,9 +7,9 @@ import pytest
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.rounds.observed import ChildState, Trouble
 from fedtrain.contract import Role
-from tests.api.site_mistakes import with_a_site
-from tests.support.residentworld import ResidentWorld
-from tests.support.world import World
+from tests.support.api.mistakes.sites import with_a_site
+from tests.support.rounds.resident_world import ResidentWorld
+from tests.support.rounds.world import World
 
 
 def a_training(**changes: Any) -> Training:

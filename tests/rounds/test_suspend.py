@@ -4,7 +4,7 @@ import pytest
 
 from fedoperator.rounds.observed import Failure
 from fedtrain.contract import Role
-from tests.support.world import a_world
+from tests.support.rounds.world import a_world
 
 
 def test_suspend_deletes_unfinished_children_and_resume_starts_the_next_attempt_uncounted():

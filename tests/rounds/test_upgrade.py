@@ -1,6 +1,6 @@
 """Tests that this version continues trainings that version 0.1.0 stored in the middle of a round.
 
-`World` of tests/support/world.py wrote `released.json` at commit fbe87c5.
+`World` of tests/support/rounds/world.py wrote `released.json` at commit fbe87c5.
 """
 
 import json
@@ -15,8 +15,8 @@ from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.rounds.observed import Child, ChildState, Identity
 from fedtrain.contract import Role
-from tests.support.residentworld import ResidentWorld
-from tests.support.world import World
+from tests.support.rounds.resident_world import ResidentWorld
+from tests.support.rounds.world import World
 
 STORED = json.loads(Path(__file__).with_name("released.json").read_text())
 

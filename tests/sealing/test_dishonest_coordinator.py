@@ -28,7 +28,7 @@ from fedtrain.sealing import fixedpoint, masks
 from fedtrain.sealing.gathered import UpdateSet
 from fedtrain.sealing.keystreams import SEED_BYTES, Keystream
 from fedtrain.sealing.openings import build_statement
-from tests.sealing.conftest import BOUND, UID, updates
+from tests.support.sealing.federation import BOUND, UID, updates
 
 NAMES, SIZE = ["north", "south", "east", "west"], 4096
 SHAPES = {"w": (SIZE,)}

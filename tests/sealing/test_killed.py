@@ -12,7 +12,7 @@ import pytest
 from fedtrain.files import publication
 from fedtrain.files.tensorfile import TensorWriter
 from fedtrain.sealing import openings
-from tests.sealing.conftest import SealedFederation, updates
+from tests.support.sealing.federation import SealedFederation, updates
 
 NAMES, SHAPES = ["north", "south", "west"], {"a": (50,), "b": (3, 4)}
 

@@ -15,7 +15,7 @@ from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.lineage import Broken, followed
 from fedtrain.identity.roster import Roster
 from fedtrain.sealing.masks import UpdateSeal
-from tests.sealing.conftest import SealedFederation, updates
+from tests.support.sealing.federation import SealedFederation, updates
 
 NAMES, SHAPES, ROUNDS = ["north", "south", "west"], {"w": (50,)}, 10
 

@@ -24,7 +24,7 @@ from fedtrain.errors import DataError
 from fedtrain.files.schema import Schema
 from fedtrain.participant import seeds
 from fedtrain.sealing.gathered import UpdateSet
-from tests.sealing.conftest import updates
+from tests.support.sealing.federation import updates
 
 NAMES, SHAPES = ["north", "south", "west"], {"w": (8,)}
 
@@ -57,8 +57,8 @@ def test_metrics_and_sample_counts_are_not_sealed(federation):
 
 @pytest.mark.thorough
 def test_with_a_budget_a_sealed_receipt_has_neither_metrics_nor_time(federation, tmp_path):
-    from tests.privacy.hospital import Hospital
-    from tests.trainer.conftest import Exchange, Federation
+    from tests.support.participant.exchange import Exchange, Federation
+    from tests.support.privacy.hospital import Hospital
 
     one = federation(NAMES, SHAPES, holders=2)
     exchange = Exchange(tmp_path)

@@ -1,7 +1,6 @@
 """`fedtrain run` sums sealed updates of participants on this machine and at sites."""
 
 import subprocess
-import sys
 
 import pytest
 import yaml
@@ -11,11 +10,10 @@ from fedoperator.sites import keys
 from fedtrain.identity.folder import ParticipantIdentity, written
 from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.roster import Roster
-from tests.nightly import nightly
+from tests.support.nightly import nightly
+from tests.support.sealing.commands import ABOUT, command, ended
 
 pytestmark = pytest.mark.processes
-
-ABOUT = {"apiVersion": "fedtrain.dev/v1alpha1"}
 AT_SITES, HERE = ("hospital-a", "hospital-b"), "university"
 SCRIPT = """\
 import numpy as np
@@ -26,16 +24,6 @@ for rnd in rounds(model):
     model["w"] += 0.01
     rnd.submit(samples=10)
 """
-
-
-def command(*words):
-    return [sys.executable, "-m", "fedoperator.cli", *words]
-
-
-def ended(folder, *words):
-    """Run a `fedtrain` command as a user does. Returns the command's exit code and output."""
-    done = subprocess.run(command(*words), cwd=folder, capture_output=True, text=True, timeout=240)
-    return done.returncode, done.stdout + done.stderr
 
 
 @pytest.fixture(params=[2, pytest.param(3, marks=nightly)], ids="{} holders".format)

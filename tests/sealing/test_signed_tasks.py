@@ -21,8 +21,8 @@ from fedtrain.identity.folder import ParticipantIdentity, written
 from fedtrain.identity.lineage import followed
 from fedtrain.identity.roster import Roster
 from fedtrain.identity.statements import digest_task
-from tests.sealing.conftest import updates
-from tests.support.world import a_world, sealed
+from tests.support.rounds.world import a_world, sealed
+from tests.support.sealing.federation import updates
 
 NAMES, SHAPES = ["north", "south", "west"], {"a": (8,), "b": (8,)}
 GIVEN = updates(NAMES, SHAPES)

@@ -14,7 +14,7 @@ from fedtrain.sealing import fixedpoint
 from fedtrain.sealing.keystreams import Keystream
 from fedtrain.sealing.masks import UpdateSeal, seed_context
 from fedtrain.sealing.openings import UnsignedUpdates
-from tests.sealing.conftest import BOUND, UID, updates
+from tests.support.sealing.federation import BOUND, UID, updates
 
 pytestmark = pytest.mark.thorough
 

@@ -5,7 +5,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.coordinator import Coordinator, coordinating
+from tests.support.controller.stage import stage
+from tests.support.sites.coordinator import Coordinator, coordinating
+
+__all__ = ["stage"]  # fixtures
 
 _NUMBERS = itertools.count(1)
 

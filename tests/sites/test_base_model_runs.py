@@ -15,11 +15,11 @@ import yaml
 
 from fedoperator.local import machine, processes
 from fedoperator.sites import keys
-from tests.local.conftest import SCRIPT
-from tests.nightly import nightly
-from tests.sites.relay import Relay
-from tests.support.coordinator import PATHS, until
-from tests.support.mirror import MODEL, OLD, OTHERS, Mirror
+from tests.support.hf_mirror import MODEL, OLD, OTHERS, Mirror
+from tests.support.local.federation import SCRIPT
+from tests.support.nightly import nightly
+from tests.support.sites.coordinator import PATHS, until
+from tests.support.sites.relay import Relay
 
 pytestmark = pytest.mark.processes
 

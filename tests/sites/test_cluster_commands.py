@@ -8,9 +8,9 @@ import pytest
 
 from fedoperator.cli import main
 from fedoperator.sites import keys
-from tests.conftest import Kubectl
-from tests.sites.test_consent import a_consent
-from tests.sites.test_consentfiles import answers
+from tests.support.kubectl import Kubectl
+from tests.support.sites.consent_answers import answers
+from tests.support.sites.offers import a_consent
 
 pytestmark = pytest.mark.apiserver
 

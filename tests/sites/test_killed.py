@@ -15,8 +15,8 @@ import pytest
 import yaml
 
 from fedoperator.local import processes
-from tests.sites.example import HOSPITALS, Example
-from tests.sites.terminals import Terminal
+from tests.support.sites.example import HOSPITALS, Example
+from tests.support.sites.terminals import Terminal
 
 pytestmark = [pytest.mark.processes, pytest.mark.nightly]
 

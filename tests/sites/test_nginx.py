@@ -10,8 +10,8 @@ import pytest
 from fedoperator.sites.agent import download, upload
 from fedoperator.sites.agent.client import Client
 from fedoperator.sites.agent.output import Output
-from tests.sites.nginx import NGINX, nginx
-from tests.support.coordinator import coordinating, receipt_of, until
+from tests.support.sites.coordinator import coordinating, receipt_of, until
+from tests.support.sites.nginx import NGINX, nginx
 
 pytestmark = [
     pytest.mark.processes,

@@ -13,7 +13,7 @@ import pytest
 
 from benchmarks import peers
 from fedtrain.strategies import Array, strategy
-from tests.strategies.rounds_in_memory import initial, reduce_by, reduced, updates
+from tests.support.strategies.rounds_in_memory import initial, reduce_by, reduced, updates
 
 pytestmark = pytest.mark.processes  # the first run downloads Flower
 

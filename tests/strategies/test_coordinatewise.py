@@ -1,4 +1,4 @@
-"""Tests Median, TrimmedMean and their sorting; test_selecting.py tests the strategy Bulyan."""
+"""Tests Median, TrimmedMean and their sorting; test_krum_and_bulyan.py tests Bulyan."""
 
 from itertools import product
 
@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 
 from fedtrain.strategies import strategy
 from fedtrain.strategies.ordering import NETWORK_LIMIT, network, ordered
-from tests.strategies import naive
-from tests.strategies.rounds_in_memory import reduce_by, updates
+from tests.support.strategies import naive
+from tests.support.strategies.rounds_in_memory import reduce_by, updates
 
 SEEDS = st.integers(0, 2**32)
 

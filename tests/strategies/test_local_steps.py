@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 
 from fedtrain.steps.length import Length
 from fedtrain.strategies import Array, strategy
-from tests.strategies import naive
-from tests.strategies.rounds_in_memory import facts_of, initial, reduced, updates
+from tests.support.strategies import naive
+from tests.support.strategies.rounds_in_memory import facts_of, initial, reduced, updates
 
 SEEDS = st.integers(0, 2**32)
 

@@ -6,7 +6,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from fedtrain.strategies import Array, strategy
-from tests.strategies.rounds_in_memory import initial, updates
+from tests.support.strategies.rounds_in_memory import initial, updates
 
 ROUNDS = 5
 SEEDS = st.integers(0, 2**32)

@@ -26,7 +26,7 @@ from fedtrain.contract import (
 )
 from fedtrain.files.schema import Schema
 from fedtrain.strategies import STRATEGIES
-from tests.nightly import nightly
+from tests.support.nightly import nightly
 
 pytestmark = pytest.mark.processes
 

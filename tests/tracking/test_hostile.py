@@ -13,7 +13,7 @@ from fedoperator.cli.server import Server
 from fedoperator.cli.tracker import Platform
 from fedoperator.tracking import figures
 from fedoperator.tracking.patient import Patient, Telling
-from tests.tracking.test_figures import Heard, a_training
+from tests.support.tracking.rounds import Heard, a_training
 
 DEEP = '{"a":' * 2000 + "1" + "}" * 2000
 PATH = "/apis/fedtrain.dev/v1alpha1"

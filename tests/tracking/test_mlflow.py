@@ -14,10 +14,10 @@ import yaml
 
 from fedoperator.tracking import figures, mlflow
 from fedoperator.tracking.sending import TrackerRefuses
-from tests.local.conftest import Federation
-from tests.nightly import nightly
-from tests.tracking.conftest import runs, steps, track
-from tests.tracking.test_tensorboard import read
+from tests.support.local.federation import Federation
+from tests.support.nightly import nightly
+from tests.support.tracking.event_files import read
+from tests.support.tracking.mlflow_server import runs, steps, track
 
 pytestmark = pytest.mark.processes
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)

@@ -1,16 +1,15 @@
 """Writes rounds into event files, and reads the files with TensorBoard's own accumulator."""
 
-import warnings
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from fedoperator.tracking import figures, tensorboard
 from fedoperator.tracking.sending import TrackerRefuses, TrackerUnavailable
 from fedoperator.tracking.tensorboard import FILE, TensorBoardTracker
+from tests.support.tracking.event_files import read
 
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
 RUN = figures.TrackedRun(
@@ -30,25 +29,6 @@ def a_step(number: int) -> figures.Step:
     return figures.Step(
         number=number, at=NOON, values={"global/a": 0.5 * number, figures.STEP: 3.0}, tags={}
     )
-
-
-def read(folder: Path) -> dict[str, list[tuple[int, float]]]:
-    """The tracked values in a folder of event files, as TensorBoard shows them."""
-    with warnings.catch_warnings():
-        warnings.simplefilter("ignore")  # TensorBoard's dependencies cause warnings
-        from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
-
-        found: Any = EventAccumulator(str(folder), size_guidance={"tensors": 0, "scalars": 0})
-        found.Reload()
-    tags = found.Tags()
-    return {
-        name: [(event.step, _value(event)) for event in found.Tensors(name)]
-        for name in tags["tensors"]
-    } | {name: [(e.step, e.value) for e in found.Scalars(name)] for name in tags["scalars"]}
-
-
-def _value(event: Any) -> float:
-    return float(event.tensor_proto.float_val[0])
 
 
 def test_the_next_writer_goes_on_where_the_last_one_was(tmp_path: Path) -> None:

@@ -15,10 +15,10 @@ from fedoperator.cli.server import Server
 from fedoperator.cli.tracker import Platform
 from fedoperator.tracking import figures
 from fedoperator.tracking.patient import Patient, Telling
-from tests.chart.test_tracking import READS
-from tests.tracking.conftest import track
-from tests.tracking.test_figures import Heard
-from tests.tracking.test_tensorboard import read
+from tests.support.chart.permissions import READS
+from tests.support.tracking.event_files import read
+from tests.support.tracking.mlflow_server import track
+from tests.support.tracking.rounds import Heard
 
 pytestmark = pytest.mark.apiserver
 BEGAN, ENDED = "2026-01-01T12:00:00Z", "2026-01-01T12:01:30Z"

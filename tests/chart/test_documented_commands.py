@@ -1,0 +1,51 @@
+"""Helm accepts the helm commands on the documentation pages, with this chart."""
+
+import base64
+import shlex
+import uuid
+from collections.abc import Callable
+
+import pytest
+
+from fedoperator.sites import keys
+from tests.support.chart.documents import ROOT
+from tests.support.docs import DOCS, commands
+
+PAGES = (ROOT / "README.md", DOCS / "tutorial" / "cluster.md", *sorted(DOCS.glob("how-to/*.md")))
+ONLY_ONLINE = ("--create-namespace", "--reset-then-reuse-values")
+COMMANDS = [c for page in PAGES for c in commands(page) if c.startswith("helm ")]
+
+
+def test_the_pages_show_helm_commands() -> None:
+    assert len(COMMANDS) > 4
+
+
+@pytest.mark.parametrize("command", COMMANDS)
+def test_a_command_of_helm_renders_the_operator(command: str, helm: Callable[..., str]) -> None:
+    """`helm template` takes the same options as `install` and `upgrade`, but needs no cluster."""
+    _, verb, release, chart, *rest = shlex.split(command)
+    assert verb in ("install", "upgrade")
+    options = [word for word in rest if word not in ONLY_ONLINE]
+    assert "kind: Deployment" in helm("template", release, ROOT / chart, *options)
+
+
+@pytest.mark.apiserver
+def test_a_site_gets_a_new_key_after_its_secret_was_deleted(
+    helm: Callable[..., str], kubectl
+) -> None:
+    home = f"site-{uuid.uuid4().hex[:8]}"
+    where = (f"--kubeconfig={kubectl.kubeconfig}", f"--namespace={home}")
+    values = ("site.name=hospital-a", "site.gateway=https://fed.example.org", "crds.enabled=false")
+    options = [f"--set={value}" for value in values]
+    helm("install", "fedtrain", ROOT / "charts/fedtrain", *where, *options, "--create-namespace")
+
+    def key() -> str:
+        data = kubectl.read("secret", "fedtrain-agent", "-n", home)["data"]["key"]
+        return base64.b64decode(data).decode()
+
+    old = key()
+    assert kubectl("delete", "secret", "fedtrain-agent", "-n", home)[0] == 0
+    upgrade = ("upgrade", "fedtrain", ROOT / "charts/fedtrain", "--reset-then-reuse-values")
+    said = helm(*upgrade, *where)
+    assert key() != old
+    assert f"fedtrain site add hospital-a --key {keys.digest_of(key())}" in said

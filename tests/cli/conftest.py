@@ -1,0 +1,5 @@
+"""Shared fixtures that the tests in this folder use."""
+
+from tests.support.models.adapters import a_training
+
+__all__ = ["a_training"]  # fixtures

@@ -1,0 +1,79 @@
+"""The model card of an export says what is known about the model, and nothing else."""
+
+import json
+
+import numpy as np
+import pytest
+import yaml
+
+from fedoperator.cli import main, modelcard
+from tests.support import reports
+
+MANIFEST = {
+    "round": 3,
+    "digest": "sha256:ab",
+    "accepted": [{"participant": "north", "epsilon": 1.5}],
+    "last_accepted": {"north": [3, 1], "south": [2, 1]},
+}
+
+
+def rows_of(card):
+    return dict(line[2:-2].split(" | ") for line in card.splitlines() if " | " in line[2:-2])
+
+
+def render(training):
+    return rows_of(modelcard.render_card(MANIFEST, training, (None, None), is_adapter=False))
+
+
+@pytest.mark.parametrize(("evaluated", "shown"), [(3, "0.25"), (2, None)])
+def test_a_card_has_only_the_metrics_of_its_own_round(evaluated, shown):
+    rows = render(reports.a_training(evaluatedRound=evaluated, metrics={"loss": 0.25}))
+    assert rows.get("Metric loss") == shown
+    assert (rows["Rounds"], rows["Participants"]) == ("3", "north, south")
+    assert rows["Differential privacy"] == "none"
+
+
+def test_a_card_states_the_budget_or_whose_epsilon_it_knows():
+    privacy = {"budget": {"epsilon": 8, "delta": 1e-5}}
+    spec = {"privacy": privacy, "participants": [{"name": "a", "scratch": {"claimName": "a"}}]}
+    stated = render(reports.a_training(spec=spec))["Differential privacy"]
+    assert "epsilon 8 " in stated
+    assert "1e-05" in stated
+    assert "1.5 among the last round" in render(None)["Differential privacy"]
+
+
+@pytest.mark.parametrize(("loaded", "shown"), [("org/model", "org/model"), ("/home/me/m", None)])
+def test_an_export_has_a_card_that_names_no_folder(a_training, tmp_path, loaded, shown):
+    config = json.dumps({"base_model_name_or_path": loaded, "revision": "c0ffee"})
+    folder = a_training().begin(
+        {"w": np.ones(3, np.float32)}, files={"adapter_config.json": config}
+    )
+    assert main.main(["export", str(folder), str(tmp_path / "out")]) == 0
+    card = (tmp_path / "out" / "README.md").read_text()
+    assert yaml.safe_load(card.split("---\n")[1]).get("base_model") == shown
+    assert rows_of(card).get("Revision of the base model") == (shown and "c0ffee")
+    assert json.loads((folder / "manifest.json").read_text())["digest"] in card
+    (tmp_path / "README.md").write_text("mine")
+    modelcard.write_card(folder, tmp_path, None, None)
+    assert (tmp_path / "README.md").read_text() == "mine"
+
+
+def test_the_card_of_a_whole_model_names_the_base_model_that_was_fetched(a_training, tmp_path):
+    folder = a_training().begin({"w": np.ones(3, np.float32)})
+    fetched = {"hub": "org/model", "commit": "c0ffee", "digest": "blake3:ab"}
+    modelcard.write_card(folder, tmp_path, reports.a_training(base=fetched), None)
+    rows = rows_of((tmp_path / "README.md").read_text())
+    assert (rows["Base model"], rows["Revision of the base model"]) == ("org/model", "c0ffee")
+
+
+def test_a_card_has_the_recipes_system_prompt_as_text():
+    recipe = {"name": "SFT", "data": {"files": ["a"]}, "systemPrompt": "Be brief.\n# <b>Really"}
+    spec = {
+        "recipe": recipe,
+        "model": {"base": {"hub": "org/model"}},
+        "trainer": {"image": "recipes"},
+        "participants": [{"name": "a", "data": {"claimName": "a"}}],
+    }
+    training = reports.a_training(spec=spec)
+    card = modelcard.render_card(MANIFEST, training, (None, None), is_adapter=False)
+    assert card.endswith("\n\n    Be brief.\n    # <b>Really\n")

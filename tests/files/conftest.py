@@ -1,0 +1,5 @@
+"""Shared fixtures that the tests in this folder use."""
+
+from tests.support.aggregation.federation import tensors
+
+__all__ = ["tensors"]  # fixtures

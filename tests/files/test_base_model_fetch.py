@@ -1,0 +1,118 @@
+"""The process of the fetch Job, with the variables of its pod and a mirror on this machine."""
+
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from fedtrain import contract, launch
+from fedtrain.contract import Exit, Message, Role
+from fedtrain.files.basemodel import digest
+from tests.support.hf_mirror import MODEL, NEW, OLD, TOKEN, Mirror
+from tests.support.nightly import nightly
+from tests.support.resources.rendering import job_of, pod_of
+from tests.support.rounds.world import a_world
+
+pytestmark = pytest.mark.processes
+
+
+@pytest.fixture
+def hub() -> Iterator[Mirror]:
+    mirror = Mirror()
+    yield mirror
+    mirror.stop()
+
+
+def run(
+    root: Path, hub: Mirror, secret: dict[str, str] | None, name: str = "org/tiny", **base: str
+) -> tuple[int, Message]:
+    """Run a training's fetch with the keys of its Secret, or without a Secret.
+
+    Whatever the Secret says, only the mirror is asked: it is also the proxy for every other host.
+    """
+    named = {} if secret is None else {"secretName": "hub"}
+    world = a_world(model={"base": {"hub": name, **named, **base}}).settle().all_succeed()
+    (identity,) = world.live(Role.FETCH)
+    variables = pod_of(job_of(world.made[identity]))["spec"]["containers"][0]["env"]
+    env = {"PYTHONPATH": os.pathsep.join(sys.path), "ALL_PROXY": hub.url}
+    env |= {"HF_ENDPOINT": hub.url} if secret is None else {}
+    for one in variables:
+        if (value := one.get("value", (secret or {}).get(one["name"]))) is not None:
+            env[one["name"]] = value
+    message = root / "message"
+    env |= {"HOME": str(root), contract.ROOT_ENV: str(root), contract.MESSAGE_ENV: str(message)}
+    command = [sys.executable, "-m", "fedtrain.aggregation"]
+    done = subprocess.run(command, env=env, capture_output=True, text=True, timeout=120)
+    for private in ("127.0.0.1", "password", TOKEN):
+        assert private not in done.stdout + done.stderr + message.read_text()
+    return done.returncode, Message.decode(message.read_text())
+
+
+def test_the_files_are_published_once_and_a_second_attempt_reports_the_same(hub, tmp_path):
+    code, first = run(tmp_path, hub, {"HF_ENDPOINT": hub.url, "HF_TOKEN": TOKEN})
+    folder = tmp_path / "base/hub"
+    assert (code, first.result) == (0, {"commit": OLD, "digest": digest(folder)})
+    assert {p.name: p.read_bytes() for p in folder.glob("[!.]*") if not p.is_symlink()} == MODEL
+    assert sorted(hub.downloads) == sorted(MODEL)
+    assert [path.name for path in folder.parent.iterdir()] == ["hub"]
+    hub.refs["main"] = NEW
+    assert run(tmp_path, hub, None) == (0, first)
+
+
+def test_a_failure_names_cause_and_remedy_but_no_value_of_the_secret(hub, tmp_path):
+    hub.silent = "revision"
+    secret = {
+        "HF_ENDPOINT": hub.url.replace("//", "//me:password@"),
+        "HF_HUB_DOWNLOAD_TIMEOUT": "1",
+    }
+    code, said = run(tmp_path, hub, secret)
+    assert (code, said.reason) == (Exit.TRY_AGAIN, "FetchFailed")
+    assert all(word in said.message for word in ("no answer", "Secret hub", "fetchEgress"))
+
+
+@nightly
+def test_a_gated_model_is_fetched_with_the_token_through_the_proxy(hub, tmp_path):
+    (gone := Mirror()).stop()
+    secret = {"HF_ENDPOINT": gone.url, "HTTP_PROXY": hub.url}
+    code, said = run(tmp_path, hub, secret, name="org/gated")
+    assert (code, said.reason) == (Exit.TRY_AGAIN, "ModelGated")
+    assert run(tmp_path, hub, secret | {"HF_TOKEN": TOKEN}, name="org/gated")[0] == 0
+    code, said = run(tmp_path / "base", hub, secret | {"HTTP_PROXY": gone.url})
+    assert (code, said.reason) == (Exit.TRY_AGAIN, "FetchFailed")
+    assert "Connection refused" in said.message
+
+
+@nightly
+@pytest.mark.parametrize(
+    ("secret", "base", "code", "reason"),
+    [
+        ({"TOKEN": "misspelled"}, {}, Exit.TRY_AGAIN, "SecretMissing"),
+        (None, {"name": "org/typo"}, Exit.CONTRACT, "ModelNotFound"),
+        (None, {"name": "org/gated"}, Exit.CONTRACT, "ModelGated"),
+        (None, {"name": "org/pickled"}, Exit.CONTRACT, "NoSafetensors"),
+        (None, {"name": "org/disguised"}, Exit.CONTRACT, "NoSafetensors"),
+        (None, {"revision": "v3"}, Exit.CONTRACT, "RevisionNotFound"),
+        (None, {"digest": f"sha256:{'0' * 64}"}, Exit.CONTRACT, "BaseModelMismatch"),
+    ],
+)
+def test_an_unusable_model_is_not_published(hub, tmp_path, secret, base, code, reason):
+    ended, said = run(tmp_path, hub, secret, **base)
+    assert (ended, said.reason) == (code, reason)
+    assert said.message.startswith("spec.model.base.")
+    assert not (tmp_path / "base/hub").exists()
+
+
+def test_a_script_sees_only_those_files_of_an_own_copy_that_a_fetch_would_get(tmp_path):
+    for name, body in MODEL.items():
+        (tmp_path / name).write_bytes(body)
+    wanted = digest(tmp_path)
+    (tmp_path / "adapter_config.json").write_text("{}")
+    environment = {contract.BASE_ENV: str(tmp_path)}
+    with launch.hide_other_files(environment):
+        assert digest(Path(environment[contract.BASE_ENV])) != wanted, "a claim counts as a whole"
+    environment[contract.BASE_NAME_ENV] = "org/tiny"
+    with launch.hide_other_files(environment):
+        assert digest(Path(environment[contract.BASE_ENV])) == wanted

@@ -1,0 +1,191 @@
+"""`fedtrain run` fetches `model.base.hub`; a small server on this machine stands in for the hub."""
+
+import os
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from huggingface_hub import constants
+
+from fedoperator.api.training import Training
+from fedoperator.cli import main
+from fedoperator.local import applied, basemodel
+from fedoperator.local.folder import Folder, Refused
+from fedtrain.files.basemodel import digest
+from tests.support.hf_mirror import MODEL, NEW, OLD, REPOSITORIES, Mirror
+
+
+@pytest.fixture
+def hub(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Mirror]:
+    server, home = Mirror(), tmp_path / "home"
+    for name in [name for name in os.environ if name.startswith("HF_")]:
+        monkeypatch.delenv(name)
+    monkeypatch.setenv("HF_ENDPOINT", server.url)
+    monkeypatch.setenv("HF_HOME", str(home))
+    # This process has read the variables already.
+    for name, value in {
+        "ENDPOINT": server.url,
+        "HUGGINGFACE_CO_URL_TEMPLATE": server.url + "/{repo_id}/resolve/{revision}/{filename}",
+        "HF_HUB_CACHE": str(home / "hub"),
+        "HF_HUB_OFFLINE": False,
+        "HF_HUB_DISABLE_IMPLICIT_TOKEN": True,
+    }.items():
+        monkeypatch.setattr(constants, name, value)
+    yield server
+    server.stop()
+
+
+def a_training(participant: dict[str, Any] | None = None, **base: str) -> Training:
+    spec = {
+        "rounds": 1,
+        "trainer": {"command": ["python", "train.py"]},
+        "model": {"base": {"hub": "org/tiny", **base}},
+        "participants": [{"name": "north", **(participant or {})}],
+    }
+    about = {"apiVersion": "fedtrain.dev/v1alpha1", "kind": "FederatedTraining"}
+    return applied.checked({**about, "metadata": {"name": "tiny"}, "spec": spec}, None)
+
+
+def provide(training: Training, out: Path, **claims: Path) -> Training:
+    base = basemodel.provide(training, Folder(out), claims, quiet=True)
+    return training.model_copy(update={"status": training.status.model_copy(update={"base": base})})
+
+
+def files_in(folder: Path) -> dict[str, bytes]:
+    return {str(p.relative_to(folder)): p.read_bytes() for p in folder.rglob("*") if p.is_file()}
+
+
+def snapshot(tmp_path: Path) -> Path:
+    return tmp_path / "home/hub/models--org--tiny/snapshots" / OLD
+
+
+def test_only_weights_config_and_tokenizer_are_fetched_once_and_hashed(
+    hub: Mirror, tmp_path: Path
+) -> None:
+    first = provide(a_training(), tmp_path / "first").status.base
+    (snapshot(tmp_path) / "modeling.py").write_text("fetched by another program")
+    assert provide(a_training(), tmp_path / "second").status.base == first
+    assert sorted(hub.downloads) == sorted(MODEL)
+    assert files_in(tmp_path / "second/base/hub") == MODEL
+    assert first is not None
+    assert (first.commit, first.digest) == (OLD, digest(tmp_path / "second/base/hub"))
+
+
+def test_a_revision_chooses_the_commit_and_shards_are_fetched(hub: Mirror, tmp_path: Path) -> None:
+    provide(a_training(revision="v2"), tmp_path)
+    assert files_in(tmp_path / "base/hub") == REPOSITORIES["org/tiny"][NEW]
+    provide(a_training(hub="org/sharded"), tmp_path)
+    assert files_in(tmp_path / "base/hub") == REPOSITORIES["org/sharded"][OLD]
+
+
+def test_a_started_training_keeps_its_commit_also_offline(hub: Mirror, tmp_path: Path) -> None:
+    started = provide(a_training(), tmp_path)
+    hub.refs["main"] = NEW
+    assert provide(a_training(), tmp_path / "other").status != started.status
+    assert provide(started, tmp_path).status == started.status
+    hub.stop()
+    assert provide(started, tmp_path).status == started.status
+    (snapshot(tmp_path) / "model.safetensors").write_bytes(b"damaged")
+    with pytest.raises(Refused, match=r"^spec.model.base.hub: .* changed"):
+        provide(started, tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("base", "refusal"),
+    [
+        ({"hub": "org/typo"}, "hub: .*no model org/typo"),
+        ({"revision": "v3"}, "revision: .*v3"),
+        ({"hub": "org/gated"}, "hub: .*is gated.*HF_TOKEN"),
+        ({"hub": "org/pickled"}, "hub: .*model.safetensors"),
+        ({"hub": "org/torn"}, "hub: .*model-1-of-2.safetensors"),
+        ({"digest": f"sha256:{'0' * 64}"}, "digest: "),
+    ],
+)
+def test_a_model_that_cannot_be_used_is_refused_with_the_cause(
+    hub: Mirror, tmp_path: Path, base: dict[str, str], refusal: str
+) -> None:
+    with pytest.raises(Refused, match=f"^spec.model.base.{refusal}"):
+        provide(a_training(None, **base), tmp_path)
+
+
+def test_a_missing_network_or_package_is_named(
+    hub: Mirror, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    hub.stop()
+    with pytest.raises(Refused, match=f"{hub.url}.*network"):
+        provide(a_training(), tmp_path)
+    monkeypatch.setitem(sys.modules, "huggingface_hub", None)
+    with pytest.raises(Refused, match=r"fedtrain\[hub\]"):
+        provide(a_training(), tmp_path)
+
+
+@pytest.mark.parametrize("route", ["revision", pytest.param("tree", marks=pytest.mark.nightly)])
+def test_a_hub_that_stays_silent_is_given_up(
+    hub: Mirror, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, route: str
+) -> None:
+    monkeypatch.setattr(constants, "HF_HUB_DOWNLOAD_TIMEOUT", 0.5)
+    hub.silent = route
+    with pytest.raises(Refused, match="no answer within HF_HUB_DOWNLOAD_TIMEOUT"):
+        provide(a_training(), tmp_path)
+
+
+def test_an_own_copy_may_have_more_files_but_no_other_weights(hub: Mirror, tmp_path: Path) -> None:
+    (copy := tmp_path / "copy").mkdir()
+    for name, body in (MODEL | {"README.md": b"#"}).items():
+        (copy / name).write_bytes(body)
+    training = a_training({"base": {"claimName": "own"}})
+    provide(training, tmp_path, own=copy)
+    assert files_in(Folder(tmp_path).base("north")) == MODEL
+    (copy / "model.safetensors").write_bytes(b"other")
+    with pytest.raises(Refused, match=r"^spec.participants\[0\].base: "):
+        provide(training, tmp_path, own=copy)
+
+
+def test_validate_and_plan_fetch_nothing(
+    hub: Mirror, federation: Any, capsys: pytest.CaptureFixture[str]
+) -> None:
+    federation.of({"a": []}, model={"base": {"hub": "org/tiny"}})
+    assert main.main(["plan", str(federation.file), "--parameters", "1M"]) == 0
+    assert main.main(["validate", str(federation.file)]) == 0
+    assert "spec.model.base.hub: " not in capsys.readouterr().out
+    assert hub.downloads == []
+
+
+@pytest.mark.processes
+def test_scripts_get_the_model_and_their_data_and_a_run_continues_offline(
+    hub: Mirror, federation: Any
+) -> None:
+    script = federation.folder / "train.py"
+    script.write_text(
+        "import os, fedtrain\n"
+        "print(os.environ['FEDTRAIN_BASE_NAME'], os.environ['FEDTRAIN_BASE_REVISION'],\n"
+        "      (fedtrain.base_model() / 'model.safetensors').read_text(), fedtrain.data_dir())\n"
+        + script.read_text()
+    )
+    people = [{"name": "a", "data": {"claimName": "scans"}}]
+    federation.of(rounds=1, model={"base": {"hub": "org/tiny"}}, participants=people, suspend=True)
+    claim = ("--claim", f"scans={federation.folder}")
+    assert federation.run(*claim).returncode == 3
+    hub.refs["main"] = NEW
+    provide(a_training(), federation.folder / "other")  # moves main in the cache, too
+    hub.stop()
+    federation.change(suspend=False)
+    result = federation.run(*claim)
+    assert result.returncode == 0, result.stderr
+    log = (federation.out / "logs" / "linear-train-1-a-1.log").read_text()
+    assert f"org/tiny {OLD} weights {federation.folder}" in log
+    status = federation.status
+    assert status["base"] == {
+        "hub": "org/tiny",
+        "commit": OLD,
+        "digest": status["globalModel"]["baseModel"],
+    }
+    copy = federation.folder / "copy"
+    download = ["models", "download", str(federation.out), "--base-out"]
+    assert main.main([*download, str(copy), f"{copy}-model"]) == 0
+    assert files_in(copy) == MODEL
+    (federation.out / "base/hub/config.json").write_text("damaged")
+    assert main.main([*download, f"{copy}-2", f"{copy}-model-2"]) == 1
+    assert not Path(f"{copy}-2").exists()

@@ -1,0 +1,85 @@
+"""Who gets the Secret, the network and the files of a base model from the hub."""
+
+import pytest
+
+from fedoperator.objects import jobs
+from fedoperator.rounds.workloads import Workload
+from fedtrain import contract
+from fedtrain.contract import Role
+from tests.support.resources.network_policies import Pod, may_connect
+from tests.support.resources.pod_security import offences
+from tests.support.resources.rendering import job_of, pod_of
+from tests.support.rounds.world import a_world
+
+MODEL = {"base": {"hub": "org/tiny", "secretName": "hub"}}
+
+
+def play(**changes) -> list[Workload]:
+    world = a_world(2, rounds=1, model=MODEL, evaluation={"by": "north"}, **changes)
+    return list(world.to_the_end().made.values())
+
+
+def container(workload: Workload) -> dict:
+    return pod_of(job_of(workload))["spec"]["containers"][0]
+
+
+def reach(made: list[Workload], address: str, port: int) -> set[Role]:
+    """The roles whose pods the training's NetworkPolicies let connect to an address."""
+    shared = [one for workload in made for one in jobs.shared(workload, "fedtrain")]
+    policies = [one for one in shared if one["kind"] == "NetworkPolicy"]
+    pods = {w.identity.role: Pod("default", pod_of(job_of(w))["metadata"]["labels"]) for w in made}
+    target = Pod("", None, address)
+    return {role for role, pod in pods.items() if may_connect(policies, pod, target, port)}
+
+
+def test_only_the_fetch_gets_the_secret_and_only_its_known_keys():
+    for workload in play():
+        pod = pod_of(job_of(workload))
+        sources = [one.get("valueFrom", {}) for one in container(workload)["env"]]
+        keys = [source["secretKeyRef"]["key"] for source in sources if "secretKeyRef" in source]
+        assert keys == (list(contract.FETCH_KEYS) if workload.identity.role is Role.FETCH else [])
+        assert "envFrom" not in container(workload)
+        assert not any("secret" in volume for volume in pod["spec"]["volumes"])
+        assert list(offences(pod)) == []
+
+
+def test_the_fetch_sees_only_the_base_folder_and_scripts_mount_it_read_only():
+    people = [{"name": "north"}, {"name": "south", "base": {"claimName": "own", "path": "tiny"}}]
+    world = a_world(people, rounds=1, model=MODEL).to_the_end()
+    made = {(i.role, i.participant): container(w) for i, w in world.made.items()}
+    mounts = {who: {m["mountPath"]: m for m in c["volumeMounts"]} for who, c in made.items()}
+    base = {"name": "exchange", "mountPath": "/fedtrain/base", "subPath": "digits-1a2b3c4d/base"}
+    assert [m for m in mounts[Role.FETCH, ""].values() if m["name"] != "tmp"] == [base]
+    for role in (Role.INIT, Role.TRAIN):
+        fetched = {**base, "subPath": "digits-1a2b3c4d/base/hub", "readOnly": True}
+        assert mounts[role, "north"]["/fedtrain/base"] == fetched
+    assert mounts[Role.TRAIN, "south"]["/fedtrain/base"]["name"] == "base"
+    for name, folder in (("north", "/fedtrain/base"), ("south", "/fedtrain/base/tiny")):
+        env = {one["name"]: one.get("value") for one in made[Role.TRAIN, name]["env"]}
+        assert (env[contract.BASE_ENV], env[contract.BASE_NAME_ENV]) == (folder, "org/tiny")
+        assert env[contract.BASE_REVISION_ENV] == world.training.status.base.commit
+
+
+@pytest.mark.parametrize("address", ["203.0.113.7", "2001:db8::7"])
+def test_only_the_fetch_may_leave_the_cluster_and_only_by_https(address):
+    made = play()
+    assert (reach(made, address, 443), reach(made, address, 22)) == ({Role.FETCH}, set())
+
+
+def test_the_rules_allow_no_private_address_by_default():
+    made = play()
+    for address in (
+        "10.1.2.3",
+        "172.20.0.1",
+        "192.168.1.1",
+        "100.70.0.1",
+        "169.254.1.1",
+        "fd00::1",
+    ):
+        assert reach(made, address, 443) == set(), address
+
+
+def test_fetch_egress_replaces_the_default_and_is_not_for_participants():
+    made = play(network={"fetchEgress": [{"cidr": "10.1.2.3/32", "ports": [3128]}]})
+    assert reach(made, "10.1.2.3", 3128) == {Role.FETCH}
+    assert reach(made, "10.1.2.3", 443) == reach(made, "203.0.113.7", 443) == set()

@@ -1,0 +1,64 @@
+"""A site trains the baseline Alone only with a consent that names it, and sends only metrics."""
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+import yaml
+
+from fedoperator.objects.remote import Offer
+from fedoperator.sites.agent import question
+from fedoperator.sites.consent import refusals
+from fedtrain.contract import Role, alone_folder
+from tests.support.sites.example import Example
+from tests.support.sites.offers import NOW, a_consent, an_offer
+
+EARLIER_ROLES = ["Init", "Train", "Evaluate", "Personalize", "Open"]
+
+
+def test_a_consent_for_all_other_roles_does_not_cover_it() -> None:
+    made = an_offer()
+    task = replace(made.task, role=Role.ALONE, output=alone_folder("hospital-a", 3, 1))
+    offer = Offer.from_document(replace(made, task=task).to_document())
+    earlier = a_consent(roles=EARLIER_ROLES)
+    (refusal,) = refusals(earlier, offer, NOW)
+    assert refusal.startswith("roles: the request is for Alone")
+    asked = earlier.asked(offer, NOW, [refusal])
+    answer = question.allowing(asked, NOW + question.TERM)
+    text = "\n".join(question.shown(asked, answer, "hospital-a"))
+    assert "Alone: the site may repeat all rounds" in text
+    assert refusal in text
+    assert refusals(replace(asked, spec=answer), offer, NOW) == []
+
+
+def test_no_consent_with_a_privacy_budget_covers_it() -> None:
+    private = an_offer({"budget": {"epsilon": 3.0, "delta": 1e-5, "rounds": 50}})
+    assert a_consent(private).spec.allow.roles == EARLIER_ROLES
+    edited = a_consent(private, roles=[*EARLIER_ROLES, "Alone"])
+    for budget in (private.task.budget, None):
+        found = refusals(edited, an_offer({"role": Role.ALONE, "budget": budget}), NOW)
+        assert found[0].startswith("roles: Alone sends metrics without noise")
+
+
+@pytest.mark.nightly
+@pytest.mark.processes
+def test_a_site_trains_alone_from_the_initial_model_of_the_gateway(tmp_path: Path) -> None:
+    example = Example(tmp_path)
+    document = yaml.safe_load(example.file.read_text())
+    spec = document["spec"]
+    spec["participants"] = spec["participants"][1:2]
+    spec |= {"evaluation": {"baselines": ["Initial", "Alone"], "every": 3}, "keep": {"last": 2}}
+    example.file.write_text(yaml.safe_dump(document))
+    with example.agent("hospital-a") as agent:
+        example.add_site(agent)
+        with example.coordinator() as coordinator:
+            agent.shows("Alone: the site may repeat all rounds")
+            agent.shows("Allow? [y/N]")
+            agent.type("y")
+            assert coordinator.ends() == 0, coordinator.text
+    status = yaml.safe_load((tmp_path / "runs/sites/status.yaml").read_text())
+    (row,) = status["baselines"]["participants"]
+    assert row["alone"] == pytest.approx(row["together"], rel=1e-4)  # it is the only participant
+    assert row["alone"]["accuracy"] > row["initial"]["accuracy"] + 0.5
+    sent = (tmp_path / "runs/sites/exchange").glob("*/updates/hospital-a/3/alone-1/*")
+    assert [file.name for file in sent] == ["receipt.json"]

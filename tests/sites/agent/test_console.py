@@ -1,0 +1,19 @@
+"""The lines of `fedtrain site run` say what happens to a piece of work now."""
+
+from fedoperator.sites.agent import lines
+from fedoperator.sites.agent.offered import OfferedWork
+from fedoperator.sites.agent.steps import WorkState, next_step
+from tests.support.sites.offers import an_offer
+
+REFUSALS = ("the owner of the data refuses this training",)
+
+
+def shown(state: str) -> str:
+    """The line that the agent prints about refused work whose state at the gateway is `state`."""
+    work = WorkState(offered=OfferedWork(offer=an_offer(), state=state), refusals=REFUSALS)
+    return lines.line("id", work, next_step(work), "fedtrain consent digits.north")
+
+
+def test_only_work_that_is_not_over_waits_for_consent() -> None:
+    assert shown("Pending").partition(" waits for consent: ")[2].startswith(REFUSALS[0])
+    assert shown("Succeeded") == ""

@@ -1,0 +1,140 @@
+"""A site gets the global model that its work names, even if connections break."""
+
+import itertools
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from fedoperator.objects.remote import Offer, Unfit
+from fedoperator.sites.agent import download
+from fedoperator.sites.agent.client import Client
+from fedoperator.sites.agent.download import ModelDamaged
+from tests.support.sites.coordinator import Coordinator, until
+from tests.support.sites.relay import Relay
+
+pytestmark = pytest.mark.processes
+MIB = 2**20
+PATIENCE = 60.0
+"""Seconds after which a download counts as hanging."""
+
+ROUNDS = itertools.count(200)
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _north(coordinator: Coordinator) -> None:
+    """Let the gateway accept the site north."""
+    coordinator.know("north")
+
+
+@dataclass
+class Model:
+    """A global model that the coordinator offers. folder: the model's folder at the site."""
+
+    coordinator: Coordinator
+    offer: Offer
+    files: dict[str, int]
+    folder: Path
+
+    @property
+    def source(self) -> Path:
+        assert self.offer.task.model is not None
+        return self.coordinator.root / self.offer.task.model.path
+
+    def fetch(self, port: int | None = None, **changes: Any) -> None:
+        """Fetch the global model as the site's agent does. port: the port of a relay to the
+        gateway, or None. changes: arguments of `download.fetched` that differ from the offer.
+        """
+        assert self.offer.task.model is not None
+        url = self.coordinator.url if port is None else f"http://127.0.0.1:{port}"
+        client = Client(url, "north", self.coordinator.keys["north"])
+        told = {"files": self.files, "digest": self.offer.task.model.digest, **changes}
+        fetched = client.run(
+            lambda: download.fetched(client, self.offer.id, folder=self.folder, **told)
+        )
+        fetched.result(PATIENCE)
+
+    def arrives(self, port: int | None = None) -> None:
+        """Fetch the global model; check that the site has its tensors, and no temporary folder."""
+        self.fetch(port)
+        assert sorted(path.name for path in self.folder.iterdir()) == sorted(self.files)
+        for path in self.folder.glob("*.safetensors"):
+            assert path.read_bytes() == (self.source / path.name).read_bytes()
+        assert list(self.folder.parent.iterdir()) == [self.folder]
+
+
+def a_model(coordinator: Coordinator, home: Path, **options: Any) -> Model:
+    """A new global model of 4 MiB. options: arguments of `Coordinator.model`."""
+    number = next(ROUNDS)
+    offer = coordinator.offer("north", coordinator.model(number, MIB, **options), number=number + 1)
+
+    def work() -> Any:
+        return coordinator.ask("north", "GET", "offers").json["work"].get(offer.id)
+
+    until(work)
+    return Model(coordinator, offer, work()["files"], home / "global" / str(number) / "1")
+
+
+def test_a_model_arrives_with_its_texts(coordinator: Coordinator, tmp_path: Path) -> None:
+    model = a_model(coordinator, tmp_path)
+    model.arrives()
+    assert "config.json" in model.files
+
+
+@pytest.mark.parametrize(("strategy", "has_state"), [("FedAdam", False), ("SCAFFOLD", True)])
+def test_the_digest_fits_with_and_without_the_state_of_the_strategy(
+    coordinator: Coordinator, tmp_path: Path, strategy: str, has_state: bool
+) -> None:
+    model = a_model(coordinator, tmp_path, strategy=strategy, state=10)
+    model.arrives()
+    assert ("server.safetensors" in model.files) == has_state
+
+
+def test_a_broken_download_continues_where_it_was(coordinator: Coordinator, tmp_path: Path) -> None:
+    model = a_model(coordinator, tmp_path)
+    port = coordinator.listening.getsockname()[1]
+    with Relay(port, cuts=(3 * MIB, MIB // 2), down=True) as relay:
+        model.arrives(relay.port)
+        assert 4 * MIB < relay.passed < 4.1 * MIB
+
+
+def test_the_next_agent_continues_the_download_of_a_killed_agent(
+    coordinator: Coordinator, tmp_path: Path
+) -> None:
+    model = a_model(coordinator, tmp_path)
+    arriving = model.folder.with_name(".tmp-1")
+    arriving.mkdir(parents=True)
+    tensors = (model.source / "model.safetensors").read_bytes()
+    (arriving / "model.safetensors").write_bytes(tensors[: 3 * MIB])
+    with Relay(coordinator.listening.getsockname()[1], down=True) as relay:
+        model.arrives(relay.port)
+        assert relay.passed < 1.1 * MIB
+
+
+@pytest.mark.parametrize("size", [4 * MIB, 5 * MIB])
+def test_a_damaged_file_is_fetched_again(
+    coordinator: Coordinator, tmp_path: Path, size: int
+) -> None:
+    model = a_model(coordinator, tmp_path)
+    arriving = model.folder.with_name(".tmp-1")
+    arriving.mkdir(parents=True)
+    (arriving / "model.safetensors").write_bytes(bytes(size))
+    model.arrives()
+
+
+def test_a_model_with_another_digest_is_not_kept(coordinator: Coordinator, tmp_path: Path) -> None:
+    model = a_model(coordinator, tmp_path)
+    with pytest.raises(ModelDamaged, match="expected digest is sha256:000"):
+        model.fetch(digest=f"sha256:{64 * '0'}")
+    assert not list(model.folder.parent.iterdir())
+
+
+@pytest.mark.parametrize("name", ["../model.json", ".hidden.json", "run.sh", "a\n.json", ""])
+def test_a_file_with_an_odd_name_is_refused(
+    coordinator: Coordinator, tmp_path: Path, name: str
+) -> None:
+    model = a_model(coordinator, tmp_path)
+    with pytest.raises(Unfit, match="no name of a model's file"):
+        model.fetch(files={**model.files, name: 1})
+    assert not list(tmp_path.iterdir())

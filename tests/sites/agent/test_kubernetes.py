@@ -1,0 +1,206 @@
+"""Runs the agent of a site on a cluster with exactly the permissions that it needs, and a real
+gateway.
+
+The tests act as the owner of the data, and as the Job controller of the site's cluster."""
+
+import signal
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import pytest
+
+from devcluster import played
+from fedoperator.cli import allowlist
+from fedoperator.cli.server import Server
+from fedoperator.cluster.api import Api, configuration
+from fedoperator.objects.remote import Offer
+from fedoperator.sites.agent import steps
+from tests.support.controller.stage import Stage
+from tests.support.kubectl import installed
+from tests.support.nightly import nightly, some
+from tests.support.sites.cluster_agent import (
+    IMAGE,
+    NAME,
+    TRAIN,
+    UPDATE,
+    agent,
+    coordinator,
+    has_ended,
+    withdraw,
+    working,
+)
+from tests.support.sites.cluster_gateway import until
+
+__all__ = ["agent", "coordinator"]  # fixtures
+
+pytestmark = pytest.mark.apiserver
+
+
+async def test_the_owner_allows_a_request_and_the_update_reaches_the_coordinator(agent):
+    offer = agent.coordinator.offer("north", agent.coordinator.model(), image=IMAGE)
+    missing = await agent.told(offer, "ConsentMissing")
+    assert missing.message == "the owner of the data has not answered this request"
+    await until(lambda: agent.is_in("Asked"))
+    made = await agent.consent()
+    assert "spec" not in made
+    assert await agent.stage.jobs() == {}
+
+    await agent.allow(offer)
+    job = await until(agent.job)
+    (owner,) = job["metadata"]["ownerReferences"]
+    assert (owner["apiVersion"], owner["kind"]) == (made["apiVersion"], "FederatedConsent")
+    assert owner["name"] == NAME
+    assert owner["uid"] == made["metadata"]["uid"]
+    await agent.stage.ready(TRAIN)
+    await agent.told(offer, "Ready")
+    await agent.train(offer)
+    await agent.told(offer, "Succeeded")
+    published = agent.coordinator.root / offer.task.output
+    assert (published / "update.safetensors").read_bytes() == UPDATE
+
+    async def sent() -> Any:
+        return (await agent.consent())["status"].get("sent", {}).get("updates")
+
+    assert await until(sent) == 1
+    assert agent.peak < 150 * 2**20
+    agent.process.terminate()
+    assert agent.process.wait(timeout=30) == 0
+
+
+async def test_a_deleted_consent_ends_the_work_and_nothing_is_sent(agent):
+    offer = agent.coordinator.offer("north", agent.coordinator.model(), image=IMAGE)
+    await until(lambda: agent.is_in("Asked"))
+    before = (await agent.consent())["metadata"]["uid"]
+    await agent.allow(offer)
+    await until(agent.job)
+    await agent.stage.ready(TRAIN)
+    await agent.told(offer, "Ready")
+    await withdraw(agent)
+    await agent.told(offer, "ConsentWithdrawn")
+    await until(lambda: has_ended(agent))
+    await until(lambda: agent.is_in("Asked"))
+    assert (await agent.consent())["metadata"]["uid"] != before
+    assert not list(agent.coordinator.root.glob("updates/north/*"))
+
+
+# `make test` only checks that the consent owns the Job, which Kubernetes therefore deletes.
+@nightly
+async def test_a_deleted_consent_ends_its_jobs_although_the_agent_is_dead(coordinator, tmp_path):
+    audit = {"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": [{"level": "None"}]}
+    with played.control_plane([], audit, tmp_path) as cluster:
+        installed(cluster.kubeconfig)
+        session = Api(await configuration(cluster.kubeconfig))
+        stage = Stage(session)
+        await stage.open()
+        async with working(stage, coordinator, cluster.kubeconfig, tmp_path) as agent:
+            await agent.allow(coordinator.offer("north", coordinator.model(), image=IMAGE))
+            await until(agent.job)
+            agent.kill()
+            await withdraw(agent)
+            # The garbage collector looks for new kinds of owners every 30 s.
+            await until(lambda: has_ended(agent), 90)
+        await session.close()
+
+
+async def copy(stage: Stage, name: str) -> None:
+    """Copy a Job as users do who search for a fault: once with labels and annotations, and once
+    with labels only.
+    """
+    job = (await stage.jobs())[name]
+    labels, annotations = (job["metadata"][part] for part in ("labels", "annotations"))
+    pod = {"restartPolicy": "Never", "containers": [{"name": "x", "image": "x"}]}
+    for number, kept in enumerate((annotations, {})):
+        metadata = {"name": f"copy-{number}", "labels": labels, "annotations": kept}
+        document = {"metadata": metadata, "spec": {"template": {"spec": pod}}}
+        await stage.api.request("POST", stage.path("jobs"), document)
+
+
+async def test_a_changed_request_needs_new_consent(agent):
+    model = agent.coordinator.model()
+    offer = agent.coordinator.offer("north", model, image=IMAGE)
+    await agent.allow(offer)
+    await until(agent.job)
+    await copy(agent.stage, TRAIN)
+    changed = agent.coordinator.offer("north", model, number=2, image=IMAGE, args=["--all"])
+    said = await agent.told(changed, "ConsentMissing")
+    assert said.message == 'args: the request has ["--all"], and the consent has []'
+    assert (await agent.consent())["status"]["refusals"] == [said.message]
+    assert await agent.job(changed.workload_name) is None
+    await agent.allow(changed)
+    job = await until(lambda: agent.job(changed.workload_name))
+    assert job["spec"]["template"]["spec"]["containers"][0]["args"] == ["--all"]
+
+
+async def test_an_image_needs_a_digest(agent):
+    model = agent.coordinator.model()
+    without = agent.coordinator.offer("north", model, number=2)
+    said = "image: the request has none, and this site runs containers"
+    await agent.allow(without)
+
+    async def is_refused(offer: Offer, sentence: str) -> bool:
+        progress = agent.coordinator.progress(offer)
+        return progress is not None and sentence in progress.message
+
+    await until(lambda: is_refused(without, said))
+
+
+async def test_work_waits_for_the_allowlist_but_does_not_end_without_it(agent):
+    model = agent.coordinator.model()
+    first = agent.coordinator.offer("north", model, image=IMAGE)
+    await agent.allow(first)
+    await until(agent.job)
+    await agent.stage.ready(TRAIN)
+    await agent.told(first, "Ready")
+    await agent.stage.delete("federatedallowlists", "fedtrain-allowed")
+    await until(lambda: agent.is_in("Asked"))
+    second = agent.coordinator.offer("north", model, number=2, image=IMAGE)
+    assert "fedtrain allowlist" in (await agent.told(second, steps.NOT_READY)).message
+    assert list(await agent.stage.jobs()) == [TRAIN]
+    allowlist.update(Server(agent.stage.namespace, agent.admin))
+    await until(lambda: agent.job(second.workload_name))
+
+
+async def test_the_message_of_a_failed_pod_stays_at_the_site(agent):
+    offer = agent.coordinator.offer("north", agent.coordinator.model(), image=IMAGE)
+    await agent.allow(offer)
+    await until(agent.job)
+    await agent.stage.fail(TRAIN, 65, "NoSamples", "patient Ada is missing")
+    failed = await agent.told(offer, "Failed")
+    assert (failed.reason, failed.exit) == ("NoSamples", 65)
+    assert failed.message == "the site's log has the details"
+    assert "patient Ada is missing" in (agent.folder / "agent.log").read_text()
+
+
+@pytest.mark.parametrize("writes", some(range(1, 12), of=11))
+async def test_killed_after_any_write_the_next_agent_continues(agent, writes):
+    agent.kill()
+    offer = agent.coordinator.offer("north", agent.coordinator.model(), image=IMAGE)
+    agent.start(dies_after=writes)
+    first = agent.process
+
+    async def alive_until(holds: Callable[[], Awaitable[Any]]) -> Any:
+        """Wait until `holds` returns a true value; if the first agent dies, start a new agent."""
+
+        async def looked() -> Any:
+            if agent.process is first and first.poll() is not None:
+                agent.start()
+            return await holds()
+
+        return await until(looked, 90)
+
+    async def is_over() -> bool:
+        progress = agent.coordinator.progress(offer)
+        return progress is not None and progress.state == "Succeeded"
+
+    async def has_died() -> bool:
+        return first.poll() == -signal.SIGKILL
+
+    await alive_until(lambda: agent.is_in("Asked"))
+    await agent.allow(offer)
+    job = await alive_until(agent.job)
+    await agent.stage.ready(TRAIN)
+    await agent.train(offer)
+    await alive_until(is_over)
+    assert (await agent.job())["metadata"]["uid"] == job["metadata"]["uid"]
+    assert (agent.coordinator.root / offer.task.output / "update.safetensors").exists()
+    await until(has_died)

@@ -1,0 +1,89 @@
+"""A restarted agent needs no gateway to end the Jobs that the owner no longer allows."""
+
+import json
+from datetime import UTC, datetime
+
+import pytest
+
+from fedoperator.api.consent import ConsentSpec
+from fedoperator.cli.consents import OwnersConsents
+from fedoperator.cli.server import Server
+from fedoperator.objects.labels import OFFER
+from tests.support.nightly import nightly
+from tests.support.sites.cluster_agent import (
+    IMAGE,
+    NAME,
+    TRAIN,
+    ClusterAgent,
+    has_ended,
+    withdraw,
+    working,
+)
+from tests.support.sites.cluster_gateway import until
+from tests.support.sites.coordinator import coordinating
+
+pytestmark = pytest.mark.apiserver
+
+
+async def change_consent(agent: ClusterAgent, how: str) -> None:
+    owned = OwnersConsents(Server(agent.stage.namespace, agent.admin))
+    consent = owned.read(NAME)
+    if how == "delete":
+        await withdraw(agent)
+    elif how == "refuse":
+        owned.save(NAME, ConsentSpec(refuse=consent.spec.allow.training))
+    else:
+        past = datetime(2020, 1, 1, tzinfo=UTC)
+        changes = {"until": past} if how == "until" else {"roles": ["Evaluate"]}
+        allow = consent.spec.allow.model_copy(update=changes)
+        owned.save(NAME, consent.spec.model_copy(update={"allow": allow}))
+
+
+async def remove_offer(agent: ClusterAgent) -> None:
+    """Make the Job look like one of version 0.1.0, which did not store the offer."""
+    job = await agent.job()
+    assert json.loads(job["metadata"]["annotations"].pop(OFFER))["version"] == 1
+    await agent.stage.api.request("PUT", agent.stage.path("jobs", TRAIN), job)
+
+
+@pytest.mark.parametrize(
+    ("how", "version", "gateway"),
+    [
+        ("roles", "0.2.0", "away"),
+        ("until", "0.1.0", "revokes"),
+        *(
+            pytest.param(h, "0.2.0", "revokes", marks=nightly)
+            for h in ("refuse", "delete", "until")
+        ),
+        *(pytest.param(h, "0.1.0", "away", marks=nightly) for h in ("refuse", "delete")),
+    ],
+)
+async def test_a_restarted_agent_keeps_a_job_only_while_it_is_allowed(
+    stage, kubectl, tmp_path, how, version, gateway
+):
+    with coordinating(tmp_path / "run") as coordinator:
+        coordinator.know("north")
+        async with working(stage, coordinator, kubectl.kubeconfig, tmp_path) as agent:
+            try:
+                await agent.allow(coordinator.offer("north", coordinator.model(), image=IMAGE))
+                await until(agent.job)
+                agent.kill()
+                if version == "0.1.0":
+                    await remove_offer(agent)
+                coordinator.kill()
+                if gateway == "revokes":
+                    coordinator.know(forget="north")
+                    coordinator.start()
+                agent.start()
+                if gateway == "away":
+                    coordinator.listening.close()
+
+                async def has_tried() -> bool:
+                    return "tries again" in (tmp_path / "agent.log").read_text()
+
+                await until(has_tried, 90)
+                assert await agent.job() is not None
+                await change_consent(agent, how)
+                await until(lambda: has_ended(agent))
+            finally:
+                agent.kill()

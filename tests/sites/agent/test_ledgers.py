@@ -1,0 +1,191 @@
+"""A site's agent keeps work within the owner's privacy limit, whatever the image does."""
+
+import os
+import pty
+import select
+import shutil
+import sys
+import threading
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from fedoperator.api.consent import ConsentSpec, Given
+from fedoperator.api.training import Security
+from fedoperator.cli import main
+from fedoperator.local.folder import Folder
+from fedoperator.objects import jobs
+from fedoperator.sites.agent import ledgers, question
+from fedoperator.sites.agent.consentfolder import ConsentFolder
+from fedoperator.sites.agent.workloads import pod_workload
+from fedoperator.sites.consent import Consent
+from fedtrain import contract
+from fedtrain.contract import Role
+from fedtrain.privacy import ledger
+from tests.support.privacy.ledger_entries import LINE
+from tests.support.sites.consent_answers import NAME, answers
+from tests.support.sites.offers import NOW, an_offer
+from tests.support.sites.privacy_limits import BUDGET, folder, lacks, offer, privacy, withheld
+
+__all__ = ["folder"]  # fixtures
+RELEASED = Path(__file__).parents[2] / "privacy" / "released" / "privacy"
+UID = an_offer().task.uid
+
+
+@pytest.mark.parametrize("role", [Role.TRAIN, Role.EVALUATE, Role.PERSONALIZE, Role.ALONE])
+def test_a_limit_stops_work_without_a_budget_until_the_owner_allows_it(
+    folder: Folder, role: Role
+) -> None:
+    work = offer(role=role)
+    assert (lacks(folder, work), withheld(folder, work)) == ([], None)
+    privacy("limit", 1, "--folder", folder.root / "scratch")
+    public, remedy = lacks(folder, work)
+    assert str(folder.root) not in public
+    assert withheld(folder, work) == "BudgetRequired"
+    privacy(*remedy.split("`")[1].split()[2:])
+    assert (lacks(folder, work), withheld(folder, work)) == ([], None)
+    assert lacks(folder, offer(role=role, uid="99999999-0000"))
+
+
+@pytest.mark.parametrize("role", [Role.INIT, Role.OPEN])
+def test_a_limit_does_not_stop_work_that_needs_no_patients(folder: Folder, role: Role) -> None:
+    privacy("limit", 1, "--folder", folder.root / "scratch")
+    assert (lacks(folder, offer(role=role)), withheld(folder, offer(role=role))) == ([], None)
+
+
+def test_a_limit_of_the_last_release_counts_under_any_name(folder: Folder) -> None:
+    shutil.copytree(RELEASED, folder.scratch("north") / "privacy")
+    assert lacks(folder, offer(participant="south"))
+
+
+def test_an_update_leaves_only_if_the_sites_ledger_has_it_within_the_limit(folder: Folder) -> None:
+    work = offer(budget=BUDGET)
+    assert lacks(folder, work) == []
+    assert withheld(folder, work) is None, "without a limit, an old image may keep its own ledger"
+    privacy("limit", 3, "--folder", folder.root / "scratch")
+    assert withheld(folder, work) == "LedgerBypassed"
+    line = replace(LINE, uid=UID, round=work.task.round, attempt=work.task.attempt)
+    ledger.record(folder.scratch("hospital-a"), line)
+    assert withheld(folder, work) is None
+    # An old library on a machine records without seeing what other participants have spent.
+    shutil.copytree(RELEASED, folder.scratch("north") / "privacy")
+    assert withheld(folder, work) == "BudgetSpent"
+
+
+def test_a_ledger_that_cannot_be_read_stops_the_work_but_not_the_agent(folder: Folder) -> None:
+    (folder.scratch("north") / "privacy").mkdir(parents=True)
+    os.mkfifo(folder.scratch("north") / "privacy" / "ledger.json")
+    assert lacks(folder, offer(budget=BUDGET))
+    assert withheld(folder, offer(budget=BUDGET)) == "LedgerDamaged"
+
+
+def test_named_ledgers_count_apart_and_a_new_name_cannot_avoid_them(
+    folder: Folder, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    work = offer(budget=BUDGET)
+    privacy("limit", 5, "--folder", folder.root / "ledgers" / "children")
+    assert lacks(folder, work), "the default ledger has no limit"
+    for name, exists in (("childern", False), ("children", True)):
+        answers(monkeypatch, "y\n")
+        assert main.main(["consent", NAME, "--out", str(folder.root), "--ledger", name]) == 0
+        assert (lacks(folder, work) == []) == exists
+    ledger.record(folder.root / ledgers.participant_path(work, Given(ledger="children")), LINE)
+    assert ledger.read(folder.root / "ledgers" / "children").epsilon(1e-5) > 0
+    assert ledger.read(folder.root / "scratch").is_new
+
+
+@pytest.mark.parametrize(("name", "path"), [(None, "scratch"), ("children", "ledgers/children")])
+def test_pods_mount_the_ledger_from_the_sites_own_claim(name: str | None, path: str) -> None:
+    given = Given.model_validate({"scratch": {"claimName": "mine"}, "ledger": name})
+    job = jobs.job(pod_workload(offer(), given, "hospital", Security()), "")
+    container = job["spec"]["template"]["spec"]["containers"][0]
+    mount = {"name": "exchange", "mountPath": contract.LEDGER_MOUNT, "subPath": path}
+    assert mount in container["volumeMounts"]
+    assert {"name": contract.LEDGER_ENV, "value": "/fedtrain/ledger/mine"} in container["env"]
+
+
+def test_a_limit_waits_for_the_ledgers_that_earlier_trainings_left_on_other_claims(
+    folder: Folder,
+) -> None:
+    def give(claim: str) -> Given:
+        return Given.model_validate({"scratch": {"claimName": claim}})
+
+    before = offer(budget=BUDGET, uid="0a0a0a0a-old")
+    old = Consent(name="old.north", spec=ConsentSpec(give=give("old"))).asked(before, NOW, [])
+    old = replace(old, status=old.counted(1, NOW))
+    work = offer(budget=BUDGET)
+    privacy("limit", 20, "--folder", folder.root / "scratch")
+    assert ledgers.obstacles(folder, work, give("new"), [old])
+    assert not ledgers.obstacles(folder, work, give("old"), [old])
+    assert not ledgers.obstacles(folder, before, give("new"), [old])
+    shutil.copytree(RELEASED, folder.root / "scratch" / "old" / "privacy")
+    assert not ledgers.obstacles(folder, work, give("new"), [old])
+
+
+def test_the_question_shows_what_is_spent(
+    folder: Folder, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def asked() -> str:
+        ConsentFolder(folder.root / "consents").answer(offer(budget=BUDGET), NOW)
+        answers(monkeypatch, "y\n")
+        assert main.main(["consent", NAME, "--out", str(folder.root)]) == 0
+        return capsys.readouterr().out
+
+    assert "ledger is new" in asked()
+    spent = ledger.record(folder.scratch("another-name"), LINE).epsilon(1e-5)
+    assert f"epsilon {ledger.format_epsilon(spent)} of 3" in asked()
+    assert "fedtrain privacy allow" not in asked()
+    privacy("limit", 8, "--folder", folder.root / "scratch")
+    assert "fedtrain privacy allow" in asked()
+
+
+@pytest.mark.parametrize(("early", "answer"), [(b"y\n", b"n\n"), (b"\n", b"y\n"), (b"y", b"\n")])
+def test_keys_that_were_pressed_before_the_question_do_not_answer_it(
+    monkeypatch: pytest.MonkeyPatch, early: bytes, answer: bytes
+) -> None:
+    keyboard, terminal = pty.openpty()
+    os.write(keyboard, early)
+    os.read(keyboard, 16)  # the echo shows that the terminal has the keys
+
+    def answered(_: str) -> str:
+        os.write(keyboard, answer)
+        return sys.stdin.readline()
+
+    consent = Consent(name=NAME).asked(offer(), NOW, [])
+    with open(terminal) as stdin:
+        monkeypatch.setattr("sys.stdin", stdin)
+        monkeypatch.setattr("builtins.input", answered)
+        agreed = question.ask(consent, question.allowing(consent, NOW), "hospital-a")
+    os.close(keyboard)
+    assert agreed == (answer == b"y\n")
+
+
+def test_an_open_question_ends_when_it_is_answered_elsewhere(
+    folder: Folder, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    consents = ConsentFolder(folder.root / "consents")
+    consents.answer(offer(), NOW)
+    keyboard, terminal = pty.openpty()
+
+    def shows(text: bytes) -> bool:
+        seen = b""
+        while text not in seen and select.select([keyboard], [], [], 20)[0]:
+            seen += os.read(keyboard, 4096)
+        return text in seen
+
+    with open(terminal) as stdin, open(os.dup(terminal), "w") as stdout:
+        monkeypatch.setattr("sys.stdin", stdin)
+        monkeypatch.setattr("sys.stdout", stdout)
+        asking = threading.Thread(target=consents.ask, args=[offer()], daemon=True)
+        asking.start()
+        try:
+            assert shows(b"Allow?")
+            ConsentFolder(consents.folder).allow(offer())
+            assert shows(b"answered elsewhere")
+        finally:
+            os.write(keyboard, b"\n")  # ends a question that is still open
+            asking.join(20)
+            monkeypatch.undo()
+    os.close(keyboard)
+    assert not consents.answer(offer(), NOW).refusals

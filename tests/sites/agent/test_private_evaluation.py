@@ -1,0 +1,41 @@
+"""A site lets an evaluation with a privacy budget run within any limit, and sends no numbers."""
+
+from dataclasses import replace
+
+from fedoperator.local.folder import Folder
+from fedoperator.sites.agent.output import Output
+from fedtrain.contract import Receipt, Role
+from fedtrain.privacy import ledger
+from tests.support.privacy.ledger_entries import LINE
+from tests.support.sites.privacy_limits import BUDGET, folder, lacks, offer, privacy, withheld
+
+__all__ = ["folder"]  # fixtures
+
+
+def test_it_needs_no_permission_and_no_line_although_the_limit_is_used_up(folder: Folder) -> None:
+    ledger.record(folder.scratch("hospital-a"), LINE)
+    privacy("limit", 0.01, "--folder", folder.root / "scratch")
+    work = offer(role=Role.EVALUATE, budget=BUDGET)
+    assert (lacks(folder, work), withheld(folder, work)) == ([], None)
+    assert withheld(folder, offer(role=Role.PERSONALIZE, budget=BUDGET)) == "BudgetRequired"
+
+
+def test_its_receipt_leaves_without_numbers_whatever_the_image_wrote(folder: Folder) -> None:
+    work = offer(role=Role.EVALUATE, budget=BUDGET)
+    task = work.task
+    assert task.model is not None
+    empty = Receipt(
+        training=task.uid,
+        round=task.round,
+        participant=task.participant,
+        attempt=task.attempt,
+        base=task.model.digest,
+        digest=None,
+        size=0,
+        samples=0,
+    )
+    full = replace(empty, samples=317, steps=5, seconds=2.5, metrics={"age": 61}, before={"a": 1})
+    (folder.root / work.receipt_name).write_text(full.to_json())
+    assert Output.read(folder.root, folder.root, work, None).receipt == empty.to_json()
+    without_budget = offer(role=Role.EVALUATE)
+    assert Output.read(folder.root, folder.root, without_budget, None).receipt == full.to_json()

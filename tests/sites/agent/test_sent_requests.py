@@ -1,0 +1,117 @@
+"""What an agent really sends, as a relay in front of the gateway records it."""
+
+import signal
+import uuid
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import yaml
+
+from fedoperator.api.consent import ConsentSpec, Given, Leaving
+from fedoperator.sites.agent.consentfolder import ConsentFolder
+from tests.support.sites.agent import SCRIPT, Agent, over, reason
+from tests.support.sites.coordinator import Coordinator, coordinating, until
+from tests.support.sites.relay import Recorder
+
+pytestmark = pytest.mark.processes
+
+PUBLISHED = """
+    from pathlib import Path
+    (update,) = Path(os.environ["FEDTRAIN_ROOT"]).glob(f"updates/north/{rnd.number}/*/update.*")
+"""
+"""Lines for the end of SCRIPT, which find the update that it has just published."""
+
+
+@pytest.fixture(scope="module")
+def gateway(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Coordinator]:
+    with coordinating(tmp_path_factory.mktemp("wire") / "run") as started:
+        yield started
+
+
+@pytest.fixture
+def agent(gateway: Coordinator, tmp_path: Path) -> Iterator[Agent]:
+    gateway.uid = str(uuid.uuid4())
+    made = Agent(gateway, tmp_path / "secret-ward")
+    yield made
+    made.close()
+    for offered in (gateway.out / "children").iterdir():
+        (offered / "offer.json").unlink()
+        offered.rename(tmp_path / offered.name)
+
+
+def port_of(agent: Agent) -> int:
+    return int(agent.coordinator.listening.getsockname()[1])
+
+
+def read_sent(agent: Agent) -> dict[str, int]:
+    status = yaml.safe_load((agent.out / "consents/digits.north.yaml").read_text())["status"]
+    return dict(status.get("sent") or {"updates": 0, "bytes": 0})
+
+
+def test_an_output_is_counted_before_it_leaves_even_if_the_agent_is_killed(agent: Agent) -> None:
+    counted: list[dict[str, int]] = []
+
+    def kill_at_the_first_piece(data: bytes) -> None:
+        if b"/output/update.safetensors" in data and not counted:
+            agent.stop(signal.SIGKILL)
+            counted.append(read_sent(agent))
+
+    offer = agent.coordinator.offer("north", agent.coordinator.model())
+    with Recorder(port_of(agent), kill_at_the_first_piece) as wire:
+        agent.url = f"http://127.0.0.1:{wire.port}"
+        agent.start("--yes")
+        until(lambda: counted, 60)
+        agent.start("--yes")
+        assert over(agent, offer).state == "Succeeded"
+    size = sum(f.stat().st_size for f in (agent.coordinator.root / offer.task.output).iterdir())
+    assert (counted[0]["updates"], counted[0]["bytes"]) == (1, size)
+    assert (read_sent(agent)["updates"], read_sent(agent)["bytes"]) == (2, 2 * size)
+
+
+def test_nothing_leaves_until_it_can_be_counted(agent: Agent) -> None:
+    obstacle = agent.out / "consents" / ".digits.north.yaml.tmp"
+    (agent.home / "scripts/train.py").write_text(f"{SCRIPT}    os.mkdir({str(obstacle)!r})\n")
+    offer = agent.coordinator.offer("north", agent.coordinator.model())
+    with Recorder(port_of(agent)) as wire:
+        agent.url = f"http://127.0.0.1:{wire.port}"
+        agent.start("--yes")
+        until(lambda: "cannot be counted" in agent.said, 60)
+        assert b"/output" not in wire.recorded
+        obstacle.rmdir()
+        assert over(agent, offer).state == "Succeeded"
+    assert read_sent(agent)["updates"] == 1
+
+
+def test_no_path_error_text_or_linked_file_leaves_the_site(agent: Agent) -> None:
+    (agent.home / "scripts/marker").write_text("secret-file")
+    script = f"""{SCRIPT}{PUBLISHED}
+    (update.parent / "secret-name.txt").write_text("secret-stray")
+    if rnd.number == 2:
+        update.unlink()
+        update.symlink_to(Path("marker").resolve())
+    if rnd.number == 3:
+        (update.parent / "receipt.json").write_text("secret-receipt")
+"""
+    (agent.home / "scripts/train.py").write_text(script.replace('"ada"', '"secret-metric"'))
+    spec = ConsentSpec(give=Given(env={"WARD": "secret-given"}), leaves=Leaving(metrics=["loss"]))
+    ConsentFolder(agent.out / "consents").save("digits.north", spec)
+    gateway = agent.coordinator
+    model, damaged = gateway.model(), gateway.model(7)
+    file = gateway.root / damaged.path / "model.safetensors"
+    file.write_bytes(file.read_bytes()[:-4] + b"1234")
+    stray, linked, invalid = (gateway.offer("north", model, number=n) for n in (1, 2, 3))
+    unfetched = gateway.offer("north", damaged, number=8)
+    with Recorder(port_of(agent)) as wire:
+        agent.url = f"http://127.0.0.1:{wire.port}"
+        agent.start("--yes")
+        assert over(agent, stray).state == "Succeeded"
+        assert over(agent, linked).state == over(agent, invalid).state == "Failed"
+        assert reason(agent, linked) == "OutputInvalid"
+        until(lambda: reason(agent, unfetched) == "ModelDamaged", 60)
+    assert b'"loss"' in wire.recorded
+    assert b"ModelDamaged" in wire.recorded
+    assert b"secret-" not in wire.recorded
+    # The owner of the data gets the details.
+    assert "update.safetensors is not a regular file" in agent.said
+    assert "the digest is" in agent.said

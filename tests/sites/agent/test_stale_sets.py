@@ -1,0 +1,128 @@
+"""A restored coordinator gives a new set of updates the name of an old one, so the agent of a key
+holder reuses neither a set nor an opening."""
+
+from concurrent.futures import Future
+from dataclasses import replace
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from fedoperator.local.folder import Folder
+from fedoperator.objects.remote import Offer
+from fedoperator.rounds.observed import ChildState
+from fedoperator.sites.agent import storage
+from fedoperator.sites.agent.loop import Agent
+from fedoperator.sites.agent.offered import OfferedWork
+from fedoperator.sites.agent.requests import Requests
+from fedoperator.sites.agent.steps import SENT
+from fedoperator.sites.agent.workplace import Answer
+from fedtrain import contract
+from fedtrain.contract import SET_FILE, Role
+from tests.support.sites.agent_storage import training
+
+TRAINING = training(2)
+
+
+def opening(attempt: int = 1, holder: str = "north") -> Offer:
+    task = replace(
+        TRAINING.task,
+        role=Role.OPEN,
+        participant=holder,
+        attempt=attempt,
+        output=contract.opening_folder(holder, 2, attempt),
+        sealing={"gathered": contract.gathered_folder(2, 1), "seeds": [holder]},
+    )
+    return replace(TRAINING, task=task)
+
+
+class Site:
+    """An agent's loop and files.
+
+    tests/sealing/test_restored_coordinator.py has the real gateway and holders.
+
+    served: the set that the gateway has. opened: the set that each started holder has published.
+    """
+
+    def __init__(self, root: Path) -> None:
+        self.folder, self.served, self.fetches = Folder(root), "old", 0
+        self.opened: list[str] = []
+        self.children: dict[str, Mock] = {}
+        self.folder.exchange.mkdir()
+        storage.prepare(self.folder)
+        self.restart()
+
+    def restart(self) -> None:
+        self.agent = Agent(
+            folder=self.folder,
+            workplace=Mock(
+                look=lambda: False,
+                children=lambda: dict(self.children),
+                start=self.start,
+                end=lambda child: self.children.pop(child.id),
+            ),
+            client=Mock(start=lambda *_, **__: Future()),
+            consents=Mock(answer=lambda *_, **__: Answer(consent=Mock()), command=lambda _: ""),
+            terminal=Mock(),
+            requests=Requests(lambda: None),
+            transfers=Mock(fetch=self.fetch),
+        )
+
+    def set_file(self, offer: Offer) -> Path:
+        return storage.model_folder(self.folder, offer) / SET_FILE
+
+    def fetch(self, offer: Offer, _: object) -> Future[None]:
+        self.fetches += 1
+        self.set_file(offer).parent.mkdir(parents=True, exist_ok=True)
+        self.set_file(offer).write_text(self.served)
+        done: Future[None] = Future()
+        done.set_result(None)
+        return done
+
+    def start(self, offer: Offer, _: object) -> None:
+        receipt = storage.output_folder(self.folder, offer) / contract.RECEIPT_FILE
+        if not receipt.exists():  # like a real task, which reports what it has published before
+            receipt.parent.mkdir(parents=True)
+            receipt.write_text(self.set_file(offer).read_text())
+        self.opened.append(receipt.read_text())
+        self.children[offer.id] = Mock(
+            id=offer.id, state=ChildState.READY, finished=False, deleting=False
+        )
+
+    def offer(self, *offers: Offer) -> None:
+        """Offer work besides the round's finished training, which keeps the round's folders."""
+        work = {offer.id: OfferedWork(offer=offer) for offer in offers}
+        work[TRAINING.id] = OfferedWork(offer=TRAINING, state="Succeeded")
+        self.agent._learn(("mark", work, ""))
+        for _ in range(3):
+            self.agent.look()
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("attempt", [1, 2])
+def test_a_key_holder_opens_the_set_that_the_coordinator_has_now(tmp_path, attempt, restarts):
+    site = Site(tmp_path)
+    site.offer(opening())
+    site.served = "new"
+    if restarts:
+        site.restart()
+    site.offer()
+    site.offer(opening(attempt))
+    assert site.opened == ["old", "new"]
+
+
+def test_two_key_holders_at_one_site_share_a_download(tmp_path):
+    site = Site(tmp_path)
+    site.offer(opening(), opening(holder="south"))
+    assert (site.opened, site.fetches) == (["old", "old"], 1)
+
+
+def test_an_output_is_sent_again_only_if_the_coordinator_has_forgotten_it(tmp_path):
+    agent = Site(tmp_path).agent
+    agent.reported[TRAINING.id] = SENT
+    seen = []
+    # The first answer left the gateway before the output arrived, and the last one after a restore.
+    for state in ("Ready", "Succeeded", "Ready"):
+        agent._learn(("mark", {TRAINING.id: OfferedWork(offer=TRAINING, state=state)}, ""))
+        seen.append(agent.reported[TRAINING.id] == SENT)
+    assert seen == [True, True, False]

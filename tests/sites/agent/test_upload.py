@@ -1,0 +1,204 @@
+"""An output reaches the gateway byte by byte, even if connections break or the gateway dies."""
+
+import itertools
+import os
+import resource
+import threading
+from concurrent.futures import Future
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from fedoperator.sites.agent import upload
+from fedoperator.sites.agent.client import Client
+from fedoperator.sites.agent.errors import AgentStops, GatewayRefuses, KeyRefused
+from fedoperator.sites.agent.output import Output
+from fedoperator.sites.pieces import PIECE_BYTES
+from tests.support.sites.coordinator import Coordinator, receipt_of, until
+from tests.support.sites.relay import Noise, Proxy, Relay
+
+pytestmark = pytest.mark.processes
+MIB = 2**20
+PATIENCE = 90.0
+"""Seconds after which an upload counts as hanging."""
+
+NUMBERS = itertools.count(1)
+
+
+def port_of(coordinator: Coordinator) -> int:
+    return int(coordinator.listening.getsockname()[1])
+
+
+class Update:
+    """An update of `size` random bytes, which the site's participant has published at the site."""
+
+    def __init__(self, coordinator: Coordinator, home: Path, size: int) -> None:
+        self.coordinator, self.site = coordinator, f"uploading-{next(NUMBERS)}"
+        coordinator.know(self.site)
+        self.offer = coordinator.offer(self.site, coordinator.model(100, size=3 * MIB))
+        self.receipt = receipt_of(self.offer, size)
+        self.folder, self.memory = home / "update", home / "sent.json"
+        self.folder.mkdir(parents=True)
+        with (self.folder / "update.safetensors").open("wb") as file:
+            for start in range(0, size, MIB):
+                file.write(os.urandom(min(MIB, size - start)))
+        (self.folder / "receipt.json").write_text(self.receipt)
+        until(lambda: self.offer.id in coordinator.ask(self.site, "GET", "offers").json["work"])
+
+    def client(self, port: int | None = None) -> Client:
+        """The client of the site's agent. port: the port of a relay to the gateway, or None."""
+        url = self.coordinator.url if port is None else f"http://127.0.0.1:{port}"
+        return Client(url, self.site, self.coordinator.keys[self.site])
+
+    def begin(self, client: Client) -> Future[str]:
+        """Begin to send the update as the agent does; the future has the gateway's receipt."""
+        output = Output.read(self.folder.parent, self.folder, self.offer, None)
+        output = replace(output, receipt=self.receipt)
+        return client.run(lambda: upload.sent(client, self.offer.id, output, self.memory))
+
+    def send(self, client: Client) -> str:
+        """Send the update, and return the receipt that the gateway keeps."""
+        return self.begin(client).result(PATIENCE)
+
+    def arrives(self, client: Client) -> None:
+        """Send the update, and check that the coordinator gets the same bytes."""
+        self.arrived(self.begin(client))
+
+    def arrived(self, sending: Future[str]) -> None:
+        """Wait for an upload, and check that the coordinator got the same bytes."""
+        assert sending.result(PATIENCE) == self.receipt
+        arrived = self.coordinator.root / self.offer.task.output / "update.safetensors"
+        assert arrived.read_bytes() == (self.folder / "update.safetensors").read_bytes()
+        assert not self.memory.exists()
+
+
+def test_an_update_of_several_pieces_arrives(coordinator: Coordinator, tmp_path: Path) -> None:
+    update = Update(coordinator, tmp_path, PIECE_BYTES + 1)
+    update.arrives(update.client())
+
+
+def test_a_second_upload_gets_the_receipt_that_counts(
+    coordinator: Coordinator, tmp_path: Path
+) -> None:
+    update = Update(coordinator, tmp_path, 1000)
+    update.arrives(update.client())
+    first, update.receipt = update.receipt, receipt_of(update.offer, 1000, samples=11)
+    assert update.send(update.client()) == first
+
+
+def test_a_broken_upload_continues_where_it_was(coordinator: Coordinator, tmp_path: Path) -> None:
+    size = 2 * PIECE_BYTES + MIB
+    update = Update(coordinator, tmp_path, size)
+    with Relay(port_of(coordinator), cuts=(PIECE_BYTES * 9 // 10,)) as relay:
+        update.arrives(update.client(relay.port))
+        assert size < relay.passed < size + PIECE_BYTES
+
+
+def test_a_piece_that_was_changed_on_the_way_is_sent_again(
+    coordinator: Coordinator, tmp_path: Path
+) -> None:
+    update = Update(coordinator, tmp_path, 4 * MIB)
+    with Noise(port_of(coordinator)) as relay:
+        update.arrives(update.client(relay.port))
+        assert relay.changes == 1
+        assert 5 * MIB <= relay.passed < 6.1 * MIB  # the agent repeats a piece of 1 or 2 MiB
+
+
+def test_a_line_that_breaks_after_1_5_mib_takes_smaller_pieces(
+    coordinator: Coordinator, tmp_path: Path
+) -> None:
+    update = Update(coordinator, tmp_path, 4 * MIB)
+    with Relay(port_of(coordinator), cuts=(3 * MIB // 2,) * 100) as relay:
+        update.arrives(update.client(relay.port))
+
+
+def test_a_proxy_that_accepts_1_mib_gets_pieces_of_1_mib(
+    coordinator: Coordinator, tmp_path: Path
+) -> None:
+    update = Update(coordinator, tmp_path, 8 * MIB)
+    with Proxy(port_of(coordinator), limit=MIB) as proxy:
+        update.arrives(update.client(proxy.port))
+        assert proxy.sizes.count(MIB) == 8
+        assert sum(proxy.refused) <= 4 * MIB  # the agent sends two pieces at a time
+
+
+def test_an_upload_survives_a_killed_gateway(coordinator: Coordinator, tmp_path: Path) -> None:
+    size = 3 * PIECE_BYTES
+    update = Update(coordinator, tmp_path, size)
+    with Relay(port_of(coordinator)) as relay:
+
+        def restart() -> None:
+            until(lambda: relay.passed > size // 2)
+            coordinator.kill()
+            coordinator.start()
+
+        killer = threading.Thread(target=restart)
+        killer.start()
+        update.arrives(update.client(relay.port))
+        killer.join()
+        assert relay.passed < size + 2 * PIECE_BYTES
+
+
+def test_an_upload_stops_while_its_key_is_unknown(coordinator: Coordinator, tmp_path: Path) -> None:
+    update = Update(coordinator, tmp_path, 3 * PIECE_BYTES)
+    client = update.client()
+    sending = update.begin(client)
+    until(update.memory.exists)
+    coordinator.kill()
+    coordinator.know(forget=update.site)
+    coordinator.start()
+    with pytest.raises(KeyRefused):
+        client.request("GET", "offers")
+    assert not sending.done()
+    coordinator.know()
+    update.arrived(sending)
+
+
+def test_the_next_agent_continues_the_upload_of_a_stopped_agent(
+    coordinator: Coordinator, tmp_path: Path
+) -> None:
+    size = 3 * PIECE_BYTES
+    update = Update(coordinator, tmp_path, size)
+    client = update.client()
+
+    def stop() -> None:
+        until(update.memory.exists)
+        client.stop()
+
+    threading.Thread(target=stop).start()
+    with pytest.raises(AgentStops):
+        update.send(client)
+    with Relay(port_of(coordinator)) as relay:
+        update.arrives(update.client(relay.port))
+        assert relay.passed < size
+
+
+def test_everything_is_sent_again_if_the_gateway_lost_its_folder(
+    coordinator: Coordinator, tmp_path: Path
+) -> None:
+    update = Update(coordinator, tmp_path, MIB)
+    update.memory.write_text('{"folder": "0123", "pieces": {}}')
+    update.arrives(update.client())
+
+
+def test_an_upload_waits_while_the_exchange_is_full(
+    coordinator: Coordinator, tmp_path: Path
+) -> None:
+    update = Update(coordinator, tmp_path, 4 * MIB)
+    assert coordinator.process is not None
+    pid, limit = coordinator.process.pid, resource.RLIMIT_FSIZE
+    before = resource.prlimit(pid, limit, (MIB, resource.RLIM_INFINITY))
+    client = update.client()
+    sending = update.begin(client)
+    until(lambda: getattr(coordinator.progress(update.offer), "reason", "") == "ExchangeFull")
+    resource.prlimit(pid, limit, before)
+    update.arrived(sending)
+
+
+def test_the_update_of_withdrawn_work_is_refused(coordinator: Coordinator, tmp_path: Path) -> None:
+    update = Update(coordinator, tmp_path, MIB)
+    coordinator.withdraw(update.offer)
+    with pytest.raises(GatewayRefuses, match="not wanted") as refusal:
+        update.send(update.client())
+    assert refusal.value.status == 410

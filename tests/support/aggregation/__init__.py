@@ -1,0 +1,1 @@
+"""Trainings on disk for the aggregator, hostile updates, and a fuzzer."""

@@ -1,0 +1,1 @@
+"""Invalid and randomly generated trainings, for the tests of the API's validation."""

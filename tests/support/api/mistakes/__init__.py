@@ -1,0 +1,1 @@
+"""Tables of invalid trainings, each with the error messages that it must cause."""

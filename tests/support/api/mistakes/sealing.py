@@ -1,0 +1,96 @@
+"""Lists invalid trainings with signed or sealed updates, and the expected error messages."""
+
+from typing import Any
+
+from fedoperator.api.sealing import SUMMING
+from tests.support.api.mistakes.base import Mistake, participants
+
+ROSTER = "9f2c71d044abe1807b35c6aa10e2d94f"
+HOLDERS = ["north", "south", "east"]
+
+
+_PARTIES = {
+    "participants": [
+        {"name": name, "scratch": {"claimName": name}, "identity": {"secretName": name}}
+        for name in HOLDERS
+    ]
+}
+
+SEALED: dict[str, Any] = {
+    "privacy": {"roster": ROSTER, "keyHolders": HOLDERS},
+    "strategy": {"normBound": 1.0},
+    "weight": {"by": "Uniform"},
+    "quorum": {"minimum": 3},
+    **_PARTIES,
+}
+
+OF_SEALING = (
+    Mistake(
+        "privacy that protects nothing",
+        {"privacy": {}},
+        ("spec.privacy: protects nothing; add a budget, a roster, or both",),
+    ),
+    Mistake(
+        "a roster without identities",
+        {"privacy": {"roster": ROSTER}, **participants({}, {})},
+        (
+            "spec.privacy.roster: every participant signs its updates; give an identity to each "
+            "one without a site",
+        ),
+    ),
+    Mistake(
+        "a fingerprint as it is read aloud",
+        {"privacy": {"roster": "9f2c 71d0 44ab e180 7b35 c6aa 10e2 d94f"}},
+        (
+            'spec.privacy.roster: "9f2c 71d0 44ab e180 7b35 c6aa 10e2 d94f" is not a fingerprint '
+            "of a roster; write it like 9f2c71d044abe1807b35c6aa10e2d94f, or leave it out",
+        ),
+        theirs="spec.privacy.roster in body should match",
+    ),
+    Mistake(
+        "key holders without a roster",
+        {"privacy": {"keyHolders": HOLDERS, "budget": {"epsilon": 3, "delta": 1e-5}}, **_PARTIES},
+        ("spec.privacy.keyHolders: key holders need the keys of all participants; add the roster",),
+    ),
+    Mistake(
+        "a single key holder",
+        SEALED | {"privacy": {"roster": ROSTER, "keyHolders": ["north"]}},
+        ("spec.privacy.keyHolders: 1 entry; use 2 or more",),
+        theirs="spec.privacy.keyHolders in body should have at least 2 items",
+    ),
+    Mistake(
+        "a key holder that does not take part",
+        SEALED | {"privacy": {"roster": ROSTER, "keyHolders": ["north", "south", "west"]}},
+        (
+            "spec.privacy.keyHolders: a key holder is a participant, and remembers on its scratch "
+            "volume which set it has opened; name participants with a scratch or a site",
+        ),
+    ),
+    Mistake(
+        "sealed updates with everything that needs single updates",
+        SEALED
+        | {
+            "strategy": {"name": "Median"},
+            "weight": {"by": "Samples"},
+            "quorum": {"minimum": 2},
+            "compression": {"codec": "Int8"},
+            "aggregation": {"shards": 2},
+        },
+        (
+            "spec.strategy.name: only the sum of sealed updates can be opened, and this strategy "
+            f"compares single updates or scales them; use one of {', '.join(SUMMING)}",
+            "spec.strategy.normBound: is missing; sealed updates are sums of integers, whose scale "
+            "is the bound",
+            "spec.weight.by: sealed updates all count the same; use Uniform",
+            "spec.quorum.minimum: key holders open no sum of fewer than 3 updates; use 3 or more",
+            "spec.compression: masks hide every value of a sealed update, so that nothing can be "
+            "left out; remove it",
+            "spec.aggregation.shards: sealed updates are added by one process; use 1",
+        ),
+    ),
+    Mistake(
+        "an exact sum of sealed updates",
+        SEALED | {"aggregation": {"precision": "Exact"}},
+        ("spec.aggregation.precision: the sum of sealed updates is exact by itself; use Float32",),
+    ),
+)

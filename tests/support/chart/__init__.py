@@ -1,0 +1,1 @@
+"""Helpers that render, install and inspect the Helm chart."""

@@ -1,0 +1,68 @@
+"""Lists the queries that the dashboards send to Prometheus, with values for the queries' variables.
+
+python tests/support/chart/dashboard_queries.py NAMESPACE TRAINING     # one query a line
+"""
+
+import json
+import pathlib
+import re
+import sys
+from collections.abc import Iterator
+from typing import NamedTuple
+
+FOLDER = pathlib.Path(__file__).parents[3] / "charts/fedtrain/dashboards"
+PAGES = (FOLDER / "training.json", FOLDER / "operator.json")
+
+
+class Expression(NamedTuple):
+    """One query of a dashboard's panel or annotations. text: the query in PromQL, without
+    variables.
+    """
+
+    panel: str
+    text: str
+    legend: str
+
+    @property
+    def metrics(self) -> set[str]:
+        """The names of the metrics that the query reads."""
+        without_labels = re.sub(r"\{[^}]*\}|\((?:[a-z]+(?:, )?)*\)", "", self.text)
+        return set(re.findall(r"\b(?:fedtrain|process)_[a-z_]+", without_labels))
+
+    @property
+    def labels(self) -> set[str]:
+        """The labels that the panel's legend shows."""
+        return set(re.findall(r"\{\{(\w+)\}\}", self.legend))
+
+
+def expressions(
+    namespace: str, training: str, interval: str = "1m", pages: tuple[pathlib.Path, ...] = PAGES
+) -> Iterator[Expression]:
+    """The queries of every panel for one training, in the order of the dashboards' pages."""
+    values = {
+        "$namespace": namespace,
+        "$training": training,
+        "$metric": ".*",
+        "$__rate_interval": interval,
+    }
+    for title, text, legend in (found for page in pages for found in _asked(page)):
+        for name, value in values.items():
+            text = text.replace(name, value)
+        assert "$" not in text, f"{title}: {text} has a variable that nobody fills in"
+        yield Expression(title, text, legend)
+
+
+def _asked(page: pathlib.Path) -> Iterator[tuple[str, str, str]]:
+    document = json.loads(page.read_text())
+    for panel in document["panels"]:
+        for target in panel.get("targets", ()):
+            yield panel["title"], target["expr"], target["legendFormat"]
+    for annotation in document.get("annotations", {}).get("list", ()):
+        yield annotation["name"], annotation["expr"], ""
+
+
+if __name__ == "__main__":
+    if len(sys.argv) != 3:
+        sys.exit(__doc__)
+    for expression in expressions(*sys.argv[1:]):
+        print(expression.text)

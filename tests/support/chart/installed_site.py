@@ -1,0 +1,137 @@
+"""A site's chart on a real API server, with the requests of its owner and of its agent."""
+
+import json
+import time
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import yaml
+
+from fedoperator.api import API_VERSION
+from fedoperator.api.consent import KIND, PLURAL
+from fedoperator.api.training import Security
+from fedoperator.cli import main
+from fedoperator.cli.server import Server, Unserved
+from fedoperator.objects.remote import Offer
+from fedoperator.sites import allowlist, consent
+from fedoperator.sites.agent.sitejobs import SiteJobs
+from tests.support.chart.documents import CHART, Document
+from tests.support.kubectl import Kubectl
+from tests.support.sites.offers import an_offer
+
+NAME = "digits.hospital-a"
+GIVE = {
+    "data": {"claimName": "ct-scans"},
+    "scratch": {"claimName": "scratch"},
+    "base": {"claimName": "llama"},
+    "identity": {"secretName": "identity"},
+    "env": {"SPLIT": "all"},
+    "trainer": {
+        "imagePullSecrets": [{"name": "registry"}],
+        "nodeSelector": {"gpu": "yes"},
+        "tolerations": [{"operator": "Exists"}],
+        "runtimeClassName": "gvisor",
+        "priorityClassName": "low",
+        "sharedMemory": "1Gi",
+    },
+}
+"""Everything that an owner can give to a Job."""
+
+PATIENCE = 90.0
+"""Seconds to wait; the API server and the garbage collector look for new CRDs only every 30 s."""
+
+
+def wait_for(holds: Callable[[], object]) -> None:
+    deadline = time.monotonic() + PATIENCE
+    while not holds():
+        assert time.monotonic() < deadline, "the condition never held"
+        time.sleep(0.1)
+
+
+def try_job(server: Server, job: Document) -> str:
+    """Why the API server refuses the Job, or "" if it accepts it. The Job is not stored."""
+    try:
+        server.post(f"/apis/batch/v1/namespaces/{server.namespace}/jobs?dryRun=All", job)
+    except Unserved as refusal:
+        return str(refusal)
+    return ""
+
+
+def a_backup() -> Document:
+    """A Job that has nothing to do with fedtrain."""
+    pod = {"restartPolicy": "Never", "containers": [{"name": "backup", "image": "backup"}]}
+    return {"metadata": {"name": "backup"}, "spec": {"template": {"spec": pod}}}
+
+
+@dataclass
+class Hospital:
+    """The site hospital-a in a namespace. folder: where the agent's kubeconfig is written."""
+
+    kubectl: Kubectl
+    helm: Callable[..., str]
+    namespace: str
+    folder: Path
+    owner: Server = field(init=False)
+    agent: Server = field(init=False)
+
+    def run_helm(self, verb: str, *words: str | Path) -> str:
+        where = (f"--kubeconfig={self.kubectl.kubeconfig}", f"--namespace={self.namespace}")
+        return self.helm(verb, "fedtrain", *words, *where)
+
+    def install(self, *options: str, chart: Path = CHART) -> None:
+        values = "--set=site.name=hospital-a,site.gateway=https://fed.example.org"
+        self.run_helm("install", chart, values, "--create-namespace", *options)
+        code, token = self.kubectl("create", "token", "fedtrain-agent", "-n", self.namespace)
+        assert code == 0, token
+        kubeconfig = yaml.safe_load(self.kubectl.kubeconfig.read_text())
+        kubeconfig["users"][0]["user"] = {"token": token.strip()}
+        (self.folder / "kubeconfig").write_text(json.dumps(kubeconfig))
+        self.owner = Server(self.namespace, self.kubectl.kubeconfig)
+        self.agent = Server(self.namespace, self.folder / "kubeconfig")
+
+    def upgrade(self, *options: str) -> None:
+        self.run_helm("upgrade", CHART, "--reset-then-reuse-values", *options)
+
+    def write_consent(self, name: str = NAME, give: Any = GIVE, **allow: Any) -> None:
+        """Write a consent as an owner does with kubectl, without updating the allowlist."""
+        spec = {"allow": consent.request(an_offer()).to_dict() | allow, "give": give}
+        document = {"apiVersion": API_VERSION, "kind": KIND, "metadata": {"name": name}}
+        self.owner.post(self.owner.ours(PLURAL), {**document, "spec": spec})
+
+    def update_allowlist(self) -> None:
+        where = [f"--kubeconfig={self.kubectl.kubeconfig}", f"--namespace={self.namespace}"]
+        assert main.main(["allowlist", *where]) == 0
+
+    def read_allowlist(self) -> Document | None:
+        return self.owner.read(self.owner.ours("federatedallowlists", "fedtrain-allowed"))
+
+    def derive_allowlist(self) -> Document:
+        consents = self.owner.list(self.owner.ours(PLURAL))
+        return allowlist.make_allowlist(allowlist.derive_entries(consents, datetime.now(UTC)))
+
+    def make_job(self, offer: Offer | None = None, name: str = NAME) -> Document:
+        """The Job that the agent's own code creates for an offer."""
+        document = self.owner.read(self.owner.ours(PLURAL, name))
+        assert document is not None
+        made: list[Document] = []
+        namespace: Any = SimpleNamespace(
+            name=self.namespace,
+            consents={name: document},
+            cluster=SimpleNamespace(create=lambda job, _: made.append(job)),
+            answer_to=lambda *_, **__: None,
+        )
+        jobs = SiteJobs(namespace, "hospital-a", Security(fs_group=65532))
+        jobs.start(offer or an_offer(), consent.read(name, document)[0])
+        return json.loads(json.dumps(made[0]))
+
+    def wait_for_policies(self, job: Document) -> None:
+        """Wait until the policies are in force, and accept this Job of the agent."""
+        foreign = json.loads(json.dumps(job))
+        foreign["spec"]["template"]["spec"]["containers"][0]["image"] = "other"
+        wait_for(lambda: "the allowlist has another image" in try_job(self.agent, foreign))
+        wait_for(lambda: "-pods'" in try_job(self.agent, a_backup()))
+        assert try_job(self.agent, job) == ""

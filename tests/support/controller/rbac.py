@@ -1,0 +1,54 @@
+"""Lists the permissions that the chart grants; processes in tests get exactly these permissions."""
+
+import json
+
+import yaml
+
+from fedoperator.cluster import rights
+from tests.support.controller.stage import Stage
+
+NAMESPACED = list(rights.NEEDED)
+GANGS = list(rights.GANGS)
+LEASES = list(rights.LEASE)
+GATEWAY = [
+    ("fedtrain.dev", "federatedsites", "list watch"),
+    ("fedtrain.dev", "federatedsites/status", "update"),
+    ("batch", "jobs", "list watch"),
+    ("batch", "jobs/status", "update"),
+]
+AGENT = [
+    ("fedtrain.dev", "federatedconsents", "get list watch create"),
+    ("fedtrain.dev", "federatedconsents/status", "update"),
+    ("batch", "jobs", "get list watch create delete"),
+    ("", "pods", "list"),
+    ("", "events", "list"),
+    ("fedtrain.dev", "federatedallowlists", "get list watch"),
+]
+
+
+def rules(granted: list[tuple[str, str, str]]) -> list[dict[str, list[str]]]:
+    return [
+        {"apiGroups": [group], "resources": [resource], "verbs": verbs.split()}
+        for group, resource, verbs in granted
+    ]
+
+
+async def account(stage: Stage, admin: str, name: str, granted: list[tuple[str, str, str]]) -> str:
+    """Make a service account with the permissions `granted` in the stage's namespace, and return
+    its kubeconfig. admin: the kubeconfig of the API server's administrator.
+    """
+    api, namespace = stage.api, stage.namespace
+    await api.request("POST", stage.path("serviceaccounts"), {"metadata": {"name": name}})
+    roles = f"/apis/rbac.authorization.k8s.io/v1/namespaces/{namespace}"
+    role = {"metadata": {"name": name}, "rules": rules(granted)}
+    await api.request("POST", f"{roles}/roles", role)
+    binding = {
+        "metadata": {"name": name},
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": name},
+        "subjects": [{"kind": "ServiceAccount", "name": name, "namespace": namespace}],
+    }
+    await api.request("POST", f"{roles}/rolebindings", binding)
+    token = await api.request("POST", stage.path("serviceaccounts", name, "token"), {})
+    document = yaml.safe_load(admin)
+    document["users"][0]["user"] = {"token": token["status"]["token"]}
+    return json.dumps(document)

@@ -1,0 +1,54 @@
+"""Builds tiny Hugging Face checkpoints and tokenizers, and trains adapters on them."""
+
+from pathlib import Path
+
+from tests.support.models.language_model import a_language_model, moved
+
+
+def a_tokenizer():
+    from tokenizers import Tokenizer, models, pre_tokenizers
+    from transformers import PreTrainedTokenizerFast
+
+    words = Tokenizer(models.WordLevel({f"w{n}": n for n in range(10)}, unk_token="w0"))
+    words.pre_tokenizer = pre_tokenizers.Whitespace()
+    return PreTrainedTokenizerFast(tokenizer_object=words, eos_token="w2", pad_token="w0")
+
+
+def a_checkpoint(folder: Path, model=None) -> Path:
+    (a_language_model() if model is None else model).save_pretrained(folder)
+    a_tokenizer().save_pretrained(folder)
+    return folder
+
+
+def an_encoder(kind="BertModel"):
+    import transformers
+
+    small = {"hidden_size": 8, "intermediate_size": 8, "num_attention_heads": 2}
+    config = transformers.BertConfig(vocab_size=11, num_hidden_layers=1, **small)
+    return getattr(transformers, kind)(config)
+
+
+def texts_of(model, tokenizer, tmp_path):
+    from transformers import Trainer, TrainingArguments
+
+    from fedtrain.hf.texts import collect_texts
+
+    arguments = TrainingArguments(str(tmp_path / "trainer"), use_cpu=True, report_to=[])
+    return collect_texts(Trainer(model=model, args=arguments, processing_class=tokenizer))
+
+
+def train(training, model, tmp_path, tokenizer=None) -> Path:
+    """Run one round with the Trainer's texts, and return the folder of the global model."""
+    training.begin(model, files=texts_of(model, tokenizer, tmp_path))
+    training.train("north", model, lambda: moved(model))
+    training.aggregate()
+    return training.folder
+
+
+def adapt(folder: Path, **options):
+    from peft import LoraConfig, get_peft_model
+    from transformers import AutoModelForCausalLM
+
+    options = {"r": 2, "target_modules": ["q_proj"], "task_type": "CAUSAL_LM", **options}
+    base = AutoModelForCausalLM.from_pretrained(folder)
+    return get_peft_model(base, LoraConfig(**options)).eval()

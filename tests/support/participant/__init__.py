@@ -1,0 +1,1 @@
+"""Runs training scripts as participants, in this process or on several ranks."""

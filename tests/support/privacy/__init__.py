@@ -1,0 +1,1 @@
+"""Participants that train with differential privacy."""

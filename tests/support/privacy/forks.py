@@ -1,0 +1,45 @@
+"""Forks participants' processes from the test's process, which has loaded torch and Opacus."""
+
+import os
+import traceback
+import warnings
+from collections.abc import Callable
+
+import torch
+
+from fedtrain.privacy import accounting
+from fedtrain.privacy.private import PrivateRound
+from fedtrain.privacy.samples import SampleGradients
+from tests.support.privacy.hospital import BUDGET, PATIENTS
+
+PREPARED = (
+    PrivateRound,
+    SampleGradients,
+    accounting.plan(BUDGET, PATIENTS, 20, 1),
+    torch.optim.SGD([torch.zeros(1)], lr=0.1),
+)
+"""Creating these objects loads Opacus and torch's compiler, and computes the noise, once before all
+forks.
+"""
+
+
+def start(act: Callable[[], int]) -> int:
+    """Run `act` in a new process, which ends without any clean-up; return the process's id."""
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore")  # Python warns if a process with several threads forks
+        child = os.fork()
+    if child:
+        return child
+    code = 1
+    try:
+        torch.set_num_threads(1)
+        code = act()
+    except BaseException:
+        traceback.print_exc()
+    finally:
+        os._exit(code)
+
+
+def end(child: int) -> int:
+    """Wait for a process; return its exit code."""
+    return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])

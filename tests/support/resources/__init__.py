@@ -1,0 +1,1 @@
+"""Renders Kubernetes objects, and checks them against Kubernetes' own rules."""

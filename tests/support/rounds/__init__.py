@@ -1,0 +1,1 @@
+"""In-memory cluster simulators for the tests of the round logic."""

@@ -1,0 +1,234 @@
+"""A simulated cluster with resident pods: a hub sends tasks to the pods and reports the results."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+from fedoperator.rounds.observed import (
+    Child,
+    ChildState,
+    Failure,
+    Identity,
+    Observed,
+    Report,
+    Trouble,
+)
+from fedoperator.rounds.plan import Plan
+from fedoperator.rounds.workloads import Workload
+from fedtrain.contract import BUDGET_SPENT, Role, work_id
+from fedtrain.hub.idle import Idle
+from tests.support.rounds.world import World, a_training
+
+
+@dataclass
+class ResidentWorld(World):
+    """A simulated cluster with a hub. handed: the tasks that the operator last sent to the hub.
+    reports: the hub's reports on tasks.
+
+    is_cut: whether the operator cannot reach the hub although the hub runs.
+    """
+
+    handed: dict[Identity, Workload] = field(default_factory=dict)
+    reports: dict[Identity, Report] = field(default_factory=dict)
+    idle: Idle = field(default_factory=Idle)
+    """The hub's own list of resident pods without a task."""
+    is_cut: bool = False
+
+    @property
+    def hub(self) -> Identity | None:
+        alive = [
+            i
+            for i, job in self.jobs.items()
+            if job.resident and i.role is Role.PREPARE and job.state is ChildState.READY
+        ]
+        return alive[-1] if alive else None
+
+    def observed(self, children: tuple[Child, ...] | None = None) -> Observed:
+        children = tuple(self.jobs.values()) if children is None else children
+        known = self.hub is not None and not self.is_cut
+        if not known:
+            self.reports.clear()
+        self._beat()
+        return Observed(
+            children=children,
+            troubles=self.troubles,
+            reports=tuple(self.reports.values()),
+            heard_since=self.now if known else None,
+        )
+
+    def look(self, *, crash_after: int | None = None, seeing: Any = None) -> Plan:
+        self.last_plan = plan = self._decided(
+            tuple(self.jobs.values()) if seeing is None else seeing
+        )
+        for index, write in enumerate(self._writes(plan)):
+            if index == crash_after:
+                return plan
+            self.writes += 1
+            write()
+        if crash_after is None and self.hub is not None:
+            before = self.handed
+            self.handed = {w.identity: w for w in plan.handed}
+            self.writes += before.keys() != self.handed.keys()
+        if crash_after is None and seeing is None:
+            self._is_at_rest_after(plan)
+        return plan
+
+    @property
+    def released(self) -> set[str]:
+        """Uids of the Jobs whose pods the hub has told to stop."""
+        return {uid for _, uid in self.idle.told}
+
+    def _beat(self) -> None:
+        """Do what the hub does every few seconds: tell idle pods to stop, and later report these
+        pods as expired.
+        """
+        if self.hub is None:
+            self.idle = Idle()
+            return
+        named = {work_id(i.role, i.round, i.participant, i.attempt): i for i in self.reports}
+        reports = {
+            name: {"carrier": self.reports[i].carrier, "state": self.reports[i].state.value}
+            for name, i in named.items()
+        }
+        tasks = {
+            work_id(i.role, i.round, i.participant, i.attempt): {"carrier": w.carrier}
+            for i, w in self.handed.items()
+        }
+        timeout = self.last_plan.idle_timeout if self.last_plan is not None else None
+        for name in self.idle.look(reports, tasks, timeout, self.now.timestamp()):
+            self.reports[named[name]] = replace(self.reports[named[name]], expired=True)
+
+    # Tasks of resident pods -------------------------------------------------------------------
+
+    def carrier(self, identity: Identity) -> Identity | None:
+        """The Job whose pods do a task; None if no pod does the task."""
+        if identity in self.jobs:
+            return None if self.jobs[identity].finished else identity
+        workload = self.handed.get(identity)
+        begun = self.reports.get(identity)
+        if workload is None and begun is not None and identity.role is Role.AGGREGATE:
+            return self.hub  # the hub finishes an aggregation even if aggregation.shards is edited
+        told = workload is not None and (identity.participant, workload.carrier) in self.idle.told
+        if told and begun is None:
+            return None  # the pod's script has left its loop over rounds
+        found = [i for i, job in self.jobs.items() if workload and job.uid == workload.carrier]
+        return found[0] if found and not self.jobs[found[0]].finished else None
+
+    def live(self, role: Role | None = None) -> list[Identity]:
+        if self.hub is None:
+            self.reports.clear()  # the reports were only in the dead hub's memory
+        over = {i for i, r in self.reports.items() if r.state is not ChildState.READY}
+        jobs = [i for i, job in self.jobs.items() if not job.finished and i not in over]
+        known = {*self.handed, *self.reports}
+        handed = [i for i in known if i not in over and self.carrier(i) is not None]
+        found = sorted({*jobs, *handed}, key=str)
+        return [i for i in found if role is None or i.role is role]
+
+    def becomes_ready(self, identity: Identity) -> None:
+        carrier = self.carrier(identity)
+        if carrier is None:
+            return
+        super().becomes_ready(carrier)
+        if self.jobs[carrier].resident and identity not in self.reports:
+            self._report(identity, carrier, ChildState.READY)
+
+    def succeeds(self, identity: Identity, *, silent: bool = False, **result: Any) -> None:
+        carrier = self.carrier(identity)
+        if carrier is None or not self.jobs[carrier].resident:
+            if carrier is not None:
+                super().succeeds(identity, silent=silent, **result)
+            return
+        self.becomes_ready(identity)
+        if identity not in self.finished and self.has_no_budget(identity):
+            self.fails(identity, Failure.DATA, BUDGET_SPENT)
+            return
+        if identity not in self.finished:
+            self.folders |= self.asked.get(identity, set())
+            if identity.role is Role.PREPARE:
+                task: Any = self.made[identity].task if identity in self.made else None
+                task = task or self.handed[identity].task
+                self.folders |= set(task.participants)
+            told = None if silent else {**self._result(identity), **result}
+            state = ChildState.SUCCEEDED
+            self.finished[identity] = replace(self.jobs[carrier], state=state, result=told)
+        before = self.finished[identity]
+        if before.failure is None:
+            self._report(identity, carrier, ChildState.SUCCEEDED, result=before.result)
+        else:
+            self._ends_badly(identity, carrier)
+
+    def fails(
+        self,
+        identity: Identity,
+        failure: Failure = Failure.COUNTED,
+        reason: str = "ScriptFailed",
+        **result: Any,
+    ) -> None:
+        carrier = self.carrier(identity)
+        if carrier is None or not self.jobs[carrier].resident:
+            if carrier is not None:
+                super().fails(identity, failure, reason, **result)
+            return
+        if identity in self.finished:
+            self.succeeds(identity)
+            return
+        self.becomes_ready(identity)
+        trouble = Trouble(reason=reason, message=self.message(identity, reason))
+        self.finished[identity] = replace(
+            self.jobs[carrier],
+            state=ChildState.FAILED,
+            failure=failure,
+            trouble=trouble,
+            result=result or None,
+        )
+        self._ends_badly(identity, carrier)
+
+    def _ends_badly(self, identity: Identity, carrier: Identity) -> None:
+        """Fail a task. A failed aggregation does not end the hub; any other failed task ends its
+        pod.
+        """
+        done = self.finished[identity]
+        assert done.failure is not None, "asked only of what failed"
+        if carrier.role is Role.PREPARE and identity != carrier:
+            told = {"failure": done.failure, "trouble": done.trouble, "result": done.result}
+            self._report(identity, carrier, ChildState.FAILED, **told)
+        else:
+            self._dies(carrier, done.failure, done.trouble)
+
+    def _dies(self, carrier: Identity, failure: Failure, trouble: Trouble | None) -> None:
+        self._replace(carrier, state=ChildState.FAILED, failure=failure, trouble=trouble)
+        if carrier.role is Role.PREPARE:
+            self.reports.clear()
+
+    def _report(
+        self, identity: Identity, carrier: Identity, state: ChildState, **more: Any
+    ) -> None:
+        uid = self.jobs[carrier].uid
+        self.reports[identity] = Report(
+            identity=identity, carrier=uid, state=state, since=self.now, **more
+        )
+
+    def _create(self, workload: Workload) -> None:
+        super()._create(workload)
+        identity = workload.identity
+        if workload.stays and not self.jobs[identity].resident:
+            self.jobs[identity] = replace(self.jobs[identity], resident=True)
+
+    def settle(self, looks: int = 50) -> "ResidentWorld":
+        super().settle(looks)
+        # An old list of Jobs may cause a second Job for a participant; the operator deletes the
+        # older Job. At the end of the training, the scripts of both Jobs have a minute to end.
+        ends = self.training.status.terminal
+        names = [] if ends else [identity.participant for identity in self.carriers()]
+        assert len(names) == len(set(names)), "two that stay for one participant"
+        return self
+
+    def carriers(self) -> Iterator[Identity]:
+        """The unfinished Jobs of resident pods, except the hub."""
+        for identity, job in self.jobs.items():
+            if job.resident and not job.finished and identity.role is not Role.PREPARE:
+                yield identity
+
+
+def a_resident_world(participants: int = 3, **changes: Any) -> ResidentWorld:
+    return ResidentWorld(training=a_training(participants, pods="Resident", **changes))

@@ -1,0 +1,1 @@
+"""Federations that use secure aggregation (sealed updates)."""

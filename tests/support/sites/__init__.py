@@ -1,0 +1,1 @@
+"""Gateways, agents, and the proxies between them."""

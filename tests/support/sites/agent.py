@@ -1,0 +1,142 @@
+"""Runs `fedtrain site run` in a subprocess, connected to a test gateway."""
+
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import uuid
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import pytest
+
+from fedoperator.local import processes
+from fedoperator.objects.remote import Offer, Progress
+from tests.support.sites.coordinator import PATHS, Coordinator, until
+
+SCRIPT = '''
+"""Adds 1 to every number of the model."""
+
+import os
+import time
+
+import numpy as np
+from fedtrain import rounds
+
+model = {"w": np.zeros(1000, np.float32)}
+
+
+def evaluate(model):
+    return {"loss": float((model["w"] ** 2).mean()), "samples": 3}
+
+
+for rnd in rounds(model, evaluate=evaluate):
+    time.sleep(float(os.environ.get("SLEEP", "0")))
+    if os.environ.get("RAISES"):
+        raise ValueError("patient Ada is missing")
+    model["w"] += 1
+    rnd.submit(samples=10, metrics={"loss": 0.5, "ada": 1.0})
+'''
+
+
+@dataclass
+class Agent:
+    """The agent of the site north, in a folder of its own."""
+
+    coordinator: Coordinator
+    home: Path
+    started: list[subprocess.Popen[bytes]] = field(default_factory=list)
+    url: str = ""
+    """The address of a relay to the gateway, if the agent uses one."""
+
+    def __post_init__(self) -> None:
+        (self.home / "scripts").mkdir(parents=True)
+        (self.home / "scripts" / "train.py").write_text(SCRIPT)
+        self.out.mkdir()
+        self.coordinator.know("north")
+        (self.out / "key").write_text(self.coordinator.keys["north"])
+
+    @property
+    def out(self) -> Path:
+        return self.home / "out"
+
+    def start(
+        self, *options: str, terminal: int | None = None, **environment: str
+    ) -> subprocess.Popen[bytes]:
+        """Start the agent. terminal: the file descriptor of the agent's terminal, if a person can
+        answer questions there.
+        """
+        scripts = str(self.home / "scripts")
+        command = [sys.executable, "-m", "fedoperator.cli", "site", "run"]
+        command.append(self.url or self.coordinator.url)
+        command += ["--name=north", f"--scripts={scripts}", f"--out={self.out}", *options]
+        with (self.home / "said").open("a") as output:
+            process = subprocess.Popen(
+                command,
+                env={**os.environ, "PYTHONPATH": PATHS, **environment},
+                stdin=terminal or subprocess.DEVNULL,
+                stdout=terminal or output,
+                stderr=terminal or output,
+            )
+        self.started.append(process)
+        return process
+
+    @property
+    def said(self) -> str:
+        """All that the agents have printed."""
+        return (self.home / "said").read_text()
+
+    def stop(self, number: int = signal.SIGINT) -> None:
+        """Send a signal to the agent that was started last, and wait for the agent's end."""
+        self.started[-1].send_signal(number)
+        self.started[-1].wait(timeout=30)
+
+    @property
+    def processes(self) -> list[int]:
+        return processes.marked(str(self.out / "children"))
+
+    def close(self) -> None:
+        for process in self.started:
+            if process.poll() is None:
+                process.kill()
+            process.wait()
+        processes.kill(str(self.out / "children"))
+
+
+@pytest.fixture
+def agent(
+    coordinator: Coordinator, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[Agent]:
+    """An agent that connects to the gateway that all tests share. Each test has a training of its
+    own.
+    """
+    monkeypatch.setattr(coordinator, "uid", str(uuid.uuid4()))
+    made = Agent(coordinator, tmp_path / "site")
+    yield made
+    made.close()
+    assert coordinator.process is not None
+    # Continue the gateway if the test has paused it.
+    coordinator.process.send_signal(signal.SIGCONT)
+    for offered in (coordinator.out / "children").iterdir():
+        shutil.rmtree(offered)
+
+
+def is_over(agent: Agent, offer: Offer) -> bool:
+    progress = agent.coordinator.progress(offer)
+    return progress is not None and progress.over
+
+
+def over(agent: Agent, offer: Offer) -> Progress:
+    """Wait for the end of the offered work, and return its last progress."""
+    until(lambda: is_over(agent, offer), 60)
+    progress = agent.coordinator.progress(offer)
+    assert progress is not None
+    return progress
+
+
+def reason(agent: Agent, offer: Offer) -> str:
+    """The reason why the offered work waits, or an empty text."""
+    progress = agent.coordinator.progress(offer)
+    return "" if progress is None else progress.reason

@@ -1,0 +1,241 @@
+"""Makes the folder of a `fedtrain run --listen` with a real gateway, for tests of agents and
+gateways.
+
+`Coordinator` writes what `fedtrain run` would write, and starts the gateway's process.
+`Coordinator.ask` sends the gateway one request as a site.
+"""
+
+import contextlib
+import hashlib
+import json
+import os
+import shutil
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import urllib3
+
+from fedoperator.api.consent import NamedBase
+from fedoperator.api.trainer import TrainerFields
+from fedoperator.local import folder
+from fedoperator.objects.remote import Offer, Progress
+from fedoperator.sites import keys
+from fedtrain import contract
+from fedtrain.contract import ModelRef, ParticipantTask, Role
+from fedtrain.files import modeltexts
+from fedtrain.files.manifest import Accepted, Manifest, Rejected
+from fedtrain.files.publication import Publication
+from fedtrain.files.schema import Schema, TensorSpec
+from fedtrain.files.tensorfile import TensorWriter, plan
+from tests.support.sites.gateways import GatewayProcess, receipt_of, until
+
+__all__ = ["Coordinator", "coordinating", "receipt_of", "until"]
+
+UID = "1a2b3c4d-0000-4000-8000-000000000000"
+ROOT = Path(__file__).parents[3]
+PATHS = os.pathsep.join(str(ROOT / name) for name in ("operator", "trainer"))
+
+
+@dataclass
+class Coordinator(GatewayProcess):
+    """The folder `out` of a run, and the run's gateway. keys: the key of each site."""
+
+    out: Path
+    training: str = "digits"
+    uid: str = UID
+    keys: dict[str, str] = field(default_factory=dict)
+    tls: tuple[Path, Path] | None = None
+
+    process: subprocess.Popen[bytes] | None = None
+
+    def __post_init__(self) -> None:
+        (self.out / "children").mkdir(parents=True)
+        (self.out / "exchange").mkdir()
+        self.listening = socket.create_server(("127.0.0.1", 0))
+        self.pool = urllib3.PoolManager(retries=False, maxsize=8, timeout=60)
+        self.know()
+
+    # What `fedtrain run` writes ---------------------------------------------------------------
+
+    def know(self, *sites: str, forget: str = "") -> None:
+        """Let the gateway accept the new `sites`, and refuse the site `forget`."""
+        self.keys |= {site: keys.new_key() for site in sites}
+        known = {site: key for site, key in self.keys.items() if site != forget}
+        digests = {site: [keys.digest_of(key)] for site, key in known.items()}
+        folder.write(self.out / "sites.json", json.dumps(digests))
+        if sites and self.process is not None:
+            until(lambda: self.ask(sites[-1], "GET", "offers").status == 200)
+
+    @property
+    def root(self) -> Path:
+        """The training's folder on the exchange."""
+        return self.out / "exchange" / contract.training_folder(self.training, self.uid)
+
+    def model(self, number: int = 0, size: int = 1000, **options: Any) -> ModelRef:
+        """Publish a global model; see `global_model`."""
+        return global_model(self.root, self.uid, number, size, **options)
+
+    def base(self, files: Mapping[str, bytes]) -> NamedBase:
+        """Replace the run's base model by these files, as if it had fetched them from the hub."""
+        return base_model(folder.Folder(self.out).base(), files)
+
+    def offer(
+        self,
+        site: str,
+        model: ModelRef | None,
+        *,
+        role: Role = Role.TRAIN,
+        number: int = 1,
+        attempt: int = 1,
+        strategy: str = "FedAvg",
+        base: NamedBase | None = None,
+        **trainer: Any,
+    ) -> Offer:
+        """Offer a task to a site, whose participant has the site's name. trainer: additional fields
+        of the offered trainer.
+        """
+        output = {
+            Role.INIT: contract.global_folder(number, attempt),
+            Role.TRAIN: contract.update_folder(site, number, attempt),
+            Role.EVALUATE: contract.evaluation_folder(site, number, attempt),
+        }[role]
+        task = ParticipantTask(
+            role=role,
+            training=self.training,
+            uid=self.uid,
+            round=number,
+            participant=site,
+            attempt=attempt,
+            output=output,
+            model=model,
+            strategy=strategy,
+            base=None if base is None else base.digest,
+        )
+        requested = {"image": "none", "command": ["python", "train.py"], **trainer}
+        offer = Offer(task=task, trainer=TrainerFields(**requested), base=base)
+        home = self.home(offer)
+        home.mkdir()
+        document = {
+            "id": offer.id,
+            "site": site,
+            "uid": "1",
+            "createdAt": "2026-12-20T14:03:11+00:00",
+            "offer": offer.to_document(),
+        }
+        folder.write(home / "offer.json", json.dumps(document))
+        return offer
+
+    def withdraw(self, offer: Offer) -> None:
+        folder.Folder(self.out).remove_child(offer.workload_name)
+
+    def home(self, offer: Offer) -> Path:
+        return self.out / "children" / offer.workload_name
+
+    def progress(self, offer: Offer) -> Progress | None:
+        """The progress of the offered work that the gateway has written, or None."""
+        try:
+            return Progress.from_document(json.loads((self.home(offer) / "state.json").read_text()))
+        except FileNotFoundError:
+            return None
+
+    # The gateway's process --------------------------------------------------------------------
+
+    @property
+    def url(self) -> str:
+        scheme = "https" if self.tls else "http"
+        return f"{scheme}://127.0.0.1:{self.listening.getsockname()[1]}"
+
+    def start(self) -> None:
+        """Start the gateway. Clients may connect before the gateway answers."""
+        fd = self.listening.fileno()
+        command = [sys.executable, "-P", "-m", "fedoperator.sites.gateway", str(self.out)]
+        tls = ["--tls-cert", str(self.tls[0]), "--tls-key", str(self.tls[1])] if self.tls else []
+        with (self.out / "gateway.log").open("ab") as log:
+            self.process = subprocess.Popen(
+                [*command, f"--fd={fd}", *tls],
+                pass_fds=[fd],
+                stdout=log,
+                stderr=log,
+                env={**os.environ, "PYTHONPATH": PATHS},
+            )
+
+
+@contextlib.contextmanager
+def coordinating(out: Path, **options: Any) -> Iterator[Coordinator]:
+    """A coordinator whose gateway runs until the end of the block."""
+    coordinator = Coordinator(out, **options)
+    coordinator.start()
+    try:
+        yield coordinator
+    finally:
+        coordinator.kill()
+        coordinator.listening.close()
+        coordinator.pool.clear()
+        print((out / "gateway.log").read_text())
+
+
+def base_model(path: Path, files: Mapping[str, bytes]) -> NamedBase:
+    """Make `path` a folder with exactly these files, and return it as the model org/tiny."""
+    shutil.rmtree(path, ignore_errors=True)
+    for name, content in files.items():
+        (path / name).parent.mkdir(parents=True, exist_ok=True)
+        (path / name).write_bytes(content)
+    hashes = {name: hashlib.sha256(content).hexdigest() for name, content in files.items()}
+    size = sum(map(len, files.values()))
+    return NamedBase(
+        hub="org/tiny", commit="a" * 40, digest=contract.base_digest(hashes), size=size
+    )
+
+
+def global_model(
+    root: Path,
+    uid: str,
+    number: int = 0,
+    size: int = 1000,
+    *,
+    strategy: str | None = None,
+    state: int = 0,
+) -> ModelRef:
+    """Publish a global model of `size` numbers. root: the training's folder on the exchange.
+    number: the model's round. state: how many numbers the strategy's state has."""
+    path = contract.global_folder(number, 1)
+    with Publication(root / path, contract.MANIFEST_FILE) as new:
+        digest, written = _write(new.path / contract.MODEL_FILE, "w", size)
+        if state:
+            of_state, _ = _write(new.path / contract.SERVER_FILE, "control/w", state)
+            digest = contract.joined_digest(digest, of_state)
+        texts = {"config.json": '{"model_type": "digits"}\n'}
+        accepted = Accepted(
+            participant="south", attempt=1, weight=1.0, samples=4711, digest=digest, norm=0.5
+        )
+        rejected = Rejected(participant="west", attempt=1, reason="NotFinite")
+        manifest = Manifest(
+            training=uid,
+            round=number,
+            n=1,
+            base=None,
+            digest=digest,
+            size=written,
+            strategy={"name": strategy} if strategy else None,
+            accepted=(accepted,) if strategy else (),
+            rejected=(rejected,) if strategy else (),
+            counters={"samples": 4711} if strategy else {},
+            last_accepted={"south": (number, 1)} if strategy else {},
+            files=modeltexts.digests(texts),
+        )
+        spec = TensorSpec(name="w", dtype="F32", shape=(size,))
+        new.commit(manifest.to_json(), {contract.SCHEMA_FILE: Schema.of([spec]).to_json(), **texts})
+    return ModelRef(path=path, digest=digest)
+
+
+def _write(path: Path, name: str, size: int) -> tuple[str, int]:
+    values = np.random.default_rng(size).standard_normal(size, dtype=np.float32)
+    with TensorWriter(path, plan([(name, "F32", (size,))])) as file:
+        file.write(name, 0, values)
+        return file.digest(), file.size

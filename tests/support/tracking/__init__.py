@@ -1,0 +1,1 @@
+"""Trackers' servers and files, and rounds to send to them."""
