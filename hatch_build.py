@@ -24,7 +24,7 @@ class KernelHook(BuildHookInterface[Any]):
         # The build has no numpy, so it runs compiling.py, which needs none
         compiling = runpy.run_path(str(Path(self.root, FOLDER, "compiling.py")))
         try:
-            compiling["write"]()
+            compiling["compile_library"]()
         except (OSError, subprocess.CalledProcessError) as error:
             print(f"fedtrain is built without its compiled kernel: {error}", file=sys.stderr)
             return

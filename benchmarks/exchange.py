@@ -36,7 +36,7 @@ def made(root: Path, updates: int, nbytes: int, algorithm: str = "blake3") -> Ag
         TensorSpec(name=f"layer.{number:03}.weight", dtype="F32", shape=(count,))
         for number, count in enumerate(counts)
     ]
-    schema = Schema.of(specs)
+    schema = Schema.from_specs(specs)
     with Publication(root / global_folder(0, 1), MANIFEST_FILE) as publication:
         digest, size = _write(publication.path / MODEL_FILE, schema, 0, algorithm)
         manifest = Manifest(training=UID, round=0, n=1, base=None, digest=digest, size=size)

@@ -33,7 +33,7 @@ from fedtrain.contract import (
     encode_task,
     update_folder,
 )
-from fedtrain.files import pagecache
+from fedtrain.files import page_cache
 from fedtrain.files.tensorfile import PIECE_BYTES
 
 TRAINER = Path(__file__).parents[1] / "trainer"
@@ -183,7 +183,7 @@ def _forget(files: Sequence[Path]) -> None:
     """Make the kernel drop the update files from the page cache; it drops only flushed files."""
     for file in files:
         with open(file, "rb") as opened:
-            pagecache.forget(opened.fileno(), 0, 0)
+            page_cache.evict(opened.fileno(), 0, 0)
 
 
 def _fetch(files: Sequence[Path]) -> None:

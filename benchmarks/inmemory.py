@@ -23,8 +23,8 @@ import numpy as np
 from benchmarks import page, peers
 from benchmarks.mean import mean_of
 from benchmarks.peers import Array, Mean
-from fedtrain.aggregation.kernel import kernel
-from fedtrain.aggregation.sums import widened
+from fedtrain.aggregation.kernel import load_kernel
+from fedtrain.aggregation.reduce.sums import to_fp32
 
 FRESH = "fedtrain, fresh result"
 IN_NUMPY = "fedtrain, numpy alone"
@@ -154,7 +154,7 @@ def _contest(
         "FLARE 2.9": peers.flare(updates, weights),
         "torch loop": peers.torch_loop(updates, weights),
     }
-    if kernel() is not None:
+    if load_kernel() is not None:
         contestants[IN_NUMPY] = lambda: _in_numpy(updates, weights, threads, there)
     if dtype == "fp32":  # numpy has no bf16, so Flower cannot average bf16
         contestants["Flower 1.41"] = peers.flower(updates, weights)
@@ -192,7 +192,7 @@ def _in_numpy(
     threads: int,
     out: Mapping[str, Array],
 ) -> Mapping[str, Array]:
-    with mock.patch("fedtrain.aggregation.sums.kernel", return_value=None):
+    with mock.patch("fedtrain.aggregation.reduce.sums.load_kernel", return_value=None):
         return mean_of(updates, weights, threads, out=out)
 
 
@@ -215,7 +215,7 @@ def _errors(
         size = min(SAMPLE, updates[0][name].size)
         exact, absolute = np.zeros((2, size))
         for update, weight in zip(updates, weights, strict=True):
-            term = widened(update[name][:size], room) * np.float64(weight / sum(weights))
+            term = to_fp32(update[name][:size], room) * np.float64(weight / sum(weights))
             exact += term
             absolute += np.abs(term)
         off = float(np.linalg.norm(peers.as_numpy(result[name])[:size] - exact))

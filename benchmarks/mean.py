@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
 
-from fedtrain.aggregation.sums import PIECE_BYTES, exponent_of, sum_of, widened
+from fedtrain.aggregation.reduce.sums import PIECE_BYTES, create_sum, fixed_point_exponent, to_fp32
 from fedtrain.files.layout import Array
 
 
@@ -36,7 +36,7 @@ def mean_of(
     lock = threading.Lock()
 
     def work() -> None:
-        running = sum_of(precision)
+        running = create_sum(precision)
         while True:
             with lock:
                 piece = next(pieces, None)
@@ -65,5 +65,5 @@ def _pieces(arrays: Mapping[str, Array]) -> Iterator[tuple[str, int, int]]:
 
 def _exponent(values: Sequence[Array]) -> int:
     room = np.empty(values[0].size, np.float32)
-    largest = [np.abs(widened(value, room)).max(initial=0.0) for value in values]
-    return exponent_of(float(max(largest)))
+    largest = [np.abs(to_fp32(value, room)).max(initial=0.0) for value in values]
+    return fixed_point_exponent(float(max(largest)))

@@ -26,7 +26,7 @@ def files() -> dict[str, str]:
 def page() -> str:
     """The page with all commands, the same on every terminal and for every user."""
     os.environ["COLUMNS"] = "84"  # the documentation shows 84 columns without scrolling
-    parser = main.parser()
+    parser = main.build_parser()
     parts = [INTRODUCTION]
     for name, one in _commands(parser):
         text = re.sub(r"\x1b\[[0-9;]*m", "", one.format_help()).rstrip()

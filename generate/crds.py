@@ -8,7 +8,8 @@ from typing import Any
 
 import yaml
 
-from fedoperator.api import allowlist, consent, crd, policy
+from fedoperator.api import allowlist, consent
+from fedoperator.api.codegen import admission_policy, crd
 from generate import HEADER
 
 Definition = dict[str, Any]
@@ -25,9 +26,11 @@ def files() -> dict[str, str]:
         f"manifests/crds/{one['spec']['names']['plural']}.yaml": _HEADER + _dump(one)
         for one in definitions
     }
-    policies = _HEADER + "".join(f"---\n{_dump(document)}" for document in policy.documents())
+    policies = _HEADER + "".join(
+        f"---\n{_dump(document)}" for document in admission_policy.build_manifests()
+    )
     # The policy belongs to the CRD, which other releases may use, so Helm keeps both or neither.
-    text = "".join(map(_keep, policy.documents()))
+    text = "".join(map(_keep, admission_policy.build_manifests()))
     condition = "and .Values.crds.enabled (not .Values.site.name)"
     guarded = f"{_HEADER}{{{{- if {condition} }}}}\n{text}{{{{- end }}}}\n"
     return {

@@ -4,8 +4,8 @@ from collections.abc import Iterator
 
 from prometheus_client.registry import CollectorRegistry
 
-from fedoperator.cluster.families import FAMILIES, OWN
-from fedoperator.cluster.telemetry import GAUGES, Telemetry
+from fedoperator.controller.metrics.definitions import TRAINING_LABELS, TRAINING_METRICS
+from fedoperator.controller.metrics.registry import GAUGES, OperatorMetrics
 from fedoperator.sites.gateway.metrics import GatewayMetrics
 from generate import HEADER
 
@@ -37,13 +37,19 @@ Row = tuple[str, str, tuple[str, ...], str, str]
 
 def rows() -> Iterator[Row]:
     """A row for each metric; the metrics of trainings come first."""
-    for name, family in FAMILIES.items():
-        yield f"fedtrain_{name}", "gauge", (*OWN, *family.labels), family.says, family.source
-    telemetry = Telemetry()
+    for name, family in TRAINING_METRICS.items():
+        yield (
+            f"fedtrain_{name}",
+            "gauge",
+            (*TRAINING_LABELS, *family.labels),
+            family.help,
+            family.source,
+        )
+    telemetry = OperatorMetrics()
     for name in GAUGES:
-        telemetry.gauge(name, lambda: 0)
-    telemetry.looked(0, "Conflict")
-    telemetry.requested("GET", "jobs", "200", 0)
+        telemetry.register_gauge(name, lambda: 0)
+    telemetry.observe_reconcile(0, "Conflict")
+    telemetry.observe_request("GET", "jobs", "200", 0)
     yield from _exported(telemetry.registry, _PROCESS)
 
 

@@ -5,7 +5,9 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
-from fedoperator.api import allowlist, base, changes, consent, crd, round, rules, status, training
+from fedoperator.api import allowlist, base, consent, round, status, training
+from fedoperator.api.codegen import crd
+from fedoperator.api.validation import cross_field, immutability
 from generate.text import FRONT_MATTER, cell, code, flowing, plain, table
 
 Schema = dict[str, Any]
@@ -63,7 +65,10 @@ def files() -> dict[str, str]:
 
 
 def training_page() -> str:
-    own = "".join(f"- {plain(_sentence(rule))}\n" for rule in (*rules.SPEC, *rules.ROOT))
+    own = "".join(
+        f"- {plain(_sentence(rule))}\n"
+        for rule in (*cross_field.SPEC_RULES, *cross_field.ROOT_RULES)
+    )
     return "\n".join(
         [
             TRAINING,
@@ -78,7 +83,7 @@ def training_page() -> str:
 def _transitions() -> str:
     """The fields that may not change once a training has started, grouped by the error message."""
     fields: dict[str, list[str]] = {}
-    for field, _, sentence in changes.transitions():
+    for field, _, sentence in immutability.transition_rules():
         fields.setdefault(sentence, []).append(code(field))
     return "".join(f"- {', '.join(names)} {plain(says)}\n" for says, names in fields.items())
 
@@ -103,7 +108,7 @@ def consent_page() -> str:
 def sections(model: type[base.Model], name: str) -> Iterator[str]:
     """A section for a pydantic model, then one for each model that its fields use, in order of
     use."""
-    schema = model.model_json_schema(by_alias=True, schema_generator=crd.Generator)
+    schema = model.model_json_schema(by_alias=True, schema_generator=crd.SchemaGenerator)
     models, left, told = schema.pop("$defs", {}), list(_used(schema)), {name}
     classes = {kind.__name__: kind for kind in _below(base.Model)}
     written = issubclass(model, base.StatusModel)
@@ -161,7 +166,7 @@ def _description(schema: Schema, models: dict[str, Schema]) -> str:
 
 def _sentence(rule: base.Rule) -> str:
     """The message of a rule with its field; three dots stand for values of a training."""
-    says = rule.says.format(*("..." for _ in rule.values))
+    says = rule.message.format(*("..." for _ in rule.values))
     return f"`{rule.field}` {says}" if rule.field else says
 
 
@@ -218,7 +223,7 @@ def _more(schema: Schema) -> Iterator[str]:
 
 def _tells(schema: Schema, key: str) -> bool:
     """Whether the schema has a bound `key` that is stricter than the limit of JSON numbers."""
-    return key in schema and abs(schema[key]) < base.WHOLE
+    return key in schema and abs(schema[key]) < base.MAX_SAFE_INTEGER
 
 
 def _number(value: float) -> str:

@@ -93,9 +93,9 @@ def kubectl(api_server: pathlib.Path) -> Kubectl:
 @pytest.fixture
 async def transport(kubectl: Kubectl) -> AsyncIterator[Any]:
     """The operator's HTTP session with the tests' API server, as the admin."""
-    from fedoperator.cluster import api
+    from fedoperator.kube import api_session
 
-    session = api.Api(await api.configuration(kubectl.kubeconfig))
+    session = api_session.ApiSession(await api_session.load_config(kubectl.kubeconfig))
     yield session
     await session.close()
 

@@ -12,8 +12,8 @@ from typing import Any
 
 import aiohttp
 
-from fedoperator.local.remote import OFFER_FILE
-from fedoperator.sites import keys, pieces
+from fedoperator.runtime.site_offers import OFFER_FILE
+from fedoperator.sites import chunks, keys
 from fedtrain import contract
 from fedtrain.contract import MANIFEST_FILE, MODEL_FILE, RECEIPT_FILE, UPDATE_FILE, Receipt
 
@@ -82,8 +82,8 @@ class Crowd:
         model = await self._ask(site, "GET", f"/{id}/model/{MODEL_FILE}")
         place = json.loads(await self._ask(site, "POST", f"/{id}/output"))["folder"]
         headers = {
-            "Content-Range": pieces.Piece(0, len(model), len(model)).content_range,
-            pieces.CRC_HEADER: pieces.crc_text(pieces.crc32(model)),
+            "Content-Range": chunks.Chunk(0, len(model), len(model)).content_range,
+            chunks.CRC_HEADER: chunks.format_crc(chunks.crc32(model)),
         }
         output = f"/{id}/output"
         await self._ask(
@@ -105,7 +105,7 @@ class Crowd:
 
     async def _ask(self, site: str, method: str, path: str, **options: Any) -> bytes:
         """Send a site's request to the gateway. Raises aiohttp.ClientError."""
-        key = {"Authorization": keys.header_of(site, self._known[site])}
+        key = {"Authorization": keys.authorization_header(site, self._known[site])}
         headers = key | options.pop("headers", {})
         url = f"{self._url}/v1/offers{path}"
         async with self._session.request(method, url, headers=headers, **options) as answer:

@@ -5,8 +5,8 @@ import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 
-from fedoperator.objects.remote import Offer
-from fedoperator.sites import keys, pieces
+from fedoperator.resources.site_protocol import Offer
+from fedoperator.sites import chunks, keys
 from fedtrain.contract import MODEL_FILE, UPDATE_FILE
 from tests.support.sites.coordinator import Coordinator
 
@@ -22,7 +22,7 @@ class Curl:
     def __init__(
         self, coordinator: Coordinator, offer: Offer, url: str, certificate: Path, home: Path
     ) -> None:
-        key = keys.header_of(SITE, coordinator.keys[SITE])
+        key = keys.authorization_header(SITE, coordinator.keys[SITE])
         self._common = [f'cacert = "{certificate}"', f'header = "Authorization: {key}"', "fail"]
         self._url, self._home = f"{url}/v1/offers/{offer.id}", home
         self._place = coordinator.begin(offer)
@@ -37,16 +37,16 @@ class Curl:
         """Let curl send the first `nbytes` bytes of an update in pieces, one after another."""
         requests = []
         with update.open("rb") as file:
-            for piece in pieces.missing(nbytes, [], piece_bytes):
+            for piece in chunks.missing_chunks(nbytes, [], piece_bytes):
                 path, data = self._home / str(piece.start), file.read(piece.size)
                 path.write_bytes(data)
-                crc = pieces.crc_text(pieces.crc32(data))
+                crc = chunks.format_crc(chunks.crc32(data))
                 requests.append(
                     [
                         f'url = "{self._url}/output/{UPDATE_FILE}?folder={self._place}"',
                         f'upload-file = "{path}"',
                         f'header = "Content-Range: {piece.content_range}"',
-                        f'header = "{pieces.CRC_HEADER}: {crc}"',
+                        f'header = "{chunks.CRC_HEADER}: {crc}"',
                         'header = "Expect:"',  # curl sends the body at once, as the agent does
                     ]
                 )

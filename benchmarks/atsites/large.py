@@ -13,8 +13,8 @@ from benchmarks.atsites.site import site
 from benchmarks.federations import watching
 from benchmarks.operated.process import processor
 from benchmarks.page import Row
-from fedoperator.sites.agent.upload import AT_ONCE
-from fedoperator.sites.pieces import PIECE_BYTES
+from fedoperator.sites.agent.transport.upload import MAX_CONCURRENT_CHUNKS
+from fedoperator.sites.chunks import MAX_CHUNK_BYTES
 from fedtrain.contract import MODEL_FILE, RECEIPT_FILE, UPDATE_FILE
 from tests.support.sites.coordinator import coordinating, until
 from tests.support.sites.nginx import nginx
@@ -99,12 +99,12 @@ def _repeated(requests: Sequence[Logged], size: int, on_line: int) -> list[Row]:
     return [
         (
             "download: bytes sent again after the connections broke",
-            f"{PIECE_BYTES / MIB:.0f} MiB",
+            f"{MAX_CHUNK_BYTES / MIB:.0f} MiB",
             f"{(answered - size) / MIB:.1f} MiB",
         ),
         (
             "upload: bytes sent again after the connections broke",
-            f"{AT_ONCE} pieces of {LIMIT / MIB:.0f} MiB",
+            f"{MAX_CONCURRENT_CHUNKS} pieces of {LIMIT / MIB:.0f} MiB",
             f"{(passed - size) / MIB:.1f} MiB",
         ),
         (

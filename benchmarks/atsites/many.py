@@ -22,7 +22,7 @@ from benchmarks.operated.figures import percentile
 from benchmarks.operated.process import processor
 from benchmarks.page import Row
 from fedoperator.api import API_VERSION
-from fedoperator.local import machine
+from fedoperator.runtime import machine
 from fedoperator.sites import keys
 
 MIB = 2**20
@@ -50,7 +50,7 @@ def training(known: Mapping[str, str]) -> list[dict[str, Any]]:
     return [
         _object("FederatedTraining", "many", spec),
         *(
-            _object("FederatedSite", site, {"keys": [keys.digest_of(key)]})
+            _object("FederatedSite", site, {"keys": [keys.hash_key(key)]})
             for site, key in known.items()
         ),
     ]
@@ -63,7 +63,7 @@ def _object(kind: str, name: str, spec: dict[str, Any]) -> dict[str, Any]:
 
 def measure(folder: Path, sites: int) -> list[Row]:
     """Run a training with `sites` simulated sites."""
-    known = {f"site-{number:03}": keys.new_key() for number in range(sites)}
+    known = {f"site-{number:03}": keys.generate_key() for number in range(sites)}
     silent = list(known)[::10]
     port, out, log = machine.free_port(), folder / "out", folder / "run.log"
     (folder / "train.py").write_text(SCRIPT)

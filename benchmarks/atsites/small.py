@@ -39,7 +39,7 @@ def measure(folder: Path) -> list[Row]:
                 peak, processes = max((peak, processes), (memory.together(pids), len(pids)))
             time.sleep(0.02)
             progress = coordinator.progress(offer)
-            return progress is not None and progress.over
+            return progress is not None and progress.is_finished
 
         watching.until(is_sent, 120, "the task")
     what = f"memory of the agent and a script with numpy, {processes} processes together"

@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 
 from benchmarks.federations.tasks import Task
-from fedoperator.local.machine import inherited
+from fedoperator.runtime.machine import inherited_env
 
 REQUIREMENTS = Path(__file__).parent / "requirements.txt"
 
@@ -59,7 +59,7 @@ def clean(folder: Path, task: Task, *, ours: bool = False) -> dict[str, str]:
     for name in WORK:
         shutil.copy(Path(__file__).parent / name, folder)
     shutil.copy(digits(), folder)
-    environment = inherited()
+    environment = inherited_env()
     # Let Python cache compiled modules, as for users; otherwise each process compiles all modules.
     environment.pop("PYTHONDONTWRITEBYTECODE", None)
     if not ours:

@@ -14,10 +14,10 @@ from typing import Any
 import numpy as np
 
 from benchmarks.synthetic.train import Model, User, descend, zeros
-from fedtrain.aggregation.sums import sum_of
+from fedtrain.aggregation.reduce.sums import create_sum
 from fedtrain.files.digest import Digest, new_hash
 from fedtrain.participant import seeds
-from fedtrain.strategies import Facts, strategy
+from fedtrain.strategies import UpdateStats, create_strategy
 
 
 @dataclass
@@ -34,7 +34,7 @@ class Simulation:
     model: Model = field(default_factory=zeros)
 
     def __post_init__(self) -> None:
-        self._rule = strategy(self.document)
+        self._rule = create_strategy(self.document)
         self._slots = {slot: zeros() for slot in self._rule.slots}
         self._own = {user: zeros() for user in self.users}
 
@@ -79,7 +79,7 @@ class Simulation:
 
     def _fold(self, moves: Sequence[Model], lengths: Sequence[float]) -> None:
         samples = np.array([len(self.everybody[user].train[1]) for user in self.users], np.float64)
-        facts = Facts(
+        facts = UpdateStats(
             weights=samples / samples.sum(),
             lengths=np.array(lengths),
             population=len(self.users),
@@ -98,7 +98,7 @@ class Simulation:
 
 
 def _sum(values: Sequence[np.ndarray], weights: np.ndarray) -> np.ndarray:
-    total = sum_of("Float32")
+    total = create_sum("Float32")
     total.start(values[0].size)
     for value, weight in zip(values, weights, strict=True):
         total.add(value, float(weight))

@@ -14,21 +14,22 @@ from typing import Any
 
 from aiohttp import web
 
-from fedoperator.cluster import api, logs
-from fedoperator.cluster.client import Kubernetes
-from fedoperator.cluster.commit import Committer
-from fedoperator.cluster.health import Health
-from fedoperator.cluster.hubs import Hubs
-from fedoperator.cluster.leader import Leader
-from fedoperator.cluster.reconcile import Reconciler
-from fedoperator.cluster.rights import Rights
-from fedoperator.cluster.telemetry import Telemetry
-from fedoperator.cluster.watch import Watch
-from fedoperator.cluster.workqueue import Queue
-from fedoperator.errors import ClusterError
-from fedoperator.settings import Settings
+from fedoperator.common import logfmt
+from fedoperator.controller.commit import Committer
+from fedoperator.controller.health import Health
+from fedoperator.controller.hub_connections import HubConnections
+from fedoperator.controller.leader_election import LeaderElector
+from fedoperator.controller.metrics.registry import OperatorMetrics
+from fedoperator.controller.rbac_check import RbacCheck
+from fedoperator.controller.reconcile import Reconciler
+from fedoperator.controller.settings import Settings
+from fedoperator.controller.watch import TrainingInformer
+from fedoperator.controller.work_queue import WorkQueue
+from fedoperator.kube import api_session
+from fedoperator.kube.async_client import AsyncKubeClient
+from fedoperator.kube.errors import ClusterError
 
-INSTALLED_RETRY = 3.0
+CRD_CHECK_INTERVAL = 3.0
 """Seconds between two checks whether fedtrain's CustomResourceDefinitions are installed."""
 
 log = logging.getLogger("fedoperator")
@@ -37,33 +38,37 @@ log = logging.getLogger("fedoperator")
 class Operator:
     """Creates all objects that an operator process needs, connects them, and runs them."""
 
-    def __init__(self, settings: Settings, transport: api.Api, watched: api.Configuration) -> None:
+    def __init__(
+        self, settings: Settings, session: api_session.ApiSession, config: api_session.Configuration
+    ) -> None:
         self._settings = settings
-        self._api = transport
-        self._telemetry = telemetry = Telemetry()
-        transport.told = telemetry.requested
-        self._cluster = Kubernetes(transport)
-        self._leader = leader = Leader(
-            transport,
+        self._api = session
+        self._metrics = metrics = OperatorMetrics()
+        session.on_request = metrics.observe_request
+        self._cluster = AsyncKubeClient(session)
+        self._leader = leader = LeaderElector(
+            session,
             namespace=settings.lease_namespace,
             name=settings.lease_name,
             identity=settings.identity,
         )
         committer = Committer(
             self._cluster,
-            lambda: leader.leads,
-            telemetry,
+            lambda: leader.is_leader,
+            metrics,
             settings.controller_image,
             settings.lease_namespace,
             settings.name_servers,
         )
-        hubs = Hubs(lambda key: self._queue.wake(key, at_once=True))
-        reconciler = Reconciler(self._cluster, committer, telemetry, hubs)
-        self._queue = queue = Queue(reconciler.look, watcher=telemetry)
+        hubs = HubConnections(lambda key: self._queue.enqueue(key, urgent=True))
+        reconciler = Reconciler(self._cluster, committer, metrics, hubs)
+        self._queue = queue = WorkQueue(reconciler.reconcile, metrics=metrics)
         loop = asyncio.get_running_loop()
-        self._watch = Watch(watched, queue.wake, loop, settings.namespace, queue.gone)
-        self._rights = Rights(
-            transport,
+        self._watch = TrainingInformer(
+            config, queue.enqueue, loop, settings.namespace, queue.enqueue_deleted
+        )
+        self._rbac = RbacCheck(
+            session,
             watched=settings.namespace,
             lease_namespace=settings.lease_namespace,
             lease_name=settings.lease_name,
@@ -72,62 +77,69 @@ class Operator:
             queue=queue,
             leader=leader,
             watch=self._watch,
-            rights=self._rights,
-            api=transport,
-            telemetry=telemetry,
+            rbac=self._rbac,
+            api=session,
+            metrics=metrics,
         )
-        self._measure()
+        self._register_gauges()
 
-    def _measure(self) -> None:
-        gauge, queue = self._telemetry.gauge, self._queue
+    def _register_gauges(self) -> None:
+        gauge, queue = self._metrics.register_gauge, self._queue
         gauge("queue_keys", lambda: queue.keys)
         gauge("queue_depth", lambda: queue.depth)
-        gauge("queue_oldest_seconds", queue.oldest)
-        gauge("leader", self._leads)
+        gauge("queue_oldest_seconds", queue.oldest_age)
+        gauge("leader", self._leader_gauge)
         gauge("event_loop_lag_seconds", lambda: self._health.lag)
         gauge("watch_age_seconds", lambda: max(self._watch.ages().values(), default=0.0))
 
-    def _leads(self) -> float:
-        return float(self._leader.leads)
+    def _leader_gauge(self) -> float:
+        return float(self._leader.is_leader)
 
     async def run(self, stop: asyncio.Event) -> None:
         """Run the operator until `stop` is set. Raises LeaseLost if the lease was not renewed in
         time, or the error that ended the watch of the trainings."""
-        server = web.AppRunner(self._health.application(), access_log=None, shutdown_timeout=0.1)
+        server = web.AppRunner(self._health.build_app(), access_log=None, shutdown_timeout=0.1)
         await server.setup()
         await web.TCPSite(server, self._settings.host or None, self._settings.port).start()
         log.info("listening", extra={"port": self._settings.port})
         try:
-            parts = (self._work(), self._see(), self._rights.keep(), self._health.tick())
-            await _first_of(*parts, stop.wait())
+            parts = (
+                self._lead_and_reconcile(),
+                self._watch_when_crds_exist(),
+                self._rbac.run(),
+                self._health.measure_lag(),
+            )
+            await _run_until_first_exit(*parts, stop.wait())
         finally:
             # The operator no longer writes to the cluster, so another replica may take the lease.
             await self._leader.release()
             await server.cleanup()
 
-    async def _work(self) -> None:
+    async def _lead_and_reconcile(self) -> None:
         await self._leader.acquire()
-        await _first_of(self._leader.keep(), self._queue.run(self._settings.workers))
+        await _run_until_first_exit(
+            self._leader.renew_forever(), self._queue.run(self._settings.workers)
+        )
 
-    async def _see(self) -> None:
+    async def _watch_when_crds_exist(self) -> None:
         """Wait until the CustomResourceDefinitions are installed, then watch trainings with kopf.
         kopf looks for CustomResourceDefinitions only when it starts."""
-        while (missing := await self._missing()) is not None:
-            self._health.waits_for = missing
+        while (missing := await self._check_crds()) is not None:
+            self._health.startup_problem = missing
             log.warning("waiting", extra={"reason": missing})
-            await asyncio.sleep(INSTALLED_RETRY)
-        self._health.waits_for = ""
+            await asyncio.sleep(CRD_CHECK_INTERVAL)
+        self._health.startup_problem = ""
         await self._watch.run()
 
-    async def _missing(self) -> str | None:
+    async def _check_crds(self) -> str | None:
         try:
-            there = await self._cluster.serves_trainings()
+            installed = await self._cluster.has_crds()
         except ClusterError as error:
             return str(error)
-        return None if there else "the CustomResourceDefinitions of fedtrain.dev are missing"
+        return None if installed else "the CustomResourceDefinitions of fedtrain.dev are missing"
 
 
-async def _first_of(*parts: Coroutine[Any, Any, Any]) -> None:
+async def _run_until_first_exit(*parts: Coroutine[Any, Any, Any]) -> None:
     """Run all coroutines until one ends, then cancel the other coroutines and wait for their end.
     Raises the error of the coroutine that ended first."""
     tasks = [asyncio.create_task(part) for part in parts]
@@ -141,17 +153,17 @@ async def _first_of(*parts: Coroutine[Any, Any, Any]) -> None:
         task.result()
 
 
-async def operate(settings: Settings) -> None:
+async def run_operator(settings: Settings) -> None:
     """Run the operator until SIGTERM or SIGINT."""
     stop, loop = asyncio.Event(), asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop.set)
-    loaded = await api.configuration()
-    transport = api.Api(loaded)
+    config = await api_session.load_config()
+    session = api_session.ApiSession(config)
     try:
-        await Operator(settings, transport, loaded).run(stop)
+        await Operator(settings, session, config).run(stop)
     finally:
-        await transport.close()
+        await session.close()
 
 
 def run(main: Coroutine[Any, Any, None]) -> int:
@@ -174,8 +186,8 @@ def main() -> int:
     except ValueError as error:
         print(error, file=sys.stderr)
         return 2
-    logs.configure(settings.log_level)
-    return run(operate(settings))
+    logfmt.configure(settings.log_level)
+    return run(run_operator(settings))
 
 
 if __name__ == "__main__":

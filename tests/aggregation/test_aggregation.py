@@ -13,9 +13,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from fedtrain.aggregation import round as passes
-from fedtrain.aggregation.updates import Update
-from fedtrain.aggregation.verdicts import Verdicts, VerdictsError
-from fedtrain.contract import MESSAGE_LIMIT, MODEL_FILE, Message, ModelRef, weight_of
+from fedtrain.aggregation.reduce.update_reader import Update
+from fedtrain.aggregation.validate.verdicts import Verdicts, VerdictsError
+from fedtrain.contract import MESSAGE_LIMIT, MODEL_FILE, Message, ModelRef, compute_weight
 from fedtrain.errors import ContractError, DataError, TryAgain
 from fedtrain.files.manifest import Accepted, Rejected
 from fedtrain.files.schema import Schema
@@ -42,7 +42,7 @@ def small_tiles(monkeypatch: pytest.MonkeyPatch) -> None:
     has many parts.
     """
     set_tile_bytes(monkeypatch, 512)
-    monkeypatch.setattr("fedtrain.aggregation.units.ROW", 16)
+    monkeypatch.setattr("fedtrain.aggregation.work_units.ROW", 16)
     monkeypatch.setattr("fedtrain.aggregation.round.PIECE", 64)
 
 
@@ -115,7 +115,7 @@ def test_the_size_of_pieces_changes_no_byte(
     federation.aggregate()
     monkeypatch.setattr("fedtrain.files.tensorfile.PIECE_BYTES", 64)
     monkeypatch.setattr("fedtrain.aggregation.round.PIECE", 16)
-    monkeypatch.setattr("fedtrain.aggregation.units.ROW", 16)
+    monkeypatch.setattr("fedtrain.aggregation.work_units.ROW", 16)
     again = three_participants(a_federation, a_delta)
     again.aggregate()
     assert again.published_bytes() == federation.published_bytes()
@@ -253,12 +253,12 @@ def test_a_model_that_would_not_be_finite_is_not_published(
     [("Samples", None, 9), ("Tokens", 5, 5), ("Samples", 20, 9), ("Uniform", 5, 1)],
 )
 def test_weights_follow_the_contract(by: str, maximum: int | None, weight: int) -> None:
-    assert weight_of(9, by, maximum) == weight
+    assert compute_weight(9, by, maximum) == weight
 
 
 def test_an_unknown_unit_of_weight_is_named() -> None:
     with pytest.raises(ValueError, match=r"weight\.by: 'Kilograms' is not Samples, Tokens or"):
-        weight_of(1, "Kilograms", None)
+        compute_weight(1, "Kilograms", None)
 
 
 @pytest.mark.parametrize("said", [{"strategy": {"name": "FedMagic"}}, {"weight": "Kilograms"}])
@@ -308,7 +308,7 @@ def test_a_thousand_verdicts_fit_one_termination_message() -> None:
     )
     measured = {"digest": DIGEST, "bytes": 10**15, "seconds": 12345.678, "peakMemory": 10**12}
     sentence = "1000 of 1000 updates became global/123/456"
-    message = Message(message=sentence, result=verdicts.result(measured, names))
+    message = Message(message=sentence, result=verdicts.to_result(measured, names))
     decoded = Message.decode(message.encode().decode())
     assert len(message.encode()) <= MESSAGE_LIMIT
     assert decoded == message
@@ -329,7 +329,7 @@ def test_norms_and_cosines_of_a_hundred_fit_beside_their_verdicts() -> None:
     verdicts = Verdicts(
         candidates=[(a.participant, 1) for a in accepted], accepted=accepted, rejected=[]
     )
-    message = Message(message="x" * 60, result=verdicts.result({"digest": DIGEST}, []))
+    message = Message(message="x" * 60, result=verdicts.to_result({"digest": DIGEST}, []))
     decoded = Message.decode(message.encode().decode())
     assert len(message.encode()) <= MESSAGE_LIMIT
     assert decoded == message

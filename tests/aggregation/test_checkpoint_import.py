@@ -16,7 +16,8 @@ import safetensors.numpy
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fedtrain.aggregation import importing, process
+from fedtrain.aggregation import entrypoint
+from fedtrain.aggregation.storage import checkpoint_import
 from fedtrain.contract import DIGESTS_ENV, ROOT_ENV, TASK_ENV, ImportTask, encode_task
 from fedtrain.errors import DataError
 from fedtrain.files.manifest import Manifest
@@ -41,7 +42,7 @@ def test_floating_tensors_become_fp32_and_others_stay(tmp_path: Path) -> None:
         "mask": np.array([True, False]),
     }
     safetensors.numpy.save_file(model, tmp_path / "model.safetensors")
-    message = importing.import_model(a_task(tmp_path / "model.safetensors"), tmp_path)
+    message = checkpoint_import.import_model(a_task(tmp_path / "model.safetensors"), tmp_path)
     folder = tmp_path / "global/0/1"
     imported = safetensors.numpy.load_file(folder / "model.safetensors")
     for name, array in model.items():
@@ -60,12 +61,12 @@ def test_floating_tensors_become_fp32_and_others_stay(tmp_path: Path) -> None:
     with TensorFile.open(folder / "model.safetensors") as file:
         assert message.result == {"digest": digest_file(file), "size": file.size}
         assert manifest.digest == digest_file(file)
-        assert schema.difference(file.tensors.values()) is None
+        assert schema.find_difference(file.tensors.values()) is None
 
 
 @given(st.lists(st.integers(0, 2**16 - 1), min_size=1))
 def test_bfloat16_is_widened_exactly(bits: list[int]) -> None:
-    ours = importing.widened(np.array(bits, np.uint16), "BF16")
+    ours = checkpoint_import._to_fp32(np.array(bits, np.uint16), "BF16")
     assert ours.tobytes() == b"".join(struct.pack("<HH", 0, value) for value in bits)
 
 
@@ -74,7 +75,7 @@ def test_the_prefix_of_a_wrapper_is_left_out(tmp_path: Path, prefix: str) -> Non
     source = tmp_path / "model.safetensors"
     model = {"fc.weight": np.ones((2, 2), np.float32), "module.bias": np.ones(2, np.float32)}
     safetensors.numpy.save_file({f"{prefix}{name}": value for name, value in model.items()}, source)
-    importing.import_model(a_task(source), tmp_path)
+    checkpoint_import.import_model(a_task(source), tmp_path)
     published = safetensors.numpy.load_file(tmp_path / "global/0/1/model.safetensors")
     assert published.keys() == model.keys()
 
@@ -88,7 +89,7 @@ def test_the_operator_chooses_the_algorithm_of_the_digest(
     source = tmp_path / "model.safetensors"
     safetensors.numpy.save_file({"w": np.ones(3, np.float32)}, source)
     task = encode_task(a_task(source))
-    message = process.perform({TASK_ENV: task, ROOT_ENV: str(tmp_path), **variables})
+    message = entrypoint.run_task({TASK_ENV: task, ROOT_ENV: str(tmp_path), **variables})
     with TensorFile.open(tmp_path / "global/0/1/model.safetensors") as file:
         assert message.result["digest"] == digest_file(file, algorithm)
 
@@ -96,16 +97,16 @@ def test_the_operator_chooses_the_algorithm_of_the_digest(
 def test_importing_twice_is_importing_once(tmp_path: Path) -> None:
     source = tmp_path / "model.safetensors"
     safetensors.numpy.save_file({"w": np.zeros(2, np.float32)}, source)
-    first = importing.import_model(a_task(source), tmp_path)
+    first = checkpoint_import.import_model(a_task(source), tmp_path)
     source.unlink()
-    assert importing.import_model(a_task(source), tmp_path) == first
+    assert checkpoint_import.import_model(a_task(source), tmp_path) == first
 
 
 def test_the_links_of_a_model_cache_are_followed(tmp_path: Path) -> None:
     safetensors.numpy.save_file({"w": np.zeros(2, np.float32)}, tmp_path / "blob")
     link = tmp_path / "model.safetensors"
     link.symlink_to("blob")
-    assert importing.import_model(a_task(link), tmp_path).result["size"] > 0
+    assert checkpoint_import.import_model(a_task(link), tmp_path).result["size"] > 0
 
 
 def a_sharded_checkpoint(folder: Path) -> dict[str, np.ndarray[Any, Any]]:
@@ -127,7 +128,7 @@ def a_sharded_checkpoint(folder: Path) -> dict[str, np.ndarray[Any, Any]]:
 @pytest.mark.parametrize("source", ["", "model.safetensors.index.json"])
 def test_shards_with_an_index_become_one_model(tmp_path: Path, source: str) -> None:
     model = a_sharded_checkpoint(tmp_path / "checkpoint")
-    message = importing.import_model(a_task(tmp_path / "checkpoint" / source), tmp_path)
+    message = checkpoint_import.import_model(a_task(tmp_path / "checkpoint" / source), tmp_path)
     imported = safetensors.numpy.load_file(tmp_path / "global/0/1/model.safetensors")
     assert imported.keys() == model.keys()
     for name, array in model.items():
@@ -145,7 +146,7 @@ def test_one_file_and_shards_of_the_same_tensors_have_the_same_digest(tmp_path: 
         dataclasses.replace(a_task(tmp_path / name), output=f"global/0/{number}")
         for number, name in enumerate(("shards", "whole"))
     ]
-    digests = [importing.import_model(task, tmp_path).result["digest"] for task in tasks]
+    digests = [checkpoint_import.import_model(task, tmp_path).result["digest"] for task in tasks]
     assert digests[0] == digests[1]
 
 
@@ -156,14 +157,14 @@ def test_the_links_of_a_sharded_model_in_a_cache_are_followed(tmp_path: Path) ->
     for number, file in enumerate(sorted((tmp_path / "blobs").iterdir())):
         blob = file.rename(tmp_path / "blobs" / f"sha256-{number}")
         (snapshot / file.name).symlink_to(f"../../blobs/{blob.name}")
-    assert importing.import_model(a_task(snapshot), tmp_path).result["size"] > 0
+    assert checkpoint_import.import_model(a_task(snapshot), tmp_path).result["size"] > 0
 
 
 def test_an_index_that_names_a_missing_shard_is_refused(tmp_path: Path) -> None:
     a_sharded_checkpoint(tmp_path / "checkpoint")
     (tmp_path / "checkpoint" / "model-00002-of-00002.safetensors").unlink()
     with pytest.raises(DataError, match=r"00002.safetensors does not exist") as refused:
-        importing.import_model(a_task(tmp_path / "checkpoint"), tmp_path)
+        checkpoint_import.import_model(a_task(tmp_path / "checkpoint"), tmp_path)
     assert refused.value.reason == "ModelUnreadable"
     assert list(tmp_path.glob("global/0/*")) == []
 
@@ -190,7 +191,7 @@ def test_an_invalid_model_is_refused_with_its_path_and_the_reason(
     source = tmp_path / "model.safetensors"
     write(source)
     with pytest.raises(DataError, match=sentence) as refused:
-        importing.import_model(a_task(source), tmp_path)
+        checkpoint_import.import_model(a_task(source), tmp_path)
     assert (refused.value.exit, refused.value.reason) == (65, "ModelUnreadable")
     assert str(source) in str(refused.value)
     assert list(tmp_path.glob("global/0/*")) == []
@@ -199,11 +200,11 @@ def test_an_invalid_model_is_refused_with_its_path_and_the_reason(
 def test_a_model_larger_than_a_piece_is_copied_completely(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(importing, "PIECE_BYTES", 64)
+    monkeypatch.setattr(checkpoint_import, "PIECE_BYTES", 64)
     array = np.random.default_rng(1).normal(size=1001)
     with TensorWriter(tmp_path / "m", plan([("w", "F64", array.shape)])) as writer:
         writer.write("w", 0, array)
-    importing.import_model(a_task(tmp_path / "m"), tmp_path)
+    checkpoint_import.import_model(a_task(tmp_path / "m"), tmp_path)
     with TensorFile.open(tmp_path / "global/0/1/model.safetensors") as file:
         assert np.array_equal(file.read("w"), array.astype(np.float32))
 
@@ -232,7 +233,7 @@ def test_a_checkpoint_in_another_format_is_refused_with_the_name_of_the_format(
 ) -> None:
     make(tmp_path / name)
     with pytest.raises(DataError, match=re.escape(sentence)):
-        importing.import_model(a_task(tmp_path / name if named else tmp_path), tmp_path)
+        checkpoint_import.import_model(a_task(tmp_path / name if named else tmp_path), tmp_path)
 
 
 def test_the_only_model_of_a_folder_may_have_any_name(tmp_path: Path) -> None:
@@ -240,8 +241,8 @@ def test_the_only_model_of_a_folder_may_have_any_name(tmp_path: Path) -> None:
     source.mkdir()
     safetensors.numpy.save_file({"w": np.ones(2)}, source / "my_best.safetensors")
     os.link(source / "my_best.safetensors", tmp_path / "backup")
-    importing.import_model(a_task(source), tmp_path)
+    checkpoint_import.import_model(a_task(source), tmp_path)
     safetensors.numpy.save_file({"w": np.ones(2)}, source / "other.safetensors")
     again = dataclasses.replace(a_task(source), output="global/0/2")
     with pytest.raises(DataError, match=r"spec.model.path: my_best.safetensors, other.safetensors"):
-        importing.import_model(again, tmp_path)
+        checkpoint_import.import_model(again, tmp_path)

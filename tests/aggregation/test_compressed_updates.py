@@ -33,7 +33,7 @@ def encoded(
     document: Mapping[str, Any], update: Mapping[str, np.ndarray]
 ) -> tuple[dict[str, np.ndarray], dict[str, np.ndarray]]:
     """An update's encoded tensors, and the values that they decode to."""
-    codec = codecs.codec(document)
+    codec = codecs.create_codec(document)
     assert codec is not None
     sent, meant = {}, {}
     for name, values in update.items():
@@ -43,7 +43,7 @@ def encoded(
         arrays = codec.encode(values.reshape(-1))
         for part, array in zip(codec.parts(values.shape), arrays, strict=True):
             sent[name + part.suffix] = array.reshape(part.shape)
-        decoded = codecs.widened(codec.decode(arrays, values.size))
+        decoded = codecs.to_fp32(codec.decode(arrays, values.size))
         meant[name] = decoded.reshape(values.shape)
     return sent, meant
 

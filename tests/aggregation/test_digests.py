@@ -9,7 +9,7 @@ import pytest
 
 from fedtrain.errors import TryAgain
 from fedtrain.export import export
-from fedtrain.verify import verified
+from fedtrain.verify import verify_model
 
 Make = Callable[..., Any]
 VERSIONS = {"sha256": 1, "blake3": 2}
@@ -25,19 +25,19 @@ def test_the_next_model_keeps_the_algorithm_and_can_be_verified_and_exported(
     digest = federation.aggregate(strategy={"name": "FedAdam"}).result["digest"]
     assert [part.partition(":")[0] for part in digest.split("+")] == [algorithm] * 2
     folder = federation.root / "global/1/1"
-    assert verified(folder, digest) == digest
+    assert verify_model(folder, digest) == digest
     assert federation.manifest().version == VERSIONS[algorithm]
     with pytest.raises(ValueError, match="but the expected digest is"):
-        verified(folder, f"{'sha256' if algorithm == 'blake3' else 'blake3'}:{64 * '0'}")
+        verify_model(folder, f"{'sha256' if algorithm == 'blake3' else 'blake3'}:{64 * '0'}")
     with pytest.raises(ValueError, match="but the expected digest is"):
-        verified(folder, "")  # a shell's variable that was not set
+        verify_model(folder, "")  # a shell's variable that was not set
     exported = tensors.read(export(folder, tmp_path / "out"))
     assert all(np.array_equal(exported[name], a) for name, a in federation.result().items())
 
     path = folder / "server.safetensors"
     path.write_bytes(path.read_bytes()[:-1] + b"\1")
     with pytest.raises(ValueError, match=f"the digest is {algorithm}:"):
-        verified(folder)
+        verify_model(folder)
 
 
 def test_the_same_model_has_the_expected_digest_by_either_algorithm(
@@ -48,8 +48,8 @@ def test_the_same_model_has_the_expected_digest_by_either_algorithm(
         federation = a_federation(algorithm=algorithm).with_update("a", a_delta(1))
         digests.append(federation.aggregate().result["digest"])
         folders.append(federation.root / "global/1/1")
-    assert verified(folders[0], digests[1]) == digests[0]
-    assert verified(folders[1], digests[0]) == digests[1]
+    assert verify_model(folders[0], digests[1]) == digests[0]
+    assert verify_model(folders[1], digests[0]) == digests[1]
 
 
 def test_a_damaged_model_is_not_exported(a_federation: Make, a_delta: Make, tmp_path: Path) -> None:

@@ -6,8 +6,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from fedtrain import strategies
-from fedtrain.aggregation.sums import GROUP, sum_of
-from fedtrain.strategies import Facts
+from fedtrain.aggregation.reduce.sums import GROUP, create_sum
+from fedtrain.strategies import UpdateStats
 from fedtrain.strategies.fedavg import FedAvg
 
 EPSILON = np.finfo(np.float32).eps
@@ -26,12 +26,12 @@ def a_round(draw: st.DrawFn) -> tuple[np.ndarray, np.ndarray]:
 
 def mean(deltas: np.ndarray, samples: np.ndarray) -> np.ndarray:
     """The weighted mean of the deltas, computed with the aggregator's sums."""
-    coefficients = FedAvg().coefficients(Facts(weights=samples / samples.sum()))
+    coefficients = FedAvg().coefficients(UpdateStats(weights=samples / samples.sum()))
     return summed(deltas, coefficients)
 
 
 def summed(deltas: np.ndarray, coefficients: np.ndarray) -> np.ndarray:
-    total = sum_of("Float32")
+    total = create_sum("Float32")
     total.start(deltas.shape[1])
     for delta, coefficient in zip(deltas, coefficients, strict=True):
         total.add(delta, float(coefficient))
@@ -106,4 +106,4 @@ def test_partial_sums_keep_the_error_of_many_participants_near_one_rounding() ->
 
 def test_an_unknown_strategy_is_named() -> None:
     with pytest.raises(ValueError, match=r"strategy\.name: 'FedMagic' is not one of FedAvg,"):
-        strategies.strategy({"name": "FedMagic"})
+        strategies.create_strategy({"name": "FedMagic"})

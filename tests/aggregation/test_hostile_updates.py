@@ -209,7 +209,7 @@ def test_an_odd_but_valid_update_counts_like_the_usual_form(
 
 
 LARGEST = 2.0**56
-"""The largest magnitude of a value that fedtrain.aggregation.soundness accepts."""
+"""The largest magnitude of a value that fedtrain.aggregation.validate.values accepts."""
 
 
 @pytest.mark.parametrize(("precision", "strategy"), crossed(["Float32", "Exact"], NAMES))

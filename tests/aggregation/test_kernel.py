@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from fedtrain.aggregation import kernel as kernels
 from fedtrain.aggregation.kernel import Kernel, build
-from fedtrain.aggregation.sums import CompiledSum, Float32Sum, Sum, sum_of
+from fedtrain.aggregation.reduce.sums import CompiledSum, Float32Sum, Sum, create_sum
 
 needs_a_compiler = pytest.mark.skipif(shutil.which("cc") is None, reason="there is no C compiler")
 SPECIAL = (0.0, -0.0, 1e-45, -1e-45, 1.1e-38, 1e30, -1e30, 3.4e38, 1.0)
@@ -83,9 +83,9 @@ def test_any_number_of_updates_gives_the_bits_of_numpy(
         values = [row[before:] for row in drawn]
         weights = rng.uniform(0, 1, number).tolist()
         in_numpy, one_by_one, at_once = Float32Sum(), CompiledSum(compiled), CompiledSum(compiled)
-        in_numpy.start(count, room=np.empty(count, np.float32))
+        in_numpy.start(count, out=np.empty(count, np.float32))
         one_by_one.start(count)
-        at_once.start(count, room=np.empty(count, np.float32))
+        at_once.start(count, out=np.empty(count, np.float32))
         for value, weight in zip(values, weights, strict=True):
             in_numpy.add(value, weight)
             one_by_one.add(value, weight)
@@ -99,8 +99,10 @@ def test_any_number_of_updates_gives_the_bits_of_numpy(
 def test_a_named_library_is_used(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     build(tmp_path / "mine.so")
     monkeypatch.setenv("FEDTRAIN_KERNEL", str(tmp_path / "mine.so"))
-    monkeypatch.setattr("fedtrain.aggregation.sums.kernel", kernels.kernel.__wrapped__)
-    assert type(sum_of("Float32")) is CompiledSum
+    monkeypatch.setattr(
+        "fedtrain.aggregation.reduce.sums.load_kernel", kernels.load_kernel.__wrapped__
+    )
+    assert type(create_sum("Float32")) is CompiledSum
 
 
 @needs_a_compiler
@@ -145,7 +147,7 @@ def test_a_library_that_cannot_be_loaded_adds_one_line_to_the_log(
     if content is not None:
         library.write_bytes(content)
     monkeypatch.setenv("FEDTRAIN_KERNEL", str(library))
-    assert kernels.kernel.__wrapped__() is None
+    assert kernels.load_kernel.__wrapped__() is None
     said = capsys.readouterr().out.splitlines()
     assert len(said) == 1
     assert "numpy sums" in said[0]
@@ -156,6 +158,8 @@ def test_without_a_library_numpy_sums_silently(
 ) -> None:
     monkeypatch.delenv("FEDTRAIN_KERNEL", raising=False)
     monkeypatch.setattr(kernels, "LIBRARY", tmp_path / "none.so")
-    monkeypatch.setattr("fedtrain.aggregation.sums.kernel", kernels.kernel.__wrapped__)
-    assert type(sum_of("Float32")) is Float32Sum
+    monkeypatch.setattr(
+        "fedtrain.aggregation.reduce.sums.load_kernel", kernels.load_kernel.__wrapped__
+    )
+    assert type(create_sum("Float32")) is Float32Sum
     assert capsys.readouterr().out == ""

@@ -8,10 +8,10 @@ import numpy as np
 import pytest
 
 from fedtrain.aggregation import engine
-from fedtrain.aggregation.shards import Shards, owned
+from fedtrain.aggregation.sharding.file_peers import FilePeers, assign_tensors
 from fedtrain.contract import MODEL_INDEX_FILE, global_folder
 from fedtrain.errors import ContractError
-from fedtrain.files import modeltexts
+from fedtrain.files import text_files
 from fedtrain.files.manifest import Manifest
 from fedtrain.files.modelfiles import open_model
 from fedtrain.files.schema import Schema, TensorSpec
@@ -232,7 +232,7 @@ def test_threads_and_shards_give_the_same_bytes(adapter, tmp_path):
 
 def work_together(task, root, threads):
     def shard(index):
-        with Shards(task, root, index, patience=60) as peers:
+        with FilePeers(task, root, index, timeout=60) as peers:
             engine.aggregate(task, root, threads, peers)
 
     workers = [threading.Thread(target=shard, args=(index,)) for index in range(task.shards)]
@@ -245,11 +245,13 @@ def work_together(task, root, threads):
 
 @pytest.mark.parametrize("shards", range(1, 7))
 def test_a_pair_is_never_on_two_shards(shards):
-    schema = Schema.of(
+    schema = Schema.from_specs(
         TensorSpec(name=name, dtype="F32", shape=array.shape)
         for name, array in an_adapter(4, 0).items()
     )
-    parts = [{spec.name for spec in owned(schema, shards, index)} for index in range(shards)]
+    parts = [
+        {spec.name for spec in assign_tensors(schema, shards, index)} for index in range(shards)
+    ]
     assert sorted(name for part in parts for name in part) == [s.name for s in schema.tensors]
     for part in parts:
         for layer in LAYERS:
@@ -262,7 +264,7 @@ def test_killed_before_publication_and_run_again_the_bytes_are_the_same(a_round,
     for name, samples in SAMPLES.items():
         other.with_update(name, deltas_of(name, adapter), samples)
     kill = (
-        "import os, signal\nfrom fedtrain.aggregation import lowrank\n"
+        "import os, signal\nfrom fedtrain.aggregation.lora import svd as lowrank\n"
         "lowrank.residual = lambda *_: os.kill(os.getpid(), signal.SIGKILL)"
     )
     assert a_round.run_with(kill, adapters=product_of(**RANKS)).code == -9
@@ -299,12 +301,14 @@ def test_texts_travel_from_model_to_model(a_round, adapter):
         (folder / name).write_text(text, encoding="utf-8")
     path = folder / "manifest.json"
     manifest = dataclasses.replace(
-        Manifest.from_json(path.read_text()), files=modeltexts.digests(texts), base_model="sha256:1"
+        Manifest.from_json(path.read_text()),
+        files=text_files.compute_digests(texts),
+        base_model="sha256:1",
     )
     path.write_text(manifest.to_json())
     a_round.aggregate(adapters=product_of(**RANKS))
     after = a_round.root / global_folder(1, 1)
     assert {name: (after / name).read_text(encoding="utf-8") for name in texts} == texts
-    assert a_round.manifest().files == modeltexts.digests(texts)
+    assert a_round.manifest().files == text_files.compute_digests(texts)
     assert a_round.manifest().base_model == "sha256:1"
     assert read_tensors(after / "model.safetensors").keys() == adapter.keys()

@@ -5,7 +5,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from fedtrain.aggregation import lowrank
+from fedtrain.aggregation.lora import svd
 from tests.support.models.adapters import best
 
 
@@ -32,7 +32,7 @@ def dense(terms):
 )
 def test_a_sum_is_the_best_approximation_of_the_whole_matrix(ranks, rank, out, within, seed):
     terms = terms_of(ranks, out, within, seed)
-    b, a = lowrank.summed(terms, np.ones((rank, within)))
+    b, a = svd.sum_products(terms, np.ones((rank, within)))
     assert b.shape == (out, rank)
     assert a.shape == (rank, within)
     whole = dense(terms)
@@ -41,7 +41,7 @@ def test_a_sum_is_the_best_approximation_of_the_whole_matrix(ranks, rank, out, w
 
 @pytest.mark.parametrize("count", [1, 3])
 def test_directions_are_sorted_and_a_is_orthonormal(count):
-    b, a = lowrank.summed(terms_of([3] * count), np.zeros((3, 7)))
+    b, a = svd.sum_products(terms_of([3] * count), np.zeros((3, 7)))
     lengths = np.linalg.norm(b, axis=0)
     assert (np.diff(lengths) <= 0).all()
     np.testing.assert_allclose(a @ a.T, np.eye(3), atol=1e-12)
@@ -50,21 +50,21 @@ def test_directions_are_sorted_and_a_is_orthonormal(count):
 
 def test_one_participant_s_product_comes_back_as_it_is():
     ((weight, b, a),) = terms_of([4])
-    found = lowrank.summed([(weight, b, a)], np.zeros((4, 7)))
+    found = svd.sum_products([(weight, b, a)], np.zeros((4, 7)))
     np.testing.assert_allclose(found[0] @ found[1], b @ a, atol=1e-12)
 
 
 def test_a_zero_b_keeps_the_previous_a_so_that_gradients_flow():
     previous = np.arange(21.0).reshape(3, 7)
     terms = [(w, np.zeros_like(b), a) for w, b, a in terms_of([3, 2])]
-    b, a = lowrank.summed(terms, previous)
+    b, a = svd.sum_products(terms, previous)
     assert not b.any()
     assert np.array_equal(a, previous)
 
 
 def test_a_direction_that_nobody_has_keeps_its_row_of_the_previous_a():
     previous = np.arange(35.0).reshape(5, 7)
-    b, a = lowrank.summed(terms_of([2]), previous)
+    b, a = svd.sum_products(terms_of([2]), previous)
     assert b[:, :2].all()
     assert not b[:, 2:].any()
     assert np.array_equal(a[2:], previous[2:])
@@ -76,19 +76,19 @@ def test_the_whole_matrix_is_never_formed():
     """
     rng = np.random.default_rng(0)
     terms = [(0.5, rng.normal(size=(200_000, r)), rng.normal(size=(r, 200_000))) for r in (1, 2)]
-    b, a = lowrank.summed(terms, np.zeros((3, 200_000)))
-    assert lowrank.relative([lowrank.residual(b, a, terms)]) < 1e-12
+    b, a = svd.sum_products(terms, np.zeros((3, 200_000)))
+    assert svd.relative_error([svd.residual_norms(b, a, terms)]) < 1e-12
 
 
 @pytest.mark.parametrize("rank", [1, 2, 5])
 def test_a_residual_is_that_of_the_whole_matrices(rank):
     terms = terms_of([3, 4])
-    b, a = lowrank.summed(terms, np.zeros((rank, 7)))
-    difference, whole = lowrank.residual(b, a, terms)
+    b, a = svd.sum_products(terms, np.zeros((rank, 7)))
+    difference, whole = svd.residual_norms(b, a, terms)
     assert difference == pytest.approx(np.linalg.norm(b @ a - dense(terms)), rel=1e-9)
     assert whole == pytest.approx(np.linalg.norm(dense(terms)), rel=1e-12)
 
 
 def test_residuals_of_layers_add_up_as_those_of_one_matrix():
-    assert lowrank.relative([(3.0, 6.0), (4.0, 8.0)]) == pytest.approx(0.5)
-    assert lowrank.relative([(0.0, 0.0)]) == 0.0
+    assert svd.relative_error([(3.0, 6.0), (4.0, 8.0)]) == pytest.approx(0.5)
+    assert svd.relative_error([(0.0, 0.0)]) == 0.0

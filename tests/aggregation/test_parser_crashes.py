@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from fedtrain.aggregation import inspection
+from fedtrain.aggregation.validate import headers
 from fedtrain.contract import MODEL_FILE
 
 pytestmark = pytest.mark.processes
@@ -55,14 +55,14 @@ def test_a_crash_during_inspection_refuses_only_the_inspected_update(
     how: str,
     sentence: str,
 ) -> None:
-    inspect = inspection.inspect
+    inspect = headers.inspect
 
     def crashing(intake: Any, participant: str, attempt: int) -> Any:
         if participant == "b":
             crash(how)
         return inspect(intake, participant, attempt)
 
-    monkeypatch.setattr(inspection, "inspect", crashing)
+    monkeypatch.setattr(headers, "inspect", crashing)
     federation = honest(a_federation, a_delta).with_update("b", a_delta(2))
     message = federation.aggregate(threads=3)
     assert federation.verdict_on("b", message) == "InspectionCrashed"
@@ -73,7 +73,7 @@ def test_a_crash_during_inspection_refuses_only_the_inspected_update(
 def test_an_inspection_that_was_killed_once_is_repeated(
     a_federation: Make, a_delta: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    inspect = inspection.inspect
+    inspect = headers.inspect
     federation = honest(a_federation, a_delta)
 
     def killed_once(intake: Any, participant: str, attempt: int) -> Any:
@@ -83,7 +83,7 @@ def test_an_inspection_that_was_killed_once_is_repeated(
             os.kill(os.getpid(), signal.SIGKILL)
         return inspect(intake, participant, attempt)
 
-    monkeypatch.setattr(inspection, "inspect", killed_once)
+    monkeypatch.setattr(headers, "inspect", killed_once)
     assert federation.aggregate(threads=2).result["verdicts"] == ".."
 
 
@@ -93,6 +93,6 @@ def test_a_failing_disk_is_not_blamed_on_the_participant(
     def failing(*_: Any) -> Any:
         raise OSError(5, "Input/output error")
 
-    monkeypatch.setattr(inspection, "inspect", failing)
+    monkeypatch.setattr(headers, "inspect", failing)
     with pytest.raises(OSError, match="while the update of a was read"):
         honest(a_federation, a_delta).aggregate()

@@ -7,11 +7,11 @@ import json
 import numpy as np
 import pytest
 
-from fedtrain.aggregation.report import Claim, PassReport, Refusal, merged
+from fedtrain.aggregation.pass_report import Claim, PassReport, Rejection, merge_reports
 
 ONE = PassReport(
     complete=False,
-    refusals=(Refusal(candidate=3, reason="NotFinite", sentence="tensor 'w'", at=(4, 1024)),),
+    refusals=(Rejection(candidate=3, reason="NotFinite", sentence="tensor 'w'", at=(4, 1024)),),
     claims=(Claim(candidate=0, samples=7, digest="sha256:0", size=9),),
     hashes={"0": {"w": "ab" * 32}},
     squares={"w": (0.1 + 0.2, 1e-300)},
@@ -43,11 +43,11 @@ def test_a_report_is_plain_json() -> None:
 
 def test_the_refusal_that_comes_first_in_the_schema_counts() -> None:
     early, late = (
-        PassReport(refusals=(Refusal(candidate=1, reason=reason, sentence="", at=at),))
+        PassReport(refusals=(Rejection(candidate=1, reason=reason, sentence="", at=at),))
         for reason, at in (("TooLarge", (2, 0)), ("NotFinite", (5, 0)))
     )
     for order in ((early, late), (late, early)):
-        (refusal,) = merged(order).refusals
+        (refusal,) = merge_reports(order).refusals
         assert refusal.reason == "TooLarge"
 
 
@@ -55,7 +55,7 @@ def test_a_receipt_that_shards_read_differently_is_refused() -> None:
     reports = [
         PassReport(claims=(Claim(candidate=0, samples=n, digest="d", size=1),)) for n in (1, 10**9)
     ]
-    whole = merged(reports)
+    whole = merge_reports(reports)
     assert whole.claims == ()
     assert [refusal.reason for refusal in whole.refusals] == ["ReceiptMismatch"]
 
@@ -70,7 +70,7 @@ def test_a_merged_report_has_the_tensors_of_all_reports() -> None:
         )
         for name in "ab"
     ]
-    whole = merged(parts)
+    whole = merge_reports(parts)
     assert whole.hashes == {"0": {"a": "a" * 64, "b": "b" * 64}}
     assert whole.squares == {"a": (1.0,), "b": (1.0,)}
     assert (whole.written, whole.complete) == ({"model": 10}, False)

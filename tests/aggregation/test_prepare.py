@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from fedtrain.aggregation import prepare
+from fedtrain.aggregation.storage import prepare
 from fedtrain.contract import HUB_FILE, PrepareTask
 from fedtrain.errors import ExchangeError
 

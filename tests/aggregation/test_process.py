@@ -62,7 +62,7 @@ def test_an_unexpected_exception_is_temporary_and_logs_its_traceback(federation:
 from fedtrain.aggregation import engine
 def broken(*_):
     raise ZeroDivisionError("a planted error")
-engine.weighed = broken
+engine.compute_weights = broken
 """)
     assert (ended.code, ended.message.reason) == (75, "ZeroDivisionError")
     assert ended.message.message == "a planted error"
@@ -71,7 +71,7 @@ engine.weighed = broken
 
 def test_a_failing_disk_is_a_temporary_error(federation: Any) -> None:
     ended = federation.run_with("""
-from fedtrain.aggregation import inspection
+from fedtrain.aggregation.validate import headers as inspection
 def failing(*_):
     raise OSError(5, "Input/output error")
 inspection.inspect = failing

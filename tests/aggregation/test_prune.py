@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from fedtrain.aggregation import prune, removal
+from fedtrain.aggregation.storage import prune, safe_remove
 from fedtrain.contract import AggregateTask, ModelRef
 
 TASK = AggregateTask(
@@ -55,7 +55,7 @@ def rounds(folder: Path) -> list[str]:
 
 
 def test_the_last_rounds_stay(root: Path) -> None:
-    prune.after(TASK, root)
+    prune.remove_old_rounds(TASK, root)
     assert rounds(root / "global") == ["3", "4", "5"]
     for participant in ("north", "south"):
         assert rounds(root / "updates" / participant) == ["4", "5"]
@@ -68,19 +68,19 @@ def test_the_last_rounds_stay(root: Path) -> None:
 
 
 def test_evaluations_stay_for_one_round_longer_than_updates(root: Path) -> None:
-    prune.after(TASK, root)
+    prune.remove_old_rounds(TASK, root)
     assert rounds(root / "updates/north/4") == ["evaluation-1"]
 
 
 def test_leftovers_of_earlier_rounds_are_removed_and_those_of_this_one_stay(root: Path) -> None:
-    prune.after(TASK, root)
+    prune.remove_old_rounds(TASK, root)
     assert rounds(root / "global/4") == ["1"]
     assert rounds(root / "global/5") == [".tmp-2-alive", "1"]
 
 
 @pytest.mark.parametrize("keep", [0, 1])
 def test_the_new_model_and_its_base_always_stay(root: Path, keep: int) -> None:
-    prune.after(dataclasses.replace(TASK, keep_globals=keep), root)
+    prune.remove_old_rounds(dataclasses.replace(TASK, keep_globals=keep), root)
     assert rounds(root / "global") == ["4", "5"]
     assert (root / "global/4/1/model.safetensors").exists()
     assert (root / "global/5/1/model.safetensors").exists()
@@ -90,24 +90,24 @@ def test_a_base_of_an_older_round_stays_too(root: Path) -> None:
     task = dataclasses.replace(
         TASK, keep_globals=1, model=ModelRef(path="global/2/1", digest="sha256:0")
     )
-    prune.after(task, root)
+    prune.remove_old_rounds(task, root)
     assert rounds(root / "global") == ["2", "5"]
 
 
 def test_the_evaluation_of_the_base_survives_an_abandoned_round(root: Path) -> None:
     make(root / "updates/north/3/.tmp-evaluation-running/half")
     task = dataclasses.replace(TASK, model=ModelRef(path="global/3/1", digest="sha256:0"))
-    prune.after(task, root)
+    prune.remove_old_rounds(task, root)
     assert rounds(root / "updates/north") == ["3", "4", "5"]
     assert rounds(root / "updates/north/3") == [".tmp-evaluation-running", "evaluation-1"]
 
 
 def test_the_best_models_stay_while_the_task_names_them(root: Path) -> None:
     make(root / "global/1/2/model.safetensors")
-    prune.after(dataclasses.replace(TASK, keep=("global/1/2",)), root)
+    prune.remove_old_rounds(dataclasses.replace(TASK, keep=("global/1/2",)), root)
     assert rounds(root / "global") == ["1", "3", "4", "5"]
     assert rounds(root / "global/1") == ["2"]
-    prune.after(TASK, root)
+    prune.remove_old_rounds(TASK, root)
     assert rounds(root / "global") == ["3", "4", "5"]
 
 
@@ -115,7 +115,7 @@ def test_the_best_models_stay_while_the_task_names_them(root: Path) -> None:
 def test_the_requested_number_of_rounds_with_updates_stays(
     root: Path, keep: int, left: list[str]
 ) -> None:
-    prune.after(dataclasses.replace(TASK, keep_updates=keep), root)
+    prune.remove_old_rounds(dataclasses.replace(TASK, keep_updates=keep), root)
     assert rounds(root / "updates/north") == left
 
 
@@ -125,7 +125,7 @@ def test_a_link_of_a_participant_is_removed_and_not_followed(root: Path) -> None
     for name, place in (("whole", "updates/north/1"), ("inner", "updates/south/1/1")):
         (root / place).rename(root / f"gone-{name}")
         (root / place).symlink_to(outside)
-    prune.after(TASK, root)
+    prune.remove_old_rounds(TASK, root)
     assert (outside / "1/precious").exists()
     assert not (root / "updates/north/1").is_symlink()
 
@@ -138,7 +138,7 @@ def test_failed_removals_are_logged_once_for_each_participant(
 
     monkeypatch.setattr(os, "unlink", refuse)
     monkeypatch.setattr(os, "rmdir", refuse)
-    prune.after(TASK, root)
+    prune.remove_old_rounds(TASK, root)
     lines = capsys.readouterr().out.splitlines()
     assert len(lines) == 3
     assert sum(line.startswith("could not remove") for line in lines) == 3
@@ -165,14 +165,14 @@ def test_a_folder_of_any_depth_is_removed_with_few_descriptors(
     root: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
-        prune, "PATIENCE", 600.0
+        prune, "TIMEOUT", 600.0
     )  # on a busy machine, pruning may need more than 30 s
     deep(root / "updates/north/1/1/deep", 5000)
     deep(root / "updates/south/4/1/deep", 5000)
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (len(os.listdir("/proc/self/fd")) + 10, hard))
     try:
-        prune.after(TASK, root)
+        prune.remove_old_rounds(TASK, root)
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
     assert rounds(root / "updates/north") == ["4", "5"]
@@ -188,7 +188,7 @@ def test_many_files_folders_links_and_pipes_are_removed(root: Path) -> None:
         make(folder / f"{k}")
         (folder / f"folder-{k}/inner/link").symlink_to(root / "outside")
     os.mkfifo(folder / "pipe")
-    prune.after(TASK, root)
+    prune.remove_old_rounds(TASK, root)
     assert rounds(root / "updates/north") == ["4", "5"]
     assert rounds(root / "outside") == ["precious"]
 
@@ -199,7 +199,7 @@ def test_a_round_that_is_a_file_or_a_link_holds_nothing_to_remove(root: Path) ->
     (root / "updates/north/4").symlink_to(root / "outside")
     (root / "updates/west").symlink_to(root / "outside")
     make(root / "updates/east/4")
-    prune.after(TASK, root)
+    prune.remove_old_rounds(TASK, root)
     assert rounds(root / "outside") == [".tmp-precious"]
 
 
@@ -231,7 +231,7 @@ def test_folders_without_permissions_stay_and_are_logged(
             for mode, place in ((0, "b/2"), (0o500, "b"), (0, "c")):
                 (root / "updates/north/1/1" / place).chmod(mode)
             (root / "updates/west").chmod(0)
-            prune.after(TASK, root)
+            prune.remove_old_rounds(TASK, root)
         left = root / "updates/north/1/1"
         assert rounds(left) == ["b", "c"]
         assert rounds(root / "updates/south") == []
@@ -251,8 +251,8 @@ def test_a_name_that_is_invalid_text_is_logged_safely(
     name = os.fsdecode(b"\xff\nglobal is gone")
     make(root / "updates/north/4" / name)
     make(root / "updates" / name / "1/file")
-    monkeypatch.setattr(removal, "remove", refuse)
-    prune.after(TASK, root)
+    monkeypatch.setattr(safe_remove, "remove", refuse)
+    prune.remove_old_rounds(TASK, root)
     assert "\\udcff\\nglobal is gone/1'" in capsys.readouterr().out
 
 
@@ -261,32 +261,32 @@ def test_the_next_aggregation_removes_the_rest_after_a_timeout(
 ) -> None:
     clock = iter(range(10**9))
     monkeypatch.setattr(time, "monotonic", lambda: float(next(clock)))
-    monkeypatch.setattr(prune, "PATIENCE", 100.0)
+    monkeypatch.setattr(prune, "TIMEOUT", 100.0)
     for k in range(200):
         make(root / f"updates/north/1/1/{k}")
-    prune.after(TASK, root)
+    prune.remove_old_rounds(TASK, root)
     left = len(rounds(root / "updates/north/1/1"))
     assert 0 < left < 200
     assert rounds(root / "updates/south") == ["4", "5"]
     assert "'updates/north" in capsys.readouterr().out
     for _ in range(10):
-        prune.after(TASK, root)
+        prune.remove_old_rounds(TASK, root)
     assert rounds(root / "updates/north") == ["4", "5"]
 
 
 def test_leftovers_of_killed_pods_are_removed_from_rounds_that_stay(root: Path) -> None:
     make(root / "updates/north/3/.tmp-evaluation-dead/half")
     make(root / "updates/north/4/.tmp-evaluation-alive/half")
-    prune.after(dataclasses.replace(TASK, keep_updates=9), root)
+    prune.remove_old_rounds(dataclasses.replace(TASK, keep_updates=9), root)
     assert rounds(root / "updates/north/3") == ["1", "2", "evaluation-1"]
     assert rounds(root / "updates/north/4") == [".tmp-evaluation-alive", "1", "2", "evaluation-1"]
     assert ".tmp-dead" in rounds(root / "updates/north/5")
-    prune.after(TASK, root)
+    prune.remove_old_rounds(TASK, root)
     assert rounds(root / "updates/north/4") == [".tmp-evaluation-alive", "evaluation-1"]
 
 
 def test_pruning_twice_is_pruning_once(root: Path) -> None:
-    prune.after(TASK, root)
+    prune.remove_old_rounds(TASK, root)
     before = sorted(str(path) for path in root.rglob("*"))
-    prune.after(TASK, root)
+    prune.remove_old_rounds(TASK, root)
     assert sorted(str(path) for path in root.rglob("*")) == before

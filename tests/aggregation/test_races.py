@@ -140,7 +140,7 @@ def test_a_round_that_loses_all_its_updates_names_each_of_them(place: Path) -> N
         for name, _attempt in federation.candidates:
             os.truncate(federation.folder_of(name) / UPDATE_FILE, 0)
 
-    from fedtrain.aggregation.verdicts import VerdictsError
+    from fedtrain.aggregation.validate.verdicts import VerdictsError
 
     with (
         at_read(1, forgery, all_go_away),

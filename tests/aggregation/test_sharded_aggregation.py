@@ -45,7 +45,7 @@ def start(federation: Any, index: int, before: str = "", **said: Any) -> Shard:
     """
     task = federation.task(**said)
     message = Path(tempfile.mkdtemp(dir=federation.root.parent)) / "message"
-    code = f"{before}\nfrom fedtrain.aggregation.process import main\nraise SystemExit(main())"
+    code = f"{before}\nfrom fedtrain.aggregation.entrypoint import main\nraise SystemExit(main())"
     environment = {
         **os.environ,
         "PYTHONPATH": str(TRAINER),
@@ -249,8 +249,8 @@ functions NAMES.
 """
 
 SHORT = """
-from fedtrain.aggregation import shards
-shards.Shards.__init__.__kwdefaults__["patience"] = 2.0
+from fedtrain.aggregation.sharding import file_peers as shards
+shards.FilePeers.__init__.__kwdefaults__["patience"] = 2.0
 """
 ANY = ("open", "preadv", "pwrite", "fsync", "mkdir", "replace", "link")
 POINTS = [

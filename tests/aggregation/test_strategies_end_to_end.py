@@ -9,17 +9,17 @@ from typing import Any
 import numpy as np
 import pytest
 
-from fedtrain.aggregation.fold import Fold
+from fedtrain.aggregation.reduce.stream import ReducePass
 from fedtrain.contract import (
     MODEL_FILE,
     SERVER_FILE,
     UPDATE_FILE,
     ModelRef,
-    parted_digest,
+    split_digest,
     update_folder,
 )
 from fedtrain.errors import TryAgain
-from fedtrain.files import pagecache
+from fedtrain.files import page_cache
 from fedtrain.strategies import STRATEGIES
 from tests.support.nightly import crossed
 from tests.support.tiles import set_tile_bytes
@@ -45,7 +45,7 @@ def flat(update: Mapping[str, np.ndarray]) -> np.ndarray:
 
 def small_tiles(monkeypatch: pytest.MonkeyPatch) -> None:
     set_tile_bytes(monkeypatch, 512)
-    monkeypatch.setattr("fedtrain.aggregation.units.ROW", 16)
+    monkeypatch.setattr("fedtrain.aggregation.work_units.ROW", 16)
     monkeypatch.setattr("fedtrain.aggregation.round.PIECE", 64)
 
 
@@ -90,18 +90,18 @@ def test_an_update_refused_between_two_pieces_stops_no_other_thread(
     hostile = a_delta(99)
     hostile["fc.weight"][-1, -1] = np.nan
     federation.with_update("a-hostile-one", hostile)
-    align, refused = Fold._align, []
+    align, refused = ReducePass._record_alignment, []
 
-    def another_thread_refuses(fold: Fold, name: str, start: int, *values: Any) -> None:
+    def another_thread_refuses(fold: ReducePass, name: str, start: int, *values: Any) -> None:
         """Refuse an update, as another thread could, before the last piece of conv.weight is
         summed, which is shorter than the other pieces.
         """
         align(fold, name, start, *values)
         if (name, start) == ("conv.weight", 128) and not refused:
             refused.append(0)
-            fold.record.refuse(0, "NotFinite", "found by another thread", (2, 0))
+            fold.findings.reject(0, "NotFinite", "found by another thread", (2, 0))
 
-    monkeypatch.setattr(Fold, "_align", another_thread_refuses)
+    monkeypatch.setattr(ReducePass, "_record_alignment", another_thread_refuses)
     message = federation.aggregate(output="global/1/2")
     assert refused
     assert federation.verdict_on("a-hostile-one", message) == "NotFinite"
@@ -129,7 +129,7 @@ def test_updates_leave_the_page_cache_only_if_participants_flush_them(
     monkeypatch.delenv("FEDTRAIN_FLUSH", raising=False)
     if flush is not None:
         monkeypatch.setenv("FEDTRAIN_FLUSH", flush)
-    monkeypatch.setattr(pagecache, "forget", lambda fd, *_: dropped.add(os.fstat(fd).st_ino))
+    monkeypatch.setattr(page_cache, "evict", lambda fd, *_: dropped.add(os.fstat(fd).st_ino))
     federation.aggregate()
     files = [federation.root / update_folder(name, 1, 1) / UPDATE_FILE for name in NAMES]
     assert dropped == (set() if flush else {file.stat().st_ino for file in files})
@@ -179,7 +179,7 @@ def test_each_cosine_is_between_an_update_and_the_combined_update(
 def test_the_cosine_of_a_large_update_is_that_of_its_samples(
     a_federation: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("fedtrain.aggregation.fold.SAMPLE", 16)
+    monkeypatch.setattr("fedtrain.aggregation.reduce.stream.COSINE_SAMPLE", 16)
     model = {"w": np.zeros(5000, np.float32)}
     one, other = ({"w": np.full(5000, v, np.float32)} for v in (1, 1))
     other["w"][:16], other["w"][16:] = 3, -9
@@ -247,7 +247,7 @@ def test_momentum_continues_from_the_last_round(
     )
     naive = flat(federation.model) + first + (0.9 * first + second)
     assert np.abs(flat(federation.result(2, 1)) - naive).max() < 1e-6
-    assert parted_digest(message.result["digest"])[1] is not None
+    assert split_digest(message.result["digest"])[1] is not None
 
 
 @pytest.mark.parametrize(("norm_bound", "threads"), crossed([None, 1e-7], [1, 3]))

@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from benchmarks.mean import mean_of
-from fedtrain.aggregation.sums import GROUP, exponent_of, sum_of, widened
+from fedtrain.aggregation.reduce.sums import GROUP, create_sum, fixed_point_exponent, to_fp32
 from tests.support.nightly import crossed
 
 pytestmark = pytest.mark.thorough
@@ -55,8 +55,8 @@ def summed(
     values: Sequence[np.ndarray], weights: Sequence[float], precision: str = "Float32"
 ) -> np.ndarray:
     absmax = max(float(np.abs(in_fp64(value)).max(initial=0.0)) for value in values)
-    running = sum_of(precision)
-    running.start(values[0].size, exponent_of(absmax))
+    running = create_sum(precision)
+    running.start(values[0].size, fixed_point_exponent(absmax))
     for value, weight in zip(values, weights, strict=True):
         running.add(value, weight)
     return running.result().copy()
@@ -155,13 +155,13 @@ def test_exact_has_the_same_bits_in_any_grouping(
     adds these sums.
     """
     values, weights = deltas("F32", participants, count), weights_of(participants)
-    exponent = exponent_of(max(float(np.abs(value).max()) for value in values))
-    groups = [sum_of("Exact") for _ in range(chance.randint(1, participants))]
+    exponent = fixed_point_exponent(max(float(np.abs(value).max()) for value in values))
+    groups = [create_sum("Exact") for _ in range(chance.randint(1, participants))]
     for group in groups:
         group.start(count, exponent)
     for value, weight in zip(values, weights, strict=True):
         chance.choice(groups).add(value, weight)
-    top = sum_of("Exact")
+    top = create_sum("Exact")
     top.start(count, exponent)
     for group in groups:
         top._total += group._total  # type: ignore[attr-defined]
@@ -178,7 +178,7 @@ def test_zeros_sum_to_zero(precision: str, dtype: str, participants: int) -> Non
 
 @pytest.mark.parametrize("precision", PRECISIONS)
 def test_a_sum_of_nothing_is_zero_even_after_another_sum(precision: str) -> None:
-    running = sum_of(precision)
+    running = create_sum(precision)
     running.start(3)
     running.add(np.ones(3, np.float32), 1.0)
     running.result()
@@ -217,7 +217,7 @@ def test_fp16_subnormals_keep_their_values(precision: str) -> None:
 
 @given(absmax=st.floats(1e-45, 3.5e38))
 def test_the_scale_of_exact_uses_62_bits_and_no_more(absmax: float) -> None:
-    assert 2.0**61 <= math.ldexp(absmax, exponent_of(absmax)) < 2.0**62
+    assert 2.0**61 <= math.ldexp(absmax, fixed_point_exponent(absmax)) < 2.0**62
 
 
 def test_exact_does_not_overflow_at_its_largest() -> None:
@@ -230,7 +230,7 @@ def test_exact_does_not_overflow_at_its_largest() -> None:
 @pytest.mark.parametrize("precision", ["Float32", "Float64"])
 def test_infinities_and_nans_pass_without_a_warning(precision: str, dtype: str) -> None:
     value = as_dtype(np.array([np.inf, np.nan, 1.0]), dtype)
-    running = sum_of(precision)
+    running = create_sum(precision)
     running.start(3)
     running.add(value, 0.5)
     running.add(value, 0.5)
@@ -239,12 +239,12 @@ def test_infinities_and_nans_pass_without_a_warning(precision: str, dtype: str) 
 
 def test_an_fp32_value_is_not_copied() -> None:
     value = np.ones(3, np.float32)
-    assert widened(value, np.empty(0, np.float32)) is value
+    assert to_fp32(value, np.empty(0, np.float32)) is value
 
 
 def test_an_unknown_precision_is_refused_by_name() -> None:
     with pytest.raises(ValueError, match="'Float16' is not one of Float32, Float64, Exact"):
-        sum_of("Float16")
+        create_sum("Float16")
 
 
 @pytest.mark.parametrize(("precision", "dtype"), crossed([*PRECISIONS], [*DTYPES]))

@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from fedtrain.aggregation.soundness import LARGEST, UnsoundUpdate, squares_of
-from fedtrain.aggregation.units import ROW
+from fedtrain.aggregation.validate.values import MAX_MAGNITUDE, InvalidUpdate, check_and_sum_squares
+from fedtrain.aggregation.work_units import ROW
 
 
 def looked_at(values: np.ndarray, cut: int) -> float:
@@ -16,7 +16,7 @@ def looked_at(values: np.ndarray, cut: int) -> float:
     total = 0.0
     with np.errstate(over="ignore", invalid="ignore"):
         for start in range(0, values.size, cut * ROW):
-            total = squares_of(values[start : start + cut * ROW], "w", total)
+            total = check_and_sum_squares(values[start : start + cut * ROW], "w", total)
     return total
 
 
@@ -45,14 +45,14 @@ def test_the_size_of_pieces_changes_no_bit(count: int, cut: int, seed: int) -> N
         (np.nan, "NotFinite"),
         (np.inf, "NotFinite"),
         (-np.inf, "NotFinite"),
-        (1.01 * LARGEST, "TooLarge"),
+        (1.01 * MAX_MAGNITUDE, "TooLarge"),
         (-3e38, "TooLarge"),
     ],
 )
 def test_one_bad_value_anywhere_is_found(at: int, value: float, reason: str) -> None:
-    values = np.full(2 * ROW + 6, LARGEST, np.float32)
+    values = np.full(2 * ROW + 6, MAX_MAGNITUDE, np.float32)
     looked_at(values, 1)
     values[at] = value
-    with pytest.raises(UnsoundUpdate) as refused:
+    with pytest.raises(InvalidUpdate) as refused:
         looked_at(values, 1)
     assert refused.value.reason == reason

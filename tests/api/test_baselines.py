@@ -4,11 +4,11 @@ from typing import Any
 
 import pytest
 
-from fedoperator.api import admission, changes
+from fedoperator.api.validation import immutability, validate
 from tests.support.api.mistakes.recipes import with_recipe
 
 RECIPE = with_recipe(data={"files": ["train.*"], "holdOut": 0.1})
-ADDED = f"spec.evaluation.baselines: {changes.BASELINE_ADDED}"
+ADDED = f"spec.evaluation.baselines: {immutability._BASELINE_ADDED}"
 
 
 def comparing(*baselines: str, **spec: Any) -> dict[str, Any]:
@@ -24,7 +24,7 @@ EDITS = (
     (
         comparing("Alone", **RECIPE),
         comparing("Alone", rounds=99, **RECIPE),
-        f"spec.rounds: {changes.ROUNDS_OF_ALONE}",
+        f"spec.rounds: {immutability._ROUNDS_WITH_ALONE}",
     ),
     (comparing("Alone", **RECIPE), comparing(rounds=99, **RECIPE), ""),
 )
@@ -33,7 +33,7 @@ EDITS = (
 @pytest.mark.parametrize(("old", "new", "refusal"), EDITS)
 def test_an_edit_must_keep_the_baselines_comparable(a_training, old, new, refusal) -> None:
     running = {**a_training(**old), "status": {"round": 1}}
-    assert "".join(map(str, admission.problems(running, a_training(**new)))) == refusal
+    assert "".join(map(str, validate.check_training(running, a_training(**new)))) == refusal
 
 
 @pytest.mark.apiserver

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 import yaml
 
-from fedoperator.api import crd
-from fedoperator.api.round import Record
+from fedoperator.api.codegen import crd
+from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import Training
 
 ROOT = pathlib.Path(__file__).parent.parent.parent
@@ -258,7 +258,7 @@ def test_a_round_has_a_fixed_spec_and_a_row_of_results(kubectl) -> None:
     code, reply = kubectl("patch", "fedr", "digits-00003", *words)
     assert code == 0, reply
     stored = kubectl.read("fedr", "digits-00003")
-    read = Record.from_object(stored).status
+    read = FederatedRound.from_object(stored).status
     assert (read.participants[0].state, read.participants[0].metrics) == (
         "Accepted",
         {"loss": 0.25},

@@ -12,7 +12,7 @@ import pydantic
 import pytest
 
 from fedoperator import api
-from fedoperator.api.describing import descriptions
+from fedoperator.api.field_docs import read_descriptions
 
 
 @pytest.mark.parametrize("name", [module.name for module in pkgutil.iter_modules(api.__path__)])
@@ -21,9 +21,11 @@ def test_the_description_of_a_field_is_the_string_under_it(name: str) -> None:
     for node in ast.parse(inspect.getsource(module)).body:
         if isinstance(node, ast.ClassDef) and _is_model(kind := getattr(module, node.name)):
             expected = _strings_under_fields(node)
-            found = descriptions(kind)
+            found = read_descriptions(kind)
             assert {field: found[field] for field in expected} == expected
-            assert found.keys() - expected.keys() <= set().union(*map(descriptions, _bases(kind)))
+            assert found.keys() - expected.keys() <= set().union(
+                *map(read_descriptions, _bases(kind))
+            )
 
 
 def _is_model(kind: type) -> bool:

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from fedoperator.api import admission
+from fedoperator.api.validation import validate
 from tests.support.api import validation_parity
 from tests.support.api.mistakes.privacy import BUDGET, SCRATCHES
 
@@ -24,7 +24,7 @@ BIGGER = {"image": "registry.example/digits:2", "command": ["torchrun", "train.p
 @dataclasses.dataclass(frozen=True)
 class Change:
     """spec: a change of a training's spec. ours: the error messages that fedtrain's own check,
-    `admission.problems`, must return. theirs: texts that the API server's error message must
+    `validate.check_training`, must return. theirs: texts that the API server's error message must
     contain.
     """
 
@@ -140,19 +140,19 @@ def changed(document: dict[str, Any], change: Change) -> dict[str, Any]:
 @each(REFUSED)
 def test_a_started_training_refuses(change, a_training, started) -> None:
     old = started(a_training(parameters={"lr": 0.1}))
-    assert tuple(map(str, admission.problems(old, changed(old, change)))) == change.ours
+    assert tuple(map(str, validate.check_training(old, changed(old, change)))) == change.ours
 
 
 @each(ALLOWED)
 def test_a_started_training_allows(change, a_training, started) -> None:
     old = started(a_training(parameters={"lr": 0.1}))
-    assert admission.problems(old, changed(old, change)) == []
+    assert validate.check_training(old, changed(old, change)) == []
 
 
 @each(REFUSED)
 def test_a_training_that_has_not_started_allows_everything(change, a_training) -> None:
     old = a_training(parameters={"lr": 0.1})
-    assert admission.problems(old, changed(old, change)) == []
+    assert validate.check_training(old, changed(old, change)) == []
 
 
 @pytest.fixture(scope="module")
@@ -227,9 +227,9 @@ PARTIES = (("north",), ("north", "south", "west"), ("north", "west"))
 @pytest.mark.parametrize("names", PARTIES)
 def test_scaffold_refuses_added_and_removed_participants(names, a_training, started) -> None:
     old = started(a_training(**with_scaffold("north", "south")))
-    (problem,) = admission.problems(old, a_training(**with_scaffold(*names)))
+    (problem,) = validate.check_training(old, a_training(**with_scaffold(*names)))
     assert str(problem) == f"spec.participants: {KEEPS}"
-    assert admission.problems(old, a_training(**with_scaffold("south", "north"))) == []
+    assert validate.check_training(old, a_training(**with_scaffold("south", "north"))) == []
 
 
 @pytest.mark.apiserver
@@ -258,9 +258,9 @@ COMPRESSIONS = (
 @pytest.mark.parametrize(("before", "after"), COMPRESSIONS)
 def test_the_compression_is_fixed_after_the_start(before, after, a_training, started) -> None:
     old = started(a_training(compression=before))
-    (problem,) = admission.problems(old, a_training(compression=after))
+    (problem,) = validate.check_training(old, a_training(compression=after))
     assert str(problem) == f"spec.compression: {FIXED}"
-    assert admission.problems(old, a_training(compression=before)) == []
+    assert validate.check_training(old, a_training(compression=before)) == []
 
 
 @pytest.mark.apiserver
@@ -293,9 +293,9 @@ OTHER_BUDGETS = (
 def test_a_budget_and_its_rounds_are_fixed_after_the_start(a_training, started) -> None:
     old = started(a_training(**PRIVATE))
     for spec, line in OTHER_BUDGETS:
-        (problem,) = admission.problems(old, a_training(**spec))
+        (problem,) = validate.check_training(old, a_training(**spec))
         assert str(problem) == line
-    assert admission.problems(old, a_training(**PRIVATE, retries=5)) == []
+    assert validate.check_training(old, a_training(**PRIVATE, retries=5)) == []
 
 
 @pytest.mark.apiserver
@@ -322,19 +322,19 @@ FREE_VALUES = (
 @each(FREE_VALUES)
 def test_a_changed_parameter_is_refused(change, a_training, started) -> None:
     old = started(a_training(parameters={"lr": 0.1}))
-    (problem,) = admission.problems(old, changed(old, change))
+    (problem,) = validate.check_training(old, changed(old, change))
     assert str(problem) == f"spec.parameters: {FIXED}"
 
 
 def test_true_is_not_the_number_one(a_training, started) -> None:
     old = started(a_training(parameters={"lr": 1}))
-    (problem,) = admission.problems(old, changed(old, FREE_VALUES[-1]))
+    (problem,) = validate.check_training(old, changed(old, FREE_VALUES[-1]))
     assert str(problem) == f"spec.parameters: {FIXED}"
 
 
 def test_the_number_one_may_be_written_with_a_point(a_training, started) -> None:
     old = started(a_training(parameters={"lr": 1}))
-    assert admission.problems(old, changed(old, Change("", {"parameters": {"lr": 1.0}}))) == []
+    assert validate.check_training(old, changed(old, Change("", {"parameters": {"lr": 1.0}}))) == []
 
 
 @pytest.mark.apiserver
@@ -359,4 +359,4 @@ async def test_the_policy_refuses_what_cel_does_not_see(
 
 def test_a_stored_training_of_another_schema_can_be_repaired(a_training, started) -> None:
     old = started(a_training(rounds="ten"))
-    assert admission.problems(old, a_training(seed=4)) == []
+    assert validate.check_training(old, a_training(seed=4)) == []

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from fedoperator.api import admission
+from fedoperator.api.validation import validate
 from tests.support.api import validation_parity
 from tests.support.api.mistakes.adapters import OF_ADAPTERS
 from tests.support.api.mistakes.aggregation import OF_THE_AGGREGATION
@@ -29,7 +29,7 @@ EACH = pytest.mark.parametrize("mistake", ALL, ids=[mistake.says for mistake in 
 
 @EACH
 def test_problems_names_the_field_the_fault_and_the_remedy(mistake, a_training) -> None:
-    found = admission.problems(None, a_training(**mistake.spec))
+    found = validate.check_training(None, a_training(**mistake.spec))
     assert tuple(map(str, found)) == mistake.ours
 
 
@@ -64,7 +64,7 @@ ALLOWED = pytest.mark.parametrize(
 @ALLOWED
 def test_another_claim_than_the_exchange_is_accepted(spec, a_training) -> None:
     document = a_training(exchange={"claimName": "shared"}, **spec)
-    assert admission.problems(None, document) == []
+    assert validate.check_training(None, document) == []
 
 
 @pytest.mark.apiserver
@@ -80,7 +80,7 @@ async def test_the_api_server_accepts_another_claim_than_the_exchange(
 def test_parameters_that_json_cannot_express_are_refused(value, a_training) -> None:
     itself: dict[str, Any] = {"lr": value}
     for parameters in (itself, {"list": [value]}):
-        (problem,) = admission.problems(None, a_training(parameters=parameters))
+        (problem,) = validate.check_training(None, a_training(parameters=parameters))
         assert str(problem) == (
             "spec.parameters: JSON has no NaN, no infinity and no value that contains itself; use "
             "finite numbers, or text in quotes"
@@ -95,7 +95,7 @@ def test_parameters_of_too_many_levels_are_refused(levels, a_training) -> None:
     given = a_training(parameters={}, personalization={"fineTune": {"parameters": {}}})
     given["spec"]["parameters"]["deep"] = deep
     given["spec"]["personalization"]["fineTune"]["parameters"]["x"] = deep
-    for_the_script, for_the_last_phase = admission.problems(None, given)
+    for_the_script, for_the_last_phase = validate.check_training(None, given)
     sentence = "has more than 64 levels of mappings and lists; use fewer"
     assert str(for_the_script) == f"spec.parameters: {sentence}"
     assert str(for_the_last_phase) == f"spec.personalization.fineTune.parameters: {sentence}"
@@ -105,7 +105,7 @@ def test_parameters_with_the_most_levels_are_accepted(a_training) -> None:
     deep: Any = 1
     for _ in range(63):
         deep = {"a": deep}
-    assert admission.problems(None, a_training(parameters={"deep": deep})) == []
+    assert validate.check_training(None, a_training(parameters={"deep": deep})) == []
 
 
 NAMES = ("Digits", "digits.v2", "1-digits", "d" * 41, "digits-")
@@ -113,7 +113,7 @@ NAMES = ("Digits", "digits.v2", "1-digits", "d" * 41, "digits-")
 
 @pytest.mark.parametrize("name", NAMES)
 def test_an_invalid_name_is_refused_with_the_remedy(name, a_training) -> None:
-    (problem,) = admission.problems(None, a_training(name=name))
+    (problem,) = validate.check_training(None, a_training(name=name))
     assert str(problem) == (
         f'metadata.name: "{name}" is not a valid name for a training; use at most 40 lower-case '
         "letters, digits and -, beginning with a letter"
@@ -151,14 +151,14 @@ async def test_the_api_server_refuses_the_same_names(name, a_training, transport
     ],
 )
 def test_the_spec_of_another_kind_is_not_checked(document, lines) -> None:
-    assert [str(problem) for problem in admission.problems(None, document)] == lines
+    assert [str(problem) for problem in validate.check_training(None, document)] == lines
 
 
 def test_a_field_beside_the_spec_is_refused(a_training) -> None:
-    (problem,) = admission.problems(None, {**a_training(), "rounds": 3})
+    (problem,) = validate.check_training(None, {**a_training(), "rounds": 3})
     assert str(problem).startswith("rounds: no such field; remove it, or use one of apiVersion")
 
 
 def test_a_generated_name_is_a_name(a_training) -> None:
     document = {**a_training(), "metadata": {"generateName": "digits-"}}
-    assert admission.problems(None, document) == []
+    assert validate.check_training(None, document) == []

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 from pydantic_core import ErrorDetails
 
-from fedoperator.api import sentences
+from fedoperator.api.validation import messages
 
 
 def sentence_for(value: object, kind: str, **field: Any) -> str:
@@ -13,7 +13,7 @@ def sentence_for(value: object, kind: str, **field: Any) -> str:
     `kind`.
     """
     detail = ErrorDetails(type=kind, loc=("nodes",), msg="", input=value)
-    return sentences.of(detail, {"properties": {"nodes": field}})
+    return messages.describe_error(detail, {"properties": {"nodes": field}})
 
 
 @pytest.mark.parametrize(

@@ -8,10 +8,10 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from fedoperator.api import admission
 from fedoperator.api.strategy import COORDINATEWISE, COUNTING, StrategySpec
-from fedoperator.api.trainer import Trainer, TrainerOverride, merged, processes_per_node
+from fedoperator.api.trainer import Trainer, TrainerOverride, merge_trainers, processes_per_node
 from fedoperator.api.training import TrainingSpec
+from fedoperator.api.validation import validate
 from tests.support.api.strategy_specs import STRATEGIES
 
 NAMES = st.from_regex(r"[a-z]([-a-z0-9]{0,20}[a-z0-9])?", fullmatch=True)
@@ -185,7 +185,7 @@ def specs(draw: st.DrawFn) -> dict[str, Any]:
 
 @given(specs())
 def test_a_valid_spec_has_no_problems_and_survives_the_round_trip(a_training, spec) -> None:
-    assert admission.problems(None, a_training(**spec)) == []
+    assert validate.check_training(None, a_training(**spec)) == []
     parsed = TrainingSpec.model_validate(spec)
     assert TrainingSpec.model_validate(parsed.to_dict()) == parsed
 
@@ -205,26 +205,26 @@ def test_the_api_server_accepts_what_problems_accepts(a_training, kubectl, spec)
 def test_a_misspelt_field_is_always_a_problem(a_training, spec, data) -> None:
     field = data.draw(st.sampled_from(sorted(spec)))
     spec[f"{field}s"] = spec[field]
-    lines = [str(problem) for problem in admission.problems(None, a_training(**spec))]
+    lines = [str(problem) for problem in validate.check_training(None, a_training(**spec))]
     assert f"spec.{field}s: no such field; did you mean {field}?" in lines
 
 
 @given(TRAINERS)
 def test_an_empty_override_changes_nothing(trainer) -> None:
     default = Trainer.model_validate(trainer)
-    assert merged(default, None) == default
-    assert merged(default, TrainerOverride()) == default
+    assert merge_trainers(default, None) == default
+    assert merge_trainers(default, TrainerOverride()) == default
 
 
 @given(TRAINERS, OVERRIDES)
 def test_an_override_replaces_exactly_what_it_says(trainer, override) -> None:
     default = Trainer.model_validate(trainer)
     told = TrainerOverride.model_validate(override)
-    result = merged(default, told)
+    result = merge_trainers(default, told)
     for field in Trainer.model_fields:
         said = getattr(told, field)
         assert getattr(result, field) == (getattr(default, field) if said is None else said)
-    assert merged(result, told) == result
+    assert merge_trainers(result, told) == result
 
 
 @given(TRAINERS)
@@ -275,7 +275,7 @@ WHOLE = pytest.mark.parametrize(
 
 @WHOLE
 def test_a_whole_number_may_be_written_with_a_point(a_training, spec) -> None:
-    assert admission.problems(None, a_training(**spec)) == []
+    assert validate.check_training(None, a_training(**spec)) == []
 
 
 @pytest.mark.apiserver
@@ -288,7 +288,7 @@ def test_the_api_server_takes_a_whole_number_with_a_point(a_training, kubectl, s
 
 def test_null_means_left_out_except_where_it_is_a_choice(a_training) -> None:
     document = a_training(weight=None, retries=None, security={"runAsUser": None, "fsGroup": 7})
-    assert admission.problems(None, document) == []
+    assert validate.check_training(None, document) == []
     spec = TrainingSpec.model_validate(document["spec"])
     assert (spec.weight.by, spec.retries) == ("Samples", 2)
     assert spec.to_dict()["security"] == {"runAsUser": None, "runAsGroup": 65532, "fsGroup": 7}

@@ -2,8 +2,8 @@
 
 import pytest
 
-from fedoperator.api import admission
 from fedoperator.api.training import TrainingSpec
+from fedoperator.api.validation import validate
 from tests.support.api import validation_parity
 from tests.support.api.mistakes.recipes import BUDGET, BY_PATIENT, with_recipe
 
@@ -28,9 +28,9 @@ EACH = pytest.mark.parametrize(
 @EACH
 def test_the_patients_are_an_argument_that_a_consent_covers(a_training, fields, argument):
     document = a_training(**fields)
-    assert admission.problems(None, document) == []
+    assert validate.check_training(None, document) == []
     spec = TrainingSpec.model_validate(document["spec"])
-    assert all(argument in spec.trainer_of(one).args for one in spec.participants)
+    assert all(argument in spec.trainer_for(one).args for one in spec.participants)
 
 
 @pytest.mark.apiserver

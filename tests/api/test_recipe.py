@@ -2,9 +2,9 @@
 
 import pytest
 
-from fedoperator.api import admission, changes
 from fedoperator.api.training import TrainingSpec
-from fedoperator.local import applied
+from fedoperator.api.validation import immutability, validate
+from fedoperator.local import validation
 from tests.support.api import validation_parity
 from tests.support.api.mistakes.base import participants
 from tests.support.api.mistakes.recipes import DATA, with_recipe
@@ -21,7 +21,7 @@ FULL = {
 
 def test_what_selects_the_data_becomes_arguments(a_training):
     spec = TrainingSpec.model_validate(a_training(**FULL)["spec"])
-    north, south = (spec.trainer_of(one) for one in spec.participants)
+    north, south = (spec.trainer_for(one) for one in spec.participants)
     assert north.command == south.command == ["torchrun", "-m", "fedtrain.recipes.sft"]
     shared = ["--files=train.*", "--files=more/*", "--hold-out=0.1"]
     system = "--system-prompt=--be brief, for $5"
@@ -36,7 +36,7 @@ def test_own_columns_keep_the_shared_column_of_patients(a_training):
     owns = [{"text": "Befund"}, {"text": "Befund", "patient": "Nr"}]
     parties = participants(*(DATA | {"recipe": {"columns": own}} for own in owns))
     spec = TrainingSpec.model_validate(a_training(**with_recipe(data=data) | parties)["spec"])
-    north, south = (spec.trainer_of(one).args for one in spec.participants)
+    north, south = (spec.trainer_for(one).args for one in spec.participants)
     assert north[-2:] == ["--column=text=Befund", "--column=patient=id"]
     assert south[-2:] == ["--column=text=Befund", "--column=patient=Nr"]
 
@@ -69,20 +69,20 @@ def test_a_duration_becomes_seconds_in_place_of_epochs(a_training):
 
 @pytest.mark.parametrize("text", ["see $(HOME)", "$$x$$"])
 def test_text_that_kubernetes_would_expand_is_refused(a_training, text):
-    (problem,) = admission.problems(None, a_training(**with_recipe(systemPrompt=text)))
+    (problem,) = validate.check_training(None, a_training(**with_recipe(systemPrompt=text)))
     assert problem.field == "spec.recipe.systemPrompt"
 
 
 def test_a_recipe_is_fixed_once_the_training_has_started(a_training):
     old, new = (a_training(**with_recipe(steps=steps))["spec"] for steps in (1, 2))
-    found = changes.refused(*map(TrainingSpec.model_validate, (old, new)))
+    found = immutability.find_forbidden_changes(*map(TrainingSpec.model_validate, (old, new)))
     assert [field for field, _ in found] == ["spec.recipe"]
 
 
 def test_a_laptop_needs_no_trainer_beside_a_recipe(a_training):
     document = a_training(**FULL)
     del document["spec"]["trainer"]
-    assert applied.checked(document, None).spec.recipe is not None
+    assert validation.validate_training(document, None).spec.recipe is not None
 
 
 @pytest.mark.apiserver

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from fedoperator.api import admission
+from fedoperator.api.validation import validate
 from tests.support.api.mistakes.base import a_trainer, participants
 from tests.support.api.mistakes.sites import PINNED, with_a_site
 
@@ -44,7 +44,7 @@ WRONG = pytest.mark.parametrize(
 
 @WRONG
 def test_a_mistake_in_a_site_is_one_sentence(document: Any, ours: str, theirs: str) -> None:
-    (problem,) = admission.site_problems(document)
+    (problem,) = validate.check_site(document)
     assert ours in str(problem)
 
 
@@ -75,7 +75,7 @@ ALLOWED = pytest.mark.parametrize(
 
 @ALLOWED
 def test_a_participant_at_a_site_is_accepted(spec: Any, a_training: Any) -> None:
-    assert admission.problems(None, a_training(**spec)) == []
+    assert validate.check_training(None, a_training(**spec)) == []
 
 
 @pytest.mark.apiserver

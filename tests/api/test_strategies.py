@@ -9,14 +9,14 @@ from hypothesis import assume, given
 from hypothesis import strategies as st
 from pydantic.alias_generators import to_camel
 
-from fedoperator.api import crd
 from fedoperator.api.aggregation import INT8_BLOCKS, Compression
-from fedoperator.api.describing import descriptions
-from fedoperator.api.sealing import SUMMING
+from fedoperator.api.codegen import crd
+from fedoperator.api.field_docs import read_descriptions
+from fedoperator.api.secure_aggregation import SUMMING
 from fedoperator.api.strategy import (
     COORDINATEWISE,
     DEFAULTS,
-    LEAST,
+    LOWER_BOUNDS,
     NAMES,
     PARAMETERS,
     StrategySpec,
@@ -39,7 +39,7 @@ def settings_of(strategy: strategies.Strategy) -> dict[str, Any]:
 @given(STRATEGIES)
 def test_every_strategy_that_can_be_asked_for_is_there(document: dict[str, Any]) -> None:
     asked = StrategySpec.model_validate(document)
-    there = strategies.strategy(asked.document)
+    there = strategies.create_strategy(asked.to_task)
     assert set(strategies.STRATEGIES) == set(NAMES)
     assert there.name == asked.name
     assert there.minimum == asked.minimum
@@ -63,18 +63,18 @@ def test_the_aggregator_takes_every_value_that_the_api_admits(name: str) -> None
         schema = properties[to_camel(parameter)]
         least, most = schema["minimum"], schema["maximum"]
         if schema.get("exclusiveMinimum"):
-            least = LEAST.get(parameter, math.nextafter(least, math.inf))
+            least = LOWER_BOUNDS.get(parameter, math.nextafter(least, math.inf))
         if schema.get("exclusiveMaximum"):
             most = math.nextafter(most, -math.inf)
         for value in (least, most):
             asked = StrategySpec.model_validate({"name": name, to_camel(parameter): value})
-            assert strategies.strategy(asked.document).name == name
+            assert strategies.create_strategy(asked.to_task).name == name
 
 
 @EACH
 def test_the_defaults_are_those_of_the_aggregator(name: str) -> None:
-    resolved = strategies.strategy(StrategySpec(name=name).document)
-    assert settings_of(resolved) == settings_of(strategies.strategy({"name": name}))
+    resolved = strategies.create_strategy(StrategySpec(name=name).to_task)
+    assert settings_of(resolved) == settings_of(strategies.create_strategy({"name": name}))
 
 
 @given(STRATEGIES, st.data())
@@ -90,7 +90,7 @@ def test_every_given_parameter_reaches_the_aggregator(
     asked = StrategySpec.model_validate(document)
     assume(other != asked.parameter(parameter))
     changed = asked.model_copy(update={parameter: other})
-    before, after = (strategies.strategy(s.document) for s in (asked, changed))
+    before, after = (strategies.create_strategy(s.to_task) for s in (asked, changed))
     assert settings_of(before) != settings_of(after)
 
 
@@ -101,7 +101,7 @@ def test_a_parameter_of_another_strategy_is_refused_by_both(name: str, parameter
     whole = ("trim", "byzantine", "selected", "iterations")
     document = {"name": name, to_camel(parameter): 3 if parameter in whole else 0.5}
     with pytest.raises(ValueError, match=to_camel(parameter)):
-        strategies.strategy(document)
+        strategies.create_strategy(document)
     with pytest.raises(ValueError, match="not a parameter of"):
         StrategySpec.model_validate(document)
 
@@ -111,7 +111,7 @@ def test_the_description_of_a_parameter_names_its_strategies_and_default(
     name: str,
 ) -> None:
     for parameter, default in DEFAULTS[name].items():
-        description = " ".join(descriptions(StrategySpec)[parameter].split())
+        description = " ".join(read_descriptions(StrategySpec)[parameter].split())
         whom, told = description.split("Default: ")
         assert name in whom.split(":")[0].split(", ")
         assert default is None or str(default) in told
@@ -119,19 +119,19 @@ def test_the_description_of_a_parameter_names_its_strategies_and_default(
 
 @EACH
 def test_the_description_of_the_name_explains_every_strategy(name: str) -> None:
-    described = re.findall(r"\w+", descriptions(StrategySpec)["name"])
+    described = re.findall(r"\w+", read_descriptions(StrategySpec)["name"])
     assert name in described, f"describe {name} in the docstring of StrategySpec.name"
 
 
 def test_the_aggregator_gets_a_strategy_with_every_parameter() -> None:
-    assert StrategySpec(name="FedAdam", tau=0.1).document == {
+    assert StrategySpec(name="FedAdam", tau=0.1).to_task == {
         "name": "FedAdam",
         "learningRate": 0.01,
         "beta1": 0.9,
         "beta2": 0.99,
         "tau": 0.1,
     }
-    assert StrategySpec(name="MultiKrum").document == {"name": "MultiKrum", "byzantine": 1}
+    assert StrategySpec(name="MultiKrum").to_task == {"name": "MultiKrum", "byzantine": 1}
 
 
 COMPRESSIONS = st.one_of(
@@ -148,9 +148,9 @@ COMPRESSIONS = st.one_of(
 
 @given(COMPRESSIONS)
 def test_every_codec_that_can_be_asked_for_is_there(asked: Compression) -> None:
-    there = codecs.codec(asked.document)
+    there = codecs.create_codec(asked.to_task)
     assert there is not None
-    assert dict(there.document) == asked.document
+    assert dict(there.document) == asked.to_task
 
 
 @pytest.mark.parametrize(
@@ -164,4 +164,4 @@ def test_every_codec_that_can_be_asked_for_is_there(asked: Compression) -> None:
 def test_the_aggregator_gets_a_codec_with_every_parameter(
     codec: Any, document: dict[str, Any]
 ) -> None:
-    assert Compression(codec=codec).document == document
+    assert Compression(codec=codec).to_task == document

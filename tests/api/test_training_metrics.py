@@ -2,25 +2,25 @@
 
 import math
 
-from fedoperator.api.round import Assignment, RoundStatus
+from fedoperator.api.round import RoundStatus, TaskStatus
 
 
-def accepted(name: str, loss: float, weight: float | None = None) -> Assignment:
-    return Assignment(name=name, state="Accepted", weight=weight, metrics={"loss": loss})
+def accepted(name: str, loss: float, weight: float | None = None) -> TaskStatus:
+    return TaskStatus(name=name, state="Accepted", weight=weight, metrics={"loss": loss})
 
 
 def test_the_mean_has_the_weights_of_the_updates():
     status = RoundStatus(participants=[accepted("a", 1.0, 0.75), accepted("b", 3.0, 0.25)])
-    assert status.trained("loss") == 1.5
+    assert status.training_metric("loss") == 1.5
 
 
 def test_without_weights_all_participants_count_the_same():
     status = RoundStatus(participants=[accepted("a", 1.0), accepted("b", 3.0)])
-    assert status.trained("loss") == 2.0
+    assert status.training_metric("loss") == 2.0
 
 
 def test_only_finite_values_of_the_accepted_count():
-    late = Assignment(name="c", state="Late", metrics={"loss": 9.0})
+    late = TaskStatus(name="c", state="Late", metrics={"loss": 9.0})
     status = RoundStatus(participants=[accepted("a", 1.0), accepted("b", math.inf), late])
-    assert status.trained("loss") == 1.0
-    assert status.trained("accuracy") is None
+    assert status.training_metric("loss") == 1.0
+    assert status.training_metric("accuracy") is None

@@ -6,9 +6,11 @@ import json
 import pytest
 import yaml
 
-from fedoperator.cli import federation, main, validate
-from fedoperator.local import yamltext
-from fedoperator.local.folder import Refused
+from fedoperator.cli import main
+from fedoperator.cli.commands import validate
+from fedoperator.client import manifest
+from fedoperator.common import yaml_text
+from fedoperator.runtime.run_directory import UsageError
 from tests.support.api.mistakes.sites import with_a_site
 
 
@@ -22,7 +24,7 @@ def judge(tmp_path, capsys):
         file = tmp_path / "training.yaml"
         texts = (c if isinstance(c, str) else yaml.safe_dump(c) for c in content)
         file.write_text("---\n".join(texts))
-        code = validate.run(str(file))
+        code = validate.validate_file(str(file))
         captured = capsys.readouterr()
         assert captured.err == ""
         return code, [line.removeprefix(f"{file}: ") for line in captured.out.splitlines()]
@@ -93,7 +95,7 @@ def test_a_text_without_a_training_gets_one_clear_sentence(judge, text, line) ->
 
 def test_a_file_that_is_not_there_gets_one_clear_sentence(tmp_path, capsys) -> None:
     path = str(tmp_path / "nowhere.yaml")
-    assert validate.run(path) == 1
+    assert validate.validate_file(path) == 1
     out = capsys.readouterr().out
     assert out == f"{path}: cannot be read: No such file or directory; check the path\n"
 
@@ -101,13 +103,13 @@ def test_a_file_that_is_not_there_gets_one_clear_sentence(tmp_path, capsys) -> N
 def test_a_binary_file_gets_one_clear_sentence(tmp_path, capsys) -> None:
     path = tmp_path / "model.safetensors"
     path.write_bytes(b"{\xff\xfe\x00")
-    assert validate.run(str(path)) == 1
+    assert validate.validate_file(str(path)) == 1
     sentence = "is not UTF-8 text at byte 1; check the path, or save it as UTF-8"
     assert capsys.readouterr().out == f"{path}: {sentence}\n"
 
 
 def test_a_folder_gets_one_clear_sentence(tmp_path, capsys) -> None:
-    assert validate.run(str(tmp_path)) == 1
+    assert validate.validate_file(str(tmp_path)) == 1
     sentence = "is a folder; name a file in it"
     assert capsys.readouterr().out == f"{tmp_path}: {sentence}\n"
 
@@ -130,7 +132,7 @@ def test_a_value_that_contains_itself_gets_one_clear_sentence(judge, a_training)
 def test_a_dash_reads_from_standard_input(monkeypatch, capsys, a_training) -> None:
     given = io.BytesIO(yaml.safe_dump(a_training()).encode())
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(given))
-    assert validate.run("-") == 0
+    assert validate.validate_file("-") == 0
     assert capsys.readouterr().out == "digits is valid: 3 rounds with 2 participants\n"
 
 
@@ -155,13 +157,15 @@ def test_a_dash_reads_from_standard_input(monkeypatch, capsys, a_training) -> No
 def test_values_are_read_as_kubectl_reads_them(text, value) -> None:
     if value == ["-"]:
         text, value = '"-"', "-"
-    (document,) = yamltext.documents(f"value: {text}")
+    (document,) = yaml_text.load_documents(f"value: {text}")
     assert document == {"value": value}
     assert type(document["value"]) is type(value)
 
 
 def test_keys_are_text_as_in_kubectl() -> None:
-    (document,) = yamltext.documents("{1: a, 0.5: b, true: c, d: &e {2: f}, g: {<<: *e, 3: h}}")
+    (document,) = yaml_text.load_documents(
+        "{1: a, 0.5: b, true: c, d: &e {2: f}, g: {<<: *e, 3: h}}"
+    )
     assert document == {
         "1": "a",
         "0.5": "b",
@@ -193,7 +197,7 @@ def test_kubectl_reads_values_the_same_way(kubectl, a_training, tmp_path) -> Non
     file = tmp_path / "training.yaml"
     text = yaml.safe_dump(a_training(name="values"))
     file.write_text(text.replace("spec:", f"spec:\n  parameters:{written}"))
-    (document,) = yamltext.documents(file.read_text())
+    (document,) = yaml_text.load_documents(file.read_text())
     code, reply = kubectl("create", "-f", str(file))
     assert code == 0, reply
     stored = kubectl.read("fedt", "values")
@@ -206,8 +210,8 @@ def test_the_kind_of_a_site_with_a_mistake_is_recognized(judge, a_training, tmp_
     sentence = 'kind: "FederatedSites" is not FederatedTraining; did you mean FederatedSite?'
     code, lines = judge(a_training(), a_site(KEY) | {"kind": "FederatedSites"})
     assert (code, lines[1:]) == (1, [f"hospital-a: {sentence}"])
-    with pytest.raises(Refused, match="did you mean FederatedSite") as refused:
-        federation.only(str(tmp_path / "training.yaml"))
+    with pytest.raises(UsageError, match="did you mean FederatedSite") as refused:
+        manifest.load(str(tmp_path / "training.yaml"))
     assert str(refused.value) == sentence
 
 
@@ -252,5 +256,5 @@ def test_a_site_that_is_not_in_the_file_is_no_problem(judge, a_training, tmp_pat
 
 def test_a_file_with_only_a_site_is_valid_but_has_no_training(judge, tmp_path) -> None:
     assert judge(a_site(KEY)) == (0, ["hospital-a is valid: 1 key"])
-    with pytest.raises(federation.Unreadable, match="no FederatedTraining in it"):
-        federation.only(str(tmp_path / "training.yaml"))
+    with pytest.raises(manifest.UnreadableError, match="no FederatedTraining in it"):
+        manifest.load(str(tmp_path / "training.yaml"))

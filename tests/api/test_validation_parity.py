@@ -4,7 +4,7 @@ tests.support.api.validation_parity` compares thousands of trainings.
 
 import pytest
 
-from fedoperator.api import admission
+from fedoperator.api.validation import validate
 from tests.support.api import validation_parity
 
 
@@ -19,7 +19,7 @@ async def test_rules_and_api_server_agree_on_generated_trainings(transport, coun
 
 async def test_a_difference_is_reported_with_its_seed_and_reduced(a_training) -> None:
     async def says_no(document):
-        wrong = admission.problems(None, document)
+        wrong = validate.check_training(None, document)
         return "no" if wrong or "retries" in document["spec"] else None
 
     tally = validation_parity.Tally()

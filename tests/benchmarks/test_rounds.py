@@ -7,7 +7,7 @@ import pytest
 from benchmarks import rounds
 from benchmarks.federations import environments, ours
 from benchmarks.federations.tasks import TASKS, Marks, Measured
-from fedoperator.api import admission
+from fedoperator.api.validation import validate
 
 STAMPS = {
     "0": "1 began 10.0\n1 ended 11.0\n2 began 14.5\n2 ended 15.0\n3 began 20.0\n3 ended 20.5\n",
@@ -49,7 +49,7 @@ def test_records_say_the_same_as_stamps(marks: Marks) -> None:
 @pytest.mark.parametrize("pods", [pods for pods in rounds.PODS if ours.knows(pods)])
 @pytest.mark.parametrize("task", TASKS, ids=lambda task: task.name)
 def test_its_trainings_are_valid(task, pods: str) -> None:
-    assert admission.problems(None, ours.training(task, pods)) == []
+    assert validate.check_training(None, ours.training(task, pods)) == []
 
 
 def test_the_table_compares_with_ours_and_names_what_failed() -> None:

@@ -7,7 +7,7 @@ import pytest
 
 from benchmarks.atsites import large, many, memory
 from benchmarks.atsites.line import Logged
-from fedoperator.api import admission
+from fedoperator.api.validation import validate
 
 MIB = 2**20
 
@@ -44,5 +44,5 @@ def test_a_refused_piece_does_not_count_as_sent_again() -> None:
 
 def test_its_training_is_valid() -> None:
     training, *sites = many.training({"site-000": "0" * 64})
-    assert admission.problems(None, training) == []
+    assert validate.check_training(None, training) == []
     assert [site["metadata"]["name"] for site in sites] == ["site-000"]

@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from fedoperator.api import API_VERSION
-from fedoperator.cli.server import Unserved
+from fedoperator.client.kube import ApiError
 from fedoperator.sites import allowlist, consent
 from fedtrain.contract import Role
 from tests.support.chart.documents import Document
@@ -212,17 +212,17 @@ def test_an_agent_of_the_first_release_can_start_its_jobs(hospital, job):
 
 
 def test_the_agent_writes_neither_answers_nor_the_allowlist(hospital):
-    agent, path = hospital.agent, hospital.agent.ours("federatedconsents")
+    agent, path = hospital.agent, hospital.agent.resource_path("federatedconsents")
     request = {"apiVersion": API_VERSION, "kind": "FederatedConsent", "metadata": {"name": "a.b"}}
     agent.post(f"{path}?dryRun=All", request)
-    with pytest.raises(Unserved, match="spec: "):
+    with pytest.raises(ApiError, match="spec: "):
         agent.post(path, {**request, "spec": {"refuse": "1a2b3c4d-0000"}})
-    with pytest.raises(Unserved, match=r"metadata\.finalizers: "):
+    with pytest.raises(ApiError, match=r"metadata\.finalizers: "):
         agent.post(path, {**request, "metadata": {"name": "a.b", "finalizers": ["a.com/stay"]}})
-    for listed in (agent.ours("federatedallowlists"), agent.core("configmaps")):
-        with pytest.raises(Unserved, match="403"):
-            agent.merge(f"{listed}/fedtrain-allowed", {})
-        with pytest.raises(Unserved, match="403"):
+    for listed in (agent.resource_path("federatedallowlists"), agent.core_path("configmaps")):
+        with pytest.raises(ApiError, match="403"):
+            agent.merge_patch(f"{listed}/fedtrain-allowed", {})
+        with pytest.raises(ApiError, match="403"):
             agent.post(listed, {"metadata": {"name": "fedtrain-allowed"}})
 
 
@@ -231,51 +231,51 @@ def test_the_agent_deletes_only_its_own_jobs_and_leaves_no_pods_behind(hospital,
     hospital.owner.post(jobs, a_backup())
     hospital.agent.post(jobs, job)
     own = f"{jobs}/{job['metadata']['name']}"
-    with pytest.raises(Unserved, match=r"metadata\.labels: "):
-        hospital.agent.remove(f"{jobs}/backup")
+    with pytest.raises(ApiError, match=r"metadata\.labels: "):
+        hospital.agent.delete(f"{jobs}/backup")
     for query in ({}, {"propagationPolicy": "Orphan"}, {"orphanDependents": "true"}):
-        with pytest.raises(Unserved, match="propagationPolicy: "):
+        with pytest.raises(ApiError, match="propagationPolicy: "):
             hospital.agent._request("DELETE", own, query)
-    hospital.agent.remove(own)
-    hospital.owner.remove(f"{jobs}/backup")
+    hospital.agent.delete(own)
+    hospital.owner.delete(f"{jobs}/backup")
     assert hospital.owner.list(jobs) == []
 
 
 def test_without_an_allowlist_only_the_agents_new_jobs_are_refused(hospital, job):
     owner, jobs = hospital.owner, f"/apis/batch/v1/namespaces/{hospital.namespace}/jobs"
     hospital.agent.post(jobs, job)
-    owner.remove(owner.ours("federatedallowlists", "fedtrain-allowed"))
+    owner.delete(owner.resource_path("federatedallowlists", "fedtrain-allowed"))
     wait_for(lambda: "no params found" in try_job(hospital.agent, job))
     assert try_job(owner, a_backup()) == ""
     labelled = change(a_backup(), "metadata.labels", {"fedtrain.dev/site": "hospital-a"})
-    assert try_job(owner.within("default"), labelled) == ""
+    assert try_job(owner.with_namespace("default"), labelled) == ""
     running = f"{jobs}/{job['metadata']['name']}"
-    owner.merge(running, {"metadata": {"finalizers": None}})  # as the garbage collector does
-    hospital.agent.remove(running)
+    owner.merge_patch(running, {"metadata": {"finalizers": None}})  # as the garbage collector does
+    hospital.agent.delete(running)
 
 
 def is_listed(hospital: Hospital) -> bool:
     """Whether the agent itself finds the consent in the allowlist."""
-    document = hospital.owner.read(hospital.owner.ours("federatedconsents", NAME))
-    spec = consent.read(NAME, document)[0].spec
+    document = hospital.owner.read(hospital.owner.resource_path("federatedconsents", NAME))
+    spec = consent.parse_consent(NAME, document)[0].spec
     return allowlist.is_listed(hospital.read_allowlist(), document["metadata"], spec)
 
 
 def test_an_entry_is_void_once_its_consent_no_longer_owns_the_allowlist(hospital, job):
     assert is_listed(hospital)
-    path = hospital.owner.ours("federatedallowlists", "fedtrain-allowed")
+    path = hospital.owner.resource_path("federatedallowlists", "fedtrain-allowed")
     owners = hospital.read_allowlist()["metadata"]["ownerReferences"]
     left = [owner for owner in owners if owner["name"] != NAME]
-    hospital.owner.merge(path, {"metadata": {"ownerReferences": left}})
+    hospital.owner.merge_patch(path, {"metadata": {"ownerReferences": left}})
     wait_for(lambda: "has no entry" in try_job(hospital.agent, job))
     assert not is_listed(hospital)
 
 
 def test_an_owner_can_write_the_allowlist_without_uids(hospital, job):
     def write(**entry: Any) -> None:
-        path = hospital.owner.ours("federatedallowlists", "fedtrain-allowed")
+        path = hospital.owner.resource_path("federatedallowlists", "fedtrain-allowed")
         spec = {"consents": [{"name": NAME, "image": PINNED, **entry}]}
-        hospital.owner.merge(path, {"metadata": {"ownerReferences": None}, "spec": spec})
+        hospital.owner.merge_patch(path, {"metadata": {"ownerReferences": None}, "spec": spec})
 
     entry = {
         "readOnlyClaims": ["ct-scans", "llama"],

@@ -5,8 +5,8 @@ import tomllib
 import pytest
 import yaml
 
-from fedoperator.api import admission
 from fedoperator.api.training import TrainingSpec
+from fedoperator.api.validation import validate
 from generate import crds
 from tests.support.chart.documents import CHART, ROOT, only
 
@@ -36,7 +36,7 @@ def test_the_catalogue_names_the_definitions_that_are_installed():
 
 def test_the_catalogues_example_is_a_training():
     (example,) = shown("crdsExamples")
-    assert list(admission.problems(None, example)) == []
+    assert list(validate.check_training(None, example)) == []
     TrainingSpec.model_validate(example["spec"])
 
 

@@ -14,16 +14,16 @@ from fedoperator.__main__ import Operator
 from fedoperator.api.base import GlobalModel
 from fedoperator.api.round import (
     Accelerators,
-    Assignment,
-    Measured,
+    AggregationStats,
+    FederatedRound,
     Range,
-    Record,
     RoundSpec,
     RoundStatus,
+    TaskStatus,
 )
 from fedoperator.api.status import TrainingStatus
-from fedoperator.cluster.telemetry import Seen
-from fedoperator.settings import Settings
+from fedoperator.controller.metrics.registry import TrainingSnapshot
+from fedoperator.controller.settings import Settings
 from fedoperator.sites.gateway.metrics import GatewayMetrics
 from tests.support.chart.dashboard_queries import PAGES, expressions
 from tests.support.chart.documents import only
@@ -31,8 +31,8 @@ from tests.support.chart.documents import only
 NOW = datetime(2026, 11, 23, tzinfo=UTC)
 
 
-def a_round(number: int, **status: object) -> Record:
-    return Record(
+def a_round(number: int, **status: object) -> FederatedRound:
+    return FederatedRound(
         name=f"digits-{number:05d}",
         uid="u",
         resource_version="1",
@@ -41,8 +41,8 @@ def a_round(number: int, **status: object) -> Record:
     )
 
 
-def a_training_that_shows_everything() -> Seen:
-    north = Assignment(
+def a_training_that_shows_everything() -> TrainingSnapshot:
+    north = TaskStatus(
         name="north",
         state="Accepted",
         samples=100,
@@ -55,7 +55,7 @@ def a_training_that_shows_everything() -> Seen:
         epsilon=1.5,
     )
     of_all = Range(least=1, median=1, most=1)
-    measured = Measured(
+    measured = AggregationStats(
         bytes=1, norms=of_all, cosines=of_all, exchange_free=1, exchange_size=2, seconds=1
     )
     published = a_round(
@@ -67,7 +67,7 @@ def a_training_that_shows_everything() -> Seen:
         durations={"Training": 4},
         accelerators=Accelerators(held=2, used=1),
     )
-    lost = Assignment(name="south", state="Failed", reason="ScriptFailed")
+    lost = TaskStatus(name="south", state="Failed", reason="ScriptFailed")
     current = a_round(2, participants=[lost], started_at=NOW)
     past = RoundSpec(
         training="digits",
@@ -87,7 +87,7 @@ def a_training_that_shows_everything() -> Seen:
         evaluated_round=1,
         metrics={"accuracy": 0.9},
     )
-    return Seen(status=status, rounds=10, records=records)
+    return TrainingSnapshot(status=status, rounds=10, records=records)
 
 
 @pytest.fixture
@@ -98,11 +98,11 @@ async def exported() -> dict[str, set[str]]:
     transport, watched = SimpleNamespace(), SimpleNamespace()
     settings = Settings(controller_image="controller:1", lease_namespace="fedtrain-system")
     operator = Operator(settings, transport, watched)
-    telemetry = operator._telemetry
-    telemetry.seen(("hospitals", "digits"), a_training_that_shows_everything())
-    telemetry.looked(0.1, failed="Conflict")
-    telemetry.waited(0.1, again=True)
-    telemetry.requested("GET", "jobs", "200", 0.1)
+    telemetry = operator._metrics
+    telemetry.set_training(("hospitals", "digits"), a_training_that_shows_everything())
+    telemetry.observe_reconcile(0.1, failure_reason="Conflict")
+    telemetry.observe_wait(0.1, is_retry=True)
+    telemetry.observe_request("GET", "jobs", "200", 0.1)
     gateway = GatewayMetrics(lambda: ["Away"])
     gateway.count(200, 1, 1)
     text = telemetry.render().decode() + (await gateway.render()).decode()

@@ -48,4 +48,4 @@ def test_a_site_gets_a_new_key_after_its_secret_was_deleted(
     upgrade = ("upgrade", "fedtrain", ROOT / "charts/fedtrain", "--reset-then-reuse-values")
     said = helm(*upgrade, *where)
     assert key() != old
-    assert f"fedtrain site add hospital-a --key {keys.digest_of(key())}" in said
+    assert f"fedtrain site add hospital-a --key {keys.hash_key(key())}" in said

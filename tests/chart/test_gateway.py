@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from fedoperator.objects.labels import MANAGER
-from fedoperator.objects.remote import Progress
-from fedoperator.objects.reported import job_status
+from fedoperator.resources.labels import REMOTE_MANAGED_BY
+from fedoperator.resources.remote_job_status import build_status
+from fedoperator.resources.site_protocol import Progress
+from fedoperator.sites.chunks import MAX_CHUNK_BYTES
 from fedoperator.sites.gateway import __main__ as gateway
-from fedoperator.sites.pieces import PIECE_BYTES
 from fedtrain.contract import MOUNT
 from tests.support.chart.documents import only
 from tests.support.chart.permissions import granted, used
@@ -66,7 +66,7 @@ def test_sites_reach_only_the_requests_for_sites(rendered):
     assert (rule["host"], path["path"]) == ("fed.example.org", "/v1")
     assert path["backend"] == {"service": {"name": NAME, "port": {"name": "sites"}}}
     for limit in ingress["metadata"]["annotations"].values():
-        assert limit == f"{PIECE_BYTES >> 20}m"
+        assert limit == f"{MAX_CHUNK_BYTES >> 20}m"
 
 
 def test_the_claim_stays_when_the_release_is_uninstalled(rendered):
@@ -89,7 +89,7 @@ def test_the_gateway_may_change_only_the_status_of_remote_jobs(rendered, kubectl
         if document["kind"] in kinds or document["kind"].startswith("ValidatingAdmissionPolicy"):
             code, said = kubectl("apply", "--server-side", "-f", "-", document=document)
             assert code == 0, said
-    for name, more in (("ordinary", {}), ("remote", {"managedBy": MANAGER})):
+    for name, more in (("ordinary", {}), ("remote", {"managedBy": REMOTE_MANAGED_BY})):
         pod = {"restartPolicy": "Never", "containers": [{"name": "x", "image": "x"}]}
         document = {
             "apiVersion": "batch/v1",
@@ -105,7 +105,7 @@ def test_the_gateway_may_change_only_the_status_of_remote_jobs(rendered, kubectl
         ServiceAccount.
         """
         job = kubectl.read("job", name)
-        job["status"] = job_status(job, Progress(state="Ready"), datetime.now(UTC))
+        job["status"] = build_status(job, Progress(state="Ready"), datetime.now(UTC))
         url = f"/apis/batch/v1/namespaces/default/jobs/{name}{path}"
         account = f"--as=system:serviceaccount:default:{NAME}"
         return kubectl("replace", f"--raw={url}", account, "-f", "-", document=job)

@@ -6,7 +6,7 @@ import yaml
 
 import fedtrain
 from fedoperator.cli import installed
-from fedoperator.settings import Settings
+from fedoperator.controller.settings import Settings
 from generate import install
 from tests.support.chart.documents import CHART, ROOT, only
 
@@ -158,7 +158,7 @@ def test_helm_test_asks_all_pods_of_the_operator_at_the_port_they_listen_on(rend
     assert container["image"] == operator["image"]
     assert pod["spec"]["automountServiceAccountToken"] is False
     assert pod["spec"]["restartPolicy"] == "Never"
-    assert pod["spec"]["activeDeadlineSeconds"] > 2 * installed.PATIENCE
+    assert pod["spec"]["activeDeadlineSeconds"] > 2 * installed.STARTUP_TIMEOUT
 
 
 def test_the_only_hook_is_a_pod_whose_log_helm_can_show(rendered):

@@ -9,7 +9,7 @@ import yaml
 from fedoperator.api import allowlist
 from fedoperator.sites import keys
 from fedoperator.sites.agent import __main__ as agent
-from fedoperator.sites.agent import workloads
+from fedoperator.sites.agent.runner import workloads
 from tests.support.chart.documents import CHART, HelmError, only
 from tests.support.chart.installed_site import Hospital
 from tests.support.chart.permissions import granted, used
@@ -72,7 +72,7 @@ def test_the_notes_have_the_digest_of_the_sites_key(helm):
     manifest, _, notes = said.partition("\nNOTES:\n")
     documents = yaml.load_all(manifest.partition("MANIFEST:\n")[2], yaml.CSafeLoader)
     secret = only([d for d in documents if d], "Secret", NAME)
-    digest = keys.digest_of(secret["stringData"]["key"])
+    digest = keys.hash_key(secret["stringData"]["key"])
     assert f"\n  fedtrain site add hospital-a --key {digest}\n" in notes
     own = helm("install", "fedtrain", CHART, *where, *SET, "--set=site.secretName=ours")
     assert "The agent's log has a line to send to" in own.partition("\nNOTES:\n")[2]

@@ -1,6 +1,6 @@
 """A site's privacy ledger outlives its Helm release."""
 
-from fedoperator.sites.agent import workloads
+from fedoperator.sites.agent.runner import workloads
 from tests.support.chart.documents import only
 from tests.support.chart.site_values import VALUES
 

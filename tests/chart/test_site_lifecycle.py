@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from devcluster import apiserver, binaries, played
-from fedoperator.cli import allowlist as command
+from fedoperator.cli.commands import allowlist as command
 from tests.support.chart.documents import Document, HelmError
 from tests.support.chart.installed_site import NAME, Hospital, a_backup, try_job, wait_for
 from tests.support.kubectl import Kubectl
@@ -35,14 +35,16 @@ def install_released(helm, kubeconfig: Path, folder: Path) -> Hospital:
     hospital.write_consent("over.hospital-a", roles=ROLES, until="2020-06-30T00:00:00Z")
     kind = {"apiVersion": "fedtrain.dev/v1alpha1", "kind": "FederatedConsent"}
     for name, more in (("asked.a", {}), ("refused.a", {"spec": {"refuse": "1a2b3c4d-0000"}})):
-        owner.post(owner.ours("federatedconsents"), {**kind, "metadata": {"name": name}, **more})
-    owner.merge(owner.core("configmaps", "fedtrain-allowed"), {"data": IMAGES})
+        owner.post(
+            owner.resource_path("federatedconsents"), {**kind, "metadata": {"name": name}, **more}
+        )
+    owner.merge_patch(owner.core_path("configmaps", "fedtrain-allowed"), {"data": IMAGES})
     return hospital
 
 
 def read_images(hospital: Hospital) -> Document:
     """The images that an agent of 0.1.0 finds."""
-    return hospital.agent.read(hospital.agent.core("configmaps", "fedtrain-allowed"))["data"]
+    return hospital.agent.read(hospital.agent.core_path("configmaps", "fedtrain-allowed"))["data"]
 
 
 def test_an_upgrade_carries_the_consents_over(helm, tmp_path):
@@ -77,7 +79,7 @@ def test_an_upgrade_after_a_failed_hook_or_a_rollback_makes_the_allowlist_again(
 
         hospital.run_helm("rollback", "1")
         for name in (NAME, "bare.hospital-a"):
-            hospital.owner.remove(hospital.owner.ours("federatedconsents", name))
+            hospital.owner.delete(hospital.owner.resource_path("federatedconsents", name))
         hospital.upgrade()
         assert hospital.read_allowlist()["spec"]["consents"] == []
 
@@ -93,7 +95,7 @@ def check_limits(hospital: Hospital, job: Document) -> None:
         changed["spec"]["template"]["spec"]["volumes"].append({"name": "more", **source})
         assert "spec.volumes: the allowlist" in try_job(hospital.agent, changed)
     assert try_job(hospital.owner, a_backup()) == ""
-    assert try_job(hospital.owner.within("default"), a_backup()) == ""
+    assert try_job(hospital.owner.with_namespace("default"), a_backup()) == ""
 
 
 # Kubernetes needs up to 30 s to notice each new CRD. For `make test`, test_admission.py does by
@@ -111,20 +113,20 @@ def test_a_site_harms_no_other_jobs_and_keeps_its_limits_whatever_is_deleted(hel
         check_limits(hospital, job)
 
         hospital.run_helm("uninstall")
-        assert try_job(owner.within("default"), a_backup()) == ""
+        assert try_job(owner.with_namespace("default"), a_backup()) == ""
         hospital.install()
         check_limits(hospital, job)
 
         # Deleting a consent voids its entry, and deleting the last one deletes the allowlist.
-        owner.remove(owner.ours("federatedconsents", NAME))
+        owner.delete(owner.resource_path("federatedconsents", NAME))
         wait_for(lambda: "has no entry" in try_job(hospital.agent, job))
-        owner.remove(owner.ours("federatedconsents", "bare.hospital-a"))
+        owner.delete(owner.resource_path("federatedconsents", "bare.hospital-a"))
         wait_for(lambda: hospital.read_allowlist() is None)
 
-        owner.remove("/api/v1/namespaces/fedtrain")
+        owner.delete("/api/v1/namespaces/fedtrain")
         wait_for(lambda: owner.read("/api/v1/namespaces/fedtrain") is None)
         assert kubectl.read("validatingadmissionpolicy", "fedtrain-fedtrain-agent-jobs")
-        assert try_job(owner.within("default"), a_backup()) == ""
+        assert try_job(owner.with_namespace("default"), a_backup()) == ""
 
         hospital.install()
         hospital.write_consent()
@@ -135,4 +137,4 @@ def test_a_site_harms_no_other_jobs_and_keeps_its_limits_whatever_is_deleted(hel
         assert kubectl("delete", "crd", "federatedallowlists.fedtrain.dev")[0] == 0
         wait_for(lambda: try_job(hospital.agent, job))
         assert try_job(owner, a_backup()) == ""
-        assert try_job(owner.within("default"), a_backup()) == ""
+        assert try_job(owner.with_namespace("default"), a_backup()) == ""

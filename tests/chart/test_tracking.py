@@ -78,7 +78,7 @@ def test_the_command_line_understands_what_it_is_given(rendered):
     (container,) = pod(rendered(BOTH))["containers"]
     python, *words = [*container["command"], *container["args"]]
     assert (python, words[:2]) == ("python", ["-m", "fedoperator.cli"])
-    options = main.parser().parse_args(words[2:])
+    options = main.build_parser().parse_args(words[2:])
     assert (options.all, options.namespace, str(options.tensorboard)) == (
         True,
         "fedtrain-system",

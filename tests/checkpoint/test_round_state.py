@@ -11,11 +11,11 @@ import pytest
 import torch
 
 from fedtrain import rounds
+from fedtrain.checkpoint import round_state
+from fedtrain.checkpoint.user_state import State, read_state
 from fedtrain.contract import SCRATCH_ENV
 from fedtrain.errors import ContractError, DataError, TryAgain
 from fedtrain.files import publication, tensorfile
-from fedtrain.scratch import memory
-from fedtrain.scratch.state import State, read_state
 
 pytestmark = pytest.mark.processes
 
@@ -165,8 +165,8 @@ def test_without_scratch_state_lives_for_this_process_and_the_log_says_so_once(
     federation: Any, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.delenv(SCRATCH_ENV)
-    monkeypatch.setattr(memory, "_of_this_process", None)
-    monkeypatch.setattr(memory, "_said", set())
+    monkeypatch.setattr(round_state, "_temporary_root", None)
+    monkeypatch.setattr(round_state, "_logged", set())
     federation.train(1, seen=1)
     federation.accept(1, {"north": (1, 1)})
     assert federation.train(2, seen=2) == {"seen": 1}

@@ -9,12 +9,12 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from fedoperator.cli import main, options
+from fedoperator.cli import main, parsing
 
 pytestmark = pytest.mark.thorough
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "01-digits" / "federation.yaml"
-CODES = {*options.EXITS, 3}
+CODES = {*parsing.EXIT_CODES, 3}
 """All documented exit codes: the codes of every command, and 3, which only some commands have."""
 
 VERBS = ["validate", "plan", "apply", "watch", "describe", "logs", "suspend", "resume", "diff"]

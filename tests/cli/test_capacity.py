@@ -8,12 +8,13 @@ from typing import Any
 import pytest
 
 from fedoperator.api.training import Training, TrainingSpec
-from fedoperator.cli import capacity, changes
-from fedoperator.cli.capacity import Cluster
-from fedoperator.forecast import forecast, sizes
+from fedoperator.cli.commands.plan import capacity
+from fedoperator.cli.commands.plan.capacity import ClusterCapacity
+from fedoperator.client import changes
+from fedoperator.forecast import estimate, file_sizes
 
 
-def short(cluster: Cluster, **changes: Any) -> list[str]:
+def short(cluster: ClusterCapacity, **changes: Any) -> list[str]:
     spec: dict[str, Any] = {
         "rounds": 2,
         "trainer": {
@@ -31,34 +32,38 @@ def short(cluster: Cluster, **changes: Any) -> list[str]:
         generation=1,
         spec=TrainingSpec.model_validate(spec | changes),
     )
-    needs = forecast.forecast(training.spec, "digits", sizes.of_count(10**6))
-    return list(capacity.shortfalls(training, needs, cluster))
+    needs = estimate.build_forecast(training.spec, "digits", file_sizes.from_count(10**6))
+    return list(capacity.find_shortfalls(training, needs, cluster))
 
 
 def node(**room: str) -> dict[str, Decimal]:
-    return {name.replace("_", "/"): forecast.quantity(amount) for name, amount in room.items()}
+    return {
+        name.replace("_", "/"): estimate.parse_quantity(amount) for name, amount in room.items()
+    }
 
 
 ENOUGH = node(cpu="8", memory="16Gi")
 
 
 def test_a_cluster_with_everything_lacks_nothing() -> None:
-    assert short(Cluster(nodes=(ENOUGH,), claims=frozenset({"shared"}))) == []
+    assert short(ClusterCapacity(nodes=(ENOUGH,), claims=frozenset({"shared"}))) == []
 
 
 def test_a_list_without_permission_counts_as_enough() -> None:
-    assert short(Cluster()) == []
+    assert short(ClusterCapacity()) == []
 
 
 def test_a_pod_that_fits_no_node_is_reported_with_the_resource() -> None:
     small = node(cpu="8", memory="2Gi")
-    (a, b) = short(Cluster(nodes=(small, small)))
+    (a, b) = short(ClusterCapacity(nodes=(small, small)))
     assert a == "no node has memory 4 GiB for a pod of a; ask for less, or add such a node"
     assert "a pod of b" in b
 
 
 def test_half_the_room_on_each_of_two_nodes_is_not_enough() -> None:
-    lacking = short(Cluster(nodes=(node(cpu="8", memory="1Gi"), node(cpu="1", memory="8Gi"))))
+    lacking = short(
+        ClusterCapacity(nodes=(node(cpu="8", memory="1Gi"), node(cpu="1", memory="8Gi")))
+    )
     assert lacking[0].startswith("no node has cpu 2, memory 4 GiB for a pod of a")
 
 
@@ -66,15 +71,15 @@ def test_a_cluster_without_a_default_class_needs_one_named() -> None:
     size = {"exchange": {"size": "1Gi"}}
     told = "there is no default StorageClass; set exchange.storageClassName"
     claims: frozenset[str] = frozenset()
-    assert short(Cluster(claims=claims, classes={"slow": False}), **size) == [told]
-    assert short(Cluster(claims=claims, classes={"slow": True}), **size) == []
+    assert short(ClusterCapacity(claims=claims, classes={"slow": False}), **size) == [told]
+    assert short(ClusterCapacity(claims=claims, classes={"slow": True}), **size) == []
     made = frozenset({"digits-exchange"})
-    assert short(Cluster(claims=made, classes={"slow": False}), **size) == []
+    assert short(ClusterCapacity(claims=made, classes={"slow": False}), **size) == []
 
 
 def test_a_used_up_quota_is_reported() -> None:
     quota = ("team", node(**{"requests.cpu": "10"}), node(**{"requests.cpu": "7"}))
-    (told,) = short(Cluster(quotas=(quota,)))
+    (told,) = short(ClusterCapacity(quotas=(quota,)))
     assert told.startswith("the quota team leaves 3 requests.cpu, and 4 are held")
 
 
@@ -100,7 +105,9 @@ def limited(**changes: Any) -> dict[str, Any]:
 )
 def test_a_quota_counts_requests_and_limits_separately(counted: str, held: str) -> None:
     def told(hard: str) -> list[str]:
-        return short(Cluster(quotas=(("team", node(**{counted: hard}), node()),)), **limited())
+        return short(
+            ClusterCapacity(quotas=(("team", node(**{counted: hard}), node()),)), **limited()
+        )
 
     (sentence,) = told("1")
     assert f" {counted}, and {held} are held at the same time; some pods will wait" in sentence
@@ -109,26 +116,26 @@ def test_a_quota_counts_requests_and_limits_separately(counted: str, held: str) 
 
 def test_a_quota_of_limits_refuses_pods_that_have_none() -> None:
     quota = ("team", node(**{"limits.cpu": "100"}), node())
-    (told,) = short(Cluster(quotas=(quota,)))
+    (told,) = short(ClusterCapacity(quotas=(quota,)))
     assert told == (
         "the quota team refuses pods without limits.cpu, and those of the role prepare, a, b and "
         "1 more have none; set it in aggregation.resources and trainer.resources"
     )
-    assert short(Cluster(quotas=(quota,)), **limited()) == []
-    assert short(Cluster(quotas=(quota,), defaults=node(**{"limits.cpu": "1"}))) == []
-    assert short(Cluster(quotas=(quota,), defaults=None)) == [], "nobody knows"
+    assert short(ClusterCapacity(quotas=(quota,)), **limited()) == []
+    assert short(ClusterCapacity(quotas=(quota,), defaults=node(**{"limits.cpu": "1"}))) == []
+    assert short(ClusterCapacity(quotas=(quota,), defaults=None)) == [], "nobody knows"
 
 
 def test_a_quota_of_jobs_counts_finished_jobs_too() -> None:
     quota = ("team", node(**{"count/jobs.batch": "4"}), node())
-    (told,) = short(Cluster(quotas=(quota,)))
+    (told,) = short(ClusterCapacity(quotas=(quota,)))
     assert told.startswith("the quota team leaves 4 count/jobs.batch, and ")
 
 
 def test_changes_compare_named_entries_by_name() -> None:
     old = {"participants": [{"name": "a"}, {"name": "b", "nodes": 1}], "seed": 1, "stop": None}
     new = {"participants": [{"name": "b", "nodes": 2}, {"name": "c"}], "seed": True}
-    told = [changes.line(*change) for change in changes.between(old, new)]
+    told = [changes.format_change(*change) for change in changes.diff(old, new)]
     assert told == [
         'spec.participants[a]: no longer {"name": "a"}',
         "spec.participants[b].nodes: 1 → 2",

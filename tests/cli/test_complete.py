@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from fedoperator.cli import complete, completion, main
+from fedoperator.cli import complete, main
+from fedoperator.cli.commands import completion
 
 
 @pytest.mark.parametrize(
@@ -26,7 +27,7 @@ def test_kubectl_gets_the_completions_of_a_word(
     assert complete.main(typed) == 0
     *words, directive = capsys.readouterr().out.splitlines()
     assert words == goes_on
-    assert directive == (complete.FILES_TOO if files else complete.ONLY_THESE)
+    assert directive == (complete.WITH_FILES if files else complete.NO_FILES)
 
 
 @pytest.mark.parametrize("shell", completion.SHELLS)
@@ -50,4 +51,4 @@ def test_bash_completes_a_command_with_it(tmp_path: Path) -> None:
 def _printed(shell: str) -> str:
     import shtab
 
-    return str(shtab.complete(main.parser(), shell=shell))
+    return str(shtab.complete(main.build_parser(), shell=shell))

@@ -3,14 +3,14 @@
 import pytest
 
 from fedoperator.api.base import GlobalModel
-from fedoperator.api.round import Record, RoundSpec, RoundStatus
-from fedoperator.cli import diff
+from fedoperator.api.round import FederatedRound, RoundSpec, RoundStatus
+from fedoperator.cli.commands import diff
 
 
 def a_side(digest: str) -> diff.Side:
     model = GlobalModel(round=1, path="1/global/1/1", digest=digest)
     spec = RoundSpec(training="digits", round=1, invited=["north"])
-    record = Record(name="digits-00001", spec=spec, status=RoundStatus(global_model=model))
+    record = FederatedRound(name="digits-00001", spec=spec, status=RoundStatus(global_model=model))
     return diff.Side({}, {1: record})
 
 
@@ -25,6 +25,6 @@ def a_side(digest: str) -> diff.Side:
 def test_models_are_compared_by_digests_of_one_algorithm(
     one: str, other: str, same: bool | None, shown: str
 ) -> None:
-    (row,) = diff.rounds(a_side(one), a_side(other))
+    (row,) = diff.compare_rounds(a_side(one), a_side(other))
     assert row["same"] is same
     assert diff._cells(row, [])[1] == shown

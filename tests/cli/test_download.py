@@ -15,8 +15,8 @@ import websocket
 from fedoperator.api.base import GlobalModel
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training, TrainingSpec
-from fedoperator.cli import download
-from fedoperator.local.folder import Refused
+from fedoperator.cli.commands.models import download
+from fedoperator.runtime.run_directory import UsageError
 from tests.support.resources.pod_security import offences
 
 
@@ -40,14 +40,14 @@ def a_training(**spec: Any) -> Training:
 
 @pytest.mark.parametrize("security", [{}, {"runAsUser": None, "fsGroup": None}])
 def test_the_pod_is_restricted_and_sees_one_training_read_only(security: dict[str, Any]) -> None:
-    pod = download.pod(a_training(security=security), "controller")
+    pod = download.build_pod(a_training(security=security), "controller")
     assert list(offences(pod)) == []
     (container,) = pod["spec"]["containers"]
     (mount,) = container["volumeMounts"]
     assert mount["readOnly"] is True
     assert mount["subPath"] == "digits-1a2b3c4d"
     assert pod["spec"]["volumes"][0]["persistentVolumeClaim"] == {"claimName": "digits-exchange"}
-    assert pod["spec"]["activeDeadlineSeconds"] == download.LIFE_SECONDS
+    assert pod["spec"]["activeDeadlineSeconds"] == download.POD_LIFETIME
     assert pod["spec"]["nodeSelector"] == {"gpu": "yes"}
     assert "fedtrain.dev/training" not in pod["metadata"]["labels"]
     user = pod["spec"]["securityContext"].get("runAsUser")
@@ -77,7 +77,7 @@ def test_an_archive_in_frames_of_any_length_is_the_files_that_were_sent(tmp_path
         cut = random_.choice([1, 100, 5000, 70_000])
         frames += [b"\x01" + rest[:cut], *([b"\x02a warning\n"] if cut == 1 else [])]
         rest = rest[cut:]
-    incoming: Any = download.Incoming(Line(*frames, b'\x03{"status":"Success"}'))
+    incoming: Any = download.ExecStream(Line(*frames, b'\x03{"status":"Success"}'))
     with tarfile.open(fileobj=incoming, mode="r|") as archive:
         received = {
             file.name: archive.extractfile(file).read() for file in archive if file.isfile()
@@ -86,9 +86,9 @@ def test_an_archive_in_frames_of_any_length_is_the_files_that_were_sent(tmp_path
 
 
 def test_the_complaint_of_the_pod_is_its_last_line() -> None:
-    incoming = download.Incoming(Line(b"\x02Traceback\nFileNot", b"\x02Found: /x\n"))
+    incoming = download.ExecStream(Line(b"\x02Traceback\nFileNot", b"\x02Found: /x\n"))
     assert incoming.read(10) == b""
-    assert incoming.complaint == "FileNotFound: /x"
+    assert incoming.last_error == "FileNotFound: /x"
 
 
 def sent(monkeypatch: pytest.MonkeyPatch, out: Path, member: tarfile.TarInfo) -> None:
@@ -136,7 +136,7 @@ def test_a_malicious_archive_is_a_sentence_and_writes_nothing_elsewhere(
     member = tarfile.TarInfo("model")
     for field, value in fields.items():
         setattr(member, field, value)
-    with contextlib.suppress(Refused):
+    with contextlib.suppress(UsageError):
         sent(monkeypatch, tmp_path / "out", member)
     assert [path.name for path in tmp_path.iterdir()] == ["out"]
     assert not any(path.is_symlink() for path in (tmp_path / "out").rglob("*"))

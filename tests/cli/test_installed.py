@@ -41,8 +41,8 @@ def problems(monkeypatch) -> Iterator[Callable[..., list[str]]]:
             # Let every host name have the addresses of all simulated replicas, since no real host
             # name of this machine has several addresses.
             everybody = [f"127.0.0.{number}" for number in range(1, len(replicas) + 1)]
-            monkeypatch.setattr(installed, "addresses", lambda *_: everybody)
-            return installed.problems("operator.example", port)
+            monkeypatch.setattr(installed, "resolve", lambda *_: everybody)
+            return installed.find_problems("operator.example", port)
 
         yield found
 
@@ -88,15 +88,15 @@ def test_sentences_of_the_operator_are_passed_on(problems, path):
 
 def test_a_pod_that_does_not_listen_is_reported():
     refused = "no answer ([Errno 111] Connection refused)"
-    assert installed.problems("127.0.0.1", 1) == [
+    assert installed.find_problems("127.0.0.1", 1) == [
         f"127.0.0.1/readyz: {refused}",
         f"127.0.0.1/healthz: {refused}",
     ]
 
 
 def test_a_name_without_a_pod_is_reported_after_a_wait(monkeypatch, capsys):
-    monkeypatch.setattr(installed, "PATIENCE", 0.05)
-    monkeypatch.setattr(installed, "PAUSE", 0.01)
+    monkeypatch.setattr(installed, "STARTUP_TIMEOUT", 0.05)
+    monkeypatch.setattr(installed, "POLL_INTERVAL", 0.01)
     assert installed.main(["nobody.invalid", "8080"]) == 1
     assert capsys.readouterr().out.startswith("no pod of the operator has an address (nobody.")
 

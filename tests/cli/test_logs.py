@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from fedoperator.local.folder import Folder
+from fedoperator.runtime.run_directory import RunDir
 from tests.support.reports import a_round, a_training, accepted
 
 PATHS = os.pathsep.join(str(Path(__file__).parents[2] / name) for name in ("operator", "trainer"))
@@ -21,7 +21,7 @@ class Run:
     """
 
     def __init__(self, root: Path) -> None:
-        self.folder = Folder(root)
+        self.folder = RunDir(root)
         for part in (self.folder.exchange, self.folder.logs, self.folder.rounds):
             part.mkdir(parents=True)
         self.stands(phase="Training", round=1)
@@ -88,11 +88,11 @@ def test_a_round_that_is_named_is_followed_until_its_model_is_measured(
     assert process.stdout.readline() == "train north: one\n"
     evaluation = [{"name": "north", "state": "Running"}]
     training = a_training(phase="Training", round=2)
-    run.folder.write_record(a_round(1, accepted("north"), evaluation=evaluation), training)
+    run.folder.write_round(a_round(1, accepted("north"), evaluation=evaluation), training)
     run.stands(phase="Training", round=2)
     run.writes("train-2-north-1", "of the next\n")
     run.writes("evaluate-1-north-1", "good\n")
     assert process.stdout.readline() == "evaluate north: good\n"
     evaluation = [{"name": "north", "state": "Reported"}]
-    run.folder.write_record(a_round(1, accepted("north"), evaluation=evaluation), training)
+    run.folder.write_round(a_round(1, accepted("north"), evaluation=evaluation), training)
     assert process.communicate(timeout=30)[0] == ""

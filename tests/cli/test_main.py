@@ -122,7 +122,7 @@ def _python(code: str) -> subprocess.CompletedProcess[str]:
 
 def test_the_parser_imports_no_kubernetes_and_no_torch() -> None:
     done = _python(
-        "import sys; from fedoperator.cli import main; main.parser(); "
+        "import sys; from fedoperator.cli import main; main.build_parser(); "
         "print(*{'kubernetes', 'kopf', 'torch', 'numpy', 'asyncio'} & sys.modules.keys())"
     )
     assert (done.returncode, done.stdout.strip()) == (0, "")

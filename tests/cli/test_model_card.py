@@ -6,7 +6,8 @@ import numpy as np
 import pytest
 import yaml
 
-from fedoperator.cli import main, modelcard
+from fedoperator.cli import main
+from fedoperator.cli.commands.export import model_card
 from tests.support import reports
 
 MANIFEST = {
@@ -22,7 +23,7 @@ def rows_of(card):
 
 
 def render(training):
-    return rows_of(modelcard.render_card(MANIFEST, training, (None, None), is_adapter=False))
+    return rows_of(model_card.render_card(MANIFEST, training, (None, None), is_adapter=False))
 
 
 @pytest.mark.parametrize(("evaluated", "shown"), [(3, "0.25"), (2, None)])
@@ -54,14 +55,14 @@ def test_an_export_has_a_card_that_names_no_folder(a_training, tmp_path, loaded,
     assert rows_of(card).get("Revision of the base model") == (shown and "c0ffee")
     assert json.loads((folder / "manifest.json").read_text())["digest"] in card
     (tmp_path / "README.md").write_text("mine")
-    modelcard.write_card(folder, tmp_path, None, None)
+    model_card.write_card(folder, tmp_path, None, None)
     assert (tmp_path / "README.md").read_text() == "mine"
 
 
 def test_the_card_of_a_whole_model_names_the_base_model_that_was_fetched(a_training, tmp_path):
     folder = a_training().begin({"w": np.ones(3, np.float32)})
     fetched = {"hub": "org/model", "commit": "c0ffee", "digest": "blake3:ab"}
-    modelcard.write_card(folder, tmp_path, reports.a_training(base=fetched), None)
+    model_card.write_card(folder, tmp_path, reports.a_training(base=fetched), None)
     rows = rows_of((tmp_path / "README.md").read_text())
     assert (rows["Base model"], rows["Revision of the base model"]) == ("org/model", "c0ffee")
 
@@ -75,5 +76,5 @@ def test_a_card_has_the_recipes_system_prompt_as_text():
         "participants": [{"name": "a", "data": {"claimName": "a"}}],
     }
     training = reports.a_training(spec=spec)
-    card = modelcard.render_card(MANIFEST, training, (None, None), is_adapter=False)
+    card = model_card.render_card(MANIFEST, training, (None, None), is_adapter=False)
     assert card.endswith("\n\n    Be brief.\n    # <b>Really\n")

@@ -10,8 +10,8 @@ import pytest
 import yaml
 
 from fedoperator.cli import main
-from fedoperator.local import applied
-from fedoperator.local.folder import Folder
+from fedoperator.local import validation
+from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent import storage
 from fedtrain.privacy import accounting, ledger
 from tests.support.api.mistakes.privacy import BUDGET
@@ -106,7 +106,7 @@ def test_a_limit_holds_for_all_trainings_together(tmp_path, capsys) -> None:
     assert main.main(["privacy", "limit", "0.5", "--claim", "--folder", str(tmp_path)]) == 0
     told = "All trainings together have spent epsilon 0.00 of 0.5 for each patient, at delta 1e-05."
     assert capsys.readouterr().out == f"{told}\n"
-    with pytest.raises(ledger.Spent, match="the limit of all trainings"):
+    with pytest.raises(ledger.BudgetSpentError, match="the limit of all trainings"):
         spend(tmp_path, "1a2b3c4d", 1, 2, 3, 4)
 
 
@@ -141,10 +141,12 @@ def test_a_wrong_folder_or_limit_writes_nothing(tmp_path, capsys) -> None:
 def test_a_limit_is_refused_where_no_training_would_read_it(
     federation, tmp_path, name, is_read
 ) -> None:
-    agent, run = Folder(tmp_path / "agent"), Folder(tmp_path / "run")
-    with agent.held(), run.held():
+    agent, run = RunDir(tmp_path / "agent"), RunDir(tmp_path / "run")
+    with agent.lock(), run.lock():
         storage.prepare(agent)
-        run.write_training(applied.checked(yaml.safe_load(federation.read_text()), None))
+        run.write_training(
+            validation.validate_training(yaml.safe_load(federation.read_text()), None)
+        )
     folder = tmp_path / name
     folder.mkdir(parents=True, exist_ok=True)
     assert main.main(["privacy", "limit", "1", "--folder", str(folder)]) == (0 if is_read else 1)
@@ -155,7 +157,7 @@ def test_counting_the_patients_is_shown_as_spent(tmp_path, capsys) -> None:
     count = ledger.PatientCount(
         training="sepsis", uid="1a2b3c4d", epsilon=3.0, delta=1e-5, patients=9, noise=7.0, time="1"
     )
-    known = ledger.change(tmp_path, lambda new: dataclasses.replace(new, counts=(count,)))
+    known = ledger.update(tmp_path, lambda new: dataclasses.replace(new, counts=(count,)))
     assert main.main(["privacy", "show", str(tmp_path)]) == 0
     total = capsys.readouterr().out.splitlines()[-1]
     assert f"epsilon {ledger.format_epsilon(known.epsilon(1e-5))}" in total
@@ -171,8 +173,8 @@ def test_a_limit_below_what_is_spent_says_so(tmp_path, capsys, limit, is_reached
 def test_an_allowed_training_without_a_budget_has_one_row(tmp_path, capsys) -> None:
     ledger.mark_site(tmp_path)
     (tmp_path / "north").mkdir()
-    ledger.change(tmp_path, lambda known: known.with_unbounded("1a2b3c4d", allowed=True))
-    ledger.change(tmp_path / "north", lambda known: known.with_unbounded("1a2b3c4d", training="ct"))
+    ledger.update(tmp_path, lambda known: known.with_unbounded("1a2b3c4d", allowed=True))
+    ledger.update(tmp_path / "north", lambda known: known.with_unbounded("1a2b3c4d", training="ct"))
     assert main.main(["privacy", "show", str(tmp_path)]) == 0
     (row,) = (line for line in capsys.readouterr().out.splitlines() if "1a2b3c4d" in line)
     assert row.startswith("ct")

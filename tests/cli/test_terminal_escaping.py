@@ -11,9 +11,10 @@ from typing import Any
 
 import pytest
 
-from fedoperator.cli import logs, main
-from fedoperator.local import visible
-from fedoperator.local.folder import Folder
+from fedoperator.cli import main
+from fedoperator.cli.commands import logs
+from fedoperator.common import escape
+from fedoperator.runtime.run_directory import RunDir
 from tests.support.reports import a_round, a_training, accepted, failed, moment
 
 pytestmark = pytest.mark.thorough
@@ -26,7 +27,7 @@ SHOWN = r"\x1b]0;t\x07\x1b[2J\x9b31m\u202egpj [bold]b[/bold] [/x] round 9/9  acc
 @pytest.fixture
 def run(tmp_path: Path) -> Path:
     """The folder of a failed run, whose status and log contain the hostile characters of TEXT."""
-    folder = Folder(tmp_path / "out")
+    folder = RunDir(tmp_path / "out")
     for part in (folder.exchange, folder.logs, folder.rounds):
         part.mkdir(parents=True)
     training = a_training(
@@ -53,7 +54,7 @@ def run(tmp_path: Path) -> Path:
     folder.write_status(training.status)
     broken = [failed("south", TEXT, TEXT), failed(TEXT, TEXT, TEXT)]
     record = a_round(1, accepted("north"), *broken, metrics={TEXT: 0.5}, worst=TEXT)
-    folder.write_record(record, training)
+    folder.write_round(record, training)
     (folder.logs / "digits-train-1-north-1.log").write_text(f"\x1b[32mfine\x1b[0m {TEXT}")
     return folder.root
 
@@ -104,17 +105,17 @@ def test_logs_keep_colours_on_a_terminal_and_all_bytes_in_a_pipe(
 
 
 def test_printable_text_is_shown_unchanged() -> None:
-    assert visible.line(TEXT) == SHOWN
-    assert visible.line("größer → 0.9 \\x1b") == "größer → 0.9 \\x1b"
-    assert visible.lines("a\nb\x1b") == "a\nb\\x1b"
+    assert escape.line(TEXT) == SHOWN
+    assert escape.line("größer → 0.9 \\x1b") == "größer → 0.9 \\x1b"
+    assert escape.lines("a\nb\x1b") == "a\nb\\x1b"
 
 
 def test_a_pod_with_invalid_labels_is_ignored() -> None:
     labels = {"fedtrain.dev/role": "train", "fedtrain.dev/round": "2"}
-    assert logs.of_pod({"metadata": {"name": "good", "labels": labels}}) is not None
+    assert logs.parse_pod({"metadata": {"name": "good", "labels": labels}}) is not None
     for name in ("round", "attempt"):
         odd = {**labels, f"fedtrain.dev/{name}": "x"}
-        assert logs.of_pod({"metadata": {"name": "odd", "labels": odd}}) is None
+        assert logs.parse_pod({"metadata": {"name": "odd", "labels": odd}}) is None
 
 
 BOMB = "\n".join(

@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 import yaml
 
-from fedoperator.cli.server import Server
-from fedoperator.cli.tracker import Platform
-from fedoperator.tracking.patient import Patient, Telling
+from fedoperator.cli.commands.track.all_trainings import TrackingService
+from fedoperator.client.kube import KubeClient
+from fedoperator.tracking.retrying import Output, RetryingTracker
 from tests.support.tracking.rounds import Heard
 
 DEEP = '{"a":' * 5000 + "1" + "}" * 5000
@@ -53,7 +53,7 @@ class Answers(BaseHTTPRequestHandler):
 
 
 @pytest.fixture
-def asked(tmp_path: Path) -> Iterator[Server]:
+def asked(tmp_path: Path) -> Iterator[KubeClient]:
     Answers.version = 1
     with HTTPServer(("127.0.0.1", 0), Answers) as server:
         Thread(target=server.serve_forever, daemon=True).start()
@@ -69,29 +69,29 @@ def asked(tmp_path: Path) -> Iterator[Server]:
         }
         file = tmp_path / "kubeconfig"
         file.write_text(yaml.safe_dump(kubeconfig))
-        yield Server("hospitals", file)
+        yield KubeClient("hospitals", file)
         server.shutdown()
 
 
 @pytest.fixture
-def platform(asked: Server) -> Platform:
-    patient = Patient("MLflow", Heard(), Telling(say=print, complain=print))
-    return Platform(asked, everywhere=False, trackers={"mlflow": patient})
+def platform(asked: KubeClient) -> TrackingService:
+    patient = RetryingTracker("MLflow", Heard(), Output(info=print, warn=print))
+    return TrackingService(asked, all_namespaces=False, trackers={"mlflow": patient})
 
 
 def test_a_training_nested_too_deeply_does_not_stop_the_others(
-    platform: Platform, capsys: pytest.CaptureFixture[str], caplog: pytest.LogCaptureFixture
+    platform: TrackingService, capsys: pytest.CaptureFixture[str], caplog: pytest.LogCaptureFixture
 ) -> None:
-    platform.look()
+    platform.poll()
     assert "digits is tracked by MLflow" in capsys.readouterr().out
     assert "hospitals/a-deep is not tracked: ValueError" in caplog.text
 
 
 def test_a_missing_tracker_is_reported_once_for_each_training(
-    platform: Platform, caplog: pytest.LogCaptureFixture
+    platform: TrackingService, caplog: pytest.LogCaptureFixture
 ) -> None:
     for version in (1, 2, 3):
         Answers.version = version
-        platform.look()
+        platform.poll()
     said = [m for m in caplog.messages if "digits" in m]
     assert said == ["hospitals/digits asks for tensorboard, which is not set up here"]

@@ -5,10 +5,10 @@ from typing import Any
 import pytest
 
 from fedoperator.api.base import GlobalModel
-from fedoperator.api.round import Assignment, Record, RoundSpec, RoundStatus, record_name
+from fedoperator.api.round import FederatedRound, RoundSpec, RoundStatus, TaskStatus, round_name
 from fedoperator.api.training import Training
-from fedoperator.cli.follow import Follower
-from fedoperator.local.report import RunOutput
+from fedoperator.cli.commands.watch.render import ProgressPrinter
+from fedoperator.local.console import Console
 
 
 def a_training(uid: str = "1", **status: Any) -> Training:
@@ -35,12 +35,12 @@ class Rounds:
     def __init__(self, done: int = 0) -> None:
         self.done = done
 
-    def __call__(self, _: Training, number: int) -> Record | None:
+    def __call__(self, _: Training, number: int) -> FederatedRound | None:
         if number > self.done + 1:
             return None
         status = RoundStatus(phase="Training")
         if number <= self.done:
-            people = [Assignment(name=n, state="Accepted") for n in "ab"]
+            people = [TaskStatus(name=n, state="Accepted") for n in "ab"]
             model = GlobalModel(round=number, path=f"x/global/{number}/1/m", digest="d")
             status = RoundStatus(
                 phase="Published",
@@ -49,7 +49,7 @@ class Rounds:
                 metrics={"accuracy": number / 30},
             )
         spec = RoundSpec(training="digits", round=number, invited=["a", "b"])
-        return Record(name=record_name("digits", number), spec=spec, status=status)
+        return FederatedRound(name=round_name("digits", number), spec=spec, status=status)
 
 
 Said = pytest.CaptureFixture[str]
@@ -57,10 +57,10 @@ Said = pytest.CaptureFixture[str]
 
 def test_each_round_is_printed_once(capsys: Said) -> None:
     rounds = Rounds()
-    follower = Follower(RunOutput(), rounds)
+    follower = ProgressPrinter(Console(), rounds)
     for number in (1, 2, 2, 3):
         rounds.done = number - 1
-        assert follower.look(a_training(phase="Training", round=number)) is None
+        assert follower.update(a_training(phase="Training", round=number)) is None
     lines = [line for line in capsys.readouterr().out.splitlines() if line.startswith("round")]
     assert lines == [
         "round 1/30  accepted 2/2  accuracy 0.03333",
@@ -69,23 +69,23 @@ def test_each_round_is_printed_once(capsys: Said) -> None:
 
 
 def test_a_late_start_prints_the_last_ten_rounds(capsys: Said) -> None:
-    Follower(RunOutput(), Rounds(done=24)).look(a_training(phase="Training", round=25))
+    ProgressPrinter(Console(), Rounds(done=24)).update(a_training(phase="Training", round=25))
     lines = [line for line in capsys.readouterr().out.splitlines() if line.startswith("round")]
     assert [line.split()[1] for line in lines] == [f"{n}/30" for n in range(15, 25)]
 
 
 def test_phases_that_every_round_has_are_not_printed(capsys: Said) -> None:
-    follower = Follower(RunOutput(), Rounds())
+    follower = ProgressPrinter(Console(), Rounds())
     for phase in ("Training", "Aggregating", "Training", "Evaluating"):
-        follower.look(a_training(phase=phase, round=1))
+        follower.update(a_training(phase=phase, round=1))
     assert capsys.readouterr().out == "digits: Training, 0 rounds\n"
 
 
 def test_a_blocked_training_is_reported_once_with_the_remedy(capsys: Said) -> None:
-    follower = Follower(RunOutput(), Rounds())
+    follower = ProgressPrinter(Console(), Rounds())
     blocked = {"phase": "Blocked", "reason": "ClaimMissing", "message": "no claim; create it"}
     for status in ({"phase": "Pending"}, blocked, blocked, {"phase": "Training", "round": 1}):
-        follower.look(a_training(**status))
+        follower.update(a_training(**status))
     said = capsys.readouterr()
     assert said.err == "Blocked: ClaimMissing: no claim; create it\n"
     assert said.out.endswith("Training, round 1/30\n")
@@ -95,15 +95,15 @@ def test_a_blocked_training_is_reported_once_with_the_remedy(capsys: Said) -> No
 def test_it_ends_with_the_training(capsys: Said, phase: str, code: int) -> None:
     model = {"round": 1, "path": "x/global/1/1/m", "digest": "sha256:1"}
     training = a_training(phase=phase, reason="Why", message="that is why", globalModel=model)
-    assert Follower(RunOutput(), Rounds()).look(training) == code
+    assert ProgressPrinter(Console(), Rounds()).update(training) == code
     assert "that is why" in "".join(capsys.readouterr())
 
 
 def test_a_training_created_again_is_printed_from_its_first_round(capsys: Said) -> None:
     rounds = Rounds(done=1)
-    follower = Follower(RunOutput(), rounds)
-    follower.look(a_training(phase="Training", round=2))
-    follower.look(a_training(uid="2", phase="Training", round=2))
+    follower = ProgressPrinter(Console(), rounds)
+    follower.update(a_training(phase="Training", round=2))
+    follower.update(a_training(uid="2", phase="Training", round=2))
     said = capsys.readouterr().out
     assert "digits was deleted and created again" in said
     assert said.count("round 1/30") == 2

@@ -2,7 +2,7 @@
 
 import pytest
 
-from fedoperator import errors
+from fedoperator.kube import errors
 from tests.support.controller.stage import Died, a_training
 from tests.support.rounds.world import sealed
 

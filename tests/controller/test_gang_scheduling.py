@@ -8,9 +8,8 @@ import pytest
 
 from benchmarks.operated.world import claim
 from devcluster import played, settings
-from fedoperator import errors
-from fedoperator.cluster import api
-from fedoperator.objects import jobs
+from fedoperator.kube import api_session, errors
+from fedoperator.resources import jobs
 from fedtrain.contract import Role
 from tests.support.controller.stage import Died, Stage, a_training
 from tests.support.resources import rendering
@@ -146,7 +145,7 @@ async def test_a_real_scheduler_places_a_whole_participant_or_nothing_of_it(
         pytest.skip("this Kubernetes has no scheduler that knows PodGroups")
     audit = {"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": [{"level": "None"}]}
     with played.control_plane([], audit, tmp_path, gangs=True) as cluster:
-        session = api.Api(await api.configuration(cluster.kubeconfig))
+        session = api_session.ApiSession(await api_session.load_config(cluster.kubeconfig))
         try:
             stage = Stage(session, namespace="ours")
             await stage.open()
@@ -159,7 +158,7 @@ async def test_a_real_scheduler_places_a_whole_participant_or_nothing_of_it(
                 await session.request("POST", path, document)
             for job in jobs_of(gang):
                 made = await session.request("POST", stage.path("jobs"), job)
-                group = jobs.pod_group(made)
+                group = jobs.build_pod_group(made)
                 assert (group is not None) is gang
                 if group is not None:
                     await session.request("POST", stage.path("podgroups"), group)
@@ -181,14 +180,14 @@ def jobs_of(gang: bool) -> list[dict]:
     found = [
         rendering.job_of(made)
         for made in rendering.workloads(rendering.training_of(document))
-        if made.identity.role is Role.TRAIN
+        if made.key.role is Role.TRAIN
     ]
     for job in found:
         del job["metadata"]["ownerReferences"]
     return found
 
 
-async def a_node(session: api.Api) -> None:
+async def a_node(session: api_session.ApiSession) -> None:
     """A ready node with room for three pods of one core, and without a kubelet."""
     name, room = {"name": "played"}, {"cpu": "3", "memory": "64Gi", "pods": "30"}
     node = await session.request("POST", "/api/v1/nodes", {"metadata": name})

@@ -9,10 +9,12 @@ import pytest
 from aiohttp.test_utils import TestClient, TestServer
 
 from fedoperator.api.status import TrainingStatus
-from fedoperator.cluster import events, health, series
-from fedoperator.cluster.health import Health
-from fedoperator.cluster.telemetry import Telemetry
-from fedoperator.cluster.watch import Watch
+from fedoperator.controller import health
+from fedoperator.controller.health import Health
+from fedoperator.controller.metrics import collector
+from fedoperator.controller.metrics.registry import OperatorMetrics
+from fedoperator.controller.watch import TrainingInformer
+from fedoperator.kube import informer
 
 
 @pytest.fixture
@@ -24,7 +26,7 @@ def parts() -> SimpleNamespace:
         watch=SimpleNamespace(stale=lambda: None, started=True),
         rights=SimpleNamespace(lacking=lambda: iter(())),
         api=SimpleNamespace(answered_at=time.monotonic()),
-        telemetry=Telemetry(),
+        telemetry=OperatorMetrics(),
     )
 
 
@@ -34,75 +36,79 @@ def checked(parts) -> Health:
 
 
 def test_all_is_well(checked):
-    assert list(checked.dead()) == []
-    assert list(checked.unready()) == []
+    assert list(checked.liveness_failures()) == []
+    assert list(checked.readiness_failures()) == []
 
 
 def test_standing_by_is_alive_and_ready(parts, checked):
-    parts.leader.leads = False
-    assert list(checked.dead()) == []
-    assert list(checked.unready()) == []
+    parts.leader.is_leader = False
+    assert list(checked.liveness_failures()) == []
+    assert list(checked.readiness_failures()) == []
 
 
 def test_a_candidate_that_stopped_trying_is_dead(parts, checked):
-    parts.leader.leads = parts.leader.stands_by = False
-    assert list(checked.dead()) == ["this process neither holds the lease nor tries to get it"]
+    parts.leader.is_leader = parts.leader.is_candidate = False
+    assert list(checked.liveness_failures()) == [
+        "this process neither holds the lease nor tries to get it"
+    ]
 
 
 def test_a_queue_without_finished_looks_is_dead(parts, checked):
-    parts.queue.stands = lambda: 1000.0
-    assert list(checked.dead()) == [
+    parts.queue.stalled_for = lambda: 1000.0
+    assert list(checked.liveness_failures()) == [
         "no reconciliation has ended for 1000 s, although trainings are due"
     ]
 
 
 def test_a_missing_crd_makes_unready_not_dead(parts, checked):
     parts.watch.started = False
-    checked.waits_for = "the CustomResourceDefinitions of fedtrain.dev are missing"
-    assert list(checked.dead()) == []
-    assert list(checked.unready()) == [checked.waits_for]
+    checked.startup_problem = "the CustomResourceDefinitions of fedtrain.dev are missing"
+    assert list(checked.liveness_failures()) == []
+    assert list(checked.readiness_failures()) == [checked.startup_problem]
 
 
 def test_a_silent_api_server_makes_unready_not_dead(parts, checked):
-    parts.api.answered_at = time.monotonic() - 60
-    assert list(checked.dead()) == []
-    assert list(checked.unready()) == ["the API server has not answered for 60 s"]
+    parts.api.last_response_at = time.monotonic() - 60
+    assert list(checked.liveness_failures()) == []
+    assert list(checked.readiness_failures()) == ["the API server has not answered for 60 s"]
 
 
 def test_a_right_that_is_lacking_makes_unready_not_dead(parts, checked):
-    parts.rights.lacking = lambda: iter(["the operator may not list pods in namespace here"])
-    assert list(checked.dead()) == []
-    assert list(checked.unready()) == ["the operator may not list pods in namespace here"]
+    parts.rights.failures = lambda: iter(["the operator may not list pods in namespace here"])
+    assert list(checked.liveness_failures()) == []
+    assert list(checked.readiness_failures()) == [
+        "the operator may not list pods in namespace here"
+    ]
 
 
 def test_an_api_server_that_never_answered_makes_unready(parts, checked):
-    parts.api.answered_at = float("-inf")
-    assert list(checked.unready()) == ["the API server has not answered yet"]
+    parts.api.last_response_at = float("-inf")
+    assert list(checked.readiness_failures()) == ["the API server has not answered yet"]
 
 
 @pytest.mark.thorough
 async def test_a_blocked_event_loop_is_noticed_and_forgiven(checked, monkeypatch):
-    monkeypatch.setattr(health, "TICK", 0.01)
-    monkeypatch.setattr(health, "LAG_LIMIT", 0.1)
-    ticking = asyncio.create_task(checked.tick())
+    monkeypatch.setattr(health, "TICK_INTERVAL", 0.01)
+    monkeypatch.setattr(health, "MAX_LOOP_LAG", 0.1)
+    ticking = asyncio.create_task(checked.measure_lag())
     await asyncio.sleep(0.05)
-    assert list(checked.dead()) == []
+    assert list(checked.liveness_failures()) == []
     time.sleep(0.3)  # noqa: ASYNC251 - block the event loop, which the liveness check must find
     await asyncio.sleep(0.03)
-    assert "the event loop is 0." in "".join(checked.dead())
+    assert "the event loop is 0." in "".join(checked.liveness_failures())
     await asyncio.sleep(1.0)
-    assert list(checked.dead()) == []
+    assert list(checked.liveness_failures()) == []
     ticking.cancel()
 
 
 async def test_answers_over_http(parts, checked):
-    async with TestClient(TestServer(checked.application())) as client:
+    async with TestClient(TestServer(checked.build_app())) as client:
         fine = await client.get("/healthz")
         assert (fine.status, await fine.text()) == (200, "ok\n")
         metrics = await client.get("/metrics")
         assert metrics.headers["Content-Type"].startswith("text/plain; version=0.0.4")
         assert "fedtrain_operator_writes_total" in await metrics.text()
-        parts.watch.stale = lambda: "the watch of jobs was last opened 999 s ago"
+        parts.watch.find_stale_watch = lambda: "the watch of jobs was last opened 999 s ago"
         sick = await client.get("/healthz")
         assert sick.status == 503
         assert await sick.text() == "the watch of jobs was last opened 999 s ago\n"
@@ -117,20 +123,22 @@ async def test_the_lease_can_be_renewed_while_many_metrics_are_rendered(
         told.append(went_on.wait(5))
         return iter(())
 
-    monkeypatch.setattr(series, "_series", slowly)
-    parts.telemetry.seen(("here", "digits"), series.Seen(status=TrainingStatus()))
-    async with TestClient(TestServer(checked.application())) as client:
+    monkeypatch.setattr(collector, "_training_samples", slowly)
+    parts.telemetry.set_training(
+        ("here", "digits"), collector.TrainingSnapshot(status=TrainingStatus())
+    )
+    async with TestClient(TestServer(checked.build_app())) as client:
         asyncio.get_running_loop().call_later(0.1, went_on.set)
         assert "fedtrain_operator_writes_total" in await (await client.get("/metrics")).text()
     assert told == [True]
 
 
 async def test_a_watch_is_stale_when_it_was_not_opened_again_in_time():
-    eyes = Watch(None, lambda key: None, asyncio.get_running_loop())  # type: ignore[arg-type]
+    eyes = TrainingInformer(None, lambda key: None, asyncio.get_running_loop())  # type: ignore[arg-type]
     assert not eyes.started
-    assert eyes.stale() is None
+    assert eyes.find_stale_watch() is None
     eyes._opened = dict.fromkeys(("federatedtrainings", "jobs"), time.monotonic())
     assert eyes.started
-    assert eyes.stale() is None
-    eyes._opened["jobs"] -= events.SERVER_TIMEOUT + events.GRACE + 1
-    assert "the watch of jobs" in (eyes.stale() or "")
+    assert eyes.find_stale_watch() is None
+    eyes._opened["jobs"] -= informer.SERVER_TIMEOUT + informer.STALE_GRACE + 1
+    assert "the watch of jobs" in (eyes.find_stale_watch() or "")

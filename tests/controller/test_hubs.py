@@ -9,10 +9,10 @@ import time
 
 import pytest
 
-from fedoperator import errors
 from fedoperator.api.training import Training
-from fedoperator.cluster import hubs
-from fedoperator.link import Link
+from fedoperator.controller import hub_connections
+from fedoperator.hub_client import HubClient
+from fedoperator.kube import errors
 from fedtrain import contract
 from tests.support.controller.stage import a_training
 from tests.support.hub_connections import End
@@ -44,7 +44,7 @@ async def pods(uid):
     return [{"metadata": {}, "status": {"podIP": "127.0.0.1"}}]
 
 
-def lost(line: Link, until: float) -> None:
+def lost(line: HubClient, until: float) -> None:
     while not line.is_lost() and time.monotonic() < until:
         time.sleep(0.05)
 
@@ -58,7 +58,7 @@ async def test_reports_from_before_a_lost_connection_do_not_count_as_complete(mo
     monkeypatch.setattr(contract, "HUB_SILENCE", 0.5)
     with socket.create_server(("127.0.0.1", 0)) as hub:
         monkeypatch.setattr(contract, "HUB_PORT", hub.getsockname()[1])
-        lines = hubs.Hubs(woken.append)
+        lines = hub_connections.HubConnections(woken.append)
 
         def answer() -> None:
             answered.append(End(hub.accept()[0]))
@@ -66,7 +66,7 @@ async def test_reports_from_before_a_lost_connection_do_not_count_as_complete(mo
                 answered[-1].answer(TOKEN).say({"reports": {}})
 
         async def heard():
-            return await lines.heard(KEY, a_resident_training(), [JOB], pods)
+            return await lines.get_reports(KEY, a_resident_training(), [JOB], pods)
 
         answered: list[End] = []
         try:
@@ -77,7 +77,7 @@ async def test_reports_from_before_a_lost_connection_do_not_count_as_complete(mo
             answered[0].close()
             assert await heard() == ((), since)
             until = time.monotonic() + 20
-            await asyncio.to_thread(lost, lines._links[KEY][1], until)
+            await asyncio.to_thread(lost, lines._clients[KEY][1], until)
             with pytest.raises(errors.HubUnreachable):
                 await heard()
             woken.clear()
@@ -106,32 +106,32 @@ async def test_the_operator_waits_only_once_for_a_silent_hub(monkeypatch):
         return wait(0)
 
     monkeypatch.setattr(asyncio, "to_thread", to_thread)
-    monkeypatch.setattr(hubs, "PATIENCE", 0.5)
+    monkeypatch.setattr(hub_connections, "SYNC_TIMEOUT", 0.5)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         monkeypatch.setattr(contract, "HUB_PORT", silent.getsockname()[1])
-        lines = hubs.Hubs(lambda key: None)
+        lines = hub_connections.HubConnections(lambda key: None)
         try:
             with pytest.raises(errors.HubUnreachable):
-                await lines.heard(KEY, training, [JOB], pods)
+                await lines.get_reports(KEY, training, [JOB], pods)
             assert len(waits) == 1
             await asyncio.sleep(0.5)
             with pytest.raises(errors.HubUnreachable):
-                await lines.heard(KEY, training, [JOB], pods)
+                await lines.get_reports(KEY, training, [JOB], pods)
             assert len(waits) == 1
         finally:
             lines.forget(KEY)
 
 
 async def test_a_training_with_a_silent_hub_can_be_suspended(monkeypatch):
-    monkeypatch.setattr(hubs, "PATIENCE", 0.1)
+    monkeypatch.setattr(hub_connections, "SYNC_TIMEOUT", 0.1)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         monkeypatch.setattr(contract, "HUB_PORT", silent.getsockname()[1])
-        lines = hubs.Hubs(lambda key: None)
+        lines = hub_connections.HubConnections(lambda key: None)
         try:
             suspended = a_resident_training(suspend=True)
-            assert await lines.heard(KEY, suspended, [JOB], pods) == ((), None)
+            assert await lines.get_reports(KEY, suspended, [JOB], pods) == ((), None)
             with pytest.raises(errors.HubUnreachable):
-                await lines.heard(KEY, a_resident_training(), [JOB], pods)
+                await lines.get_reports(KEY, a_resident_training(), [JOB], pods)
         finally:
             lines.forget(KEY)
 
@@ -141,8 +141,8 @@ async def test_a_hub_that_was_evicted_is_found_where_its_new_pod_is(monkeypatch)
     monkeypatch.setattr(contract, "HUB_SILENCE", 0.2)
     with socket.create_server(("127.0.0.2", 0)) as hub:
         monkeypatch.setattr(contract, "HUB_PORT", hub.getsockname()[1])
-        monkeypatch.setattr(hubs, "PATIENCE", 0.1)
-        lines = hubs.Hubs(lambda key: None)
+        monkeypatch.setattr(hub_connections, "SYNC_TIMEOUT", 0.1)
+        lines = hub_connections.HubConnections(lambda key: None)
         where = ["127.0.0.1"]
 
         async def pods(uid):
@@ -150,7 +150,7 @@ async def test_a_hub_that_was_evicted_is_found_where_its_new_pod_is(monkeypatch)
             return [leaving, {"metadata": {}, "status": {"podIP": where[0]}}]
 
         async def heard():
-            return await lines.heard(KEY, a_resident_training(), [JOB], pods)
+            return await lines.get_reports(KEY, a_resident_training(), [JOB], pods)
 
         def answer() -> None:
             answered.append(End(hub.accept()[0]))
@@ -160,13 +160,13 @@ async def test_a_hub_that_was_evicted_is_found_where_its_new_pod_is(monkeypatch)
         try:
             with pytest.raises(errors.HubUnreachable):
                 await heard()
-            await asyncio.to_thread(lost, lines._links[KEY][1], time.monotonic() + 20)
-            before = lines._links[KEY][1]
+            await asyncio.to_thread(lost, lines._clients[KEY][1], time.monotonic() + 20)
+            before = lines._clients[KEY][1]
             with pytest.raises(errors.HubUnreachable):
                 await heard()
-            assert lines._links[KEY][1] is before, "the hub has not moved"
+            assert lines._clients[KEY][1] is before, "the hub has not moved"
             where[0] = "127.0.0.2"
-            monkeypatch.setattr(hubs, "PATIENCE", 20.0)
+            monkeypatch.setattr(hub_connections, "SYNC_TIMEOUT", 20.0)
             answering = asyncio.get_running_loop().run_in_executor(None, answer)
             _, since = await heard()
             await answering

@@ -5,21 +5,21 @@ import contextlib
 
 import pytest
 
-from fedoperator import errors
-from fedoperator.cluster import leader
-from fedoperator.cluster.leader import Leader, LeaseLost
+from fedoperator.controller import leader_election
+from fedoperator.controller.leader_election import LeaderElector, LeaseLost
+from fedoperator.kube import errors
 
 
 @pytest.fixture
 def quick(monkeypatch):
     """Shorten the times of the lease, as far as whole seconds and a busy machine allow."""
-    monkeypatch.setattr(leader, "RETRY", 0.1)
-    monkeypatch.setattr(leader, "DEADLINE", 1.5)
-    monkeypatch.setattr(leader, "DURATION", 2)
+    monkeypatch.setattr(leader_election, "RETRY_PERIOD", 0.1)
+    monkeypatch.setattr(leader_election, "RENEW_DEADLINE", 1.5)
+    monkeypatch.setattr(leader_election, "LEASE_DURATION", 2)
 
 
-def a_candidate(stage, identity: str) -> Leader:
-    return Leader(stage.api, namespace=stage.namespace, name="lease", identity=identity)
+def a_candidate(stage, identity: str) -> LeaderElector:
+    return LeaderElector(stage.api, namespace=stage.namespace, name="lease", identity=identity)
 
 
 def path(stage) -> str:
@@ -40,16 +40,16 @@ async def task(coroutine):
 async def test_one_leads_and_the_other_stands_by_until_the_lease_is_released(stage, quick):
     first, second = a_candidate(stage, "first"), a_candidate(stage, "second")
     await first.acquire()
-    assert first.leads
-    async with task(first.keep()) as keeping, task(second.acquire()) as acquiring:
+    assert first.is_leader
+    async with task(first.renew_forever()) as keeping, task(second.acquire()) as acquiring:
         await asyncio.sleep(2.5)
         assert not acquiring.done(), "a lease that is renewed is respected"
-        assert second.stands_by
-        assert not second.leads
+        assert second.is_candidate
+        assert not second.is_leader
         keeping.cancel()
         await asyncio.gather(keeping, return_exceptions=True)
         await first.release()
-        assert not first.leads
+        assert not first.is_leader
         await asyncio.wait_for(acquiring, 10)
     lease = await stage.api.request("GET", path(stage))
     assert lease["spec"]["holderIdentity"] == "second"
@@ -61,7 +61,7 @@ async def test_a_renewal_that_arrived_unseen_does_not_keep_the_lease(stage, quic
     first = a_candidate(stage, "first")
     await first.acquire()
     seen = first._lease
-    assert await first._try()
+    assert await first._try_acquire_or_renew()
     first._lease = seen  # simulate a lease renewal that was cancelled before the server's response
     await first.release()
     lease = await stage.api.request("GET", path(stage))
@@ -85,8 +85,8 @@ async def test_a_leader_that_finds_another_holder_stops(stage, quick):
     lease["spec"]["holderIdentity"] = "usurper"
     await stage.api.request("PUT", path(stage), lease)
     with pytest.raises(LeaseLost):
-        await asyncio.wait_for(candidate.keep(), 5)
-    assert not candidate.leads
+        await asyncio.wait_for(candidate.renew_forever(), 5)
+    assert not candidate.is_leader
     await candidate.release()
     left = await stage.api.request("GET", path(stage))
     assert left["spec"]["holderIdentity"] == "usurper"
@@ -97,9 +97,9 @@ async def test_a_deleted_lease_is_made_again(stage, quick):
     candidate = a_candidate(stage, "first")
     await candidate.acquire()
     await stage.api.request("DELETE", path(stage), {})
-    async with task(candidate.keep()):
+    async with task(candidate.renew_forever()):
         await asyncio.sleep(0.4)
-        assert candidate.leads
+        assert candidate.is_leader
     assert (await stage.api.request("GET", path(stage)))["spec"]["holderIdentity"] == "first"
 
 
@@ -116,15 +116,15 @@ async def test_without_an_api_server_leadership_ends_before_others_may_begin(qui
             return {**body, "metadata": {**body["metadata"], "resourceVersion": "1"}}
 
     api = Silent()
-    candidate = Leader(api, namespace="n", name="lease", identity="first")  # type: ignore[arg-type]
+    candidate = LeaderElector(api, namespace="n", name="lease", identity="first")  # type: ignore[arg-type]
     await candidate.acquire()
     api.answers = False
     loop = asyncio.get_running_loop()
     started = loop.time()
     with pytest.raises(LeaseLost):
-        await asyncio.wait_for(candidate.keep(), 5)
-    assert loop.time() - started < leader.DURATION
-    assert not candidate.leads
+        await asyncio.wait_for(candidate.renew_forever(), 5)
+    assert loop.time() - started < leader_election.LEASE_DURATION
+    assert not candidate.is_leader
 
 
 async def test_an_api_server_that_hangs_is_not_waited_for(quick):
@@ -132,10 +132,10 @@ async def test_an_api_server_that_hangs_is_not_waited_for(quick):
         async def request(self, *_, **__):
             await asyncio.sleep(3600)
 
-    candidate = Leader(Hanging(), namespace="n", name="l", identity="i")  # type: ignore[arg-type]
+    candidate = LeaderElector(Hanging(), namespace="n", name="l", identity="i")  # type: ignore[arg-type]
     async with task(candidate.acquire()):
         await asyncio.sleep(1.0)
-        assert candidate.stands_by
+        assert candidate.is_candidate
 
 
 async def test_a_silent_api_server_holds_up_no_shutdown(quick):
@@ -150,7 +150,7 @@ async def test_a_silent_api_server_holds_up_no_shutdown(quick):
                 await asyncio.sleep(3600)
             return {**body, "metadata": {**body["metadata"], "resourceVersion": "1"}}
 
-    candidate = Leader(Falling(), namespace="n", name="l", identity="i")  # type: ignore[arg-type]
+    candidate = LeaderElector(Falling(), namespace="n", name="l", identity="i")  # type: ignore[arg-type]
     await candidate.acquire()
     await asyncio.wait_for(candidate.release(), 5)
-    assert not candidate.leads
+    assert not candidate.is_leader

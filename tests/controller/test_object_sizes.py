@@ -7,10 +7,10 @@ import json
 
 import pytest
 
-from fedoperator import errors
 from fedoperator.api import API_VERSION
 from fedoperator.api.training import Training
-from fedoperator.cluster.client import Kubernetes
+from fedoperator.kube import errors
+from fedoperator.kube.async_client import AsyncKubeClient
 from fedtrain.contract import Role
 from tests.support.controller.stage import NAME, Stage
 from tests.support.rounds.world import World, a_spec
@@ -44,14 +44,14 @@ async def stored(stage: Stage, world: World) -> tuple[int, int]:
     """The sizes of the training's status and of the FederatedRound in the API server's responses,
     in bytes, with managedFields.
     """
-    cluster = Kubernetes(stage.api)
+    cluster = AsyncKubeClient(stage.api)
     read = await stage.training()
     await cluster.put_training_status(read, world.training.status.to_dict())
     record = world.record(1).model_copy(update={"resource_version": ""})
     existing = [r["metadata"]["name"] for r in await stage.records()]
     if record.name in existing:
         await stage.delete("federatedrounds", record.name)
-    await cluster.create_record(Training.from_object(await stage.training()), record)
+    await cluster.create_round(Training.from_object(await stage.training()), record)
     kept = [r for r in await stage.records() if r["metadata"]["name"] == record.name]
     assert "managedFields" in kept[0]["metadata"]
     assert len(kept[0]["status"]["participants"]) == 1000

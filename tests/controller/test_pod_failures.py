@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from fedoperator import errors
+from fedoperator.kube import errors
 from tests.support.controller.stage import NAME, Stage, a_training
 
 pytestmark = pytest.mark.apiserver

@@ -19,8 +19,8 @@ import pytest
 
 from devcluster.prometheus import Course, Prometheus, prometheus
 from devcluster.replica import Replica
-from fedoperator.cluster import api
-from fedoperator.objects.labels import ROLE_LABEL
+from fedoperator.kube import api_session
+from fedoperator.resources.labels import ROLE_LABEL
 from generate import metrics
 from tests.support.chart import dashboard_queries
 from tests.support.controller import job_statuses
@@ -128,7 +128,7 @@ def watched(kubectl, tmp_path_factory) -> Watched:
 async def lived(kubeconfig: Path, folder: Path) -> Watched:
     rules = folder / "rules.yaml"
     rules.write_text(re.sub(r"for: \w+", "for: 1s", RULES.read_text()))
-    session = api.Api(await api.configuration(kubeconfig))
+    session = api_session.ApiSession(await api_session.load_config(kubeconfig))
     stage = Stage(session)
     await stage.open()
     log = folder / "operator.log"

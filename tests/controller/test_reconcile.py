@@ -2,8 +2,8 @@
 
 import pytest
 
-from fedoperator import errors
-from fedoperator.link import Link
+from fedoperator.hub_client import HubClient
+from fedoperator.kube import errors
 from tests.support.controller.stage import NAME, Died, a_training
 
 pytestmark = pytest.mark.apiserver
@@ -314,14 +314,14 @@ async def test_a_job_beyond_a_quota_is_reported_and_made_once_there_is_room(stag
 
 async def test_a_training_that_changed_since_it_was_read_gets_no_write(stage, monkeypatch):
     await stage.apply(a_training())
-    read = stage.reconciler._cluster.training
+    read = stage.reconciler._cluster.get_training
 
     async def read_then_edited(namespace, name):
         found = await read(namespace, name)
         await stage.edit(retries=found["spec"]["retries"] + 1 if "retries" in found["spec"] else 3)
         return found
 
-    monkeypatch.setattr(stage.reconciler._cluster, "training", read_then_edited)
+    monkeypatch.setattr(stage.reconciler._cluster, "get_training", read_then_edited)
     with pytest.raises(errors.Conflict):
         await stage.look()
     assert "status" not in await stage.training()
@@ -341,7 +341,7 @@ async def test_a_base_model_from_the_hub_is_fetched_and_recorded(stage):
 async def test_a_spec_of_a_newer_version_blocks_with_the_field_and_a_remedy(stage, monkeypatch):
     await stage.apply(a_training())
     await stage.settle()
-    read = stage.reconciler._cluster.training
+    read = stage.reconciler._cluster.get_training
 
     async def read_newer(namespace, name):
         found = await read(namespace, name)
@@ -349,7 +349,7 @@ async def test_a_spec_of_a_newer_version_blocks_with_the_field_and_a_remedy(stag
         return found
 
     with monkeypatch.context() as newer:
-        newer.setattr(stage.reconciler._cluster, "training", read_newer)
+        newer.setattr(stage.reconciler._cluster, "get_training", read_newer)
         await stage.settle()
         status = await stage.status()
         assert (status["phase"], status["reason"]) == ("Blocked", "InvalidSpec")
@@ -374,7 +374,7 @@ async def test_before_acting_on_an_unchanged_status_the_training_is_read_again(s
         await stage.look()
     stage.dies_after = None
     stage.restart()
-    read = stage.reconciler._cluster.training
+    read = stage.reconciler._cluster.get_training
     edits = iter([True])
 
     async def read_then_edited(namespace, name):
@@ -383,7 +383,7 @@ async def test_before_acting_on_an_unchanged_status_the_training_is_read_again(s
             await stage.edit(suspend=True)
         return found
 
-    monkeypatch.setattr(stage.reconciler._cluster, "training", read_then_edited)
+    monkeypatch.setattr(stage.reconciler._cluster, "get_training", read_then_edited)
     with pytest.raises(errors.Conflict):
         await stage.look()
     assert not await stage.jobs()
@@ -443,13 +443,13 @@ async def test_a_training_made_again_between_two_looks_hears_nothing_of_the_old_
     training must not count for the new one."""
     await stage.apply(a_training(pods="Resident"))
     await stage.settle()
-    hubs, line = stage.reconciler._hubs, Link(("127.0.0.1", 1), "of the old one")
-    hubs._links[stage.namespace, NAME] = ("old", line)
+    hubs, line = stage.reconciler._hubs, HubClient(("127.0.0.1", 1), "of the old one")
+    hubs._clients[stage.namespace, NAME] = ("old", line)
     await stage.delete("federatedtrainings", NAME)
     await stage.apply(a_training(pods="Resident"))
     with pytest.raises(errors.NameTaken):
         await stage.look()
-    assert not hubs._links
+    assert not hubs._clients
     assert line._closed
 
 
@@ -533,7 +533,7 @@ async def test_a_bug_is_shown_where_the_user_looks_and_goes_with_its_cause(stage
         raise OverflowError("int too large to convert to float")
 
     with monkeypatch.context() as bug:
-        bug.setattr("fedoperator.cluster.reconcile.decide", broken)
+        bug.setattr("fedoperator.controller.reconcile.decide", broken)
         with pytest.raises(OverflowError):
             await stage.look()
         status = await stage.status()

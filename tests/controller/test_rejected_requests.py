@@ -5,10 +5,9 @@ from collections import Counter
 
 import pytest
 
-from fedoperator import errors
-from fedoperator.cluster import api
-from fedoperator.cluster.commit import AT_ONCE, FAILURES
-from fedoperator.cluster.reconcile import EXPLAINED
+from fedoperator.controller.commit import MAX_CONCURRENT_REQUESTS, MAX_REJECTIONS
+from fedoperator.controller.reconcile import MAX_EVENT_LOOKUPS
+from fedoperator.kube import api_session, errors
 from tests.support.controller import job_statuses
 from tests.support.controller.stage import NAME, a_training
 
@@ -51,7 +50,7 @@ async def test_a_policy_that_refuses_deletions_holds_up_no_round(stage):
 async def test_a_refused_job_is_reported_for_any_code_and_does_not_stop_others(stage, code, said):
     def refuses(method, path, body):
         if method == "POST" and "-train-1-north-" in body["metadata"]["name"]:
-            raise api._error(code, {"message": said}, "POST jobs")
+            raise api_session._classify_error(code, {"message": said}, "POST jobs")
 
     stage.refuses = refuses
     await stage.apply(a_training())
@@ -109,7 +108,7 @@ async def test_a_sidecar_that_keeps_a_pod_from_ending_is_named(stage):
 
 async def test_more_pods_than_are_asked_about_wait_for_the_same(stage):
     """A round with many participants must not seem to progress while a quota admits no pod."""
-    many = EXPLAINED + 10
+    many = MAX_EVENT_LOOKUPS + 10
     await stage.apply(a_training([f"site-{n}" for n in range(many)], quorum={"minimum": 5}))
     for _ in range(2):
         await stage.settle()
@@ -165,7 +164,9 @@ async def test_a_conflict_at_a_quota_delays_only_its_own_job(stage, times):
             tried[body["metadata"]["name"]] += 1
             if tried[body["metadata"]["name"]] <= times:
                 said = 'Operation cannot be fulfilled on resourcequotas "team": it has changed'
-                raise api._error(409, {"reason": "Conflict", "message": said}, "POST jobs")
+                raise api_session._classify_error(
+                    409, {"reason": "Conflict", "message": said}, "POST jobs"
+                )
 
     await stage.apply(a_training([f"site-{n}" for n in range(20)]))
     await stage.settle()
@@ -193,8 +194,8 @@ async def test_only_the_status_of_a_long_finished_training_is_kept_in_memory(sta
     left = stage.telemetry.render().decode()
     assert "fedtrain_participant_samples{" not in left
     assert 'phase="Succeeded",training="digits"} 1.0' in left
-    (known,) = stage.reconciler._known.values()
-    assert known.records == ()
+    (known,) = stage.reconciler._caches.values()
+    assert known.rounds == ()
 
 
 @pytest.mark.parametrize("plural", ["jobs", "pods", "federatedrounds"])
@@ -269,7 +270,7 @@ async def test_a_look_asks_for_some_deletions_and_leaves_the_others_where_all_ar
     await stage.settle()
     await stage.edit(suspend=True)
     asked = await stage.look()
-    assert 0 < tried() <= FAILURES + AT_ONCE
+    assert 0 < tried() <= MAX_REJECTIONS + MAX_CONCURRENT_REQUESTS
     assert asked.wake_at <= stage.clock(), "the next look follows at once for the others"
     await stage.settle()
     assert tried() == 30
@@ -281,7 +282,7 @@ async def test_a_401_right_after_the_servers_start_is_not_a_refusal(stage):
 
     def refuses(method, path, body):
         if method == "DELETE" and (code := next(answers, None)):
-            raise api._error(code, {"message": "Unauthorized"}, f"{method} {path}")
+            raise api_session._classify_error(code, {"message": "Unauthorized"}, f"{method} {path}")
 
     await stage.apply(a_training())
     await stage.settle()

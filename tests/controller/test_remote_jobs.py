@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 
 from devcluster import played
-from fedoperator.api import admission
-from fedoperator.cluster.api import Api, configuration
-from fedoperator.objects.labels import is_remote
-from fedoperator.objects.remote import Offer, Progress
+from fedoperator.api.validation import validate
+from fedoperator.kube.api_session import ApiSession, load_config
+from fedoperator.resources.labels import is_remote
+from fedoperator.resources.site_protocol import Offer, Progress
 from fedtrain.contract import Role
 from tests.support.controller import job_statuses
 from tests.support.controller.stage import Stage, told, with_sites
@@ -89,7 +89,7 @@ async def test_a_silent_site_is_late_and_has_not_failed(stage):
     await in_round_1(stage, with_sites("north", others=("south",), quorum=quorum))
     await stage.report(NORTH, READY)
     await stage.settle()
-    await stage.report(NORTH, READY.held_up("SiteAway", "north was last heard at 14:03"))
+    await stage.report(NORTH, READY.with_hold("SiteAway", "north was last heard at 14:03"))
     await stage.succeed(
         "digits-train-1-south-1", {"digest": job_statuses.digest("x"), "samples": 1}
     )
@@ -145,7 +145,7 @@ async def test_a_report_that_says_nothing_new_changes_no_job(stage):
     async def version(name: str) -> str:
         return str((await stage.jobs())[name]["metadata"]["resourceVersion"])
 
-    for progress in (Progress(reason="ConsentMissing"), READY, READY.held_up("SiteAway", "")):
+    for progress in (Progress(reason="ConsentMissing"), READY, READY.with_hold("SiteAway", "")):
         before = await version(NORTH)
         await stage.report(NORTH, progress)
         after = await version(NORTH)
@@ -172,14 +172,14 @@ async def test_kubernetes_makes_no_pod_for_a_remote_job(tmp_path):
     """
     audit = {"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": [{"level": "None"}]}
     training = rendering.training_of(with_sites("north"))
-    work = next(w for w in rendering.workloads(training) if w.identity.role is Role.TRAIN)
+    work = next(w for w in rendering.workloads(training) if w.key.role is Role.TRAIN)
     remote = rendering.job_of(work)
     del remote["metadata"]["ownerReferences"]
     dropped = copy.deepcopy(remote)
     dropped["metadata"]["name"] = "dropped"
     del dropped["spec"]["managedBy"]
     with played.control_plane([], audit, tmp_path) as cluster:
-        session = Api(await configuration(cluster.kubeconfig))
+        session = ApiSession(await load_config(cluster.kubeconfig))
         try:
             stage = Stage(session, namespace="ours")
             await stage.open()
@@ -201,7 +201,7 @@ async def test_the_largest_offer_fits_into_an_annotation(stage):
     training = with_sites("north", parameters={"quotes": '"' * 16_000})
     training["spec"]["trainer"]["args"] = ['"' * 4000] * 8
     document = {**training, "metadata": {"name": "digits", "namespace": stage.namespace}}
-    assert admission.problems(None, document) == []
+    assert validate.check_training(None, document) == []
     await in_round_1(stage, training)
     offer = (await stage.jobs())[NORTH]["metadata"]["annotations"]["fedtrain.dev/offer"]
     assert len(offer) > 120_000

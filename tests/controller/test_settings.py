@@ -4,8 +4,8 @@ import logging
 
 import pytest
 
-from fedoperator.cluster.logs import KeyValue
-from fedoperator.settings import Settings, name_servers
+from fedoperator.common.logfmt import LogfmtFormatter
+from fedoperator.controller.settings import Settings, read_name_servers
 
 IMAGE = {"FEDTRAIN_CONTROLLER_IMAGE": "fedtrain/controller:1"}
 
@@ -49,7 +49,7 @@ def test_a_wrong_variable_is_named_with_a_remedy(name, value, sentence):
 def test_a_message_is_one_line_of_keys_and_values():
     fields = {"training": "digits", "said": 'no "quota"\nleft', "empty": ""}
     record = logging.makeLogRecord({"msg": "look failed", "name": "x", **fields})
-    line = KeyValue().format(record)
+    line = LogfmtFormatter().format(record)
     assert "\n" not in line
     assert 'msg="look failed" training=digits said="no \\"quota\\"\\nleft" empty=""' in line
 
@@ -59,7 +59,7 @@ def test_a_traceback_stays_on_its_line():
         raise KeyError("uid")
     except KeyError as error:
         record = logging.makeLogRecord({"exc_info": (KeyError, error, error.__traceback__)})
-    line = KeyValue().format(record)
+    line = LogfmtFormatter().format(record)
     assert "\n" not in line
     assert "KeyError: 'uid'" in line
 
@@ -70,5 +70,5 @@ def test_name_servers_are_those_that_others_can_reach(tmp_path):
         "# nameserver 10.0.0.9\nsearch default.svc\nnameserver 10.96.0.10\nnameserver 127.0.0.53\n"
         "nameserver fe80::1%eth0\nnameserver nonsense\noptions ndots:5\n"
     )
-    assert name_servers(resolver) == ("10.96.0.10", "fe80::1")
-    assert name_servers(tmp_path / "missing") == ()
+    assert read_name_servers(resolver) == ("10.96.0.10", "fe80::1")
+    assert read_name_servers(tmp_path / "missing") == ()

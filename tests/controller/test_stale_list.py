@@ -4,11 +4,11 @@ from datetime import UTC, datetime
 
 import pytest
 
-from fedoperator import errors
-from fedoperator.cluster.client import Kubernetes
-from fedoperator.cluster.hubs import Hubs
-from fedoperator.objects.labels import TRAINING_LABEL
-from fedoperator.rounds.observed import ChildState, Identity, Report
+from fedoperator.controller.hub_connections import HubConnections
+from fedoperator.kube import errors
+from fedoperator.kube.async_client import AsyncKubeClient
+from fedoperator.resources.labels import TRAINING_LABEL
+from fedoperator.rounds.observed import AttemptKey, HubReport, WorkloadState
 from fedtrain.contract import Role
 from tests.support.controller import job_statuses
 from tests.support.controller.stage import NAME, a_training
@@ -26,16 +26,16 @@ def reports(monkeypatch):
     async def heard(*_):
         return tuple(found), None
 
-    monkeypatch.setattr(Hubs, "heard", heard)
+    monkeypatch.setattr(HubConnections, "get_reports", heard)
     return found
 
 
 async def finish(stage, reports, job, role, number, participant="", attempt=1):
     """Report that the resident pod of `job` has finished a task, and reconcile."""
-    report = Report(
-        identity=Identity(role, number, participant, attempt),
-        carrier=(await stage.jobs())[job]["metadata"]["uid"],
-        state=ChildState.SUCCEEDED,
+    report = HubReport(
+        key=AttemptKey(role, number, participant, attempt),
+        job_uid=(await stage.jobs())[job]["metadata"]["uid"],
+        state=WorkloadState.SUCCEEDED,
         since=datetime.now(UTC),
         result=job_statuses.plausible(role, f"{role} {number}", candidates=1),
     )
@@ -50,7 +50,7 @@ async def play_until_round(stage, reports, number):
     await finish(stage, reports, HUB, Role.PREPARE, 0)
     init = (await stage.jobs())["digits-init-0-north-1"]
     await stage.succeed(init["metadata"]["name"], stage.plausible(init))
-    earlier = await Kubernetes(stage.api).jobs(stage.namespace, NAME)
+    earlier = await AsyncKubeClient(stage.api).list_jobs(stage.namespace, NAME)
     await stage.settle()
     for finished in range(1, number):
         await finish(stage, reports, NORTH, Role.TRAIN, finished, "north")
@@ -64,7 +64,7 @@ async def look_with(stage, monkeypatch, listed):
         return listed
 
     with monkeypatch.context() as patch:
-        patch.setattr(Kubernetes, "jobs", jobs)
+        patch.setattr(AsyncKubeClient, "list_jobs", jobs)
         await stage.look()
 
 

@@ -12,8 +12,8 @@ import pytest
 from aiohttp import web
 from kubernetes.aio import client as kubernetes
 
-from fedoperator.cluster.watch import Watch
-from fedoperator.cluster.workqueue import Queue
+from fedoperator.controller.watch import TrainingInformer
+from fedoperator.controller.work_queue import WorkQueue
 
 
 @pytest.fixture
@@ -32,18 +32,18 @@ async def a_server_without_anything() -> AsyncIterator[kubernetes.Configuration]
     await runner.cleanup()
 
 
-class Hanging(Watch):
+class Hanging(TrainingInformer):
     """A watch in which kopf's shutdown lasts until `release` is set."""
 
     def __init__(self, configuration) -> None:
         super().__init__(configuration, lambda key: None, asyncio.get_running_loop(), "here")
         self.release = threading.Event()
 
-    def _registry(self) -> kopf.OperatorRegistry:
+    def _build_registry(self) -> kopf.OperatorRegistry:
         async def hang(**_) -> None:
             await asyncio.to_thread(self.release.wait)
 
-        registry = super()._registry()
+        registry = super()._build_registry()
         kopf.on.cleanup(registry=registry)(hang)
         return registry
 
@@ -94,8 +94,10 @@ TRAINING = {"metadata": {"generation": 2}, "status": {"observedGeneration": 2}}
 )
 async def test_the_operators_own_writes_wake_no_training(handler, of, wakes):
     woken = []
-    watch = Watch(kubernetes.Configuration(), woken.append, asyncio.get_running_loop(), "here")
-    watch._there["here", "digits"] = {"u"}
+    watch = TrainingInformer(
+        kubernetes.Configuration(), woken.append, asyncio.get_running_loop(), "here"
+    )
+    watch._live_uids["here", "digits"] = {"u"}
     for kind, expected in wakes.items():
         woken.clear()
         await getattr(watch, handler)(type=kind, namespace="here", **of)
@@ -105,8 +107,10 @@ async def test_the_operators_own_writes_wake_no_training(handler, of, wakes):
 
 async def test_a_repeated_job_status_wakes_no_training():
     woken, memo = [], kopf.Memo()
-    watch = Watch(kubernetes.Configuration(), woken.append, asyncio.get_running_loop(), "here")
-    watch._there["here", "digits"] = {"u"}
+    watch = TrainingInformer(
+        kubernetes.Configuration(), woken.append, asyncio.get_running_loop(), "here"
+    )
+    watch._live_uids["here", "digits"] = {"u"}
     for ready, wakes in [(1, True), (1, False), (0, False), (1, True)]:
         woken.clear()
         job = {**JOB, "status": {"ready": ready}}
@@ -120,8 +124,10 @@ async def test_a_standby_forgets_deleted_trainings():
     lease.
     """
     loop = asyncio.get_running_loop()
-    queue = Queue(None)  # type: ignore[arg-type]
-    watch = Watch(kubernetes.Configuration(), queue.wake, loop, "here", queue.gone)
+    queue = WorkQueue(None)  # type: ignore[arg-type]
+    watch = TrainingInformer(
+        kubernetes.Configuration(), queue.enqueue, loop, "here", queue.enqueue_deleted
+    )
 
     async def keys(type, uid):
         await watch._on_training(type, "here", "digits", uid, TRAINING)

@@ -8,9 +8,9 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from fedoperator import errors
-from fedoperator.cluster import workqueue
-from fedoperator.cluster.workqueue import Key, Next, Queue
+from fedoperator.controller import work_queue
+from fedoperator.controller.work_queue import Key, ReconcileResult, WorkQueue
+from fedoperator.kube import errors
 from tests.support.controller.virtual_clock import run
 
 KEY = ("default", "digits")
@@ -24,7 +24,9 @@ def now() -> float:
 class Looks:
     """Records each reconcile with its time; `answer` returns the result of the reconcile."""
 
-    def __init__(self, answer: Callable[[Key], Next] = lambda key: Next()) -> None:
+    def __init__(
+        self, answer: Callable[[Key], ReconcileResult] = lambda key: ReconcileResult()
+    ) -> None:
         self.answer = answer
         self.seen: list[tuple[float, Key]] = []
         self.failed: list[str | None] = []
@@ -32,7 +34,7 @@ class Looks:
         self.under_way: list[Key] = []
         self.lasts = 0.0
 
-    async def __call__(self, key: Key) -> Next:
+    async def __call__(self, key: Key) -> ReconcileResult:
         assert key not in self.under_way, "one look per key at a time"
         self.under_way.append(key)
         try:
@@ -42,10 +44,10 @@ class Looks:
         finally:
             self.under_way.remove(key)
 
-    def waited(self, seconds: float, again: bool) -> None:
+    def observe_wait(self, seconds: float, again: bool) -> None:
         self.waits.append((round(seconds, 3), again))
 
-    def looked(self, seconds: float, failed: str | None) -> None:
+    def observe_reconcile(self, seconds: float, failed: str | None) -> None:
         self.failed.append(failed)
 
     @property
@@ -54,10 +56,10 @@ class Looks:
 
 
 @contextlib.asynccontextmanager
-async def running(looks: Looks, workers: int = 2) -> AsyncIterator[Queue]:
-    queue = Queue(
+async def running(looks: Looks, workers: int = 2) -> AsyncIterator[WorkQueue]:
+    queue = WorkQueue(
         looks,
-        watcher=looks,
+        metrics=looks,
         clock=lambda: START + timedelta(seconds=now()),
         jitter=lambda: 1.0,
     )
@@ -75,7 +77,7 @@ def test_a_key_woken_many_times_is_looked_at_once():
         looks = Looks()
         async with running(looks) as queue:
             for _ in range(100):
-                queue.wake(KEY)
+                queue.enqueue(KEY)
             await asyncio.sleep(30)
         assert looks.times == [0]
 
@@ -83,18 +85,18 @@ def test_a_key_woken_many_times_is_looked_at_once():
 
 
 def test_the_watcher_gets_the_time_that_a_key_was_due_and_whether_it_is_a_retry():
-    def fails_once(key: Key) -> Next:
+    def fails_once(key: Key) -> ReconcileResult:
         if key == KEY and len(looks.seen) == 1:
             raise RuntimeError
-        return Next()
+        return ReconcileResult()
 
     looks = Looks(fails_once)
 
     async def main():
         looks.lasts = 2.0
         async with running(looks, workers=1) as queue:
-            queue.wake(KEY)
-            queue.wake(("default", "other"))
+            queue.enqueue(KEY)
+            queue.enqueue(("default", "other"))
             await asyncio.sleep(30)
         assert looks.waits == [(0, False), (2, False), (0, True)]
 
@@ -103,14 +105,17 @@ def test_the_watcher_gets_the_time_that_a_key_was_due_and_whether_it_is_a_retry(
 
 @pytest.mark.parametrize(
     ("asked", "times"),
-    [(Next(), [0, 1, 2, 3, 4]), (Next(pause=0.25), [number / 4 for number in range(19)])],
+    [
+        (ReconcileResult(), [0, 1, 2, 3, 4]),
+        (ReconcileResult(min_interval=0.25), [number / 4 for number in range(19)]),
+    ],
 )
 def test_a_key_is_looked_at_once_a_second_at_most_or_as_often_as_its_look_asks_for(asked, times):
     async def main():
         looks = Looks(lambda key: asked)
         async with running(looks) as queue:
             for _ in range(90):
-                queue.wake(KEY)
+                queue.enqueue(KEY)
                 await asyncio.sleep(0.05)
         assert looks.times == times
 
@@ -122,10 +127,10 @@ def test_a_wake_during_a_look_is_followed_by_exactly_one_more():
         looks = Looks()
         looks.lasts = 1.0
         async with running(looks, workers=4) as queue:
-            queue.wake(KEY)
+            queue.enqueue(KEY)
             for _ in range(9):
                 await asyncio.sleep(0.1)
-                queue.wake(KEY)
+                queue.enqueue(KEY)
             await asyncio.sleep(30)
         assert looks.times == [0, 3]
 
@@ -142,12 +147,12 @@ def test_a_long_line_that_moves_does_not_stand():
         looks.lasts = 2.0
         async with running(looks, workers=1) as queue:
             for number in range(1000):
-                queue.wake(("default", f"digits-{number}"))
+                queue.enqueue(("default", f"digits-{number}"))
             await asyncio.sleep(501)
-            assert (queue.oldest(), queue.stands()) == (501, 1)
+            assert (queue.oldest_age(), queue.stalled_for()) == (501, 1)
             looks.lasts = 100.0
             await asyncio.sleep(100)
-            assert queue.stands() == 99
+            assert queue.stalled_for() == 99
 
     run(main())
 
@@ -162,7 +167,7 @@ def test_an_urgent_wake_up_still_waits_for_the_rest_after_a_long_look():
         looks.lasts = 2.0
         async with running(looks) as queue:
             for _ in range(170):
-                queue.wake(KEY, at_once=True)
+                queue.enqueue(KEY, urgent=True)
                 await asyncio.sleep(0.1)
         assert looks.times == [0, 6, 12]
 
@@ -171,11 +176,11 @@ def test_an_urgent_wake_up_still_waits_for_the_rest_after_a_long_look():
 
 def test_after_a_long_look_a_key_rests_twice_as_long_but_not_too_long():
     async def main(lasts: float, pause: float = 1.0) -> list[float]:
-        looks = Looks(lambda key: Next(pause=pause))
+        looks = Looks(lambda key: ReconcileResult(min_interval=pause))
         looks.lasts = lasts
         async with running(looks) as queue:
             for _ in range(300):
-                queue.wake(KEY)
+                queue.enqueue(KEY)
                 await asyncio.sleep(0.1)
         return looks.times[:3]
 
@@ -191,7 +196,7 @@ def test_different_keys_are_looked_at_beside_each_other():
         looks.lasts = 5.0
         async with running(looks, workers=2) as queue:
             for name in "abc":
-                queue.wake(("default", name))
+                queue.enqueue(("default", name))
             await asyncio.sleep(30)
         assert looks.times == [0, 0, 5]
 
@@ -200,10 +205,10 @@ def test_different_keys_are_looked_at_beside_each_other():
 
 def test_a_key_is_looked_at_when_its_last_look_asked_for_it():
     async def main():
-        moments = iter([Next(wake_at=START + timedelta(seconds=42))])
-        looks = Looks(lambda key: next(moments, Next()))
+        moments = iter([ReconcileResult(wake_at=START + timedelta(seconds=42))])
+        looks = Looks(lambda key: next(moments, ReconcileResult()))
         async with running(looks) as queue:
-            queue.wake(KEY)
+            queue.enqueue(KEY)
             await asyncio.sleep(100)
         assert looks.times == [0, 42]
 
@@ -212,9 +217,9 @@ def test_a_key_is_looked_at_when_its_last_look_asked_for_it():
 
 def test_a_moment_that_has_passed_asks_for_a_look_in_a_second():
     async def main():
-        looks = Looks(lambda key: Next(wake_at=START - timedelta(hours=1)))
+        looks = Looks(lambda key: ReconcileResult(wake_at=START - timedelta(hours=1)))
         async with running(looks) as queue:
-            queue.wake(KEY)
+            queue.enqueue(KEY)
             await asyncio.sleep(3.5)
         assert looks.times == [0, 1, 2, 3]
 
@@ -223,11 +228,11 @@ def test_a_moment_that_has_passed_asks_for_a_look_in_a_second():
 
 def test_a_wake_comes_before_the_moment_asked_for():
     async def main():
-        looks = Looks(lambda key: Next(wake_at=START + timedelta(seconds=60)))
+        looks = Looks(lambda key: ReconcileResult(wake_at=START + timedelta(seconds=60)))
         async with running(looks) as queue:
-            queue.wake(KEY)
+            queue.enqueue(KEY)
             await asyncio.sleep(10)
-            queue.wake(KEY)
+            queue.enqueue(KEY)
             await asyncio.sleep(20)
         assert looks.times == [0, 10]
 
@@ -238,7 +243,7 @@ def test_without_any_event_a_key_is_looked_at_every_few_minutes():
     async def main():
         looks = Looks()
         async with running(looks) as queue:
-            queue.wake(KEY)
+            queue.enqueue(KEY)
             await asyncio.sleep(1000)
         assert looks.times == [0, 330, 660, 990]
 
@@ -249,7 +254,7 @@ def test_failures_are_tried_again_ever_later_but_at_least_every_minute():
     async def main():
         looks = Looks(lambda key: 1 / 0)  # type: ignore[arg-type, return-value]
         async with running(looks) as queue:
-            queue.wake(KEY)
+            queue.enqueue(KEY)
             await asyncio.sleep(300)
         waits = [b - a for a, b in zip(looks.times, looks.times[1:], strict=False)]
         assert waits == [1, 2, 4, 8, 16, 32, 60, 60, 60]
@@ -262,16 +267,16 @@ def test_an_event_does_not_cut_a_backoff_short_and_success_ends_it():
     async def main():
         outcomes = iter([errors.Unavailable("no"), errors.Unavailable("no")])
 
-        def answer(key: Key) -> Next:
+        def answer(key: Key) -> ReconcileResult:
             error = next(outcomes, None)
             if error is not None:
                 raise error
-            return Next()
+            return ReconcileResult()
 
         looks = Looks(answer)
         async with running(looks) as queue:
             for _ in range(45):
-                queue.wake(KEY)
+                queue.enqueue(KEY)
                 await asyncio.sleep(0.1)
         assert looks.times == [0, 1, 3, 4]
 
@@ -280,11 +285,11 @@ def test_an_event_does_not_cut_a_backoff_short_and_success_ends_it():
 
 def test_a_key_that_fails_does_not_delay_other_keys():
     async def main():
-        looks = Looks(lambda key: Next() if key == KEY else 1 / 0)  # type: ignore[return-value]
+        looks = Looks(lambda key: ReconcileResult() if key == KEY else 1 / 0)  # type: ignore[return-value]
         async with running(looks, workers=1) as queue:
-            queue.wake(("default", "broken"))
+            queue.enqueue(("default", "broken"))
             await asyncio.sleep(40)
-            queue.wake(KEY)
+            queue.enqueue(KEY)
             await asyncio.sleep(0.1)
             assert looks.seen[-1] == (40, KEY)
 
@@ -296,10 +301,10 @@ def test_a_look_that_hangs_is_ended_and_counted():
         looks = Looks()
         looks.lasts = 10_000.0
         async with running(looks, workers=1) as queue:
-            queue.wake(KEY)
+            queue.enqueue(KEY)
             await asyncio.sleep(100)
-            assert queue.oldest() == pytest.approx(100)
-            await asyncio.sleep(workqueue.LOOK_LIMIT)
+            assert queue.oldest_age() == pytest.approx(100)
+            await asyncio.sleep(work_queue.RECONCILE_TIMEOUT)
             assert looks.failed == ["TimeoutError"]
 
     run(main())
@@ -307,10 +312,10 @@ def test_a_look_that_hangs_is_ended_and_counted():
 
 def test_a_deleted_key_takes_no_memory():
     async def main():
-        looks = Looks(lambda key: Next(gone=True))
+        looks = Looks(lambda key: ReconcileResult(gone=True))
         async with running(looks) as queue:
             for number in range(1000):
-                queue.wake(("default", f"t{number}"))
+                queue.enqueue(("default", f"t{number}"))
             await asyncio.sleep(10)
             assert (queue.keys, queue.depth) == (0, 0)
 
@@ -319,12 +324,12 @@ def test_a_deleted_key_takes_no_memory():
 
 def test_a_key_woken_while_found_gone_is_looked_at_again():
     async def main():
-        looks = Looks(lambda key: Next(gone=True))
+        looks = Looks(lambda key: ReconcileResult(gone=True))
         looks.lasts = 1.0
         async with running(looks) as queue:
-            queue.wake(KEY)
+            queue.enqueue(KEY)
             await asyncio.sleep(0.5)
-            queue.wake(KEY)
+            queue.enqueue(KEY)
             await asyncio.sleep(10)
             assert looks.times == [0, 3]
             assert queue.keys == 0
@@ -335,8 +340,8 @@ def test_a_key_woken_while_found_gone_is_looked_at_again():
 def test_forget_takes_a_key_out_wherever_it_waits():
     async def main():
         looks = Looks()
-        queue = Queue(looks)
-        queue.wake(KEY)
+        queue = WorkQueue(looks)
+        queue.enqueue(KEY)
         assert queue.depth == 1
         queue.forget(KEY)
         assert (queue.keys, queue.depth) == (0, 0)
@@ -348,13 +353,13 @@ def test_forget_takes_a_key_out_wherever_it_waits():
 def test_before_it_runs_the_queue_collects_keys_and_nothing_counts_as_late():
     async def main():
         looks = Looks()
-        queue = Queue(looks)
-        queue.wake(KEY)
+        queue = WorkQueue(looks)
+        queue.enqueue(KEY)
         await asyncio.sleep(1000)
-        assert queue.oldest() == 0
+        assert queue.oldest_age() == 0
         task = asyncio.create_task(queue.run(1))
         await asyncio.sleep(0)
-        assert queue.oldest() == 0
+        assert queue.oldest_age() == 0
         await asyncio.sleep(0.1)
         assert looks.times == [1000]
         task.cancel()
@@ -365,17 +370,17 @@ def test_before_it_runs_the_queue_collects_keys_and_nothing_counts_as_late():
 
 def test_expected_errors_are_one_line_and_unexpected_ones_come_with_a_traceback(caplog):
     async def main(error: Exception) -> None:
-        def answer(key: Key) -> Next:
+        def answer(key: Key) -> ReconcileResult:
             raise error
 
         async with running(Looks(answer)) as queue:
-            queue.wake(KEY)
+            queue.enqueue(KEY)
             await asyncio.sleep(0.1)
 
     with caplog.at_level(logging.INFO):
         run(main(errors.Refused("exceeded quota")))
         run(main(KeyError("metadata")))
     # An asyncio task of an earlier test may log an error when it is garbage-collected.
-    refused, unexpected = (said for said in caplog.records if said.name == workqueue.log.name)
+    refused, unexpected = (said for said in caplog.records if said.name == work_queue.log.name)
     assert (refused.reason, refused.said, refused.exc_info) == ("Refused", "exceeded quota", None)
     assert unexpected.exc_info is not None

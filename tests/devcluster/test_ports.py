@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from devcluster import ports
-from fedoperator.local import machine
+from fedoperator.runtime import machine
 
 
 @pytest.fixture(params=[lambda: ports.free_ports(1)[0], machine.free_port], ids=["tests", "run"])

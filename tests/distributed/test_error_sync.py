@@ -4,9 +4,9 @@ from typing import Any
 
 import pytest
 
+from fedtrain.distributed.collective import SingleRank
+from fedtrain.distributed.error_sync import SyncedRanks
 from fedtrain.errors import DataError, TryAgain
-from fedtrain.ranks.collective import SingleRank
-from fedtrain.ranks.meeting import Meeting
 from tests.support.participant.thread_ranks import Threads
 
 STEPS = 3
@@ -16,7 +16,7 @@ def acted(failing: dict[int, int], world: int = 3) -> list[Any]:
     """The results of ranks that gather in three steps; `failing`: rank → step in which it fails."""
 
     def live(ranks: Any) -> Any:
-        meeting = Meeting(ranks)
+        meeting = SyncedRanks(ranks)
 
         def act() -> list[list[int]]:
             told = []
@@ -27,7 +27,7 @@ def acted(failing: dict[int, int], world: int = 3) -> list[Any]:
                     told.append(meeting.gather(10 * step + ranks.rank))
             return told
 
-        return meeting.act(act)
+        return meeting.on_all_ranks(act)
 
     return Threads(world).run(live)
 
@@ -51,7 +51,7 @@ def test_the_earliest_of_several_failures_is_reported() -> None:
 
 def test_ranks_go_on_together_after_a_failure() -> None:
     def live(ranks: Any) -> Any:
-        meeting = Meeting(ranks)
+        meeting = SyncedRanks(ranks)
 
         def fail() -> None:
             if ranks.rank == 1:
@@ -59,8 +59,8 @@ def test_ranks_go_on_together_after_a_failure() -> None:
             meeting.gather("never heard")
 
         with pytest.raises(DataError, match="rows of rank 1"):
-            meeting.act(fail)
-        return meeting.act(lambda: meeting.tell(ranks.rank + 5))
+            meeting.on_all_ranks(fail)
+        return meeting.on_all_ranks(lambda: meeting.broadcast(ranks.rank + 5))
 
     assert Threads(2).run(live) == [5, 5]
 
@@ -72,10 +72,10 @@ def test_a_process_alone_raises_what_it_raised() -> None:
         raise error
 
     with pytest.raises(DataError) as raised:
-        Meeting(SingleRank()).act(fail)
+        SyncedRanks(SingleRank()).on_all_ranks(fail)
     assert raised.value is error
 
 
 def test_an_unexpected_exception_passes_through() -> None:
     with pytest.raises(ZeroDivisionError):
-        Meeting(SingleRank()).act(lambda: 1 // 0)
+        SyncedRanks(SingleRank()).on_all_ranks(lambda: 1 // 0)

@@ -21,7 +21,7 @@ from torch.distributed import fsdp
 from fedtrain.contract import ROOT_ENV, SCRATCH_ENV, TASK_ENV
 from fedtrain.errors import ContractError
 from fedtrain.files.tensorfile import TensorFile
-from fedtrain.models.choice import weights_of
+from fedtrain.models.factory import create_weights
 from tests.support.nightly import nightly
 from tests.support.participant import failing_ranks, random_models
 from tests.support.participant.exchange import inherited_environment
@@ -202,7 +202,7 @@ def test_fsdp1_is_refused_and_the_error_names_fsdp2(one_rank: None) -> None:
         warnings.simplefilter("ignore")
         model = fsdp.FullyShardedDataParallel(nn.Linear(2, 2), device_id=torch.device("cpu"))
     with pytest.raises(ContractError, match=r"FSDP1.*use torch\.distributed\.fsdp\.fully_shard"):
-        weights_of(model)
+        create_weights(model)
 
 
 @pytest.mark.usefixtures("one_rank")
@@ -211,8 +211,8 @@ def test_a_sharded_module_on_the_meta_device_is_told_to_become_real() -> None:
         model = nn.Linear(4, 2)
     fsdp.fully_shard(model)
     with pytest.raises(ContractError, match="'weight' is on the meta device; materialise it"):
-        weights_of(model)
-    weights_of(model.to_empty(device="cpu"))
+        create_weights(model)
+    create_weights(model.to_empty(device="cpu"))
 
 
 @pytest.mark.gpu

@@ -8,14 +8,14 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from fedtrain.distributed import sharded_digest, shared_file
+from fedtrain.distributed.collective import SingleRank
+from fedtrain.distributed.error_sync import SyncedRanks
+from fedtrain.distributed.sharded_digest import ContentMismatch, PieceHashes, joint_digest
+from fedtrain.distributed.shared_file import SharedWriter
 from fedtrain.errors import ContractError, TryAgain
-from fedtrain.files import digest, pagecache, tensorfile
+from fedtrain.files import digest, page_cache, tensorfile
 from fedtrain.files.tensorfile import TensorFile, TensorWriter, bytes_of, plan
-from fedtrain.ranks import pieces, sharedfile
-from fedtrain.ranks.collective import SingleRank
-from fedtrain.ranks.meeting import Meeting
-from fedtrain.ranks.pieces import Differs, Pieces, joint_digest
-from fedtrain.ranks.sharedfile import SharedWriter
 from tests.support.digests import digest_file
 from tests.support.participant.thread_ranks import Threads
 
@@ -24,9 +24,9 @@ DTYPES = {"F32": np.float32, "F64": np.float64, "I16": np.int16, "BOOL": np.bool
 
 @pytest.fixture
 def small(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (digest, pieces, tensorfile):
+    for module in (digest, sharded_digest, tensorfile):
         monkeypatch.setattr(module, "TILE_BYTES", 32)
-    for module in (pieces, tensorfile):
+    for module in (sharded_digest, tensorfile):
         monkeypatch.setattr(module, "PIECE_BYTES", 16)
 
 
@@ -91,7 +91,7 @@ def test_whatever_ranks_read_of_a_file_its_digest_is_the_same(
             written.write(name, 0, array)
 
     def read(ranks: Any) -> str:
-        seen, draw = Pieces(algorithm), np.random.default_rng([seed, ranks.rank])
+        seen, draw = PieceHashes(algorithm), np.random.default_rng([seed, ranks.rank])
         with TensorFile.open(path) as model:
             for info in model.tensors.values():
                 item = info.nbytes // max(1, info.count)
@@ -111,7 +111,7 @@ def read_by(ranks: Any, path: Path, ranges: list[tuple[int, int]], change: Any) 
     """Act as one rank: read a range of the file, wait until `change` has changed the file, and
     compare digests with all ranks.
     """
-    seen = Pieces("blake3")
+    seen = PieceHashes("blake3")
     with TensorFile.open(path) as model:
         info, (begin, end) = model.tensors["w"], ranges[ranks.rank]
         seen.add(info, begin, bytes_of(model.read("w", begin, end)))
@@ -120,15 +120,15 @@ def read_by(ranks: Any, path: Path, ranges: list[tuple[int, int]], change: Any) 
             change()
         ranks.gather(None)
         again = lambda name, a, b: bytes_of(model.read(name, a, b))  # noqa: E731
-        meeting = Meeting(ranks)
+        meeting = SyncedRanks(ranks)
 
         def compare() -> str:
             try:
                 return joint_digest(meeting, model.tensors, seen, again, whole=False)
-            except Differs as error:
+            except ContentMismatch as error:
                 raise TryAgain("BaseDigestMismatch", str(error)) from error
 
-        return meeting.act(compare)
+        return meeting.on_all_ranks(compare)
 
 
 def test_bytes_that_one_rank_used_and_that_are_gone_since_are_noticed_by_all(
@@ -152,7 +152,7 @@ def test_bytes_that_one_rank_used_and_that_are_gone_since_are_noticed_by_all(
 
 def test_a_change_by_another_writer_in_a_shared_tile_is_noticed(tmp_path: Path) -> None:
     def write(ranks: Any) -> Any:
-        meeting = Meeting(ranks)
+        meeting = SyncedRanks(ranks)
 
         def act() -> str:
             infos = plan([("w", "F32", (8,))])
@@ -165,7 +165,7 @@ def test_a_change_by_another_writer_in_a_shared_tile_is_noticed(tmp_path: Path) 
                         other.write(bytes(4))
                 return file.digest()
 
-        return meeting.act(act)
+        return meeting.on_all_ranks(act)
 
     errors = Threads(2).run(write)
     assert [error.reason for error in errors] == ["ExchangeFailed"] * 2
@@ -198,7 +198,7 @@ def test_a_file_that_needs_no_digest_is_written_without_hashes(
     values, infos = np.arange(24, dtype=np.float32), plan([("w", "F32", (24,))])
     with TensorWriter(tmp_path / "hashed", infos) as hashed:
         hashed.write("w", 0, values)
-    for module in (pieces, tensorfile):
+    for module in (sharded_digest, tensorfile):
         monkeypatch.delattr(module, "new_hash")
     with TensorWriter(tmp_path / "alone", infos, algorithm=None) as alone:
         alone.write("w", 0, values)
@@ -211,10 +211,10 @@ def test_a_file_that_needs_no_digest_is_written_without_hashes(
 def test_the_disk_begins_to_write_before_the_file_is_complete(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sharedfile, "TILE_BYTES", 32)
+    monkeypatch.setattr(shared_file, "TILE_BYTES", 32)
     begun: list[int] = []
     with SharedWriter(SingleRank(), tmp_path / "update", plan([("w", "F32", (24,))])) as file:
-        monkeypatch.setattr(pagecache, "write_out", lambda *_: begun.append(start))
+        monkeypatch.setattr(page_cache, "start_writeback", lambda *_: begun.append(start))
         for start in range(0, 24, 4):
             file.write("w", start, np.ones(4, np.float32))
     assert begun == [4, 12, 20]
@@ -226,14 +226,14 @@ def test_the_disk_begins_to_write_before_the_file_is_complete(
 def test_only_files_that_must_last_or_have_several_writers_wait_for_the_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, lasting: bool, ranks: int, flushes: int
 ) -> None:
-    monkeypatch.setattr(sharedfile, "TILE_BYTES", 32)
+    monkeypatch.setattr(shared_file, "TILE_BYTES", 32)
     begun: list[int] = []
     flushed: list[int] = []
     infos = plan([("w", "F32", (24,))])
     all_ranks = SingleRank(world=ranks)
     with SharedWriter(all_ranks, tmp_path / "update", infos, lasting=lasting) as file:
-        monkeypatch.setattr(pagecache, "write_out", lambda *_: begun.append(1))
-        monkeypatch.setattr(sharedfile.os, "fsync", flushed.append)
+        monkeypatch.setattr(page_cache, "start_writeback", lambda *_: begun.append(1))
+        monkeypatch.setattr(shared_file.os, "fsync", flushed.append)
         file.write("w", 0, np.ones(24, np.float32))
         file.digest()
     assert (len(flushed), bool(begun)) == (flushes, flushes > 0)

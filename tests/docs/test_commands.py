@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from fedoperator.local import processes
+from fedoperator.runtime import processes
 from tests.support.docs import DOCS, ROOT, blocks, commands, run, write_files
 
 LAPTOP, CLUSTER = DOCS / "tutorial" / "laptop.md", DOCS / "tutorial" / "cluster.md"
@@ -98,7 +98,7 @@ def test_the_readme_the_tutorial_and_make_run_do_what_they_say(folder: Path) -> 
         "west": 479,
     }
     assert list((folder / "runs" / "model").glob("*.safetensors"))
-    assert processes.marked(str(folder)) == []
+    assert processes.find_marked(str(folder)) == []
 
 
 @pytest.mark.processes

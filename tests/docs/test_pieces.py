@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 import yaml
 
-from fedoperator.api import admission
 from fedoperator.api.training import TrainingSpec
+from fedoperator.api.validation import validate
 from tests.support.docs import DOCS, ROOT, blocks
 
 WHOLE: dict[str, Any] = {
@@ -56,4 +56,4 @@ def test_there_are_pieces() -> None:
 def test_a_piece_is_valid(text: str) -> None:
     for piece in yaml.safe_load_all(text):
         if (document := whole(piece)) is not None:
-            assert [str(problem) for problem in admission.problems(None, document)] == []
+            assert [str(problem) for problem in validate.check_training(None, document)] == []

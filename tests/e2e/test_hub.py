@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 
 from devcluster import cluster, stack
-from fedoperator.objects.jobs import NO_PRIVILEGES, NO_ROOT
+from fedoperator.resources.jobs import CONTAINER_SECURITY_CONTEXT, POD_SECURITY_CONTEXT
 from fedtrain import contract
-from fedtrain.files import hubmodel
-from fedtrain.files.basemodel import digest
+from fedtrain.files import hf_hub
+from fedtrain.files.base_model import compute_digest
 from tests.support import hf_mirror
 from tests.support.e2e import (
     NAMESPACE,
@@ -82,10 +82,10 @@ def hub(installed: str) -> dict[str, Any]:
         "command": ["python", "/code/train.py", "8080", "/models"],
         "volumeMounts": [{"name": name, "mountPath": f"/{name}"} for name in sources],
         "readinessProbe": {"tcpSocket": {"port": 8080}, "periodSeconds": 1},
-        "securityContext": NO_PRIVILEGES,
+        "securityContext": CONTAINER_SECURITY_CONTEXT,
     }
     spec = {
-        "securityContext": {**NO_ROOT, "fsGroup": 65532},
+        "securityContext": {**POD_SECURITY_CONTEXT, "fsGroup": 65532},
         "terminationGracePeriodSeconds": 0,
         "containers": [container],
         "volumes": [{"name": name, **source} for name, source in sources.items()],
@@ -134,7 +134,11 @@ def test_a_gated_model_blocks_until_the_secret_has_a_token_and_then_everybody_ha
     fedtrain("models", "download", "fetched", tmp_path / "model", "--base-out", tmp_path / "base")
     copied = {name: (tmp_path / "base" / name).read_bytes() for name in files}
     assert (copied, status["reported"]) == (files, "2/2")
-    recorded = {"hub": "org/gated", "commit": hf_mirror.OLD, "digest": digest(tmp_path / "base")}
+    recorded = {
+        "hub": "org/gated",
+        "commit": hf_mirror.OLD,
+        "digest": compute_digest(tmp_path / "base"),
+    }
     assert status["base"] == recorded
     assert status["globalModel"]["baseModel"] == recorded["digest"]
 
@@ -153,7 +157,7 @@ def test_the_recipe_fine_tunes_a_pretrained_model_and_its_merged_export_opens(
     patterns = list(contract.BASE_FILES)
     snapshot = Path(huggingface_hub.snapshot_download(SMOL, allow_patterns=patterns))
     (tmp_path / SMOL).mkdir(parents=True)
-    for name in hubmodel.list_files(snapshot):
+    for name in hf_hub.list_files(snapshot):
         shutil.copyfile(snapshot / name, tmp_path / SMOL / name)
     upload((tmp_path / SMOL).parent, "/models/")
     for name, rows in DIAGNOSES.items():
@@ -186,7 +190,7 @@ def test_the_recipe_fine_tunes_a_pretrained_model_and_its_merged_export_opens(
     assert status["base"] == {
         "hub": SMOL,
         "commit": hf_mirror.OLD,
-        "digest": digest(tmp_path / SMOL),
+        "digest": compute_digest(tmp_path / SMOL),
     }
     assert status["metrics"]["loss"] < record_of("specialties", 0)["status"]["metrics"]["loss"]
 

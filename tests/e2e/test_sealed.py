@@ -30,8 +30,8 @@ def a_scratch(name: str) -> dict[str, Any]:
 
 
 def test_two_key_holders_open_each_sum(installed: str) -> None:
-    keys = {name: SecretKey.make(name) for name in NAMES}
-    roster = Roster.of([key.public for key in keys.values()], NAMES)
+    keys = {name: SecretKey.generate(name) for name in NAMES}
+    roster = Roster.from_keys([key.public for key in keys.values()], NAMES)
     for name, key in keys.items():
         stack.apply(an_identity(name, key, roster))
         stack.apply(a_scratch(name))

@@ -16,8 +16,7 @@ from dataclasses import replace
 
 from kubernetes.aio import client as kubernetes
 
-from fedoperator import errors
-from fedoperator.cluster import api
+from fedoperator.kube import api_session, errors
 from tests.faults.faults import POSITIONS, Fault, a_mix, two_crashes
 from tests.faults.mirror import Mirror, path
 from tests.faults.processes import Processes
@@ -51,8 +50,8 @@ class Bench:
         """Open a bench for an API server with fedtrain's CRDs. planted: code that gives all
         operators a bug, to check that the bench finds the bug.
         """
-        loaded = await api.configuration(kubeconfig)
-        admin = api.Api(loaded)
+        loaded = await api_session.load_config(kubeconfig)
+        admin = api_session.ApiSession(loaded)
         async with contextlib.AsyncExitStack() as stack:
             stack.push_async_callback(admin.close)
             mirror = Mirror(admin)
@@ -203,7 +202,7 @@ def followed_by_a_stranger(point: Point) -> Point:
     return replace(point, faults=tuple(replace(f, stranger=True) for f in point.faults))
 
 
-async def _account(admin: api.Api) -> str:
+async def _account(admin: api_session.ApiSession) -> str:
     """The token of a ServiceAccount with the operator's permissions, in namespaces that bind its
     role.
     """

@@ -26,7 +26,7 @@ import threading
 from collections.abc import Callable, Mapping
 from typing import Any, NoReturn
 
-from fedoperator.api import crd
+from fedoperator.api.codegen import crd
 
 _PR_SET_PDEATHSIG = 1
 

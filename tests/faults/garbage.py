@@ -7,8 +7,8 @@ An object that is deleted in the foreground stays until the objects that block i
 import asyncio
 from typing import Any
 
-from fedoperator import errors
-from fedoperator.cluster.api import Api
+from fedoperator.kube import errors
+from fedoperator.kube.api_session import ApiSession
 from tests.faults.mirror import Name, Object, View, path
 
 _FOREGROUND = "foregroundDeletion"
@@ -18,7 +18,7 @@ _OWNERS = {"FederatedTraining": "federatedtrainings", "Job": "jobs"}
 class Collector:
     """The garbage collector of one namespace."""
 
-    def __init__(self, api: Api, namespace: str, view: View) -> None:
+    def __init__(self, api: ApiSession, namespace: str, view: View) -> None:
         self._api, self._namespace, self._view = api, namespace, view
         self._dirty = asyncio.Event()
         view.listeners.append(lambda *_: self._dirty.set())

@@ -9,7 +9,7 @@ from typing import Any
 import aiohttp
 
 from fedoperator.api import GROUP, VERSION
-from fedoperator.cluster.api import Api
+from fedoperator.kube.api_session import ApiSession
 
 Object = dict[str, Any]
 Name = tuple[str, str]
@@ -92,7 +92,7 @@ class View:
 class Mirror:
     """Watches the objects of all namespaces that have a `View`."""
 
-    def __init__(self, api: Api) -> None:
+    def __init__(self, api: ApiSession) -> None:
         self._client = api._client
         self.views: dict[str, View] = {}
 

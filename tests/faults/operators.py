@@ -12,8 +12,8 @@ from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from fedoperator import errors
-from fedoperator.cluster.api import Api
+from fedoperator.kube import errors
+from fedoperator.kube.api_session import ApiSession
 from tests.faults.processes import Process, Processes, start_plainly
 from tests.faults.proxy import Proxy
 
@@ -48,7 +48,9 @@ class Operators:
         path = self.folder / "operator.log"
         return path.read_text() if path.exists() else ""
 
-    def parts(self, api: Api, proxy: Proxy, server: str) -> Sequence[Coroutine[Any, Any, None]]:
+    def parts(
+        self, api: ApiSession, proxy: Proxy, server: str
+    ) -> Sequence[Coroutine[Any, Any, None]]:
         """The coroutines that keep the operators running. server: the address of the proxy."""
         (self.folder / "kubeconfig").write_text(json.dumps(_kubeconfig(server, self.token)))
         if not self.rivals:
@@ -99,7 +101,7 @@ class Operators:
             return await start_plainly(environment, log)
         return await self.processes.start("operator", environment, log)
 
-    async def _hand_over(self, api: Api, proxy: Proxy) -> None:
+    async def _hand_over(self, api: ApiSession, proxy: Proxy) -> None:
         """Give the lease to the two rival operators in turn; the old holder notices the change
         late.
         """

@@ -14,11 +14,11 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any
 
-from fedoperator import errors
-from fedoperator.cluster.api import Api
-from fedoperator.objects.labels import is_remote, stays
-from fedoperator.objects.remote import Progress
-from fedoperator.objects.reported import job_status
+from fedoperator.kube import errors
+from fedoperator.kube.api_session import ApiSession
+from fedoperator.resources.labels import is_remote, is_resident
+from fedoperator.resources.remote_job_status import build_status
+from fedoperator.resources.site_protocol import Progress
 from fedtrain import contract
 from fedtrain.contract import Message
 from tests.faults.mirror import Name, Object, View, path
@@ -40,7 +40,7 @@ class Player:
 
     def __init__(
         self,
-        api: Api,
+        api: ApiSession,
         namespace: str,
         view: View,
         scenario: Scenario,
@@ -81,7 +81,7 @@ class Player:
                 await self._play_at_a_site(job, life)
                 return
             pod = await self._made_pod(job)
-            if stays(job):
+            if is_resident(job):
                 await self._play_staying(job, pod)
             else:
                 await self._play_once(job, pod, life)
@@ -111,7 +111,7 @@ class Player:
         return condition
 
     async def _reports(self, job: Object, progress: Progress) -> None:
-        await self._job(job, job_status(job, progress, datetime.now(UTC)))
+        await self._job(job, build_status(job, progress, datetime.now(UTC)))
 
     async def _play_once(self, job: Object, pod: Object, life: int) -> None:
         task = job_statuses.task(job)

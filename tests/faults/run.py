@@ -11,9 +11,9 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 from typing import Any
 
-from fedoperator import errors
-from fedoperator.cluster.api import Api
-from fedoperator.cluster.workqueue import RESYNC
+from fedoperator.controller.work_queue import RESYNC_PERIOD
+from fedoperator.kube import errors
+from fedoperator.kube.api_session import ApiSession
 from tests.faults import verdict
 from tests.faults.faults import Fault
 from tests.faults.garbage import Collector
@@ -64,7 +64,7 @@ CLEANED = (
 class Surroundings:
     """The parts of a bench that all its runs share."""
 
-    api: Api
+    api: ApiSession
     mirror: Mirror
     upstream: Upstream
     processes: Processes
@@ -236,7 +236,9 @@ class Run(User):
             return None
         patience = STUCK
         if any(fault.kind == "stale" for fault in self.point.faults):
-            patience += 1.1 * RESYNC  # only a resync shows a change that an old list has hidden
+            patience += (
+                1.1 * RESYNC_PERIOD
+            )  # only a resync shows a change that an old list has hidden
         if now - max(self.proxy.wrote_at, self.proxy.hit_at) > patience:
             return f"has not written for {patience:.0f} s"
         if now - self.proxy.hit_at > ENDLESS:

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from fedoperator.objects.labels import PARTICIPANT_LABEL
+from fedoperator.resources.labels import PARTICIPANT_LABEL
 from fedtrain.contract import Exit
 from tests.faults.mirror import Object, View
 from tests.support.controller import job_statuses

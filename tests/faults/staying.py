@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Any
 
 from fedtrain import contract
-from fedtrain.aggregation import process
+from fedtrain.aggregation import entrypoint
 from fedtrain.contract import Exit, Message, ParticipantTask
-from fedtrain.hub import resident
+from fedtrain.hub import resident_client
 from fedtrain.hub import server as hubs
 from tests.faults.scenarios import SCENARIOS, Outcome, result
 
@@ -34,18 +34,18 @@ def hub(scenario: str) -> int:
     def attempted(environment: Mapping[str, str]) -> tuple[Exit, Message]:
         told = json.loads(environment[contract.TASK_ENV])
         if told["role"] == "prepare":
-            return process.attempted(environment)
+            return entrypoint.try_task(environment)
         outcome = SCENARIOS[scenario].outcome(told)
         time.sleep(_lasting(outcome))
         if outcome.code:
             return Exit(outcome.code), Message(reason=outcome.reason, message="as it was written")
         return Exit.OK, Message(result=result(told, outcome))
 
-    code, message = process.attempted(os.environ)
+    code, message = entrypoint.try_task(os.environ)
     if code is not Exit.OK:
         print(message, flush=True)
         return int(code)
-    hubs.stay(os.environ, message, attempted)
+    hubs.run_hub(os.environ, message, attempted)
     return 0
 
 
@@ -56,17 +56,17 @@ def participant(scenario: str) -> int:
     task: ParticipantTask | None = _own_task()
     assert task is not None, "its Job was made for a task"
     root = Path(os.environ[contract.ROOT_ENV])
-    line = resident.line_of_this_process(root, task)
+    line = resident_client.connect(root, task)
     assert line is not None, "a resident participant has a hub"
     while task is not None:
         told: dict[str, Any] = json.loads(contract.encode_task(task))
         outcome = SCENARIOS[scenario].outcome(told)
-        line.ready(task)
+        line.report_ready(task)
         time.sleep(_lasting(outcome))
         if outcome.disrupted or outcome.code:
             return DISRUPTED if outcome.disrupted else outcome.code
-        line.done(task, result(told, outcome))
-        task = line.next()
+        line.report_done(task, result(told, outcome))
+        task = line.next_task()
     return 0
 
 

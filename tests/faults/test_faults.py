@@ -110,9 +110,9 @@ async def test_after_the_end_nothing_is_written_for_a_minute(faults, monkeypatch
 
 PLANTED = """
 import types
-from fedoperator.rounds import decide, life
-decide.life = types.SimpleNamespace(**vars(life))
-decide.life.filled_in = lambda context, record: record
+from fedoperator.rounds import decide, phases as life
+decide.phases = types.SimpleNamespace(**vars(life))
+decide.phases.filled_in = lambda context, record: record
 """
 """A planted bug: the operator uses a FederatedRound whose first status was never written."""
 

@@ -10,7 +10,7 @@ import pytest
 
 from fedtrain import contract, launch
 from fedtrain.contract import Exit, Message, Role
-from fedtrain.files.basemodel import digest
+from fedtrain.files.base_model import compute_digest
 from tests.support.hf_mirror import MODEL, NEW, OLD, TOKEN, Mirror
 from tests.support.nightly import nightly
 from tests.support.resources.rendering import job_of, pod_of
@@ -54,7 +54,7 @@ def run(
 def test_the_files_are_published_once_and_a_second_attempt_reports_the_same(hub, tmp_path):
     code, first = run(tmp_path, hub, {"HF_ENDPOINT": hub.url, "HF_TOKEN": TOKEN})
     folder = tmp_path / "base/hub"
-    assert (code, first.result) == (0, {"commit": OLD, "digest": digest(folder)})
+    assert (code, first.result) == (0, {"commit": OLD, "digest": compute_digest(folder)})
     assert {p.name: p.read_bytes() for p in folder.glob("[!.]*") if not p.is_symlink()} == MODEL
     assert sorted(hub.downloads) == sorted(MODEL)
     assert [path.name for path in folder.parent.iterdir()] == ["hub"]
@@ -108,11 +108,13 @@ def test_an_unusable_model_is_not_published(hub, tmp_path, secret, base, code, r
 def test_a_script_sees_only_those_files_of_an_own_copy_that_a_fetch_would_get(tmp_path):
     for name, body in MODEL.items():
         (tmp_path / name).write_bytes(body)
-    wanted = digest(tmp_path)
+    wanted = compute_digest(tmp_path)
     (tmp_path / "adapter_config.json").write_text("{}")
     environment = {contract.BASE_ENV: str(tmp_path)}
     with launch.hide_other_files(environment):
-        assert digest(Path(environment[contract.BASE_ENV])) != wanted, "a claim counts as a whole"
+        assert compute_digest(Path(environment[contract.BASE_ENV])) != wanted, (
+            "a claim counts as a whole"
+        )
     environment[contract.BASE_NAME_ENV] = "org/tiny"
     with launch.hide_other_files(environment):
-        assert digest(Path(environment[contract.BASE_ENV])) == wanted
+        assert compute_digest(Path(environment[contract.BASE_ENV])) == wanted

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from fedtrain.files.codecs import BFloat16, Codec, Int8, TopK, codec, update_schema, widened
+from fedtrain.files.codecs import BFloat16, Codec, Int8, TopK, create_codec, to_fp32, update_schema
 from fedtrain.files.layout import numpy_dtype
 from fedtrain.files.schema import Schema, TensorSpec
 
@@ -42,7 +42,7 @@ def deltas(seed: int, count: int) -> Any:
 
 
 def there_and_back(one: Codec, values: Any) -> Any:
-    return widened(one.decode(one.encode(values), values.size))
+    return to_fp32(one.decode(one.encode(values), values.size))
 
 
 @every_codec
@@ -75,8 +75,8 @@ def test_a_run_that_begins_at_a_unit_is_encoded_and_decoded_as_within_the_whole(
         pieces = tuple(
             parts[first:last] for parts, (first, last) in zip(whole, places, strict=True)
         )
-        runs.append(widened(one.decode(pieces, stop - start)))
-    assert np.array_equal(np.concatenate(runs), widened(one.decode(whole, count)))
+        runs.append(to_fp32(one.decode(pieces, stop - start)))
+    assert np.array_equal(np.concatenate(runs), to_fp32(one.decode(whole, count)))
 
 
 @every_codec
@@ -216,7 +216,7 @@ def test_parts_of_another_length_are_refused(one: Codec) -> None:
 
 @every_codec
 def test_a_codec_says_itself_how_it_is_read(one: Codec) -> None:
-    assert codec(json.loads(json.dumps(one.document))) == one
+    assert create_codec(json.loads(json.dumps(one.document))) == one
 
 
 @pytest.mark.parametrize(
@@ -239,18 +239,18 @@ def test_a_document_that_names_no_codec_is_refused_in_a_sentence(
     document: dict[str, Any], sentence: str
 ) -> None:
     with pytest.raises(ValueError, match=sentence):
-        codec(document)
+        create_codec(document)
 
 
 def test_parameters_travel_in_parts_and_everything_else_as_it_is() -> None:
-    schema = Schema.of(
+    schema = Schema.from_specs(
         [
             TensorSpec(name="w", dtype="F32", shape=(10, 100), aliases=("tied",)),
             TensorSpec(name="mean", dtype="F32", shape=(3,), kind="buffer"),
             TensorSpec(name="steps", dtype="I64", shape=(), kind="integer"),
         ]
     )
-    assert codec(None) is None
+    assert create_codec(None) is None
 
     def held(one: Codec | None) -> list[tuple[str, str, tuple[int, ...]]]:
         return [(spec.name, spec.dtype, spec.shape) for spec in update_schema(schema, one).tensors]

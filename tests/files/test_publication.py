@@ -13,14 +13,14 @@ import pytest
 
 from fedtrain.contract import RECEIPT_FILE
 from fedtrain.files import publication
-from fedtrain.files.publication import Publication, published
+from fedtrain.files.publication import Publication, read_receipt
 
 
 def publish(folder: Path, write: Callable[[Path], str]) -> str:
     """Publish the files that `write` makes, unless `folder` exists; return the published
     receipt.
     """
-    first = published(folder)
+    first = read_receipt(folder)
     if first is not None:
         return first
     with Publication(folder) as publication:
@@ -46,9 +46,9 @@ def _renaming(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -
 @pytest.mark.usefixtures("_renaming")
 def test_a_published_folder_holds_its_files_and_the_receipt(tmp_path: Path) -> None:
     folder = tmp_path / "updates" / "north" / "1"
-    assert published(folder) is None
+    assert read_receipt(folder) is None
     assert publish(folder, writer_of("first")) == "first"
-    assert published(folder) == "first"
+    assert read_receipt(folder) == "first"
     assert sorted(os.listdir(folder)) == [RECEIPT_FILE, "update"]
     assert os.listdir(folder.parent) == ["1"]
 
@@ -129,7 +129,7 @@ def test_a_rename_that_happened_although_it_reported_an_error_is_a_publication(
 
     monkeypatch.setattr(publication, "rename_without_replacing", lost_reply)
     assert publish(tmp_path / "1", writer_of("mine")) == "mine"
-    assert published(tmp_path / "1") == "mine"
+    assert read_receipt(tmp_path / "1") == "mine"
 
 
 def _race(folder: Path, name: str, start: multiprocessing.Barrier) -> None:

@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from fedoperator.api.training import TrainingSpec
-from fedoperator.forecast import forecast, rehearsal, sizes
+from fedoperator.forecast import dry_run, estimate, file_sizes
 from fedtrain.contract import Role
 from tests.support.api.mistakes import sites
 from tests.support.rounds.world import a_spec, a_world
@@ -61,9 +61,9 @@ def test_what_is_rehearsed_is_what_happens_where_nobody_fails(
     happened: dict[int, Counter[Role]] = {}
     for identity, workload in world.made.items():
         happened.setdefault(identity.round, Counter())[identity.role] += workload.nodes
-    play = rehearsal.rehearsed(world.training.spec, "digits")
+    play = dry_run.simulate(world.training.spec, "digits")
     assert play.pods == happened
-    assert play.whole
+    assert play.is_complete
     assert {n: list(names) for n, names in play.invited.items()} == {
         r.spec.round: r.spec.invited for r in world.records.values() if r.spec.round > 0
     }
@@ -71,46 +71,48 @@ def test_what_is_rehearsed_is_what_happens_where_nobody_fails(
 
 def test_pods_that_stay_are_made_once_however_many_rounds() -> None:
     spec = spec_of(3, rounds=50, pods="Resident", evaluation={})
-    play = rehearsal.rehearsed(spec, "digits")
+    play = dry_run.simulate(spec, "digits")
     assert play.total == 3 + 2  # three participants' pods, the initial model's pod, and the hub
-    assert sum(workload.nodes for workload in play.most) == 3 + 1
+    assert sum(workload.nodes for workload in play.peak_workloads) == 3 + 1
 
 
 def test_a_pod_that_stays_is_made_once_however_long_nobody_wants_it() -> None:
     spec = spec_of(6, rounds=30, pods="Resident", selection={"fraction": 0.2, "seed": 1})
-    assert rehearsal.rehearsed(spec, "digits").total == 6 + 2
+    assert dry_run.simulate(spec, "digits").total == 6 + 2
 
 
 def test_rounds_beyond_those_played_are_as_the_later_ones_of_them() -> None:
     spec = spec_of(4, rounds=40, evaluation={"by": "north", "every": 2})
-    whole = forecast.forecast(spec, "digits", None)
+    whole = estimate.build_forecast(spec, "digits", None)
     assert whole.exact
-    play = rehearsal.rehearsed(spec, "digits", limit=4 * 20)
-    assert not play.whole
+    play = dry_run.simulate(spec, "digits", limit=4 * 20)
+    assert not play.is_complete
     counted = Counter[Role]()
     for counts in play.pods.values():
         counted.update(counts)
-    assert forecast._extended(play, spec, counted) == whole.pods
+    assert estimate._extrapolate_pods(play, spec, counted) == whole.pods
 
 
 def test_a_thousand_participants_for_a_thousand_rounds_are_played_in_part() -> None:
     spec = spec_of(3, rounds=10_000)
-    short = rehearsal.rehearsed(spec, "digits", limit=30)
-    assert short.played == 10
-    assert not short.whole
+    short = dry_run.simulate(spec, "digits", limit=30)
+    assert short.last_round == 10
+    assert not short.is_complete
 
 
 def test_what_is_held_counts_every_pod_at_the_same_time() -> None:
     gpu = {"resources": {"limits": {"nvidia.com/gpu": 4}, "requests": {"cpu": "500m"}}, "nodes": 2}
     trainer = {"image": "x", "command": ["python"], **gpu}
-    needs = forecast.forecast(spec_of(3, trainer=trainer), "digits", None)
+    needs = estimate.build_forecast(spec_of(3, trainer=trainer), "digits", None)
     assert needs.at_most == 6
     assert needs.held == {"nvidia.com/gpu": 24, "cpu": 3}
 
 
 def test_a_site_has_its_own_room_for_pods() -> None:
     given = sites.with_a_site(trainer={"resources": {"limits": {"nvidia.com/gpu": 4}}})
-    needs = forecast.forecast(TrainingSpec.model_validate({"rounds": 3, **given}), "digits", None)
+    needs = estimate.build_forecast(
+        TrainingSpec.model_validate({"rounds": 3, **given}), "digits", None
+    )
     assert needs.pods == {Role.PREPARE: 1, Role.TRAIN: 3, Role.AGGREGATE: 3}
     assert needs.per_round_resources["nvidia.com/gpu"] == 4
 
@@ -120,15 +122,18 @@ def test_a_site_has_its_own_room_for_pods() -> None:
     [("100m", "0.1"), ("1.5Gi", str(1.5 * 2**30)), ("2k", "2000"), ("2e3", "2000"), (8, "8")],
 )
 def test_quantities_are_those_of_kubernetes(text: str | int, amount: str) -> None:
-    assert float(forecast.quantity(text)) == float(amount)
+    assert float(estimate.parse_quantity(text)) == float(amount)
 
 
 @pytest.mark.parametrize("strategy", ["FedAvg", "FedAdam"])
 def test_what_an_aggregation_folds_are_updates_and_no_state_of_the_server(strategy: str) -> None:
     spec = spec_of(3, rounds=3, strategy={"name": strategy})
-    model = sizes.of_count(1000)
-    needs = forecast.forecast(spec, "digits", model)
-    updates = sum(sizes.update_bytes(model, spec, p) + sizes.RECEIPT for p in spec.participants)
+    model = file_sizes.from_count(1000)
+    needs = estimate.build_forecast(spec, "digits", model)
+    updates = sum(
+        file_sizes.update_bytes(model, spec, p) + file_sizes.RECEIPT_BYTES
+        for p in spec.participants
+    )
     assert needs.folded == updates
 
 
@@ -138,14 +143,14 @@ def test_jobs_are_counted_with_those_that_are_over_and_kept_for_two_rounds() -> 
         world.all_succeed()
         most = max(most, len(world.jobs))
     # The operator creates a round's first Jobs before it deletes old finished Jobs.
-    assert forecast.forecast(world.training.spec, "digits", None).jobs == most + 3
+    assert estimate.build_forecast(world.training.spec, "digits", None).jobs == most + 3
 
 
 def test_a_model_nobody_knows_leaves_bytes_unknown_and_pods_exact() -> None:
-    needs = forecast.forecast(spec_of(3), "digits", None)
+    needs = estimate.build_forecast(spec_of(3), "digits", None)
     assert needs.moved is None
     assert needs.peak is None
     assert needs.total == 2 + 3 * (3 + 1)
-    known = forecast.forecast(spec_of(3), "digits", sizes.of_count(1000))
+    known = estimate.build_forecast(spec_of(3), "digits", file_sizes.from_count(1000))
     assert known.pods == needs.pods
     assert known.model_bytes is not None

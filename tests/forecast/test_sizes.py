@@ -9,10 +9,10 @@ from hypothesis import strategies as st
 from fedoperator.api.aggregation import Compression
 from fedoperator.api.strategy import NAMES, StrategySpec
 from fedoperator.api.training import TrainingSpec
-from fedoperator.forecast import sizes
-from fedoperator.forecast.sizes import ModelSize, Tensor
+from fedoperator.forecast import file_sizes
+from fedoperator.forecast.file_sizes import ModelSize, Tensor
 from fedtrain import strategies
-from fedtrain.aggregation.server import described
+from fedtrain.aggregation.storage.strategy_state import describe_state
 from fedtrain.files import codecs
 from fedtrain.files.layout import plan
 from fedtrain.files.schema import Schema, TensorSpec
@@ -55,7 +55,7 @@ def test_files_are_as_large_as_the_sdk_makes_them(
 ) -> None:
     named = [(f"layer.{n:02d}.weight", *rest) for n, rest in enumerate(found)]
     model = ModelSize(tuple(Tensor(*one) for one in named))
-    schema = Schema.of(TensorSpec(name=n, dtype=d, shape=s, kind=k) for n, d, s, k in named)
+    schema = Schema.from_specs(TensorSpec(name=n, dtype=d, shape=s, kind=k) for n, d, s, k in named)
     spec = spec_of().model_copy(
         update={
             "strategy": StrategySpec.model_validate({"name": strategy}),
@@ -63,15 +63,15 @@ def test_files_are_as_large_as_the_sdk_makes_them(
         }
     )
     whole = [(t.name, t.dtype, t.shape) for t in schema.tensors]
-    assert sizes.file_bytes(model.tensors) == written(whole)
-    assert sizes.schema_bytes(model) == len(schema.to_json())
-    own = codecs.codec(None if spec.compression is None else spec.compression.document)
+    assert file_sizes.file_bytes(model.tensors) == written(whole)
+    assert file_sizes.schema_bytes(model) == len(schema.to_json())
+    own = codecs.create_codec(None if spec.compression is None else spec.compression.to_task)
     parts = [(t.name, t.dtype, t.shape) for t in codecs.update_schema(schema, own).tensors]
-    assert sizes.update_bytes(model, spec, spec.participants[0]) == written(parts)
-    made = strategies.strategy(spec.strategy.document)
-    state = described(made.slots, schema.tensors)
+    assert file_sizes.update_bytes(model, spec, spec.participants[0]) == written(parts)
+    made = strategies.create_strategy(spec.strategy.to_task)
+    state = describe_state(made.slots, schema.tensors)
     in_file = written(state) if made.slots else 0
-    assert sizes.state_bytes(model, spec, 1) == in_file, f"check {strategy} in sizes.SLOTS"
+    assert file_sizes.state_bytes(model, spec, 1) == in_file, f"check {strategy} in sizes.SLOTS"
 
 
 @pytest.mark.parametrize(
@@ -85,10 +85,10 @@ def test_files_are_as_large_as_the_sdk_makes_them(
 )
 def test_what_is_no_header_is_refused_or_empty(document: dict[str, Any]) -> None:
     if not document:
-        assert sizes.of_header(document, spec_of()).tensors == ()
+        assert file_sizes.from_header(document, spec_of()).tensors == ()
         return
     with pytest.raises(ValueError, match="a: "):
-        sizes.of_header(document, spec_of())
+        file_sizes.from_header(document, spec_of())
 
 
 def test_a_checkpoint_is_published_in_fp32_without_what_stays_at_home() -> None:
@@ -99,7 +99,7 @@ def test_a_checkpoint_is_published_in_fp32_without_what_stays_at_home() -> None:
         "head.bias": {"dtype": "F32", "shape": [10], "data_offsets": [200, 240]},
         "bn.running_mean": {"dtype": "F32", "shape": [10], "data_offsets": [240, 280]},
     }
-    model = sizes.of_header(header, spec_of(exchange=exchange))
+    model = file_sizes.from_header(header, spec_of(exchange=exchange))
     assert [(t.name, t.dtype, t.kind) for t in model.tensors] == [
         ("bn.running_mean", "F32", "buffer"),
         ("body", "F32", "parameter"),

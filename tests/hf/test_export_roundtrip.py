@@ -8,10 +8,10 @@ import torch
 
 from fedoperator.cli import main
 from fedtrain import export, rounds
-from fedtrain.aggregation.importing import import_model
+from fedtrain.aggregation.storage.checkpoint_import import import_model
 from fedtrain.contract import BASE_ENV, ImportTask
 from fedtrain.errors import ContractError
-from fedtrain.files import subfolders
+from fedtrain.files import sbert_layout
 from tests.support.models.checkpoints import (
     a_checkpoint,
     a_tokenizer,
@@ -83,7 +83,7 @@ def test_a_wrapper_does_not_get_the_config_of_the_model_inside_it(tmp_path, caps
 def test_subfolders_stay_inside_the_export(path, text):
     listed = json.dumps([{"path": path, "texts": "0.", "tensors": "0."}])
     with pytest.raises(ValueError, match="name of letters"):
-        subfolders.unpack({subfolders.FILE: listed, text: ""}, ["0.w"])
+        sbert_layout.unpack({sbert_layout.FILE: listed, text: ""}, ["0.w"])
 
 
 @pytest.mark.parametrize(

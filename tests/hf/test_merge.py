@@ -10,7 +10,7 @@ import torch
 
 from fedoperator.cli import main
 from fedtrain.contract import BASE_ENV
-from fedtrain.files.adapterbase import BASE_CONFIG_FILE
+from fedtrain.files.adapter_config import BASE_CONFIG_FILE
 from tests.support.models.checkpoints import (
     a_checkpoint,
     a_tokenizer,

@@ -379,7 +379,7 @@ def test_the_trainer_is_left_as_it_was(north: Participant) -> None:
     trainer = north.trainer()
     north.perform(across, trainer, *north.tasks(1))
     assert not any(
-        isinstance(one, hf.trainer._Exchange) for one in trainer.callback_handler.callbacks
+        isinstance(one, hf.trainer._ExchangeCallback) for one in trainer.callback_handler.callbacks
     )
     assert trainer.accelerator._dataloaders == []
     assert len(trainer.get_train_dataloader()) == 7

@@ -14,11 +14,11 @@ from typing import Any
 
 import pytest
 
-from fedoperator.link import MOST_TELLERS, Link
+from fedoperator.hub_client import MAX_SENDERS, HubClient
 from fedtrain.contract import ParticipantTask, Role, encode_task, task_id
-from fedtrain.hub import call
-from fedtrain.hub.call import Seal
-from fedtrain.hub.resident import Line
+from fedtrain.hub import client
+from fedtrain.hub.client import Authenticator
+from fedtrain.hub.resident_client import ResidentClient
 from tests.support.hub_connections import PATIENCE, End, a_plan, rounds_of
 
 pytestmark = pytest.mark.processes
@@ -27,13 +27,13 @@ TOKEN = "of the operator, of nobody else"
 
 
 @contextlib.contextmanager
-def linked() -> Iterator[tuple[Link, Callable[[], End]]]:
+def linked() -> Iterator[tuple[HubClient, Callable[[], End]]]:
     """The operator's `Link` to a hub, and a function that accepts the link's next connection in
     place of the hub.
     """
     with socket.create_server(("127.0.0.1", 0)) as there, contextlib.ExitStack() as lines:
         there.settimeout(PATIENCE)
-        link = Link(there.getsockname(), TOKEN)
+        link = HubClient(there.getsockname(), TOKEN)
         lines.callback(link.close)
 
         def called() -> End:
@@ -42,59 +42,61 @@ def linked() -> Iterator[tuple[Link, Callable[[], End]]]:
         yield link, called
 
 
-def sealed_line(number: bytes = b"2") -> tuple[Seal, Seal]:
+def sealed_line(number: bytes = b"2") -> tuple[Authenticator, Authenticator]:
     """The two `Seal` objects that sign a connection's messages: the caller's and the hub's. number:
     the random number in the hub's greeting, which makes the signatures of each connection
     different.
     """
     token = TOKEN.encode()
-    return Seal(token, b"1", number, is_hub=False), Seal(token, b"1", number, is_hub=True)
+    return Authenticator(token, b"1", number, is_hub=False), Authenticator(
+        token, b"1", number, is_hub=True
+    )
 
 
 def test_a_sealed_message_is_valid_once_in_order_at_the_other_end() -> None:
     caller, hub = sealed_line()
-    first, second = (caller.close(text).rstrip() for text in (b"first", b"second"))
+    first, second = (caller.sign(text).rstrip() for text in (b"first", b"second"))
     for wrong in (
         second,
         first.replace(b"first", b"worst"),
         first[:-1],
         b"first",
         b"",
-        sealed_line(b"3")[0].close(b"first").rstrip(),
-        sealed_line()[1].close(b"first").rstrip(),
+        sealed_line(b"3")[0].sign(b"first").rstrip(),
+        sealed_line()[1].sign(b"first").rstrip(),
     ):
         with pytest.raises(ValueError, match="does not know the token"):
-            hub.open(wrong)
-    assert hub.open(first) == b"first"
+            hub.verify(wrong)
+    assert hub.verify(first) == b"first"
     with pytest.raises(ValueError, match="does not know the token"):
-        hub.open(first)
-    assert hub.open(second) == b"second"
+        hub.verify(first)
+    assert hub.verify(second) == b"second"
     with pytest.raises(ValueError, match="does not know the token"):
-        caller.open(caller.close(b"third").rstrip())
-    assert caller.open(hub.close(b"fourth").rstrip()) == b"fourth"
+        caller.verify(caller.sign(b"third").rstrip())
+    assert caller.verify(hub.sign(b"fourth").rstrip()) == b"fourth"
 
 
 def test_an_empty_token_is_refused() -> None:
     with pytest.raises(ValueError, match="no token"):
-        Seal(b"", b"1", b"2", is_hub=True)
+        Authenticator(b"", b"1", b"2", is_hub=True)
 
 
 def test_an_impostor_at_the_hubs_address_learns_nothing_and_is_refused() -> None:
     with socket.create_server(("127.0.0.1", 0)) as there:
         there.settimeout(PATIENCE)
-        link = Link(there.getsockname(), TOKEN)
-        link.tell(a_plan(1))
+        link = HubClient(there.getsockname(), TOKEN)
+        link.send_tasks(a_plan(1))
         try:
             with there.accept()[0] as line, line.makefile("rb") as stream:
                 hello = stream.readline()
-                seal = Seal(b"a token of its own", hello[:-1], b"{}", is_hub=True)
+                seal = Authenticator(b"a token of its own", hello[:-1], b"{}", is_hub=True)
                 reports = b'{"reports": {"train/1/a/1": {"carrier": "c", "state": "Succeeded"}}}'
-                line.sendall(b"{}\n" + seal.close(reports))
+                line.sendall(b"{}\n" + seal.sign(reports))
                 assert stream.read() == b"", "the impostor gets no more messages"
             with there.accept()[0]:
                 assert "does not know the token" in link.problem
                 assert link.reports() == ()
-                assert not link.wait(0)
+                assert not link.wait_for_sync(0)
         finally:
             link.close()
     assert json.loads(hello)["hello"] == {"participant": "", "carrier": ""}
@@ -108,17 +110,17 @@ def test_a_slow_hub_does_not_block_the_operator_and_gets_the_newest_plan(
     trainings.
     """
     # If the operator waited for the hub's answer, this test would hang
-    monkeypatch.setattr(call, "HUB_SILENCE", 3600.0)
+    monkeypatch.setattr(client, "HUB_SILENCE", 3600.0)
     with linked() as (link, called):
         hub = called()
-        link.tell(a_plan(0, "x" * 16_000_000))
+        link.send_tasks(a_plan(0, "x" * 16_000_000))
         assert hub.socket.recv(1, socket.MSG_PEEK), (
             "the message is on its way, and too large for the buffers"
         )
 
         def go_on() -> None:
             for number in range(1, 4):
-                link.tell(a_plan(number))
+                link.send_tasks(a_plan(number))
                 link.reports()
 
         going = threading.Thread(target=go_on, daemon=True)
@@ -135,11 +137,11 @@ def test_an_answer_of_single_bytes_does_not_stop_the_operator_from_calling_again
     """knows: whether the sender of single bytes has first sent a valid greeting, like a proxy that
     forwards both ends' messages.
     """
-    monkeypatch.setattr(call, "HUB_SILENCE", 0.5)
-    monkeypatch.setattr(call, "HUB_BEAT", 0.1)
+    monkeypatch.setattr(client, "HUB_SILENCE", 0.5)
+    monkeypatch.setattr(client, "HUB_BEAT", 0.1)
     with socket.create_server(("127.0.0.1", 0)) as there:
         there.settimeout(PATIENCE)
-        link = Link(there.getsockname(), TOKEN)
+        link = HubClient(there.getsockname(), TOKEN)
         try:
             with contextlib.closing(End(there.accept()[0])) as line:
                 if knows:
@@ -166,7 +168,7 @@ def test_the_operator_reconnects_after_an_invalid_message(lie: str) -> None:
         liar = called()
         liar.send(liar.sealed(lie.encode()))
         called().say({"reports": {"train/1/a/1": {"carrier": "c", "state": "Ready"}}})
-        assert link.wait(PATIENCE)
+        assert link.wait_for_sync(PATIENCE)
         assert rounds_of("a", link) == [1]
 
 
@@ -175,19 +177,19 @@ def test_the_operator_keeps_only_valid_fields_of_reports() -> None:
         return {"carrier": "c", "state": "Succeeded"} | more
 
     long = {"metrics": {"loss": 0.5, "x" * 65: 1}, "samples": 3, "more": ["x" * 90] * 900}
-    reports = {f"train/1/p{n}/1": said(result={"samples": n}) for n in range(MOST_TELLERS + 50)}
+    reports = {f"train/1/p{n}/1": said(result={"samples": n}) for n in range(MAX_SENDERS + 50)}
     reports |= {f"train/1/{'n' * 500}/1": said(), "train/1/b/1": said(carrier="c" * 500)}
     reports |= {"train/1/a/1": said(result=long)}
     reports |= {"aggregate/1//1": said(state="Failed", reason="R\ud800", message="m\udfff")}
     with linked() as (link, called):
         called().say({"reports": reports})
-        assert link.wait(PATIENCE)
+        assert link.wait_for_sync(PATIENCE)
         known = link.reports()
-    assert len({report.identity.participant for report in known}) == len(known) == MOST_TELLERS
+    assert len({report.key.participant for report in known}) == len(known) == MAX_SENDERS
     told, failed = known[-2:]
     assert told.result == {"metrics": {"loss": 0.5}, "samples": 3}
-    assert failed.trouble is not None
-    assert (failed.trouble.reason, failed.trouble.message) == ("R?", "m?")
+    assert failed.problem is not None
+    assert (failed.problem.reason, failed.problem.message) == ("R?", "m?")
 
 
 def test_the_operator_reconnects_when_threads_are_available_again(
@@ -210,10 +212,10 @@ def test_the_operator_reconnects_when_threads_are_available_again(
             assert time.monotonic() < until, "it gave up and reported no problem"
             time.sleep(0.02)
         monkeypatch.undo()
-        while not link.wait(0):
+        while not link.wait_for_sync(0):
             with contextlib.suppress(ConnectionError):  # the operator may close the connection
                 called().say({"reports": {}})
-                assert link.wait(PATIENCE)
+                assert link.wait_for_sync(PATIENCE)
 
 
 @pytest.mark.parametrize("end", ["the operator", "a participant"])
@@ -240,9 +242,9 @@ def test_a_connection_to_itself_does_not_keep_the_port_from_the_hub(
     monkeypatch.setattr(socket, "create_connection", from_there)
     (tmp_path / "token").write_text("0" * 32)
     if end == "the operator":
-        link = Link(address, TOKEN)
+        link = HubClient(address, TOKEN)
     else:
-        participant = Line(f"127.0.0.1:{address[1]}", "a", "uid", tmp_path / "token")
+        participant = ResidentClient(f"127.0.0.1:{address[1]}", "a", "uid", tmp_path / "token")
     assert met.wait(PATIENCE)
     monkeypatch.undo()
     with socket.socket() as hub:
@@ -257,7 +259,7 @@ def test_a_connection_to_itself_does_not_keep_the_port_from_the_hub(
             link.close()
         else:
             called.answer("0" * 32).say({"end": 1})
-            assert participant.next() is None
+            assert participant.next_task() is None
         assert called.is_cut_off
         called.close()
 
@@ -279,12 +281,12 @@ def test_a_participant_finishes_and_reports_a_task_received_before_the_end(tmp_p
     )
     with socket.create_server(("127.0.0.1", 0)) as there:
         there.settimeout(PATIENCE)
-        line = Line(f"127.0.0.1:{there.getsockname()[1]}", "a", "uid", tmp_path / "token")
+        line = ResidentClient(f"127.0.0.1:{there.getsockname()[1]}", "a", "uid", tmp_path / "token")
         with contextlib.closing(End(there.accept()[0])) as hub:
             hub.answer(TOKEN).say({"task": encode_task(task)})
             hub.say({"end": 1})
-            assert line.next() == task
-            line.done(task, {"samples": 3})
+            assert line.next_task() == task
+            line.report_done(task, {"samples": 3})
             assert hub.heard("report")["report"] == task_id(task)
-            assert line.next() is None
+            assert line.next_task() is None
             assert hub.is_cut_off

@@ -19,11 +19,11 @@ from typing import Any
 import pytest
 
 from devcluster.ports import free_ports
-from fedoperator.link import Link
+from fedoperator.hub_client import HubClient
 from fedtrain import contract
-from fedtrain.aggregation import prepare
+from fedtrain.aggregation.storage import prepare
 from fedtrain.contract import HUB_REPORTS_EACH, PrepareTask, encode_task
-from fedtrain.hub.server import STRANGERS
+from fedtrain.hub.server import MAX_UNAUTHENTICATED
 from tests.support.hub_connections import PATIENCE, End, a_plan, rounds_of
 
 pytestmark = pytest.mark.processes
@@ -134,9 +134,9 @@ def test_the_last_message_of_a_replaced_operator_has_no_lasting_effect(hub: Hub)
     """An operator whose machine was suspended does not know that another operator is the leader
     now.
     """
-    leader = Link(("127.0.0.1", hub.port), TOKEN)
+    leader = HubClient(("127.0.0.1", hub.port), TOKEN)
     try:
-        leader.tell(a_plan(1))
+        leader.send_tasks(a_plan(1))
         assert hub.participant("a").heard("task")
         replaced = hub.operator()
         replaced.say({"tasks": {}})
@@ -175,7 +175,7 @@ def test_a_participant_that_reconnects_after_the_end_still_learns_of_it(hub: Hub
 LAST_WORD = """
 import os, pathlib, sys
 from fedtrain.contract import ParticipantTask, Role
-from fedtrain.hub.resident import Line
+from fedtrain.hub.resident_client import ResidentClient as Line
 
 task = ParticipantTask(
     role=Role.TRAIN, training="t", uid="u", round=1, participant="a", attempt=1, output="o"
@@ -282,9 +282,9 @@ def test_endless_messages_use_no_memory(hub: Hub) -> None:
 
 
 def test_silent_connections_do_not_block_others(hub: Hub) -> None:
-    silent = [hub.stranger() for _ in range(STRANGERS + 50)]
+    silent = [hub.stranger() for _ in range(MAX_UNAUTHENTICATED + 50)]
     assert hub.operator().heard("prepare/0")
-    assert hub.files < STRANGERS + 40
+    assert hub.files < MAX_UNAUTHENTICATED + 40
     assert silent[0].is_cut_off
 
 
@@ -300,9 +300,9 @@ def test_reports_that_grow_when_forwarded_do_not_disconnect_operators(hub: Hub) 
             liar.send(liar.sealed(json.dumps(said, ensure_ascii=False).encode()))
     hub.participant("b").say(report("train/1/b/1"))
     assert hub.operator().heard("train/1/b/1")
-    link = Link(("127.0.0.1", hub.port), TOKEN)
+    link = HubClient(("127.0.0.1", hub.port), TOKEN)
     try:
-        assert link.wait(PATIENCE), link.problem
+        assert link.wait_for_sync(PATIENCE), link.problem
     finally:
         link.close()
 
@@ -399,21 +399,21 @@ def test_a_token_that_could_not_be_written_is_written_next_time(tmp_path: Path) 
     resource.setrlimit(resource.RLIMIT_FSIZE, (0, limits[1]))
     try:
         with pytest.raises(OSError, match="File too large"):
-            prepare.give_token(token.parent)
+            prepare.write_hub_token(token.parent)
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, limits)
-    prepare.give_token(token.parent)
+    prepare.write_hub_token(token.parent)
     known = token.read_text()
     assert len(known) == 32
-    prepare.give_token(token.parent)
+    prepare.write_hub_token(token.parent)
     assert token.read_text() == known
     assert [path.name for path in token.parent.iterdir()] == [contract.HUB_FILE]
 
 
 def test_the_operator_keeps_as_many_reports_of_a_participant_as_the_hub(hub: Hub) -> None:
-    link = Link(("127.0.0.1", hub.port), TOKEN)
+    link = HubClient(("127.0.0.1", hub.port), TOKEN)
     try:
-        assert link.wait(PATIENCE)
+        assert link.wait_for_sync(PATIENCE)
         hub.participant("b").say(report("train/1/b/1"))
         talkative, last = hub.participant("a"), 200
         for number in range(last + 1):

@@ -12,7 +12,7 @@ import pytest
 from fedtrain.contract import IDENTITY_ENV
 from fedtrain.errors import ContractError
 from fedtrain.identity.__main__ import main
-from fedtrain.identity.folder import ParticipantIdentity, of_this_process
+from fedtrain.identity.credentials import ParticipantIdentity, load_identity
 from fedtrain.identity.keys import KeyInvalid, PublicKey, SecretKey
 from fedtrain.identity.roster import Roster, RosterInvalid
 
@@ -31,16 +31,16 @@ def three(tmp_path, monkeypatch, capsys):
 
 
 def test_a_secret_is_for_one_key_and_one_purpose():
-    own, other = SecretKey.make("north"), SecretKey.make("south")
-    box = own.public.seal(b"seeds", b"round 1")
-    assert own.unseal(box, b"round 1") == b"seeds"
+    own, other = SecretKey.generate("north"), SecretKey.generate("south")
+    box = own.public.encrypt(b"seeds", b"round 1")
+    assert own.decrypt(box, b"round 1") == b"seeds"
     for key, about in ((own, b"round 2"), (other, b"round 1")):
         with pytest.raises(KeyInvalid, match="not for the key of"):
-            key.unseal(box, about)
+            key.decrypt(box, about)
 
 
 def test_a_signature_is_for_one_key_and_one_text():
-    own, other = SecretKey.make("north"), SecretKey.make("south")
+    own, other = SecretKey.generate("north"), SecretKey.generate("south")
     signature = own.sign(b"text")
     assert own.public.has_signed(signature, b"text")
     assert not own.public.has_signed(signature, b"texts")
@@ -49,7 +49,7 @@ def test_a_signature_is_for_one_key_and_one_text():
 
 
 def test_keys_survive_their_files():
-    key = SecretKey.make("north")
+    key = SecretKey.generate("north")
     assert SecretKey.from_line(key.line) == key
     saved_by_an_editor = f"\ufeff{key.public.line}\r\n"
     assert PublicKey.from_line(saved_by_an_editor) == key.public
@@ -76,12 +76,12 @@ def test_a_participant_accepts_the_roster_after_a_telephone_call(three, capsys, 
     spaced = " ".join(identity.roster.fingerprint[at : at + 4] for at in range(0, 32, 4))
     assert f"fingerprint: {spaced}" in out
     monkeypatch.setenv(IDENTITY_ENV, str(folder))
-    assert of_this_process("hospital-a", identity.roster.fingerprint) == identity
+    assert load_identity("hospital-a", identity.roster.fingerprint) == identity
     with pytest.raises(ContractError, match="compare the fingerprints") as refused:
-        of_this_process("hospital-a", "0" * 32)
+        load_identity("hospital-a", "0" * 32)
     assert refused.value.reason == "RosterMismatch"
     with pytest.raises(ContractError, match="belongs to hospital-a, not to university"):
-        of_this_process("university", identity.roster.fingerprint)
+        load_identity("university", identity.roster.fingerprint)
 
 
 @pytest.mark.parametrize(("early", "answer", "code"), [("y", "no", 1), ("no", "y", 0)])
@@ -100,7 +100,7 @@ def test_keys_pressed_before_the_question_do_not_answer_it(three, monkeypatch, e
 
 
 def test_a_roster_with_another_key_of_the_participant_is_refused(three, capsys):
-    (three / "hospital-a.key").write_text(SecretKey.make("hospital-a").line)
+    (three / "hospital-a.key").write_text(SecretKey.generate("hospital-a").line)
     assert main(["accept", "roster.json", "--key=hospital-a.key"], ask=lambda _: "yes") == 1
     assert "another key of hospital-a; do not accept this roster" in capsys.readouterr().err
 

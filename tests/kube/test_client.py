@@ -5,11 +5,10 @@ import asyncio
 import pytest
 from aiohttp import web
 
-from fedoperator import errors
 from fedoperator.api.training import Training
-from fedoperator.cluster import api, client
-from fedoperator.cluster.client import Kubernetes
-from fedoperator.objects import jobs
+from fedoperator.kube import api_session, async_client, errors
+from fedoperator.kube.async_client import AsyncKubeClient
+from fedoperator.resources import jobs
 from tests.support.controller.stage import NAME, a_training
 from tests.support.resources.rendering import workloads
 
@@ -17,12 +16,12 @@ apiserver = pytest.mark.apiserver
 
 
 @pytest.fixture
-def cluster(stage) -> Kubernetes:
-    return Kubernetes(stage.api)
+def cluster(stage) -> AsyncKubeClient:
+    return AsyncKubeClient(stage.api)
 
 
 def a_service(training: Training) -> dict:
-    service = jobs._service(next(workloads(training)))
+    service = jobs._headless_service(next(workloads(training)))
     service["metadata"]["ownerReferences"] = [jobs.owner_reference(training)]
     return service
 
@@ -62,7 +61,7 @@ async def test_creating_twice_is_creating_once(stage, cluster):
 @apiserver
 async def test_the_claim_of_a_training_of_the_same_name_before_is_used_again(stage, cluster):
     training = Training.from_object(await stage.apply(a_training()))
-    claim = jobs._claim(training)
+    claim = jobs._exchange_claim(training)
     assert await cluster.create(claim, training.uid)
     assert not await cluster.create(claim, "another-uid")
 
@@ -71,7 +70,7 @@ async def test_the_claim_of_a_training_of_the_same_name_before_is_used_again(sta
 @pytest.mark.parametrize("labels", [{}, {"fedtrain.dev/training": "letters"}])
 async def test_a_claim_with_another_owner_is_refused(stage, cluster, labels):
     training = Training.from_object(await stage.apply(a_training()))
-    claim = jobs._claim(training)
+    claim = jobs._exchange_claim(training)
     foreign = {**claim, "metadata": {"name": claim["metadata"]["name"], "labels": labels}}
     await stage.api.request("POST", stage.path("persistentvolumeclaims"), foreign)
     with pytest.raises(errors.NameTaken, match=r"spec\.exchange\.claimName"):
@@ -96,29 +95,29 @@ async def test_a_record_is_deleted_only_if_it_is_the_very_one(stage, cluster):
     await stage.settle()
     (record,) = await stage.records()
     name, uid = record["metadata"]["name"], record["metadata"]["uid"]
-    await cluster.delete_record(stage.namespace, name, "another-uid")
+    await cluster.delete_round(stage.namespace, name, "another-uid")
     assert await stage.records()
-    await cluster.delete_record(stage.namespace, name, uid)
+    await cluster.delete_round(stage.namespace, name, uid)
     assert not await stage.records()
-    await cluster.delete_record(stage.namespace, name, uid)
+    await cluster.delete_round(stage.namespace, name, uid)
 
 
 @apiserver
 async def test_records_are_listed_by_their_metadata_alone(stage, cluster):
     training = await stage.apply(a_training())
     await stage.settle()
-    (listed,) = await cluster.records(stage.namespace, NAME)
+    (listed,) = await cluster.list_rounds(stage.namespace, NAME)
     assert listed["metadata"]["name"] == "digits-00000"
-    assert client.is_owned(listed, training["metadata"]["uid"])
+    assert async_client.is_owned(listed, training["metadata"]["uid"])
     assert not {"spec", "status"} & set(listed), "a thousand participants fill 175 KB"
-    assert not await cluster.records(stage.namespace, "letters")
+    assert not await cluster.list_rounds(stage.namespace, "letters")
 
 
 @apiserver
 async def test_long_lists_come_in_chunks_and_hold_only_what_is_labelled(
     stage, cluster, monkeypatch
 ):
-    monkeypatch.setattr(client, "CHUNK", 2)
+    monkeypatch.setattr(async_client, "PAGE_SIZE", 2)
     pod = {"template": {"spec": {"containers": [{"name": "c", "image": "i"}]}}}
     pod["template"]["spec"]["restartPolicy"] = "Never"
     for number in range(5):
@@ -126,7 +125,7 @@ async def test_long_lists_come_in_chunks_and_hold_only_what_is_labelled(
         await stage.api.request("POST", stage.path("jobs"), {"metadata": meta, "spec": pod})
     other = {"name": "other", "labels": {"fedtrain.dev/training": "other"}}
     await stage.api.request("POST", stage.path("jobs"), {"metadata": other, "spec": pod})
-    found = await cluster.jobs(stage.namespace, NAME)
+    found = await cluster.list_jobs(stage.namespace, NAME)
     assert sorted(job["metadata"]["name"] for job in found) == [f"job-{n}" for n in range(5)]
 
 
@@ -135,7 +134,7 @@ async def test_a_list_older_than_the_last_job_is_refused(stage, monkeypatch):
     """Jobs are named after their first task, so an operator with an old list of Jobs would create a
     second Job for a resident participant."""
     training = Training.from_object(await stage.apply(a_training()))
-    cluster = Kubernetes(stage.api)
+    cluster = AsyncKubeClient(stage.api)
     request, answers = stage.api.request, []
 
     async def recorded(*words, **more):
@@ -146,24 +145,27 @@ async def test_a_list_older_than_the_last_job_is_refused(stage, monkeypatch):
         return answers[0]
 
     monkeypatch.setattr(stage.api, "request", recorded)
-    assert await cluster.jobs(stage.namespace, NAME) == []
+    assert await cluster.list_jobs(stage.namespace, NAME) == []
     pod = {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}
     meta = {"name": "job", "namespace": stage.namespace, "labels": {"fedtrain.dev/training": NAME}}
     job = {"kind": "Job", "metadata": meta, "spec": {"template": {"spec": pod}}}
     assert await cluster.create(job, training.uid)
     monkeypatch.setattr(stage.api, "request", old)
     with pytest.raises(errors.Conflict, match="older than"):
-        await cluster.jobs(stage.namespace, NAME)
-    monkeypatch.setattr(client, "LAG", 0.0)
-    assert await cluster.jobs(stage.namespace, NAME) == [], "versions go back with a backup"
+        await cluster.list_jobs(stage.namespace, NAME)
+    monkeypatch.setattr(async_client, "STALE_LIST_WINDOW", 0.0)
+    assert await cluster.list_jobs(stage.namespace, NAME) == [], "versions go back with a backup"
     monkeypatch.setattr(stage.api, "request", request)
-    (listed,) = await cluster.jobs(stage.namespace, NAME)
+    (listed,) = await cluster.list_jobs(stage.namespace, NAME)
     assert listed["metadata"]["name"] == "job"
 
 
 @apiserver
 async def test_the_pods_of_a_few_jobs_are_asked_for_by_name_and_of_many_all(stage, cluster):
-    jobs = [f"{number:08}-0000-4000-8000-000000000000" for number in range(client.NAMED + 1)]
+    jobs = [
+        f"{number:08}-0000-4000-8000-000000000000"
+        for number in range(async_client.MAX_UIDS_IN_SELECTOR + 1)
+    ]
     for job in jobs:
         labels = {"fedtrain.dev/training": NAME, "batch.kubernetes.io/controller-uid": job}
         pod = {"metadata": {"name": f"pod-{job}", "labels": labels}}
@@ -171,7 +173,7 @@ async def test_the_pods_of_a_few_jobs_are_asked_for_by_name_and_of_many_all(stag
         await stage.api.request("POST", stage.path("pods"), pod)
 
     async def found(wanted):
-        listed = await cluster.pods(stage.namespace, NAME, wanted)
+        listed = await cluster.list_pods(stage.namespace, NAME, wanted)
         return {pod["metadata"]["name"] for pod in listed}
 
     assert await found(jobs[:2]) == {f"pod-{job}" for job in jobs[:2]}
@@ -192,10 +194,10 @@ def test_the_proxy_is_the_configurations_else_the_environments(monkeypatch, envi
         monkeypatch.delenv(name.upper(), raising=False)
     for name, value in environment.items():
         monkeypatch.setenv(name, value)
-    loaded = api.Configuration(host="https://10.0.0.1:443")
-    assert api.proxy(loaded) == expected
+    loaded = api_session.Configuration(host="https://10.0.0.1:443")
+    assert api_session.find_proxy(loaded) == expected
     loaded.proxy = "http://own:1"
-    assert api.proxy(loaded) == "http://own:1"
+    assert api_session.find_proxy(loaded) == "http://own:1"
 
 
 @apiserver
@@ -213,29 +215,31 @@ async def test_a_record_of_another_training_is_ignored(stage, cluster):
     training = await stage.apply(a_training())
     await stage.settle()
     uid = training["metadata"]["uid"]
-    assert await cluster.record(stage.namespace, "digits-00000", uid) is not None
-    assert await cluster.record(stage.namespace, "digits-00000", "another-uid") is None
-    assert await cluster.record(stage.namespace, "digits-00001", uid) is None
+    assert await cluster.get_round(stage.namespace, "digits-00000", uid) is not None
+    assert await cluster.get_round(stage.namespace, "digits-00000", "another-uid") is None
+    assert await cluster.get_round(stage.namespace, "digits-00001", uid) is None
 
 
 @apiserver
 async def test_our_resources_are_found(cluster):
-    assert await cluster.serves_trainings()
+    assert await cluster.has_crds()
 
 
 @pytest.fixture
 async def mute(monkeypatch):
     """A session with a server that accepts requests and never answers."""
-    monkeypatch.setattr(api, "TIMEOUT", 0.2)
+    monkeypatch.setattr(api_session, "TIMEOUT", 0.2)
     connections = []
 
     async def accept(reader, writer):
         connections.append(writer)
 
     server = await asyncio.start_server(accept, "127.0.0.1", 0)
-    configuration = api.Configuration(host=f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}")
+    configuration = api_session.Configuration(
+        host=f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+    )
     told = []
-    session = api.Api(configuration, lambda *request: told.append(request[:3]))
+    session = api_session.ApiSession(configuration, lambda *request: told.append(request[:3]))
     yield session, told
     await session.close()
     for writer in connections:
@@ -248,12 +252,12 @@ async def test_every_request_has_a_time_limit(mute):
     with pytest.raises(errors.Unavailable, match="no answer"):
         await session.request("GET", "/apis/batch/v1/namespaces/n/jobs")
     assert told == [("GET", "jobs", "0")]
-    assert session.answered_at == float("-inf")
+    assert session.last_response_at == float("-inf")
 
 
 async def test_a_write_waits_for_a_webhook_that_does_not_answer(monkeypatch):
     """By default, the API server waits ten seconds for a webhook, and then completes the write."""
-    monkeypatch.setattr(api, "TIMEOUT", 0.1)
+    monkeypatch.setattr(api_session, "TIMEOUT", 0.1)
 
     async def goes_on(reader, writer):
         await asyncio.sleep(0.3)
@@ -263,7 +267,7 @@ async def test_a_write_waits_for_a_webhook_that_does_not_answer(monkeypatch):
 
     server = await asyncio.start_server(goes_on, "127.0.0.1", 0)
     host = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
-    session = api.Api(api.Configuration(host=host))
+    session = api_session.ApiSession(api_session.Configuration(host=host))
     assert await session.request("POST", "/apis/batch/v1/namespaces/n/jobs", {}) == {}
     await session.close()
     server.close()
@@ -281,7 +285,7 @@ async def test_a_success_without_a_json_document_is_an_error(text):
 
     server = await asyncio.start_server(answer, "127.0.0.1", 0)
     host = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
-    session = api.Api(api.Configuration(host=host))
+    session = api_session.ApiSession(api_session.Configuration(host=host))
     with pytest.raises(errors.Unavailable, match="GET /leases/operator: "):
         await session.request("GET", "/leases/operator")
     await session.close()
@@ -302,11 +306,13 @@ async def test_a_busy_server_is_asked_again_after_its_retry_after():
     await runner.setup()
     await web.TCPSite(runner, "127.0.0.1", 0).start()
     host = f"http://127.0.0.1:{runner.addresses[0][1]}"
-    session = api.Api(api.Configuration(host=host), lambda *request: told.append(request[2]))
+    session = api_session.ApiSession(
+        api_session.Configuration(host=host), lambda *request: told.append(request[2])
+    )
     try:
         assert await session.request("POST", "/apis/batch/v1/namespaces/n/jobs", {}) == {}
         assert told == ["429", "429", "201"]
-        codes += [429] * api.BUSY_TRIES
+        codes += [429] * api_session.MAX_THROTTLED_TRIES
         with pytest.raises(errors.Unavailable, match="429"):
             await session.request("GET", "/apis/batch/v1/namespaces/n/jobs")
     finally:
@@ -335,7 +341,7 @@ users: [{{name: u, user: {{}}}}]
 current-context: c
 """
     )
-    session = api.Api(await api.configuration(kubeconfig))
+    session = api_session.ApiSession(await api_session.load_config(kubeconfig))
     writes = [asyncio.create_task(session.request("POST", "/jobs", {})) for _ in range(128)]
     await asyncio.sleep(0.1)
     try:
@@ -358,7 +364,7 @@ current-context: c
     ],
 )
 def test_the_metrics_label_of_a_request_is_its_resource_without_names(path, resource):
-    assert api._resource(path) == resource
+    assert api_session._resource_label(path) == resource
 
 
 @apiserver
@@ -418,5 +424,5 @@ async def test_only_the_pod_template_of_the_hubs_job_is_kept(stage, cluster, pod
     the operator's memory."""
     await stage.apply(a_training(pods=pods))
     await stage.settle()
-    (job,) = await cluster.jobs(stage.namespace, NAME)
+    (job,) = await cluster.list_jobs(stage.namespace, NAME)
     assert ("containers" in job["spec"]["template"]["spec"]) is kept

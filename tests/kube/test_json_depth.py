@@ -7,7 +7,7 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from fedoperator.cluster import answers, nesting
+from fedoperator.kube import json_depth, kopf_response
 
 
 def nested(levels: int, begin: str = '{"a":', end: str = "}") -> str:
@@ -16,16 +16,18 @@ def nested(levels: int, begin: str = '{"a":', end: str = "}") -> str:
 
 def test_json_within_the_limit_is_read_unchanged():
     text = '{"items":[' + ",".join(['{"a":[1,{"b":"]}"}]}'] * 200) + "]}"
-    assert nesting.cut(text.encode()) == text.encode()
-    assert nesting.loads(text) == json.loads(text)
-    whole = nested(nesting.LIMIT)
-    assert nesting.cut(whole.encode()) == whole.encode()
+    assert json_depth.truncate(text.encode()) == text.encode()
+    assert json_depth.loads(text) == json.loads(text)
+    whole = nested(json_depth.MAX_DEPTH)
+    assert json_depth.truncate(whole.encode()) == whole.encode()
 
 
 @pytest.mark.parametrize(("begin", "end"), [('{"a":', "}"), ("[", "]"), ('[{"[{\\"":', "}]")])
 def test_values_below_the_limit_become_null_and_the_rest_is_read(begin, end):
     deep = nested(9000, begin, end)
-    found = nesting.loads(f'{{"before":{{"x":[1]}},"deep":{deep},"again":[{deep}],"after":"}}]"}}')
+    found = json_depth.loads(
+        f'{{"before":{{"x":[1]}},"deep":{deep},"again":[{deep}],"after":"}}]"}}'
+    )
     assert found["before"] == {"x": [1]}
     assert found["after"] == "}]"
     assert list(found) == ["before", "deep", "again", "after"]
@@ -33,7 +35,7 @@ def test_values_below_the_limit_become_null_and_the_rest_is_read(begin, end):
 
 def test_a_text_that_ends_below_the_limit_is_invalid_json():
     with pytest.raises(ValueError, match="Expecting"):
-        nesting.loads('{"a":' * 5000)
+        json_depth.loads('{"a":' * 5000)
 
 
 async def test_kopf_gets_no_deep_values_and_no_large_fields_of_a_list():
@@ -53,7 +55,7 @@ async def test_kopf_gets_no_deep_values_and_no_large_fields_of_a_list():
     try:
         await web.TCPSite(runner, "127.0.0.1", 0).start()
         url = f"http://127.0.0.1:{runner.addresses[0][1]}/"
-        async with aiohttp.ClientSession(response_class=answers.Response) as session:
+        async with aiohttp.ClientSession(response_class=kopf_response.Response) as session:
             async with session.get(url) as listed:
                 found = await listed.json()
             async with session.get(url, params={"watch": "true"}) as watched:

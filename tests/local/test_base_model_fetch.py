@@ -11,9 +11,9 @@ from huggingface_hub import constants
 
 from fedoperator.api.training import Training
 from fedoperator.cli import main
-from fedoperator.local import applied, basemodel
-from fedoperator.local.folder import Folder, Refused
-from fedtrain.files.basemodel import digest
+from fedoperator.local import base_model, validation
+from fedoperator.runtime.run_directory import RunDir, UsageError
+from fedtrain.files.base_model import compute_digest
 from tests.support.hf_mirror import MODEL, NEW, OLD, REPOSITORIES, Mirror
 
 
@@ -45,11 +45,11 @@ def a_training(participant: dict[str, Any] | None = None, **base: str) -> Traini
         "participants": [{"name": "north", **(participant or {})}],
     }
     about = {"apiVersion": "fedtrain.dev/v1alpha1", "kind": "FederatedTraining"}
-    return applied.checked({**about, "metadata": {"name": "tiny"}, "spec": spec}, None)
+    return validation.validate_training({**about, "metadata": {"name": "tiny"}, "spec": spec}, None)
 
 
 def provide(training: Training, out: Path, **claims: Path) -> Training:
-    base = basemodel.provide(training, Folder(out), claims, quiet=True)
+    base = base_model.fetch_and_link(training, RunDir(out), claims, quiet=True)
     return training.model_copy(update={"status": training.status.model_copy(update={"base": base})})
 
 
@@ -70,7 +70,7 @@ def test_only_weights_config_and_tokenizer_are_fetched_once_and_hashed(
     assert sorted(hub.downloads) == sorted(MODEL)
     assert files_in(tmp_path / "second/base/hub") == MODEL
     assert first is not None
-    assert (first.commit, first.digest) == (OLD, digest(tmp_path / "second/base/hub"))
+    assert (first.commit, first.digest) == (OLD, compute_digest(tmp_path / "second/base/hub"))
 
 
 def test_a_revision_chooses_the_commit_and_shards_are_fetched(hub: Mirror, tmp_path: Path) -> None:
@@ -88,7 +88,7 @@ def test_a_started_training_keeps_its_commit_also_offline(hub: Mirror, tmp_path:
     hub.stop()
     assert provide(started, tmp_path).status == started.status
     (snapshot(tmp_path) / "model.safetensors").write_bytes(b"damaged")
-    with pytest.raises(Refused, match=r"^spec.model.base.hub: .* changed"):
+    with pytest.raises(UsageError, match=r"^spec.model.base.hub: .* changed"):
         provide(started, tmp_path)
 
 
@@ -106,7 +106,7 @@ def test_a_started_training_keeps_its_commit_also_offline(hub: Mirror, tmp_path:
 def test_a_model_that_cannot_be_used_is_refused_with_the_cause(
     hub: Mirror, tmp_path: Path, base: dict[str, str], refusal: str
 ) -> None:
-    with pytest.raises(Refused, match=f"^spec.model.base.{refusal}"):
+    with pytest.raises(UsageError, match=f"^spec.model.base.{refusal}"):
         provide(a_training(None, **base), tmp_path)
 
 
@@ -114,10 +114,10 @@ def test_a_missing_network_or_package_is_named(
     hub: Mirror, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     hub.stop()
-    with pytest.raises(Refused, match=f"{hub.url}.*network"):
+    with pytest.raises(UsageError, match=f"{hub.url}.*network"):
         provide(a_training(), tmp_path)
     monkeypatch.setitem(sys.modules, "huggingface_hub", None)
-    with pytest.raises(Refused, match=r"fedtrain\[hub\]"):
+    with pytest.raises(UsageError, match=r"fedtrain\[hub\]"):
         provide(a_training(), tmp_path)
 
 
@@ -127,7 +127,7 @@ def test_a_hub_that_stays_silent_is_given_up(
 ) -> None:
     monkeypatch.setattr(constants, "HF_HUB_DOWNLOAD_TIMEOUT", 0.5)
     hub.silent = route
-    with pytest.raises(Refused, match="no answer within HF_HUB_DOWNLOAD_TIMEOUT"):
+    with pytest.raises(UsageError, match="no answer within HF_HUB_DOWNLOAD_TIMEOUT"):
         provide(a_training(), tmp_path)
 
 
@@ -137,9 +137,9 @@ def test_an_own_copy_may_have_more_files_but_no_other_weights(hub: Mirror, tmp_p
         (copy / name).write_bytes(body)
     training = a_training({"base": {"claimName": "own"}})
     provide(training, tmp_path, own=copy)
-    assert files_in(Folder(tmp_path).base("north")) == MODEL
+    assert files_in(RunDir(tmp_path).base("north")) == MODEL
     (copy / "model.safetensors").write_bytes(b"other")
-    with pytest.raises(Refused, match=r"^spec.participants\[0\].base: "):
+    with pytest.raises(UsageError, match=r"^spec.participants\[0\].base: "):
         provide(training, tmp_path, own=copy)
 
 

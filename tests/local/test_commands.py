@@ -12,8 +12,9 @@ from typing import Any
 import pytest
 import yaml
 
-from fedoperator.cli import logs, main
-from fedoperator.local.folder import Folder
+from fedoperator.cli import main
+from fedoperator.cli.commands import logs
+from fedoperator.runtime.run_directory import RunDir
 
 pytestmark = pytest.mark.processes
 
@@ -45,21 +46,21 @@ def test_describe_says_that_an_interrupted_run_does_not_go_on(
     said = capsys.readouterr().out
     assert f"No `fedtrain run` uses {copy} now." in said
     assert f"What to do: run `fedtrain run FILE --out {copy}` again" in said
-    with Folder(copy).held():
+    with RunDir(copy).lock():
         assert main.main(["describe", str(copy)]) == 0
     assert "fedtrain run FILE" not in capsys.readouterr().out
 
 
 def test_a_run_begins_although_another_command_looks_at_its_folder(tmp_path: Path) -> None:
-    folder = Folder(tmp_path)
-    with folder.held():
+    folder = RunDir(tmp_path)
+    with folder.lock():
         pass
     with (tmp_path / ".lock").open() as lock:
         fcntl.flock(lock, fcntl.LOCK_SH)
         later = threading.Timer(0.05, fcntl.flock, (lock, fcntl.LOCK_UN))
         later.start()
-        with folder.held():
-            assert folder.is_held
+        with folder.lock():
+            assert folder.is_locked
         later.join()
 
 
@@ -199,6 +200,6 @@ def test_a_run_and_its_file_ask_for_the_same(out: str, undisturbed: Any, capsys:
 def test_the_name_of_a_log_gives_role_round_and_participant(
     file: str, whose: tuple[Any, ...] | None
 ) -> None:
-    found = logs.parsed(file, "d", ["north", "north-1"])
+    found = logs.parse_file_name(file, "d", ["north", "north-1"])
     told = found and (found.role, found.round, found.participant, found.attempt)
     assert told == whose

@@ -8,14 +8,14 @@ from unittest import mock
 import pytest
 
 import fedtrain
-from fedoperator.api.consent import Given
+from fedoperator.api.consent import SiteSettings
 from fedoperator.api.training import Security, TrainingSpec
-from fedoperator.local.folder import Folder
-from fedoperator.local.machine import Machine
-from fedoperator.objects import jobs
-from fedoperator.objects.remote import Offer
+from fedoperator.resources import jobs
+from fedoperator.resources.site_protocol import Offer
 from fedoperator.rounds.workloads import Workload
-from fedoperator.sites.agent import workloads
+from fedoperator.runtime.machine import Machine
+from fedoperator.runtime.run_directory import RunDir
+from fedoperator.sites.agent.runner import workloads
 from fedtrain import launch
 from fedtrain.contract import Role
 from fedtrain.errors import ContractError
@@ -48,13 +48,13 @@ def seen(environment: dict[str, str]) -> tuple[str, str | None]:
 
 
 def in_a_pod(workload: Workload, **of_the_image: str) -> tuple[str, str | None]:
-    (container,) = jobs.job(workload, "")["spec"]["template"]["spec"]["containers"]
+    (container,) = jobs.build_job(workload, "")["spec"]["template"]["spec"]["containers"]
     return seen(of_the_image | {one["name"]: one.get("value", "") for one in container["env"]})
 
 
 def on_a_laptop(workload: Workload, out: Path, **claims: Path) -> tuple[str, str | None]:
-    machine = Machine(folder=Folder(out), scripts=out, claims=claims)
-    return seen(dict(machine.commands(workload, "uid")[0].environment))
+    machine = Machine(folder=RunDir(out), scripts=out, claims=claims)
+    return seen(dict(machine.build_commands(workload, "uid")[0].environment))
 
 
 @pytest.mark.parametrize("role", [Role.INIT, Role.TRAIN, Role.EVALUATE])
@@ -65,10 +65,12 @@ def test_every_task_of_a_script_gets_the_folder_of_its_claim(role: Role, tmp_pat
 
 
 def test_a_site_gives_the_owners_claim_or_folder(tmp_path: Path) -> None:
-    offer = Offer.of(a_workload())
-    pod = workloads.pod_workload(offer, Given.model_validate(CLAIM), "site", Security())
+    offer = Offer.from_workload(a_workload())
+    pod = workloads.build_pod_workload(
+        offer, SiteSettings.model_validate(CLAIM), "site", Security()
+    )
     assert in_a_pod(pod) == ("/scans", "/scans")
-    process = workloads.workload(offer, Given(env={"DATA": "/srv"}))
+    process = workloads.build_process_workload(offer, SiteSettings(env={"DATA": "/srv"}))
     assert on_a_laptop(process, tmp_path) == ("/srv", "/srv")
 
 
@@ -92,9 +94,11 @@ def test_the_shells_variable_never_stands_for_a_claim(
 def test_a_claim_without_a_folder_gets_a_remark_and_no_refusal(tmp_path: Path) -> None:
     spec = a_workload(**CLAIM).training.spec
     for claims, remarks in (({}, 1), ({"scans": tmp_path}, 0)):
-        machine = Machine(folder=Folder(tmp_path), scripts=tmp_path, claims=claims)
-        assert list(machine.refusals(spec)) == []
-        assert sum("--claim scans=FOLDER" in line for line in machine.remarks(spec)) == remarks
+        machine = Machine(folder=RunDir(tmp_path), scripts=tmp_path, claims=claims)
+        assert list(machine.find_problems(spec)) == []
+        assert (
+            sum("--claim scans=FOLDER" in line for line in machine.find_warnings(spec)) == remarks
+        )
 
 
 def test_a_recipe_does_not_start_without_the_folders_of_its_data(tmp_path: Path) -> None:
@@ -108,8 +112,8 @@ def test_a_recipe_does_not_start_without_the_folders_of_its_data(tmp_path: Path)
             "participants": [{"name": n, "data": {"claimName": n}} for n in ("north", "south")],
         }
     )
-    machine = Machine(folder=Folder(tmp_path), scripts=tmp_path, claims={"north": tmp_path})
-    (refusal,) = machine.refusals(spec)
+    machine = Machine(folder=RunDir(tmp_path), scripts=tmp_path, claims={"north": tmp_path})
+    (refusal,) = machine.find_problems(spec)
     assert "--claim south=FOLDER" in refusal
 
 

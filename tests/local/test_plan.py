@@ -10,9 +10,11 @@ import pytest
 import yaml
 
 from fedoperator.api.training import TrainingSpec
-from fedoperator.cli import logs, main, modelsize
-from fedoperator.forecast import forecast, rehearsal
-from fedoperator.forecast.forecast import Forecast
+from fedoperator.cli import main
+from fedoperator.cli.commands import logs
+from fedoperator.cli.commands.plan import model_size
+from fedoperator.forecast import dry_run, estimate
+from fedoperator.forecast.estimate import Forecast
 from fedtrain.contract import Role
 from tests.support.nightly import nightly
 
@@ -98,10 +100,10 @@ class Finished:
         self.federation = federation
         training = federation.out / "training.yaml"
         self.spec = TrainingSpec.model_validate(_yaml(training)["spec"])
-        model = modelsize.read(federation.out, self.spec)
+        model = model_size.read(federation.out, self.spec)
         self.model = model
-        self.play = rehearsal.rehearsed(self.spec, "linear")
-        self.plan: Forecast = forecast.forecast(self.spec, "linear", model)
+        self.play = dry_run.simulate(self.spec, "linear")
+        self.plan: Forecast = estimate.build_forecast(self.spec, "linear", model)
 
     @property
     def root(self) -> Path:
@@ -113,7 +115,7 @@ class Finished:
         """Number of pods by role. Each pod has a log, whose name contains the name of the Job."""
         written = sorted(path.name for path in (self.federation.out / "logs").glob("*.log"))
         names = [party.name for party in self.spec.parties]
-        parsed = [logs.parsed(name, "linear", names) for name in written]
+        parsed = [logs.parse_file_name(name, "linear", names) for name in written]
         assert None not in parsed
         return Counter(one.role for one in parsed if one is not None)
 
@@ -160,7 +162,9 @@ def test_the_most_there_is_comes_before_the_last_pruning(finished: Finished) -> 
         assert finished.plan.peak > finished.plan.end
         return
     keep = spec.keep.model_copy(update={"last": 2, "updates": 1})
-    pruned = forecast.forecast(spec.model_copy(update={"keep": keep}), "linear", finished.model)
+    pruned = estimate.build_forecast(
+        spec.model_copy(update={"keep": keep}), "linear", finished.model
+    )
     assert pruned.peak == pytest.approx(_size(finished.root, "**/*"), rel=0.05)
     assert spec.rounds == 1 or pruned.end < pruned.peak
 
@@ -168,7 +172,7 @@ def test_the_most_there_is_comes_before_the_last_pruning(finished: Finished) -> 
 def test_each_round_moves_the_bytes_of_the_plan(finished: Finished) -> None:
     spec, play = finished.spec, finished.play
     for number in play.invited:
-        moved = forecast.moved_in(spec, play, finished.model, number)
+        moved = estimate.estimate_traffic(spec, play, finished.model, number)
         updates = _size(finished.root, f"updates/*/{number}/[0-9]*/*")
         if number > spec.rounds - spec.keep.updates:
             assert moved.written[Role.TRAIN] == pytest.approx(updates, rel=0.05)

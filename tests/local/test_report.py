@@ -152,7 +152,7 @@ def test_hostile_texts_are_read_and_never_run(reader: Reader, tmp_path: Path) ->
     )
     training = reports.a_training(name=text, phase="Blocked", reason=text, message=text)
     path = tmp_path / "hostile.html"
-    path.write_text(report_page.html(training, [record]))
+    path.write_text(report_page.render(training, [record]))
     with reader.reading(path.as_uri(), width=360) as page:
         assert page.title().startswith("</script>")
         assert page.locator("h1").inner_text() == text
@@ -173,7 +173,7 @@ def test_metrics_may_have_any_name_and_any_size(reader: Reader, tmp_path: Path) 
         reports.accepted("south", metrics=others),
     )
     path = tmp_path / "page.html"
-    path.write_text(report_page.html(reports.a_training(), [reports.a_round(1, north, south)]))
+    path.write_text(report_page.render(reports.a_training(), [reports.a_round(1, north, south)]))
     with reader.reading(path.as_uri()) as page:
         assert page.locator("[data-curve] .plot svg").count() == 3
         heads = page.locator("#table-round thead th").all_inner_texts()
@@ -193,7 +193,7 @@ def test_a_metric_of_every_other_round_is_drawn_as_a_line(reader: Reader, tmp_pa
         for n, m in enumerate(metrics, 1)
     ]
     path = tmp_path / "page.html"
-    path.write_text(report_page.html(reports.a_training(), records))
+    path.write_text(report_page.render(reports.a_training(), records))
     with reader.reading(path.as_uri()) as page:
         plot = page.locator("figure[data-curve=model-loss] .plot")
         assert (plot.locator(".centre").get_attribute("d") or "").count("L") == 1

@@ -33,9 +33,9 @@ print("the script came to its end")
 
 def pids(federation: Any, name: str) -> list[int]:
     """The ids of the processes that `fedtrain run` has started in place of the Job `name`."""
-    from fedoperator.local import processes
+    from fedoperator.runtime import processes
 
-    return processes.marked(str(federation.out / "children" / name))
+    return processes.find_marked(str(federation.out / "children" / name))
 
 
 def test_the_same_digests_as_with_processes_of_a_round_each(

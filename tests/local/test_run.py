@@ -11,11 +11,11 @@ import numpy as np
 import pytest
 from safetensors import numpy as safetensors
 
-from fedoperator.api.round import Record, RoundSpec, RoundStatus
+from fedoperator.api.round import FederatedRound, RoundSpec, RoundStatus
 from fedoperator.api.status import TrainingStatus
-from fedoperator.cluster.families import FAMILIES
-from fedoperator.cluster.series import Seen
-from fedoperator.cluster.telemetry import Telemetry
+from fedoperator.controller.metrics.collector import TrainingSnapshot
+from fedoperator.controller.metrics.definitions import TRAINING_METRICS
+from fedoperator.controller.metrics.registry import OperatorMetrics
 from tests.support.nightly import nightly
 
 pytestmark = pytest.mark.processes
@@ -154,7 +154,7 @@ def test_a_record_has_the_costs_of_its_round_and_the_norms_of_its_updates(
 
 def test_the_records_of_a_real_run_give_all_metrics(undisturbed: Any) -> None:
     records = [
-        Record(
+        FederatedRound(
             name=one["metadata"]["name"],
             spec=RoundSpec.model_validate(one["spec"]),
             status=RoundStatus.model_validate(one["status"]),
@@ -162,10 +162,12 @@ def test_the_records_of_a_real_run_give_all_metrics(undisturbed: Any) -> None:
         for one in undisturbed.records[-2:]
     ]
     status = TrainingStatus.model_validate(undisturbed.status)
-    telemetry = Telemetry()
-    telemetry.seen(("here", "linear"), Seen(status=status, rounds=3, records=tuple(records)))
+    telemetry = OperatorMetrics()
+    telemetry.set_training(
+        ("here", "linear"), TrainingSnapshot(status=status, rounds=3, records=tuple(records))
+    )
     shown = set(re.findall(r"^(fedtrain_\w+)\{.*training=", telemetry.render().decode(), re.M))
-    assert {f"fedtrain_{name}" for name in FAMILIES} - shown == {
+    assert {f"fedtrain_{name}" for name in TRAINING_METRICS} - shown == {
         "fedtrain_participant_quarantined_until_round",
         "fedtrain_participant_rounds_lost",
         "fedtrain_round_accelerator_seconds",

@@ -5,9 +5,9 @@ from pathlib import Path
 import pytest
 
 from fedoperator.api.training import TrainingSpec
-from fedoperator.local import scratch
-from fedoperator.local.folder import Folder
-from fedoperator.local.machine import Machine
+from fedoperator.runtime import scratch
+from fedoperator.runtime.machine import Machine
+from fedoperator.runtime.run_directory import RunDir
 from fedtrain.privacy import ledger
 from tests.support.privacy.ledger_entries import LINE
 
@@ -23,16 +23,16 @@ SPEC = TrainingSpec.model_validate(
 
 
 def machine(out: Path, **claims: Path) -> Machine:
-    return Machine(folder=Folder(out), scripts=out, claims=claims)
+    return Machine(folder=RunDir(out), scripts=out, claims=claims)
 
 
 def made(on: Machine) -> Path:
-    assert list(on.refusals(SPEC)) == []
-    return scratch.make(on.folder, "north", SPEC.participants[0].scratch, on.claims)
+    assert list(on.find_problems(SPEC)) == []
+    return scratch.create(on.folder, "north", SPEC.participants[0].scratch, on.claims)
 
 
 def is_called_new(on: Machine) -> bool:
-    return any("new privacy ledger" in remark for remark in on.remarks(SPEC))
+    return any("new privacy ledger" in remark for remark in on.find_warnings(SPEC))
 
 
 @pytest.fixture
@@ -56,17 +56,17 @@ def test_a_run_keeps_its_scratch_if_the_option_is_left_out(tmp_path: Path, claim
     (made(machine(tmp_path / "out", ours=claim)) / "opened").mkdir()
     assert (made(machine(tmp_path / "out")) / "opened").exists()
     claim.rename(tmp_path / "moved")
-    assert len(list(machine(tmp_path / "out").refusals(SPEC))) == 1
+    assert len(list(machine(tmp_path / "out").find_problems(SPEC))) == 1
 
 
 def test_a_claim_cannot_replace_a_scratch_that_is_in_use(tmp_path: Path, claim: Path) -> None:
     (made(machine(tmp_path / "out")) / "opened").mkdir()
-    (refusal,) = machine(tmp_path / "out", ours=claim).refusals(SPEC)
+    (refusal,) = machine(tmp_path / "out", ours=claim).find_problems(SPEC)
     assert refusal.startswith("--claim: ")
 
 
 def test_a_limit_that_no_participant_would_read_is_not_passed_over(tmp_path: Path) -> None:
     ledger.set_limit(tmp_path / "scratch" / "nort", 1, 1e-5)
-    assert any("nort has no effect" in remark for remark in machine(tmp_path).remarks(SPEC))
+    assert any("nort has no effect" in remark for remark in machine(tmp_path).find_warnings(SPEC))
     ledger.set_limit(tmp_path / "scratch", 1, 1e-5)
-    assert len(list(machine(tmp_path).refusals(SPEC))) == 1
+    assert len(list(machine(tmp_path).find_problems(SPEC))) == 1

@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from fedoperator.local.children import Children
-from fedoperator.local.folder import Folder
-from fedoperator.local.machine import Machine
-from fedoperator.local.processes import Command
-from fedoperator.rounds.observed import Child, ChildState, Failure
+from fedoperator.rounds.observed import Failure, WorkloadState, WorkloadStatus
 from fedoperator.rounds.workloads import Workload
+from fedoperator.runtime.executor import Executor
+from fedoperator.runtime.machine import Machine
+from fedoperator.runtime.processes import Command
+from fedoperator.runtime.run_directory import RunDir
 from fedtrain.contract import MESSAGE_ENV, Exit, Message, Role
 from tests.support.resources.jobs import workloads_of
 from tests.support.rounds.world import a_world
@@ -36,12 +36,12 @@ class Scripted(Machine):
 
     ends: tuple[End, ...] = ()
 
-    def commands(self, workload: Workload, uid: str) -> list[Command]:
-        logs = self.logs(workload.name, workload.nodes)
+    def build_commands(self, workload: Workload, uid: str) -> list[Command]:
+        logs = self.log_paths(workload.name, workload.nodes)
         return [
             Command(
                 arguments=[sys.executable, "-c", SHARD, str(after), str(code), said],
-                environment={MESSAGE_ENV: str(self.message(workload.name, node))},
+                environment={MESSAGE_ENV: str(self.message_path(workload.name, node))},
                 folder=self.folder.root,
                 log=logs[node],
             )
@@ -55,24 +55,24 @@ def ended(tmp_path: Path) -> Iterator[object]:
     """A function that runs an aggregation whose processes end as given, and returns its outcome as
     a `Child`.
     """
-    folder = Folder(tmp_path)
-    made: list[Children] = []
+    folder = RunDir(tmp_path)
+    made: list[Executor] = []
 
-    def end(*ends: End) -> Child:
+    def end(*ends: End) -> WorkloadStatus:
         machine = type("Shards", (Scripted,), {"ends": ends})
         spec = {"shards": len(ends)}
         world = a_world(rounds=1).edited(aggregation=spec)
-        children = Children(folder, machine(folder=folder, scripts=tmp_path, claims={}), jobs=1)
+        children = Executor(folder, machine(folder=folder, scripts=tmp_path, claims={}), jobs=1)
         made.append(children)
         children.create(workloads_of(world)[Role.AGGREGATE])
         until = time.monotonic() + 30
-        while not (child := children.observed().children[0]).finished:
+        while not (child := children.observe().workloads[0]).finished:
             assert time.monotonic() < until, "the aggregation does not end"
-            children.look()
+            children.poll()
             time.sleep(0.01)
         return child
 
-    with folder.held():
+    with folder.lock():
         yield end
         for children in made:
             children.stop()
@@ -85,16 +85,16 @@ FEW = Message(reason="TooFewAccepted", message="1 of 2", result={"verdicts": ".N
 
 def test_on_success_the_first_shard_decides_in_any_order(ended) -> None:
     child = ended((0.3, 0, WHOLE), (0.0, 0, NOTHING), (0.0, 0, NOTHING))
-    assert (child.state, child.result) == (ChildState.SUCCEEDED, dict(WHOLE.result))
+    assert (child.state, child.result) == (WorkloadState.SUCCEEDED, dict(WHOLE.result))
 
 
 def test_on_failure_the_shard_that_failed_first_decides(ended) -> None:
     child = ended((30.0, 0, WHOLE), (0.0, int(Exit.VERDICTS), FEW))
-    assert (child.state, child.failure) == (ChildState.FAILED, Failure.VERDICTS)
-    assert (child.trouble.reason, child.result) == ("TooFewAccepted", dict(FEW.result))
+    assert (child.state, child.failure) == (WorkloadState.FAILED, Failure.VERDICTS)
+    assert (child.problem.reason, child.result) == ("TooFewAccepted", dict(FEW.result))
 
 
 def test_a_shard_whose_part_is_final_does_not_hide_a_later_failure(ended) -> None:
     full = Message(reason="ExchangeFull", message="no room")
     child = ended((0.3, int(Exit.EXCHANGE), full), (0.0, 0, NOTHING))
-    assert (child.failure, child.trouble.reason) == (Failure.FREE, "ExchangeFull")
+    assert (child.failure, child.problem.reason) == (Failure.FREE, "ExchangeFull")

@@ -17,7 +17,7 @@ import urllib3
 import yaml
 
 from fedoperator.cli import main
-from fedoperator.local import machine, processes
+from fedoperator.runtime import machine, processes
 from fedoperator.sites import keys
 from tests.support.sites.certificates import a_certificate
 
@@ -32,7 +32,7 @@ class AtSites:
 
     def __init__(self, federation: Any) -> None:
         self.federation = federation
-        self.key = keys.new_key()
+        self.key = keys.generate_key()
         self.port = machine.free_port()
         self.listen = ("--listen", f"127.0.0.1:{self.port}")
         self.write()
@@ -50,14 +50,17 @@ class AtSites:
             "apiVersion": "fedtrain.dev/v1alpha1",
             "kind": "FederatedSite",
             "metadata": {"name": known},
-            "spec": {"keys": [keys.digest_of(self.key)]},
+            "spec": {"keys": [keys.hash_key(self.key)]},
         }
         self.federation.file.write_text(yaml.safe_dump_all([training, added]))
 
     def ask(self, method: str, path: str, **options: Any) -> Any:
         """Ask the gateway until it answers, as an agent does. The gateway of a killed `fedtrain
         run` ends a moment later, and a new gateway needs time to start."""
-        headers = {"Authorization": keys.header_of("hospital", self.key), "Connection": "close"}
+        headers = {
+            "Authorization": keys.authorization_header("hospital", self.key),
+            "Connection": "close",
+        }
         url = f"http://127.0.0.1:{self.port}/v1/{path}"
         answers: list[Any] = []
 
@@ -162,14 +165,14 @@ def test_describe_says_why_a_site_waits_and_its_work_goes_on_while_the_coordinat
 def test_sites_wait_while_the_gateway_starts_again(sites: AtSites) -> None:
     process = sites.federation.start(*sites.listen)
     sites.work()
-    (gateway,) = processes.marked(str(sites.federation.out / "gateway"))
+    (gateway,) = processes.find_marked(str(sites.federation.out / "gateway"))
     os.kill(gateway, signal.SIGKILL)
     assert sites.ask("GET", "offers").status == 200
     process.terminate()
     _, err = process.communicate(timeout=30)
     assert process.returncode == 128 + signal.SIGTERM
     assert "the gateway ended with SIGKILL and starts again" in err
-    assert processes.marked(str(sites.federation.out / "gateway")) == []
+    assert processes.find_marked(str(sites.federation.out / "gateway")) == []
 
 
 def test_a_training_ends_without_a_site_that_failed_and_the_site_hears_it(sites: AtSites) -> None:

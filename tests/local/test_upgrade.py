@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from fedtrain.verify import verified
+from fedtrain.verify import verify_model
 
 pytestmark = pytest.mark.processes
 
@@ -25,7 +25,7 @@ def test_a_run_that_was_begun_by_a_released_version_is_finished_with_its_digests
     ended = federation.run()
     assert ended.returncode == 0, ended.stderr
     models = sorted((federation.out / "exchange").glob("*/global/*/*/manifest.json"))
-    digests = [verified(manifest.parent) for manifest in models]
+    digests = [verify_model(manifest.parent) for manifest in models]
     assert len(digests) == 4
     assert all(part.startswith("sha256:") for digest in digests for part in digest.split("+"))
     assert (digests[1], digests[3]) == (before, federation.digest)

@@ -7,25 +7,27 @@ from typing import Any
 import pytest
 import yaml
 
-from fedoperator.api.base import timestamp
+from fedoperator.api.base import truncate_time
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training
-from fedoperator.local import applied
-from fedoperator.local.folder import Folder, Refused
-from fedoperator.local.machine import Machine
+from fedoperator.local import validation
+from fedoperator.runtime.machine import Machine
+from fedoperator.runtime.run_directory import RunDir, UsageError
 
 FIRST = Path(__file__).parents[2] / "examples" / "00-first" / "federation.yaml"
 
 
 def test_a_laptop_needs_neither_an_exchange_nor_an_image(tmp_path: Path) -> None:
     document = yaml.safe_load(FIRST.read_text())
-    with_one = applied.checked(document, None)
+    with_one = validation.validate_training(document, None)
     del document["spec"]["exchange"], document["spec"]["trainer"]["image"]
-    without = applied.checked(document, None)
+    without = validation.validate_training(document, None)
     assert without.spec.exchange == with_one.spec.exchange
     assert (
         list(
-            Machine(folder=Folder(tmp_path), scripts=FIRST.parent, claims={}).remarks(without.spec)
+            Machine(folder=RunDir(tmp_path), scripts=FIRST.parent, claims={}).find_warnings(
+                without.spec
+            )
         )
         == []
     )
@@ -33,8 +35,8 @@ def test_a_laptop_needs_neither_an_exchange_nor_an_image(tmp_path: Path) -> None
 
 def started(document: dict[str, Any]) -> Training:
     """The training that `document` describes, as it is after it has started."""
-    status = TrainingStatus(round=0, started_at=timestamp(datetime.now(UTC)))
-    return applied.checked(document, None).model_copy(update={"status": status})
+    status = TrainingStatus(round=0, started_at=truncate_time(datetime.now(UTC)))
+    return validation.validate_training(document, None).model_copy(update={"status": status})
 
 
 def test_a_site_can_join_a_training_that_runs_without_sites() -> None:
@@ -43,7 +45,7 @@ def test_a_site_can_join_a_training_that_runs_without_sites() -> None:
     old = started(document)
     document["spec"]["participants"].append({"name": "hospital-a", "site": "hospital-a"})
     document["spec"] |= {"quorum": {"deadline": "3h"}}
-    new = applied.checked(document, old)
+    new = validation.validate_training(document, old)
     assert (new.generation, new.spec.participants[-1].site) == (2, "hospital-a")
 
 
@@ -54,5 +56,5 @@ def test_the_tensors_on_the_exchange_stay_fixed() -> None:
         participant["scratch"] = {"claimName": f"{participant['name']}-scratch"}
     old = started(document)
     del document["spec"]["exchange"]
-    with pytest.raises(Refused, match=r"(?s)^spec\.exchange: is fixed .*\nuse another --out"):
-        applied.checked(document, old)
+    with pytest.raises(UsageError, match=r"(?s)^spec\.exchange: is fixed .*\nuse another --out"):
+        validation.validate_training(document, old)

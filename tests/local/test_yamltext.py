@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fedoperator.local import yamltext
-from fedoperator.local.folder import dump
+from fedoperator.common import yaml_text
+from fedoperator.runtime.run_directory import dump_yaml
 
 TEXT = """\
 # Consent of the radiology department.
@@ -35,13 +35,13 @@ status:
     ],
 )
 def test_the_line_of_a_field_or_of_the_field_above_it_is_found(field: str, line: int) -> None:
-    assert yamltext.line_of(TEXT, field) == line
+    assert yaml_text.find_line(TEXT, field) == line
 
 
 def test_comments_of_other_fields_stay() -> None:
-    changed = yamltext.with_field(TEXT, "status", {"state": "Allowed"})
+    changed = yaml_text.replace_field(TEXT, "status", {"state": "Allowed"})
     assert changed == TEXT.replace("Asked", "Allowed")
-    changed = yamltext.with_field(TEXT, "spec", {"refuse": "x"})
+    changed = yaml_text.replace_field(TEXT, "spec", {"refuse": "x"})
     assert changed.startswith("# Consent of the radiology department.\nkind: FederatedConsent\n")
     assert changed.endswith(
         "spec:\n  refuse: x\n# The agent writes the rest.\nstatus:\n  state: Asked\n"
@@ -49,7 +49,7 @@ def test_comments_of_other_fields_stay() -> None:
 
 
 def test_a_new_field_is_added_at_the_end() -> None:
-    assert yamltext.with_field("a: 1  # one", "b", [2]) == "a: 1  # one\nb:\n- 2\n"
+    assert yaml_text.replace_field("a: 1  # one", "b", [2]) == "a: 1  # one\nb:\n- 2\n"
 
 
 @pytest.mark.parametrize(
@@ -65,8 +65,8 @@ def test_a_new_field_is_added_at_the_end() -> None:
     ],
 )
 def test_any_form_of_a_document_can_be_changed(text: str) -> None:
-    (before,) = yamltext.documents(text)
-    (after,) = yamltext.documents(yamltext.with_field(text, "b", {"d": "x: y"}))
+    (before,) = yaml_text.load_documents(text)
+    (after,) = yaml_text.load_documents(yaml_text.replace_field(text, "b", {"d": "x: y"}))
     assert after == before | {"b": {"d": "x: y"}}
 
 
@@ -85,5 +85,5 @@ VALUES = st.recursive(
     value=VALUES,
 )
 def test_any_value_is_read_again(document: dict, field: str, value: object) -> None:
-    text = yamltext.with_field(dump(document), field, value)
-    assert yamltext.documents(text) == [document | {field: value}]
+    text = yaml_text.replace_field(dump_yaml(document), field, value)
+    assert yaml_text.load_documents(text) == [document | {field: value}]

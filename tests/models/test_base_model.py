@@ -8,7 +8,7 @@ import pytest
 from fedtrain import base_model
 from fedtrain.contract import BASE_ENV, SCRATCH_ENV
 from fedtrain.errors import ContractError, DataError
-from fedtrain.files import basemodel
+from fedtrain.files import base_model as basemodel
 from fedtrain.files.manifest import Manifest
 
 
@@ -29,35 +29,39 @@ def folder(tmp_path, monkeypatch):
 
 
 def test_a_digest_is_that_of_names_and_contents(folder, tmp_path):
-    digest = basemodel.digest(folder)
-    assert digest == basemodel.digest(a_folder(tmp_path / "copy"))
+    digest = basemodel.compute_digest(folder)
+    assert digest == basemodel.compute_digest(a_folder(tmp_path / "copy"))
     assert digest.startswith("sha256:")
     for changed in ({"config.json": "{ }"}, {"README.md": ""}, {"tok/tokenizer.json": "[1]"}):
         other = a_folder(tmp_path / f"other-{len(list(tmp_path.iterdir()))}", **changed)
-        assert basemodel.digest(other) != digest, changed
+        assert basemodel.compute_digest(other) != digest, changed
 
 
 def test_hidden_files_do_not_count_and_links_to_files_do(folder, tmp_path):
-    digest = basemodel.digest(folder)
+    digest = basemodel.compute_digest(folder)
     (folder / ".gitattributes").write_text("x")
     (folder / ".cache").mkdir()
     (folder / ".cache" / "lock").write_text("x")
     blob = tmp_path / "blob"
     (folder / "model.safetensors").rename(blob)
     (folder / "model.safetensors").symlink_to(blob)
-    assert basemodel.digest(folder) == digest
+    assert basemodel.compute_digest(folder) == digest
 
 
 def test_a_file_is_hashed_again_only_if_it_has_changed(folder, tmp_path, monkeypatch):
     hashed = []
     of_file = basemodel._sha256
     monkeypatch.setattr(basemodel, "_sha256", lambda p: hashed.append(p.name) or of_file(p))
-    first = basemodel.digest(folder, tmp_path / "scratch")
+    first = basemodel.compute_digest(folder, tmp_path / "scratch")
     assert len(hashed) == 3
-    assert basemodel.digest(folder, tmp_path / "scratch") == first
+    assert basemodel.compute_digest(folder, tmp_path / "scratch") == first
     assert len(hashed) == 3
     (folder / "config.json").write_text("[]")
-    assert basemodel.digest(folder, tmp_path / "scratch") == basemodel.digest(folder) != first
+    assert (
+        basemodel.compute_digest(folder, tmp_path / "scratch")
+        == basemodel.compute_digest(folder)
+        != first
+    )
     assert hashed.count("config.json") == 3
 
 
@@ -66,7 +70,7 @@ def test_a_damaged_memory_of_hashes_costs_time_alone(folder, tmp_path, damage):
     scratch = tmp_path / "scratch"
     scratch.mkdir()
     (scratch / basemodel.CACHE_FILE).write_text(damage)
-    assert basemodel.digest(folder, scratch) == basemodel.digest(folder)
+    assert basemodel.compute_digest(folder, scratch) == basemodel.compute_digest(folder)
 
 
 @pytest.mark.parametrize("make", [lambda p: None, lambda p: p.mkdir(), lambda p: p.write_text("")])
@@ -75,7 +79,7 @@ def test_a_folder_without_files_is_no_base_model(tmp_path, monkeypatch, make):
     monkeypatch.setenv(BASE_ENV, str(tmp_path / "nothing"))
     monkeypatch.delenv(SCRATCH_ENV, raising=False)
     with pytest.raises(DataError) as raised:
-        basemodel.check(None, None)
+        basemodel.check_digest(None, None)
     assert raised.value.reason == "BaseModelMissing"
 
 
@@ -83,7 +87,7 @@ def test_scripts_have_the_folder_before_they_call_rounds(folder, monkeypatch):
     assert base_model("elsewhere") == folder
     monkeypatch.delenv(BASE_ENV)
     assert str(base_model("elsewhere")) == "elsewhere"
-    assert basemodel.check(None, None) is None
+    assert basemodel.check_digest(None, None) is None
     with pytest.raises(ContractError, match=r"set spec\.model\.base"):
         base_model()
 
@@ -92,14 +96,14 @@ def test_scripts_have_the_folder_before_they_call_rounds(folder, monkeypatch):
 def test_a_participant_without_the_federations_base_model_fails(monkeypatch, digests):
     monkeypatch.delenv(BASE_ENV, raising=False)
     with pytest.raises(DataError) as raised:
-        basemodel.check(*digests)
+        basemodel.check_digest(*digests)
     assert raised.value.reason == "BaseModelMissing"
 
 
 def test_the_first_participant_s_digest_is_everybody_s(folder, tmp_path, a_training, monkeypatch):
     training, model = a_training(), {"w": np.zeros(3, np.float32)}
     start = training.begin(model)
-    digest = basemodel.digest(folder)
+    digest = basemodel.compute_digest(folder)
     assert Manifest.from_json((start / "manifest.json").read_text()).base_model == digest
     training.train("north", model, lambda: None)
     a_folder(tmp_path / "other", **{"config.json": "{ }"})
@@ -119,5 +123,5 @@ def test_the_spec_s_digest_counts_for_the_first_participant_too(folder, a_traini
     with pytest.raises(DataError) as raised:
         training.begin({"w": np.zeros(3, np.float32)})
     assert raised.value.reason == "BaseModelMismatch"
-    training.base = basemodel.digest(folder)
+    training.base = basemodel.compute_digest(folder)
     training.begin({"w": np.zeros(3, np.float32)})

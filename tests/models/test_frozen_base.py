@@ -11,10 +11,10 @@ from transformers import AutoModel, AutoModelForCausalLM, GPT2Config, LlamaConfi
 from fedtrain import export, rounds
 from fedtrain.contract import TASK_ENV, encode_task
 from fedtrain.errors import ContractError, DataError, TryAgain
-from fedtrain.files import fingerprint
+from fedtrain.files import base_fingerprint
 from fedtrain.files.schema import Schema
-from fedtrain.models.choice import weights_of
-from fedtrain.models.peftmodel import peft_model
+from fedtrain.models.factory import create_weights
+from fedtrain.models.peft_adapter import find_peft_model
 
 pytestmark = [
     pytest.mark.thorough,
@@ -146,7 +146,7 @@ def test_the_random_pooler_of_a_bare_encoder_is_only_reported(a_training, capsys
 def test_a_training_without_a_fingerprint_continues_and_says_so(a_training, load, capsys):
     training, model = a_training(), with_lora(load())
     file = training.begin(model) / "schema.json"
-    released = weights_of(model).schema.to_json()
+    released = create_weights(model).schema.to_json()
     assert Schema.from_json(file.read_text()).to_json() == released
     file.unlink()
     file.write_text(released)
@@ -158,15 +158,15 @@ def test_a_training_without_a_fingerprint_continues_and_says_so(a_training, load
 def test_a_damaged_fingerprint_is_not_taken_for_a_missing_one(a_training, load, damaged):
     training, model = a_training(), with_lora(load())
     file = training.begin(model) / "schema.json"
-    document = json.loads(file.read_text()) | {fingerprint.KEY: damaged}
+    document = json.loads(file.read_text()) | {base_fingerprint.KEY: damaged}
     file.unlink()
     file.write_text(json.dumps(document))
     assert refusal(TryAgain, lambda: training.load(model)).reason == "BaseUnreadable"
 
 
 def test_fingerprints_that_were_stored_earlier_still_match():
-    positions = fingerprint.choose_positions((300, 200))
-    sketch = fingerprint.make_sketch((300, 200), positions / 60_000)
+    positions = base_fingerprint.choose_positions((300, 200))
+    sketch = base_fingerprint.make_sketch((300, 200), positions / 60_000)
     assert (sketch.norm, sketch.sums[0]) == pytest.approx((20.71521, -5.855516))
 
 
@@ -232,7 +232,7 @@ def test_training_outside_the_adapter_is_refused(a_training, load, layer, when):
 def test_one_trained_weight_outside_the_sample_is_noticed(a_training, load):
     training, model = a_training(), with_lora(load())
     weight = model.get_input_embeddings().weight.requires_grad_(True)
-    index = min(set(range(weight.numel())) - set(fingerprint.choose_positions((WORDS, 64))))
+    index = min(set(range(weight.numel())) - set(base_fingerprint.choose_positions((WORDS, 64))))
     training.begin(model)
 
     def train():
@@ -292,13 +292,13 @@ def test_a_round_resumes_with_the_mean_rows_of_another_process(a_training, load,
 
 
 def test_buffers_outside_the_adapter_are_reset_to_what_the_export_has(capsys):
-    from fedtrain.participant.frozenbase import FrozenBase
-    from fedtrain.ranks.collective import SingleRank
-    from fedtrain.ranks.meeting import Meeting
+    from fedtrain.distributed.collective import SingleRank
+    from fedtrain.distributed.error_sync import SyncedRanks
+    from fedtrain.participant.frozen_base import FrozenBase
 
     base = nn.Sequential(nn.Linear(4, 4), nn.BatchNorm1d(4), nn.BatchNorm1d(4))
     model = with_lora(base, target_modules=["0"], modules_to_save=["2"])
-    frozen = FrozenBase(model, weights_of(model), Meeting(SingleRank()))
+    frozen = FrozenBase(model, create_weights(model), SyncedRanks(SingleRank()))
     model.train()(torch.randn(8, 4) + 3)
     frozen.restore_buffers()
     assert not base[1].running_mean.any()
@@ -317,9 +317,10 @@ def added(base):
 def test_an_added_adapter_is_exchanged_and_exported_as_an_adapter(a_training, load, tmp_path):
     training, model = a_training(aggregation="Factors"), added(load())
     assert (
-        weights_of(model).schema == weights_of(with_lora(load(), modules_to_save=["norm"])).schema
+        create_weights(model).schema
+        == create_weights(with_lora(load(), modules_to_save=["norm"])).schema
     )
-    adapted = peft_model(model)
+    adapted = find_peft_model(model)
     adapted.peft_config[adapted.active_adapter].save_pretrained(tmp_path)
     files = {"adapter_config.json": (tmp_path / "adapter_config.json").read_text()}
     training.begin(added(load()), files=files)

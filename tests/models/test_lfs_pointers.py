@@ -7,10 +7,10 @@ import numpy as np
 import pytest
 from safetensors.numpy import save_file
 
-from fedoperator.cli import modelsize
-from fedoperator.local.folder import Refused
+from fedoperator.cli.commands.plan import model_size
+from fedoperator.runtime.run_directory import UsageError
 from fedtrain import base_model, export, verify
-from fedtrain.aggregation.importing import import_model
+from fedtrain.aggregation.storage.checkpoint_import import import_model
 from fedtrain.contract import ImportTask
 from fedtrain.errors import DataError
 
@@ -48,8 +48,8 @@ def test_formats_that_are_not_loaded_may_stay_pointers(tmp_path):
 
 
 def test_a_plan_names_the_pointer(tmp_path):
-    with pytest.raises(Refused, match=f"{SHARD} .*git lfs pull"):
-        modelsize.read(a_clone(tmp_path / "clone", SHARD), None)
+    with pytest.raises(UsageError, match=f"{SHARD} .*git lfs pull"):
+        model_size.read(a_clone(tmp_path / "clone", SHARD), None)
 
 
 @pytest.mark.parametrize("name", ["model.safetensors", "tokenizer.json"])
@@ -59,4 +59,4 @@ def test_export_and_verify_name_the_pointer(a_training, tmp_path, name):
     with pytest.raises(ValueError, match=f"{name} .*git lfs pull"):
         export.export(folder, tmp_path / "out")
     with pytest.raises(ValueError, match=f"{name} .*git lfs pull"):
-        verify.verified(folder)
+        verify.verify_model(folder)

@@ -14,7 +14,7 @@ from torch.distributed.algorithms._checkpoint.checkpoint_wrapper import checkpoi
 from fedtrain import adapter_rank, rounds
 from fedtrain.contract import TASK_ENV, encode_task
 from fedtrain.errors import ContractError
-from fedtrain.models.choice import weights_of
+from fedtrain.models.factory import create_weights
 from tests.support.aggregation.federation import read_tensors
 from tests.support.models.adapters import best
 
@@ -59,7 +59,7 @@ def product(model, layer):
 def test_exchanged_tensors_have_the_names_that_peft_saves():
     model = a_model()
     saved = get_peft_model_state_dict(model)
-    schema = weights_of(model).schema
+    schema = create_weights(model).schema
     assert {spec.name: spec.shape for spec in schema.tensors} == {
         name: tuple(tensor.shape) for name, tensor in saved.items()
     }
@@ -68,7 +68,7 @@ def test_exchanged_tensors_have_the_names_that_peft_saves():
 
 @pytest.mark.parametrize("wrap", [torch.compile, nn.DataParallel])
 def test_a_wrapped_model_is_the_same_model(wrap):
-    assert weights_of(wrap(a_model())).schema == weights_of(a_model()).schema
+    assert create_weights(wrap(a_model())).schema == create_weights(a_model()).schema
 
 
 @pytest.mark.parametrize("wrap", [torch.compile, checkpoint_wrapper])
@@ -77,8 +77,8 @@ def test_a_wrapped_layer_is_the_same_layer(wrap):
     inner = wrapped.base_model.model
     for name, layer in list(inner.named_children()):
         setattr(inner, name, wrap(layer))
-    assert weights_of(wrapped).schema == weights_of(plain).schema
-    assert weights_of(wrapped).scaling == weights_of(plain).scaling != {}
+    assert create_weights(wrapped).schema == create_weights(plain).schema
+    assert create_weights(wrapped).scaling == create_weights(plain).scaling != {}
 
 
 class Experts(nn.Module):
@@ -94,9 +94,9 @@ def test_the_factors_of_experts_have_the_rank_of_each_and_no_common_product():
     model = nn.ModuleDict({"experts": Experts()})
     config = LoraConfig(r=2, target_modules=[], target_parameters=["experts.weight"])
     adapted = get_peft_model(model, config)
-    assert weights_of(adapted, None, {"aggregation": "Factors", "rank": 2}).schema.tensors
+    assert create_weights(adapted, None, {"aggregation": "Factors", "rank": 2}).schema.tensors
     with pytest.raises(ContractError, match="has a weight for each expert") as refused:
-        weights_of(adapted, None, {"aggregation": "Product", "rank": 2})
+        create_weights(adapted, None, {"aggregation": "Product", "rank": 2})
     assert refused.value.reason == "AdapterUnsupported"
 
 
@@ -287,7 +287,7 @@ def test_a_script_asks_for_the_rank_that_it_has_to_have(a_training, monkeypatch)
 )
 def test_a_model_that_the_federation_cannot_use_is_refused(model, adapters, reason):
     with pytest.raises(ContractError) as raised:
-        weights_of(model(), adapters=adapters)
+        create_weights(model(), adapters=adapters)
     assert raised.value.reason == reason
 
 
@@ -299,7 +299,7 @@ def test_an_adapter_that_is_computed_when_it_is_saved_is_refused():
     base = LlamaForCausalLM(LlamaConfig(vocab_size=9, num_hidden_layers=1, **small))
     prefix = PrefixTuningConfig(task_type="CAUSAL_LM", num_virtual_tokens=3)
     with pytest.raises(ContractError, match="only when it saves a model") as raised:
-        weights_of(get_peft_model(base, prefix))
+        create_weights(get_peft_model(base, prefix))
     assert raised.value.reason == "AdapterUnsupported"
 
 
@@ -312,6 +312,6 @@ def test_a_plain_run_of_a_peft_model_needs_no_federation(monkeypatch, capsys):
 
 def test_rslora_and_patterns_scale_each_layer_by_its_own():
     model = a_model(4, 8, use_rslora=True, rank_pattern={"v": 9}, alpha_pattern={"v": 6})
-    scaling = weights_of(model).scaling
+    scaling = create_weights(model).scaling
     assert scaling["base_model.model.q.lora_B.weight"] == pytest.approx(8 / math.sqrt(4))
     assert scaling["base_model.model.v.lora_B.weight"] == pytest.approx(6 / math.sqrt(9))

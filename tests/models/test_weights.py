@@ -12,7 +12,7 @@ from fedtrain.errors import ContractError
 from fedtrain.files.layout import Array
 from fedtrain.files.schema import TensorSpec
 from fedtrain.models import weights as weights_module
-from fedtrain.models.choice import weights_of
+from fedtrain.models.factory import create_weights
 from fedtrain.models.weights import Weights
 
 
@@ -36,14 +36,14 @@ def whole(tiles: Any) -> Array:
 
 
 def test_a_tied_weight_travels_once_and_both_names_lead_to_it() -> None:
-    weights = weights_of(Tied())
+    weights = create_weights(Tied())
     assert specs(weights)["embed.weight"].aliases == ("head.weight",)
     assert "head.weight" not in specs(weights)
     assert weights.names()["head.weight"] == "embed.weight"
 
 
 def test_kinds_tell_parameters_buffers_and_integers_apart() -> None:
-    kinds = {name: spec.kind for name, spec in specs(weights_of(Tied())).items()}
+    kinds = {name: spec.kind for name, spec in specs(create_weights(Tied())).items()}
     assert kinds == {
         "embed.weight": "parameter",
         "norm.weight": "parameter",
@@ -56,7 +56,7 @@ def test_kinds_tell_parameters_buffers_and_integers_apart() -> None:
 
 def test_names_are_those_that_state_dict_gives_a_plain_module() -> None:
     model = Tied()
-    assert set(weights_of(model).names()) == set(model.state_dict())
+    assert set(create_weights(model).names()) == set(model.state_dict())
 
 
 class Wrapper(nn.Module):
@@ -70,7 +70,7 @@ class Wrapper(nn.Module):
 def test_wrappers_leave_no_trace_in_names_wherever_they_are() -> None:
     plain = nn.Sequential(nn.Linear(2, 2), nn.Linear(2, 1))
     wrapped = nn.DataParallel(Wrapper(nn.Sequential(nn.Linear(2, 2), Wrapper(nn.Linear(2, 1)))))
-    assert weights_of(wrapped).schema == weights_of(plain).schema
+    assert create_weights(wrapped).schema == create_weights(plain).schema
 
 
 @pytest.mark.thorough
@@ -82,11 +82,11 @@ def test_really_compiled_and_data_parallel_modules_have_plain_names() -> None:
     )
     try:
         model = nn.Sequential(nn.Linear(2, 2), nn.BatchNorm1d(2))
-        plain = weights_of(model).schema
-        assert weights_of(torch.compile(model)).schema == plain
+        plain = create_weights(model).schema
+        assert create_weights(torch.compile(model)).schema == plain
         ddp = nn.parallel.DistributedDataParallel(model)
-        assert weights_of(ddp).schema == plain
-        assert weights_of(torch.compile(ddp)).schema == plain
+        assert create_weights(ddp).schema == plain
+        assert create_weights(torch.compile(ddp)).schema == plain
     finally:
         dist.destroy_process_group()
 
@@ -97,8 +97,8 @@ def test_a_submodule_that_a_user_calls_module_keeps_its_name() -> None:
             super().__init__()
             self.module = nn.Linear(1, 1)
 
-    assert set(weights_of(Net()).names()) == {"module.weight", "module.bias"}
-    assert set(weights_of(nn.DataParallel(Net())).names()) == {"module.weight", "module.bias"}
+    assert set(create_weights(Net()).names()) == {"module.weight", "module.bias"}
+    assert set(create_weights(nn.DataParallel(Net())).names()) == {"module.weight", "module.bias"}
 
 
 @pytest.mark.parametrize("dtype", [torch.float32, torch.float64, torch.bfloat16, torch.float16])
@@ -109,7 +109,7 @@ def test_a_delta_is_local_minus_what_was_loaded(
     # The tensor has several tiles, the last one shorter
     monkeypatch.setattr(weights_module, "TILE", 7)
     model = nn.Conv2d(3, 4, 3, bias=False).to(dtype).to(memory_format=layout)
-    weights = weights_of(model)
+    weights = create_weights(model)
     base = np.random.RandomState(0).randn(model.weight.numel()).astype(np.float32)
     tiles = [(start, base[start : start + 7]) for start in range(0, base.size, 7)]
 
@@ -130,7 +130,7 @@ def test_a_delta_is_local_minus_what_was_loaded(
 
 def test_a_mapping_of_arrays_is_a_model_changed_in_place() -> None:
     model = {"w": np.ones((2, 2), np.float32), "n": np.array(3), "mask": np.array([True, False])}
-    weights = weights_of(model)
+    weights = create_weights(model)
     assert {name: spec.kind for name, spec in specs(weights).items()} == {
         "w": "parameter",
         "n": "integer",
@@ -158,7 +158,7 @@ def test_a_mapping_of_arrays_is_a_model_changed_in_place() -> None:
 )
 def test_a_model_that_cannot_be_used_is_refused_by_name(model: Any, sentence: str) -> None:
     with pytest.raises(ContractError, match="rounds") as refused:
-        weights_of(model)
+        create_weights(model)
     assert sentence in str(refused.value)
     assert refused.value.reason == "ModelUnsupported"
 
@@ -176,7 +176,7 @@ class Odd(nn.Module):
 
 def test_complex_numbers_travel_as_pairs() -> None:
     model = Odd()
-    weights = weights_of(model)
+    weights = create_weights(model)
     assert specs(weights)["wave"].shape == (3, 2)
     weights.fill("wave", [(0, np.arange(6, dtype=np.float32))])
     assert model.wave.tolist() == [0 + 1j, 2 + 3j, 4 + 5j]
@@ -185,20 +185,20 @@ def test_complex_numbers_travel_as_pairs() -> None:
 
 
 def test_a_buffer_that_has_no_mean_stays_with_each_participant() -> None:
-    weights = weights_of(Odd())
-    assert weights.left_out == {"mask": "holds infinite values or NaN"}
+    weights = create_weights(Odd())
+    assert weights.skipped_buffers == {"mask": "holds infinite values or NaN"}
     assert "mask" not in specs(weights)
 
 
 def test_a_buffer_whose_elements_share_memory_can_be_filled() -> None:
     model = Odd()
-    weights_of(model).fill("wide", [(0, np.arange(6, dtype=np.float32))])
+    create_weights(model).fill("wide", [(0, np.arange(6, dtype=np.float32))])
     assert model.wide.tolist() == [[0, 1], [2, 3], [4, 5]]
 
 
 def test_a_conversion_in_the_middle_of_a_round_loses_no_buffer() -> None:
     model = Odd()
-    weights = weights_of(model)
+    weights = create_weights(model)
     model.double()
     model.float()
     model.norm.running_mean += 1
@@ -216,16 +216,16 @@ def test_a_conversion_in_the_middle_of_a_round_loses_no_buffer() -> None:
 )
 def test_a_model_without_floating_numbers_is_refused(model: Any, sentence: str) -> None:
     with pytest.raises(ContractError, match=sentence):
-        weights_of(model)
+        create_weights(model)
 
 
 def test_a_tensor_with_the_name_that_the_files_reserve_is_refused() -> None:
     with pytest.raises(ContractError, match="reserve the name __metadata__; rename this tensor"):
-        weights_of({"w": np.zeros(3), "__metadata__": np.zeros(3)})
+        create_weights({"w": np.zeros(3), "__metadata__": np.zeros(3)})
 
 
 def test_a_parameter_in_eight_bits_is_refused_at_once() -> None:
     model = nn.Linear(2, 2)
     model.scale = nn.Parameter(torch.ones(2).to(torch.float8_e4m3fn), requires_grad=False)
     with pytest.raises(ContractError, match=r"'scale' is torch.float8_e4m3fn"):
-        weights_of(model)
+        create_weights(model)

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from fedoperator.local import processes
 from fedoperator.notebook import FederatedTraining
+from fedoperator.runtime import processes
 
 ROOT = Path(__file__).parents[2]
 PATHS = os.pathsep.join(str(ROOT / name) for name in ("operator", "trainer"))

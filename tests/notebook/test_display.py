@@ -6,10 +6,10 @@ from typing import Any
 import matplotlib as mpl
 import pytest
 
-from fedoperator.api.round import Record
+from fedoperator.api.round import FederatedRound
 from fedoperator.api.status import TrainingStatus
-from fedoperator.local.folder import Refused
 from fedoperator.notebook import Round, plot, run
+from fedoperator.runtime.run_directory import UsageError
 
 mpl.use("Agg")
 START = datetime(2026, 1, 31, 12, tzinfo=UTC)
@@ -41,7 +41,9 @@ def a_round(number: int, metrics: dict[str, float], **losses: float) -> Round:
             "metrics": metrics,
         },
     }
-    return Round(Record.model_validate(record), lambda model, exchange: pytest.fail("not asked"))
+    return Round(
+        FederatedRound.model_validate(record), lambda model, exchange: pytest.fail("not asked")
+    )
 
 
 @pytest.fixture
@@ -61,7 +63,7 @@ def lines(ax: Any) -> dict[str, list[tuple[float, float]]]:
 
 
 def test_every_metric_has_an_axes_with_the_models_and_the_participants(rounds) -> None:
-    accuracy, loss = plot.history(rounds, (), None)
+    accuracy, loss = plot.plot_history(rounds, (), None)
     assert [ax.get_ylabel() for ax in (accuracy, loss)] == ["accuracy", "loss"]
     assert lines(accuracy) == {"global model": [(1, 0.5), (3, 0.9)]}
     assert lines(loss) == {
@@ -74,18 +76,18 @@ def test_every_metric_has_an_axes_with_the_models_and_the_participants(rounds) -
 
 def test_all_in_one_axes_if_one_is_given(rounds) -> None:
     _, ax = mpl.pyplot.subplots()
-    assert plot.history(rounds, ("accuracy", "loss"), ax) == [ax, ax]
+    assert plot.plot_history(rounds, ("accuracy", "loss"), ax) == [ax, ax]
     assert {"accuracy global model", "loss participants"} <= lines(ax).keys()
     mpl.pyplot.close("all")
 
 
 def test_a_metric_that_is_not_there_is_one_sentence(rounds) -> None:
-    with pytest.raises(Refused, match="these rounds have no metric f1; use accuracy, loss"):
-        plot.history(rounds, ("f1",), None)
+    with pytest.raises(UsageError, match="these rounds have no metric f1; use accuracy, loss"):
+        plot.plot_history(rounds, ("f1",), None)
 
 
 def test_without_rounds_there_is_an_empty_axes() -> None:
-    (ax,) = plot.history([], (), None)
+    (ax,) = plot.plot_history([], (), None)
     assert lines(ax) == {}
     mpl.pyplot.close("all")
 

@@ -8,7 +8,7 @@ import matplotlib as mpl
 import numpy as np
 import pytest
 
-from fedoperator.local import processes
+from fedoperator.runtime import processes
 
 mpl.use("Agg")
 PAGE = Path(__file__).parents[2] / "docs" / "how-to" / "notebook.md"
@@ -34,7 +34,7 @@ def test_the_page_runs_from_top_to_bottom(folder: Path, capsys) -> None:
     assert np.allclose(session["state"]["w"], 7 / 8, atol=0.2)
     assert (folder / "history.png").stat().st_size > 1000
     assert "Succeeded" in said.splitlines()[-1]
-    assert processes.marked(str(folder / "runs")) == []
+    assert processes.find_marked(str(folder / "runs")) == []
     mpl.pyplot.close("all")
 
 

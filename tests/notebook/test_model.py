@@ -9,8 +9,8 @@ import pytest
 import torch
 from safetensors import torch as safetensors
 
-from fedoperator.local.folder import Refused
 from fedoperator.notebook import model
+from fedoperator.runtime.run_directory import UsageError
 from fedtrain.files.schema import Schema, TensorSpec
 
 
@@ -32,7 +32,7 @@ def test_tied_names_come_back_for_load_state_dict(tmp_path: Path) -> None:
         TensorSpec(name="embedding.weight", dtype="F32", shape=(7, 3), aliases=("head.weight",)),
         TensorSpec(name="steps", dtype="I64", shape=(), kind="integer"),
     ]
-    (tmp_path / "schema.json").write_text(Schema.of(specs).to_json())
+    (tmp_path / "schema.json").write_text(Schema.from_specs(specs).to_json())
     state = model.read(tmp_path / "model.safetensors")
     assert target.load_state_dict(state.torch(), strict=True)
     assert torch.equal(target.head.weight, weight)
@@ -59,7 +59,7 @@ def test_a_path_without_a_model_is_one_sentence(content: bytes | None, tmp_path:
     path = tmp_path / "model.safetensors"
     if content is not None:
         path.write_bytes(content)
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(UsageError) as refused:
         model.read(path)
     assert str(refused.value).startswith(f"{path}: cannot read a model there: ")
     assert "\n" not in str(refused.value)

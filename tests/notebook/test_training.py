@@ -12,10 +12,11 @@ import numpy as np
 import pytest
 import yaml
 
-from fedoperator.api import admission, crd
+from fedoperator.api.codegen import crd
 from fedoperator.api.training import Data, Participant, Quorum, TrainingSpec
+from fedoperator.api.validation import validate
 from fedoperator.notebook import FederatedTraining, Invalid
-from fedoperator.notebook.document import plain
+from fedoperator.notebook.document import to_plain
 from tests.support.api.mistakes.catalog import MISTAKES
 
 EXAMPLES = sorted((Path(__file__).parents[2] / "examples").glob("*/federation.yaml"))
@@ -131,7 +132,7 @@ def test_a_mistake_gets_the_message_of_validate(mistake) -> None:
         FederatedTraining.from_yaml(yaml.safe_dump(document))
     assert tuple(str(of_yaml.value).splitlines()) == mistake.ours
     try:
-        spelled = plain(document["spec"], crd.spec_schema())
+        spelled = to_plain(document["spec"], crd.spec_schema())
     except ValueError:
         return  # FederatedTraining need not accept YAML values that JSON lacks.
     if spelled == document["spec"]:  # skip mistakes that only YAML can express
@@ -144,7 +145,7 @@ def test_an_invalid_name_is_reported() -> None:
     with pytest.raises(Invalid) as refused:
         FederatedTraining("Digits!", **SPEC)
     document = a_document(name="Digits!")
-    assert str(refused.value) == str(admission.problems(None, document)[0])
+    assert str(refused.value) == str(validate.check_training(None, document)[0])
 
 
 @pytest.mark.parametrize("path", EXAMPLES, ids=lambda path: path.parent.name)

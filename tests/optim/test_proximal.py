@@ -11,8 +11,8 @@ from torch import nn
 from fedtrain import rounds
 from fedtrain.contract import ROOT_ENV, TASK_ENV, encode_task
 from fedtrain.errors import ContractError
-from fedtrain.models.choice import weights_of
-from fedtrain.steps.proximal import UNUSED
+from fedtrain.models.factory import create_weights
+from fedtrain.optim.proximal import TERM_UNUSED
 
 pytestmark = pytest.mark.processes
 
@@ -28,7 +28,7 @@ class Tied(nn.Module):
 
 def test_the_term_is_half_mu_times_the_square_of_the_way_with_its_gradient() -> None:
     model = Tied()
-    proximal = weights_of(model).proximal(0.5)
+    proximal = create_weights(model).proximal(0.5)
     begin = [parameter.detach().clone() for parameter in model.parameters()]
     assert proximal.term().item() == 0
     with torch.no_grad():
@@ -49,7 +49,7 @@ def test_the_term_is_half_mu_times_the_square_of_the_way_with_its_gradient() -> 
 
 def test_the_term_of_a_bf16_module_is_summed_in_fp32() -> None:
     model = nn.Linear(100, 100, bias=False).bfloat16()
-    proximal = weights_of(model).proximal(2.0)
+    proximal = create_weights(model).proximal(2.0)
     with torch.no_grad():
         model.weight.zero_()
     begun = proximal._begin[0].double()
@@ -58,17 +58,17 @@ def test_the_term_of_a_bf16_module_is_summed_in_fp32() -> None:
 
 
 def test_without_mu_nothing_is_copied_and_the_term_is_zero() -> None:
-    module, arrays = weights_of(nn.Linear(2, 2)), {"w": np.ones(3), "n": np.array([1])}
+    module, arrays = create_weights(nn.Linear(2, 2)), {"w": np.ones(3), "n": np.array([1])}
     proximal = module.proximal(0.0)
     assert (proximal.term().item(), proximal._begin) == (0, [])
-    plain = weights_of(arrays).proximal(0.0)
+    plain = create_weights(arrays).proximal(0.0)
     assert plain.gradients()["w"].tolist() == [0, 0, 0]
     assert plain._begin == {}
 
 
 def test_gradients_for_arrays_are_returned_by_name() -> None:
     arrays = {"w": np.ones(3, np.float32), "b": np.zeros((), np.float64), "n": np.array([1])}
-    proximal = weights_of(arrays).proximal(0.5)
+    proximal = create_weights(arrays).proximal(0.5)
     arrays["w"] += 2
     arrays["b"] -= 1
     gradients = proximal.gradients()
@@ -81,9 +81,9 @@ def test_gradients_for_arrays_are_returned_by_name() -> None:
 
 def test_each_kind_of_model_says_which_term_it_has() -> None:
     with pytest.raises(ContractError, match="pass a torch optimizer"):
-        weights_of(nn.Linear(2, 2)).proximal(1.0).gradients()
+        create_weights(nn.Linear(2, 2)).proximal(1.0).gradients()
     with pytest.raises(ContractError, match="gradient_terms"):
-        weights_of({"w": np.ones(2)}).proximal(1.0).term()
+        create_weights({"w": np.ones(2)}).proximal(1.0).term()
 
 
 @pytest.mark.parametrize("asked", [True, False])
@@ -106,7 +106,7 @@ def test_a_round_pulls_towards_the_global_model_and_says_when_the_term_is_forgot
             # FedProx's term pulls the weight to the global value 3, not to 0
             assert rnd.gradient_terms()["w"].tolist() == [2, 2]
         rnd.submit(samples=1)
-    assert (UNUSED in capsys.readouterr().err) == (not asked)
+    assert (TERM_UNUSED in capsys.readouterr().err) == (not asked)
 
 
 def test_a_plain_local_run_has_no_term(monkeypatch: pytest.MonkeyPatch) -> None:

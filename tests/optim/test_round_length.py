@@ -7,7 +7,7 @@ import torch
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from fedtrain.steps.length import Length
+from fedtrain.optim.round_length import RoundLength
 
 RATES = st.lists(st.floats(1e-3, 0.3), min_size=1, max_size=12)
 
@@ -29,7 +29,7 @@ def test_the_length_is_the_way_that_gradients_of_one_take_a_weight(
     optimizer = torch.optim.SGD(
         [weight], lr=1.0, momentum=momentum, dampening=dampening, nesterov=nesterov
     )
-    length = Length(mu)
+    length = RoundLength(mu)
     for rate in rates:
         optimizer.param_groups[0]["lr"] = rate
         weight.grad = 1 + mu * weight.detach()
@@ -45,7 +45,7 @@ def test_the_norms_of_the_paper(steps: int) -> None:
     """The norms for plain SGD, for momentum ρ, and for a proximal term with α = η μ are those of
     Wang and others 2020, section 4.
     """
-    plain, heavy, pulled = Length(), Length(), Length(mu=2.0)
+    plain, heavy, pulled = RoundLength(), RoundLength(), RoundLength(mu=2.0)
     for _ in range(steps):
         plain.step(0.1)
         heavy.step(0.1, momentum=0.9)

@@ -12,8 +12,8 @@ from torch import Tensor, nn
 
 from fedtrain.errors import ContractError, DataError
 from fedtrain.files.layout import Tiles
-from fedtrain.models.choice import weights_of
-from fedtrain.steps.correction import Correction, Steps
+from fedtrain.models.factory import create_weights
+from fedtrain.optim.correction import Correction, Steps
 
 MU = 0.7
 X = torch.linspace(-1, 1, 24).reshape(8, 3)
@@ -38,7 +38,7 @@ def correction_of(model: nn.Module, strategy: str, mu: float = 0.0) -> tuple[Cor
     """(correction of the model's gradients, proximal term) for a strategy; SCAFFOLD's correction is
     `a_drift`.
     """
-    weights = weights_of(model)
+    weights = create_weights(model)
     drift = a_drift(model) if strategy == "SCAFFOLD" else {}
     tiles: list[tuple[str, Tiles]] = [
         (name, [(0, term.reshape(-1).numpy())]) for name, term in drift.items()
@@ -113,7 +113,7 @@ def test_fedprox_in_the_step_is_fedprox_in_the_loss_for_any_optimizer() -> None:
             (loss_of(model) + proximal.term()).backward()
             optimizer.step()
         correction.detach()
-        assert proximal.asked
+        assert proximal.used
         ways.append(weights(model))
     torch.testing.assert_close(ways[0], ways[1])
 
@@ -167,7 +167,7 @@ def test_with_a_grad_scaler_the_terms_are_not_scaled_and_skipped_steps_are_not_c
             next(model.parameters()).grad[0, 0] = float("inf")  # type: ignore[index]
         scaler.step(optimizer)
         scaler.update()
-    assert correction.counted(Steps(steps=0)).steps == 2
+    assert correction.count_steps(Steps(steps=0)).steps == 2
     correction.detach()
     torch.testing.assert_close(weights(model), by_hand(2, 0.1, "SCAFFOLD"))
 
@@ -226,7 +226,7 @@ def test_after_the_round_the_optimizer_is_as_it_was() -> None:
 def test_with_a_strategy_that_has_no_part_in_it_any_optimizer_is_left_alone() -> None:
     correction, _ = correction_of(a_model(), "FedAvg")
     correction.attach(object())
-    assert correction.counted(Steps(steps=3)) == Steps(steps=3)
+    assert correction.count_steps(Steps(steps=3)) == Steps(steps=3)
 
 
 @pytest.mark.parametrize(
@@ -243,7 +243,7 @@ def test_fednova_counts_the_norm_of_the_coefficients(
             optimizer.zero_grad()
             loss_of(model).backward()
             optimizer.step()
-        took = correction.counted(Steps(steps=99))
+        took = correction.count_steps(Steps(steps=99))
     assert took.steps == 3
     assert took.learning_rate == pytest.approx(0.1)
     assert took.norm == pytest.approx(norm)
@@ -327,7 +327,7 @@ def test_an_optimizer_without_steps_has_no_length() -> None:
         corrected(model, torch.optim.SGD(model.parameters(), lr=0.1), "FedNova") as correction,
         pytest.raises(DataError, match="0 steps"),
     ):
-        correction.counted(Steps(steps=0))
+        correction.count_steps(Steps(steps=0))
     missing, _ = correction_of(model, "FedNova")
     with pytest.raises(ContractError, match=r"pass optimizer= to rounds\(...\)"):
-        missing.counted(Steps(steps=3))
+        missing.count_steps(Steps(steps=3))

@@ -16,8 +16,8 @@ from torch import nn
 from torch.distributed.fsdp import fully_shard
 from torch.distributed.tensor import DTensor, distribute_tensor
 from torch.nn.parallel import DistributedDataParallel as DDP
-from fedtrain.models.checkpoint import TensorProximal
-from fedtrain.steps.stephook import TensorCorrection
+from fedtrain.models.torch_module import TensorProximal
+from fedtrain.optim.step_hook import TensorCorrection
 
 dist.init_process_group("gloo")
 rank, world = dist.get_rank(), dist.get_world_size()

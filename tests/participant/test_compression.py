@@ -13,13 +13,13 @@ import torch
 from torch import nn
 
 from fedtrain import rounds
-from fedtrain.contract import SCRATCH_ENV, joined_digest
+from fedtrain.checkpoint import round_state
+from fedtrain.contract import SCRATCH_ENV, join_digest
 from fedtrain.errors import ContractError, DataError, TryAgain
 from fedtrain.files import modelfiles
-from fedtrain.files.codecs import Codec, codec, update_schema, widened
+from fedtrain.files.codecs import Codec, create_codec, to_fp32, update_schema
 from fedtrain.files.schema import Schema
 from fedtrain.files.tensorfile import TensorFile, TensorWriter, plan
-from fedtrain.scratch import memory
 from tests.support.digests import digest_file
 
 pytestmark = pytest.mark.processes
@@ -32,7 +32,7 @@ every_codec = pytest.mark.parametrize("document", DOCUMENTS, ids=lambda one: one
 
 
 def made(document: Any) -> Codec:
-    one = codec(document)
+    one = create_codec(document)
     assert one is not None
     return one
 
@@ -41,7 +41,7 @@ def decoded(folder: Path, one: Codec, name: str, shape: tuple[int, ...]) -> Any:
     """A parameter of an update, decoded as in the aggregator."""
     with TensorFile.open(folder / "update.safetensors") as file:
         parts = tuple(file.read(name + part.suffix) for part in one.parts(shape))
-    return widened(one.decode(parts, int(np.prod(shape)))).reshape(shape)
+    return to_fp32(one.decode(parts, int(np.prod(shape)))).reshape(shape)
 
 
 def way(seed: int, count: int = 3000) -> Any:
@@ -70,7 +70,7 @@ def test_parameters_travel_encoded_and_the_rest_as_it_is(federation: Any, docume
     folder, after = exchange.root / task.output, model.state_dict()
     schema = Schema.from_json((exchange.root / "global/0/1/schema.json").read_text())
     with TensorFile.open(folder / "update.safetensors") as file:
-        assert update_schema(schema, one).difference(file.tensors.values()) is None
+        assert update_schema(schema, one).find_difference(file.tensors.values()) is None
         assert digest_file(file) == exchange.receipt(task).digest
         assert file.read("1.num_batches_tracked").tolist() == [1]
         means = after["1.running_mean"] - before["1.running_mean"]
@@ -80,7 +80,7 @@ def test_parameters_travel_encoded_and_the_rest_as_it_is(federation: Any, docume
         delta = (after[name] - before[name]).numpy()
         sent = one.decode(one.encode(delta.reshape(-1)), delta.size)
         found = decoded(folder, one, name, tuple(parameter.shape))
-        assert np.array_equal(found.reshape(-1), widened(sent))
+        assert np.array_equal(found.reshape(-1), to_fp32(sent))
 
 
 def test_without_a_codec_the_receipt_names_none(federation: Any) -> None:
@@ -162,7 +162,7 @@ def test_with_error_feedback_what_was_sent_adds_up_to_what_was_trained(
         (federation.exchange.root / folder).rename(federation.exchange.root / f"{folder}-kept")
     federation.begin(zeros())
     monkeypatch.delenv(SCRATCH_ENV)
-    monkeypatch.setattr(memory, "_said", set())
+    monkeypatch.setattr(round_state, "_logged", set())
     lost = missing()
     assert kept < with_feedback
     assert lost > without
@@ -259,14 +259,14 @@ def test_a_sharded_global_model_with_a_server_state_is_a_base_like_any_other(
             file.write(name, 0, first[name])
     (folder / "model.safetensors.index.json").write_text(modelfiles.index_text(files))
     model = federation.exchange.model
-    joined = joined_digest(model.digest, "sha256:" + "1" * 64)
+    joined = join_digest(model.digest, "sha256:" + "1" * 64)
     federation.exchange.model = replace(model, digest=joined)
     local = {name: np.zeros_like(array) for name, array in first.items()}
     for _ in federation.take_part(1, model=local, by=2.0):
         assert local["a"].tolist() == [0, 1, 2]
         assert local["w"].tolist() == [3, 3, 3, 3]
     assert federation.exchange.receipt(federation.exchange.train()).base == joined
-    federation.exchange.model = replace(model, digest=joined_digest("sha256:" + "0" * 64, joined))
+    federation.exchange.model = replace(model, digest=join_digest("sha256:" + "0" * 64, joined))
     with pytest.raises(TryAgain) as refused:
         list(federation.take_part(1, attempt=2, model=local))
     assert refused.value.reason == "BaseDigestMismatch"

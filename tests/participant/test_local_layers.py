@@ -17,13 +17,13 @@ from hypothesis import strategies as st
 from torch import nn
 
 from fedtrain import rounds
+from fedtrain.checkpoint.round_state import RoundState
 from fedtrain.contract import ImportTask, ModelRef
 from fedtrain.errors import ContractError, DataError, TryAgain
 from fedtrain.files.layout import Array
-from fedtrain.models import partial
-from fedtrain.models.choice import weights_of
-from fedtrain.participant.own_layers import Home, KeptTensors
-from fedtrain.scratch.memory import Memory
+from fedtrain.models import exchange_filter
+from fedtrain.models.factory import create_weights
+from fedtrain.participant.local_layers import LocalLayers, LocalTensors
 
 pytestmark = pytest.mark.processes
 
@@ -112,15 +112,15 @@ def test_a_process_that_lives_on_begins_as_a_new_one_would(north: AtHome) -> Non
     """Until the first accepted update, each round begins with the values that the script built."""
     task = north.federation.exchange.train(**OWN)
     model = a_model()
-    home = Home(whole=weights_of(model), **OWN)
-    memory = Memory.of(task, None)
-    home.begin(memory, lambda act: act())
+    home = LocalLayers(all_weights=create_weights(model), **OWN)
+    memory = RoundState.from_task(task, None)
+    home.restore(memory, lambda act: act())
     model["head.w"] += 5
     model["head.n"] += 5
-    home.begin(memory, lambda act: act())
+    home.restore(memory, lambda act: act())
     assert (model["head.w"][0, 0], model["head.n"][0]) == (MARK, 7)
     model["body.w"] += 5
-    home.begin(memory, lambda act: act())
+    home.restore(memory, lambda act: act())
     assert model["body.w"][0] == 5  # `body.w` comes from the global model
 
 
@@ -168,10 +168,12 @@ def test_invalid_patterns_are_refused(federation: Any, patterns: Any, says: str)
 
 
 def test_include_names_what_travels_and_exclude_takes_from_it() -> None:
-    weights, home = partial.parted(weights_of(a_model()), ("body.*", "head.*"), ("*.n",))
+    weights, home = exchange_filter.split_weights(
+        create_weights(a_model()), ("body.*", "head.*"), ("*.n",)
+    )
     assert [spec.name for spec in weights.schema.tensors] == ["body.w", "head.w"]
     assert home == ("head.n",)
-    whole, nothing = partial.parted(weights_of(a_model()), (), ())
+    whole, nothing = exchange_filter.split_weights(create_weights(a_model()), (), ())
     assert nothing == ()
     assert len(whole.schema.tensors) == 3
 
@@ -187,19 +189,19 @@ class Tied(nn.Module):
 
 def test_a_tie_across_the_border_is_refused_and_one_on_either_side_is_not() -> None:
     with pytest.raises(ContractError, match="tied tensor, but only one of the names is exchanged"):
-        partial.parted(weights_of(Tied()), (), ("head.*",))
-    weights, home = partial.parted(weights_of(Tied()), (), ("head.*", "embed.*"))
+        exchange_filter.split_weights(create_weights(Tied()), (), ("head.*",))
+    weights, home = exchange_filter.split_weights(create_weights(Tied()), (), ("head.*", "embed.*"))
     assert home == ("embed.weight",)
     assert "head.weight" not in weights.names()
     # FedBN keeps the layers of batch norm local
-    weights, home = partial.parted(weights_of(Tied()), (), ("norm.*",))
+    weights, home = exchange_filter.split_weights(create_weights(Tied()), (), ("norm.*",))
     assert weights.names()["head.weight"] == "embed.weight"
     assert len(home) == 5
 
 
 def test_the_proximal_term_is_over_what_travels() -> None:
     model = a_model()
-    weights, _ = partial.parted(weights_of(model), (), OWN["exclude"])
+    weights, _ = exchange_filter.split_weights(create_weights(model), (), OWN["exclude"])
     term = weights.proximal(2.0)
     for array in model.values():
         array += np.asarray(1, array.dtype)
@@ -236,7 +238,7 @@ def test_kept_tensors_come_back_bit_for_bit(
     before, after = built(), built()
     names = [f"t{index}" for index in range(len(wanted))]
     folder = tmp_path_factory.mktemp("kept")
-    KeptTensors(weights_of(before), names, "layers.safetensors").write(folder)
+    LocalTensors(create_weights(before), names, "layers.safetensors").write(folder)
 
     class Kept:
         def tensors(self, file: str) -> Any:
@@ -247,7 +249,7 @@ def test_kept_tensors_come_back_bit_for_bit(
         def read(self, file: Any, name: str, start: int, stop: int) -> Array:
             return np.asarray(file.read(name, start, stop))
 
-    kept = KeptTensors(weights_of(after), names, "layers.safetensors")
+    kept = LocalTensors(create_weights(after), names, "layers.safetensors")
     memory: Any = Kept()
     assert kept.restore(memory, lambda act: act())
     for name in names:
@@ -259,7 +261,7 @@ def test_kept_tensors_come_back_bit_for_bit(
 def test_an_imported_checkpoint_leaves_at_home_what_does_not_travel(tmp_path: Path) -> None:
     from safetensors.numpy import save_file
 
-    from fedtrain.aggregation.importing import import_model
+    from fedtrain.aggregation.storage.checkpoint_import import import_model
 
     save_file(a_model(), tmp_path / "all.safetensors")
     task = ImportTask(
@@ -282,7 +284,7 @@ def test_every_rank_is_given_the_layers_that_rank_0_kept(north: AtHome) -> None:
     north.train(a_model(), 1, by=1.0)
     north.federation.accept(1, {"north": (1, 1)})
     task = north.federation.exchange.train(round=2, **OWN)
-    memory = Memory.of(task, (1, 1))
+    memory = RoundState.from_task(task, (1, 1))
     elsewhere = replace(memory, folder=memory.folder / "another node's", accepted=None)
     told: queue.Queue[Any] = queue.Queue()
     models = a_model(head=0.0), a_model(head=0.0)
@@ -291,8 +293,10 @@ def test_every_rank_is_given_the_layers_that_rank_0_kept(north: AtHome) -> None:
         told.put(act())
         return told.queue[-1]
 
-    Home(whole=weights_of(models[0]), **OWN).begin(memory, first)
-    Home(whole=weights_of(models[1]), **OWN).begin(elsewhere, lambda _: told.get(timeout=1))
+    LocalLayers(all_weights=create_weights(models[0]), **OWN).restore(memory, first)
+    LocalLayers(all_weights=create_weights(models[1]), **OWN).restore(
+        elsewhere, lambda _: told.get(timeout=1)
+    )
     assert told.empty()
     for model in models:
         assert (model["head.w"][0, 0], model["head.n"][0]) == (MARK + 1, 8)
@@ -316,6 +320,6 @@ def test_a_mask_that_an_earlier_version_kept_is_passed_over(tmp_path: Path) -> N
             return np.asarray(file.read(name, start, stop))
 
     memory: Any = Kept()
-    kept = KeptTensors(weights_of(model), ["bias"], "layers.safetensors")
+    kept = LocalTensors(create_weights(model), ["bias"], "layers.safetensors")
     assert kept.restore(memory, lambda act: act())
     assert model.bias.item() == 7

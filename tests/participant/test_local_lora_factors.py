@@ -4,15 +4,15 @@ from typing import Any
 
 import numpy as np
 
-from fedtrain.models.adapters import Scaled
-from fedtrain.models.choice import weights_of
-from fedtrain.participant.own_layers import KeptTensors
+from fedtrain.models.adapters import ScaledWeights
+from fedtrain.models.factory import create_weights
+from fedtrain.participant.local_layers import LocalTensors
 
 
 def test_a_factor_that_is_not_exchanged_is_restored_without_scaling() -> None:
     model: dict[str, Any] = {"lora_B": np.full((2, 1), 3, np.float32)}
-    kept = KeptTensors(Scaled(weights_of(model), {"lora_B": 2.0}), ["lora_B"], "layers")
-    kept.as_built()
+    kept = LocalTensors(ScaledWeights(create_weights(model), {"lora_B": 2.0}), ["lora_B"], "layers")
+    kept.restore_initial()
     model["lora_B"] += 1
-    kept.as_built()
+    kept.restore_initial()
     assert model["lora_B"].tolist() == [[3], [3]]

@@ -14,16 +14,16 @@ from torch import nn
 from torch.nn import functional
 
 from fedtrain import rounds
+from fedtrain.checkpoint.optimizer_state import OptimizerState
+from fedtrain.checkpoint.optimizer_tensors import get_hyperparameters
 from fedtrain.contract import SCRATCH_ENV
+from fedtrain.distributed.collective import SingleRank
+from fedtrain.distributed.error_sync import SyncedRanks
 from fedtrain.errors import ContractError, TryAgain
-from fedtrain.models.choice import weights_of
-from fedtrain.participant.own_layers import Home
+from fedtrain.models.factory import create_weights
+from fedtrain.participant.exchange_store import Store
+from fedtrain.participant.local_layers import LocalLayers
 from fedtrain.participant.session import Session
-from fedtrain.participant.store import Store
-from fedtrain.ranks.collective import SingleRank
-from fedtrain.ranks.meeting import Meeting
-from fedtrain.scratch.optimizer_state import KeptOptimizer
-from fedtrain.scratch.optimizers import hyperparameters
 
 pytestmark = pytest.mark.processes
 
@@ -40,7 +40,7 @@ class Site:
         options = {"momentum": 0.9} if kind == "SGD" else {}
         self.optimizer = getattr(torch.optim, kind)(self.model.parameters(), lr=0.1, **options)
         # A resident process makes its `KeptOptimizer` only once, before the first round.
-        self.kept = KeptOptimizer(self.model, self.optimizer, SingleRank()) if resident else None
+        self.kept = OptimizerState(self.model, self.optimizer, SingleRank()) if resident else None
 
     def enter(self, number: int, attempt: int = 1) -> Iterator[Any]:
         task = self.federation.exchange.train(
@@ -50,15 +50,15 @@ class Site:
             self.federation.perform(task)
             yield from rounds(self.model, optimizer=self.optimizer)
             return
-        weights = weights_of(self.model)
+        weights = create_weights(self.model)
         store = Store(root=self.federation.exchange.root, task=task)
         session = Session(
             store=store,
-            ranks=Meeting(SingleRank()),
-            home=Home(whole=weights),
-            done=lambda task, receipt: None,
+            ranks=SyncedRanks(SingleRank()),
+            layers=LocalLayers(all_weights=weights),
+            report_done=lambda task, receipt: None,
             model=self.model,
-            kept=self.kept,
+            optimizer_state=self.kept,
         )
         store.load(weights)
         yield from session.train()
@@ -152,14 +152,14 @@ def test_reset_begins_with_nothing_and_the_learning_rate_is_the_scripts(federati
 def test_rounds_begin_with_the_hyperparameters_that_the_script_set() -> None:
     model = nn.Linear(2, 1)
     optimizer = torch.optim.SGD(model.parameters(), lr=torch.tensor(0.5))
-    kept = KeptOptimizer(model, optimizer, SingleRank())
+    kept = OptimizerState(model, optimizer, SingleRank())
     place = optimizer.param_groups[0]["lr"]
     torch.optim.lr_scheduler.StepLR(optimizer, 1)
     place.fill_(0.1)
     kept.reset()
     assert optimizer.param_groups[0]["lr"] is place
     assert place.item() == 0.5
-    assert "initial_lr" not in hyperparameters(optimizer)[0]
+    assert "initial_lr" not in get_hyperparameters(optimizer)[0]
 
 
 def test_keep_without_an_optimizer_is_refused(federation: Any) -> None:

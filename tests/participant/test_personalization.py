@@ -15,8 +15,8 @@ from fedtrain import rounds
 from fedtrain.contract import ParticipantTask, Receipt, Role, personalization_folder
 from fedtrain.errors import ContractError
 from fedtrain.files.layout import Array
-from fedtrain.models.choice import weights_of
-from fedtrain.participant.ditto import Personal
+from fedtrain.models.factory import create_weights
+from fedtrain.participant.ditto import PersonalModel
 
 pytestmark = pytest.mark.processes
 
@@ -213,10 +213,10 @@ def test_the_learning_rate_of_a_round_before_is_no_longer_that_of_the_personal_o
     model, twin = nn.Linear(4, 1), nn.Linear(4, 1)
     federation.begin(model)
     own = torch.optim.SGD(twin.parameters(), lr=0.1)
-    personal = Personal(twin, own)
+    personal = PersonalModel(twin, own)
     # Simulate the low learning rate of a scheduler at the end of an earlier round
     own.param_groups[0]["lr"] = 1e-9
-    personal.pull(weights_of(model), PULL)
+    personal.attach(create_weights(model), PULL)
     assert own.param_groups[0]["lr"] == 0.1
 
 

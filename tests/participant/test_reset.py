@@ -5,7 +5,7 @@ them.
 import torch
 from torch import nn
 
-from fedtrain.participant.putback import Beginning
+from fedtrain.participant.reset import InitialState
 
 
 def a_model() -> nn.Module:
@@ -22,11 +22,11 @@ def test_modes_and_gradients_are_those_that_the_script_had() -> None:
     model = a_model()
     model[2].eval()
     model[0].weight.requires_grad_(False)
-    beginning = Beginning([model], stays=True)
+    beginning = InitialState([model], multi_round=True)
     model.eval()
     model.requires_grad_(True)
     trained(model, torch.optim.SGD(model.parameters(), lr=0.1))
-    beginning.put_back()
+    beginning.restore()
     assert [part.training for part in model] == [True, True, False]
     assert [p.requires_grad for p in model.parameters()] == [False] + [True] * 5
     assert all(p.grad is None for p in model.parameters())
@@ -38,11 +38,11 @@ def test_an_optimizer_that_was_never_handed_over_begins_anew_with_its_schedule()
     schedule = torch.optim.lr_scheduler.StepLR(optimizer, 1, 0.5)
     scaler = torch.amp.GradScaler("cpu", init_scale=8.0)
     scaler.scale(torch.ones(()))
-    beginning = Beginning([model], stays=True)
+    beginning = InitialState([model], multi_round=True)
     trained(model, optimizer)
     schedule.step()
     scaler.update(2.0)
-    beginning.put_back()
+    beginning.restore()
     assert not optimizer.state
     assert optimizer.param_groups[0]["lr"] == 0.1
     assert schedule.last_epoch == 0
@@ -54,28 +54,28 @@ def test_the_earlier_state_of_an_optimizer_is_restored() -> None:
     optimizer = torch.optim.SGD(model.parameters(), lr=0.1, momentum=0.9)
     trained(model, optimizer)
     momentum = optimizer.state[model[0].weight]["momentum_buffer"].clone()
-    beginning = Beginning([model], stays=True)
+    beginning = InitialState([model], multi_round=True)
     for _ in range(2):
         trained(model, optimizer)
-        beginning.put_back()
+        beginning.restore()
         assert torch.equal(optimizer.state[model[0].weight]["momentum_buffer"], momentum)
 
 
 def test_the_optimizer_of_another_model_is_left_alone() -> None:
     model, other = a_model(), a_model()
     optimizer = torch.optim.SGD(other.parameters(), lr=0.1, momentum=0.9)
-    beginning = Beginning([model], stays=True)
+    beginning = InitialState([model], multi_round=True)
     trained(other, optimizer)
-    beginning.put_back()
+    beginning.restore()
     assert optimizer.state
 
 
 def test_a_model_that_was_converted_in_inference_mode_trains_again() -> None:
     model = a_model()
-    beginning = Beginning([model], stays=False)
+    beginning = InitialState([model], multi_round=False)
     with torch.inference_mode():
         model.bfloat16()
         model.float()
-    beginning.put_back()
+    beginning.restore()
     trained(model, torch.optim.SGD(model.parameters(), lr=0.1))
     assert not any(t.is_inference() for t in (*model.parameters(), *model.buffers()))

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from fedtrain.contract import CARRIER_ENV, HUB_ENV, HUB_FILE, ParticipantTask, Role, encode_task
-from fedtrain.participant.work import Work
-from fedtrain.ranks.meeting import Meeting
+from fedtrain.distributed.error_sync import SyncedRanks
+from fedtrain.participant.task_source import TaskSource
 from tests.support.hub_connections import PATIENCE, End
 from tests.support.participant.thread_ranks import Threads
 
@@ -28,7 +28,7 @@ MEASURED = replace(FIRST, role=Role.EVALUATE, round=2)
 
 
 @pytest.fixture
-def begun(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., Work]]:
+def begun(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., TaskSource]]:
     """A function that makes the `Work` of a rank; a simulated hub sends it the given tasks."""
     token = tmp_path / "updates" / "a" / HUB_FILE
     token.parent.mkdir(parents=True)
@@ -39,8 +39,8 @@ def begun(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[
         there.settimeout(PATIENCE)
         monkeypatch.setenv(HUB_ENV, f"127.0.0.1:{there.getsockname()[1]}")
 
-        def begin(ranks: Any, told: list[ParticipantTask | None]) -> Work:
-            work = Work(tmp_path, FIRST, ranks)
+        def begin(ranks: Any, told: list[ParticipantTask | None]) -> TaskSource:
+            work = TaskSource(tmp_path, FIRST, ranks)
             hub = open_ones.enter_context(contextlib.closing(End(there.accept()[0])))
             hub.answer(TOKEN)
             for task in told:
@@ -62,7 +62,7 @@ def begun(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[
     ],
 )
 def test_ranks_to_whom_the_hub_said_different_things_do_what_rank_0_does(
-    begun: Callable[..., Work],
+    begun: Callable[..., TaskSource],
     to_rank_0: list[Any],
     to_rank_1: list[Any],
     done: list[int],
@@ -70,12 +70,12 @@ def test_ranks_to_whom_the_hub_said_different_things_do_what_rank_0_does(
     """After a reconnect, the hub may send a rank another task than rank 0, or none."""
     ranks, did = Threads(2), {0: [0], 1: [0]}
 
-    def go_on(rank: int, work: Work) -> None:
+    def go_on(rank: int, work: TaskSource) -> None:
         did[rank] = [task.round for task in work.tasks()]
 
     going = [
         threading.Thread(
-            target=go_on, args=(rank, begun(Meeting(ranks.of(rank)), told)), daemon=True
+            target=go_on, args=(rank, begun(SyncedRanks(ranks.of(rank)), told)), daemon=True
         )
         for rank, told in enumerate((to_rank_0, to_rank_1))
     ]
@@ -95,7 +95,7 @@ def test_ranks_to_whom_the_hub_said_different_things_do_what_rank_0_does(
     ],
 )
 def test_a_rank_meets_the_others_with_work_that_is_still_to_be_done(
-    begun: Callable[..., Work], rank_0: list[Any], heard: list[Any], brought: list[Any]
+    begun: Callable[..., TaskSource], rank_0: list[Any], heard: list[Any], brought: list[Any]
 ) -> None:
     """A rank that began a withdrawn task would wait for the other ranks until the timeout of an
     hour.

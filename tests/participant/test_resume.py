@@ -18,9 +18,9 @@ import pytest
 
 from fedtrain import rounds
 from fedtrain.contract import SCRATCH_ENV, TASK_ENV, ModelRef
+from fedtrain.distributed.sync_steps import SyncMessage, SyncSteps, check_same_step
 from fedtrain.errors import ContractError
 from fedtrain.files.tensorfile import TensorFile
-from fedtrain.ranks.sync_steps import SyncMessage, SyncSteps, agree
 from tests.support.nightly import nightly
 
 pytestmark = pytest.mark.processes
@@ -184,8 +184,8 @@ import torch
 import torch.distributed as dist
 from torch import nn
 from torch.distributed.fsdp import fully_shard
-from fedtrain.participant import midround
-from fedtrain.ranks import collective
+from fedtrain.participant import checkpointing as midround
+from fedtrain.distributed import collective
 from fedtrain.contract import decode_task
 
 if os.environ["SHARD"] == "1":
@@ -196,7 +196,7 @@ if os.environ["SHARD"] == "1":
     fully_shard(model, mesh=dist.init_device_mesh("cpu", (int(os.environ["WORLD_SIZE"]),)))
 optimizer = torch.optim.AdamW(model.parameters(), lr=0.1)
 task, ranks = decode_task(os.environ["FEDTRAIN_TASK"]), collective.join(torch_model=True)
-middle = midround.of(task, model, ranks, lambda: None)
+middle = midround.create_checkpointer(task, model, ranks, lambda: None)
 progress = middle.resume(2, {"optimizer": optimizer})
 if not progress:
     for step in (1, 2):
@@ -409,7 +409,7 @@ class Pair:
         self.gathered += 1
         return [mine, mine]
 
-    def tell(self, value: Any) -> Any:
+    def broadcast(self, value: Any) -> Any:
         return value
 
 
@@ -422,14 +422,14 @@ def test_ranks_look_about_once_a_second(monkeypatch: pytest.MonkeyPatch) -> None
     for step in range(1, 10_001):
         now[0] += 0.01
         if step >= looks.next:
-            looks.look(step, told=False, due=False)
+            looks.sync(step, terminated=False, due=False)
     assert 100 <= ranks.gathered <= 115
 
 
 def test_ranks_that_step_differently_often_are_told_so() -> None:
-    at = [SyncMessage(steps=n, told=False, due=False, next=n + 1) for n in (4, 5)]
+    at = [SyncMessage(steps=n, terminated=False, due=False, next=n + 1) for n in (4, 5)]
     with pytest.raises(ContractError, match="rank 0 is at step 4, rank 1 is at step 5"):
-        agree(at)
+        check_same_step(at)
     with pytest.raises(ContractError, match="rank 0 has submitted, rank 1 is at step 5"):
-        agree([object(), at[1]])
-    agree([at[0], at[0]])
+        check_same_step([object(), at[1]])
+    check_same_step([at[0], at[0]])

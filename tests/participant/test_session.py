@@ -18,6 +18,7 @@ import torch
 from torch import nn
 
 from fedtrain import rounds
+from fedtrain.checkpoint.optimizer_state import OptimizerState
 from fedtrain.contract import (
     DIGESTS_ENV,
     ROOT_ENV,
@@ -29,13 +30,12 @@ from fedtrain.contract import (
 from fedtrain.errors import ContractError, DataError, ExchangeError, FedtrainError, TryAgain
 from fedtrain.files import publication, tensorfile
 from fedtrain.files.tensorfile import TensorFile, TensorWriter, plan
-from fedtrain.models.choice import weights_of
-from fedtrain.participant import store
-from fedtrain.participant.own_layers import Home
+from fedtrain.models.factory import create_weights
+from fedtrain.participant import exchange_store
+from fedtrain.participant.exchange_store import Submission
+from fedtrain.participant.local_layers import LocalLayers
 from fedtrain.participant.session import Session
-from fedtrain.participant.store import Submission
-from fedtrain.participant.submission import agree, checked_metrics
-from fedtrain.scratch.optimizer_state import KeptOptimizer
+from fedtrain.participant.submission import check_submissions, clean_metrics
 from tests.support.digests import digest_file
 from tests.support.participant.thread_ranks import Threads
 
@@ -401,13 +401,13 @@ def test_metrics_become_floats_and_the_log_names_those_that_are_not_finite(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     told = {"a": torch.tensor(2.0), "b": np.int64(3), "c": float("nan"), "d": True}
-    assert checked_metrics(told) == {"a": 2.0, "b": 3.0, "d": 1.0}
+    assert clean_metrics(told) == {"a": 2.0, "b": 3.0, "d": 1.0}
     assert "metrics['c'] was left out: nan is not a finite number" in capsys.readouterr().err
 
 
 def test_names_of_metrics_are_free() -> None:
     told = {"val/loss": 1.0, "f1-score": 2.0, "top 5": 3.0, "mAP@0.5": 4.0, "größe": 5.0}
-    assert checked_metrics(told) == told
+    assert clean_metrics(told) == told
 
 
 @pytest.mark.parametrize("odd", [{"": 1.0}, {"a\tb": 1.0}, {"a\n": 1.0}, {"a" * 65: 1.0}, {3: 1.0}])
@@ -415,12 +415,12 @@ def test_names_of_metrics_are_free() -> None:
 def test_a_metric_never_costs_a_round(
     odd: Any, value: Any, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert checked_metrics({**odd, "b": value, "loss": 0.5}).keys() - {"b"} == {"loss"}
+    assert clean_metrics({**odd, "b": value, "loss": 0.5}).keys() - {"b"} == {"loss"}
     assert "was left out" in capsys.readouterr().err
 
 
 def test_only_the_first_twenty_metrics_count(capsys: pytest.CaptureFixture[str]) -> None:
-    assert list(checked_metrics({f"m{i}": 1.0 for i in range(22)})) == [f"m{i}" for i in range(20)]
+    assert list(clean_metrics({f"m{i}": 1.0 for i in range(22)})) == [f"m{i}" for i in range(20)]
     assert capsys.readouterr().err.count("a round has at most 20 metrics") == 2
 
 
@@ -428,9 +428,9 @@ def test_ranks_that_disagree_are_told_both_numbers() -> None:
     def says(samples: int) -> Submission:
         return Submission(samples=samples, metrics={})
 
-    assert agree([says(3), says(3)], rank=1).samples == 3
+    assert check_submissions([says(3), says(3)], rank=1).samples == 3
     with pytest.raises(ContractError, match="rank 0 says 3, rank 2 says 4"):
-        agree([says(3), says(3), says(4)], rank=0)
+        check_submissions([says(3), says(3), says(4)], rank=0)
 
 
 def test_every_rank_raises_its_own_error_or_else_the_first() -> None:
@@ -439,7 +439,7 @@ def test_every_rank_raises_its_own_error_or_else_the_first() -> None:
     told = [fine, errors[0], errors[1]]
     for rank, expected in enumerate((errors[0], errors[0], errors[1])):
         with pytest.raises(ContractError) as raised:
-            agree(told, rank)
+            check_submissions(told, rank)
         assert raised.value is expected
 
 
@@ -456,12 +456,12 @@ def test_all_ranks_end_with_the_same_error_and_none_waits_for_ever(
     def live(rank: int) -> None:
         model, own = arrays(), ranks.of(rank)
         session = Session(
-            store=store.Store(root=exchange.root, task=task),
+            store=exchange_store.Store(root=exchange.root, task=task),
             ranks=own,
-            home=Home(whole=weights_of(model)),
-            done=lambda task, receipt: None,
+            layers=LocalLayers(all_weights=create_weights(model)),
+            report_done=lambda task, receipt: None,
             model=model,
-            kept=KeptOptimizer(model, None, own),
+            optimizer_state=OptimizerState(model, None, own),
         )
         try:
             for rnd in session.train():
@@ -483,7 +483,7 @@ def test_all_ranks_end_with_the_same_error_and_none_waits_for_ever(
 
 
 def test_a_store_names_the_reason_when_a_task_has_no_model(exchange: Any) -> None:
-    empty = store.Store(root=exchange.root, task=exchange.train(model=None))
+    empty = exchange_store.Store(root=exchange.root, task=exchange.train(model=None))
     with pytest.raises(ContractError, match="names no global model"):
         empty.publish_evaluation(Submission(samples=1, metrics={}))
 

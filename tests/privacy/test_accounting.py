@@ -65,7 +65,7 @@ def test_steps_that_are_counted_in_parts_spend_the_same():
     [(3, 0.032, 1760), (0.5, 0.1, 100), (8, 1 / 3, 12), (50, 0.01, 10), (1, 0.001, 10**6)],
 )
 def test_the_noise_is_the_least_that_suffices(epsilon, rate, steps):
-    noise = accounting.noise_for(epsilon, 1e-5, rate, steps)
+    noise = accounting.calibrate_noise(epsilon, 1e-5, rate, steps)
     assert accounting.epsilon([(noise, rate, steps)], 1e-5) <= epsilon
     if noise > 0.2:
         less = noise - 0.0011
@@ -82,7 +82,7 @@ def test_a_plan_has_room_for_the_count_and_a_tenth_more_rounds():
         for rounds in (55, 56)
     ]
     assert after[0] <= 3 < after[1]
-    assert plan.noise < 1.03 * accounting.noise_for(3, 1e-5, plan.rate, 32 * 55)
+    assert plan.noise < 1.03 * accounting.calibrate_noise(3, 1e-5, plan.rate, 32 * 55)
 
 
 def test_a_batch_of_a_third_of_the_patients_survives_a_count_that_is_too_low():

@@ -7,8 +7,8 @@ import torch
 from torch import nn
 
 from fedtrain.errors import ContractError
+from fedtrain.privacy.mutation_check import MutationCheck
 from fedtrain.privacy.patients import Patients
-from fedtrain.privacy.untouched import Untouched
 
 pytestmark = [
     pytest.mark.nightly,  # Transformers takes long to import
@@ -109,9 +109,9 @@ def test_larger_batches_are_refused_with_the_remedy(hospital_with, monkeypatch, 
 
 def test_a_change_of_frozen_experts_below_lora_is_noticed():
     model = make_model("LoRA on Qwen2-MoE")
-    untouched = Untouched(model, dict)
+    untouched = MutationCheck(model, dict)
     loss_of(model, TEXTS[:1])
-    assert untouched.changed() is None
+    assert untouched.find_changed() is None
     name, experts = next(one for one in model.named_parameters() if one[0].endswith("gate_up_proj"))
     experts.data[1, 2, 3] += 0.001
-    assert untouched.changed() == name
+    assert untouched.find_changed() == name

@@ -10,11 +10,11 @@ from dataclasses import replace
 
 import pytest
 
+from fedtrain.distributed.shared_file import SharedWriter
 from fedtrain.errors import DataError
 from fedtrain.participant.session import Session
 from fedtrain.privacy import ledger
 from fedtrain.privacy.budget import AttemptBudget
-from fedtrain.ranks.sharedfile import SharedWriter
 from tests.support.nightly import some
 from tests.support.privacy import forks
 from tests.support.privacy.hospital import train

@@ -17,8 +17,8 @@ import trl
 from fedtrain import Round, hf, launch
 from fedtrain.contract import MESSAGE_ENV
 from fedtrain.errors import ContractError
-from fedtrain.hf import private
-from fedtrain.hf.privaterules import check_trainer
+from fedtrain.hf import private_training
+from fedtrain.hf.private_checks import check_trainer
 from fedtrain.privacy.accounting import CLIP
 from tests.support.privacy.language import (
     BATCH,
@@ -178,7 +178,7 @@ def test_one_schedule_can_span_all_rounds(script):
 
 
 def test_an_interrupted_round_continues_its_schedule_and_its_losses(script):
-    resume, backpropagate, passes = Round.resume, private._backpropagate, []
+    resume, backpropagate, passes = Round.resume, private_training._backpropagate, []
 
     def fail_once(*given):
         passes.append(given)
@@ -187,7 +187,7 @@ def test_an_interrupted_round_continues_its_schedule_and_its_losses(script):
         return backpropagate(*given)
 
     script.patch.setattr(Round, "resume", lambda rnd, **parts: resume(rnd, every=1, **parts))
-    script.patch.setattr(private, "_backpropagate", fail_once)
+    script.patch.setattr(private_training, "_backpropagate", fail_once)
     with watch_steps(script.patch) as steps:
         with pytest.raises(MemoryError):
             script.run(script.plain(max_steps=4), 1, 1)

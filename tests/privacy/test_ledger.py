@@ -4,7 +4,7 @@ from dataclasses import replace
 import pytest
 
 from fedtrain.privacy import ledger
-from fedtrain.privacy.ledger import Changed, LedgerError, Limit, Spent
+from fedtrain.privacy.ledger import BudgetChangedError, BudgetSpentError, LedgerError, Limit
 from tests.support.privacy.ledger_entries import LINE
 
 
@@ -20,7 +20,9 @@ def test_a_training_spends_until_its_budget_and_not_more(tmp_path):
         for number in range(1, 100):
             ledger.record(tmp_path, replace(LINE, round=number))
 
-    with pytest.raises(Spent, match=r"epsilon 3\.\d\d of 3, the budget of this training"):
+    with pytest.raises(
+        BudgetSpentError, match=r"epsilon 3\.\d\d of 3, the budget of this training"
+    ):
         spend()
     before = ledger.read(tmp_path)
     assert 2.5 < before.epsilon(LINE.delta) <= 3
@@ -30,7 +32,7 @@ def test_a_training_spends_until_its_budget_and_not_more(tmp_path):
 def test_the_first_training_binds_all_later_ones_without_a_limit_of_the_owner(tmp_path):
     ledger.record(tmp_path, LINE)
     generous = replace(LINE, uid="77aa", epsilon=100, noise=0.5)
-    with pytest.raises(Spent, match="of 3, the limit of all trainings"):
+    with pytest.raises(BudgetSpentError, match="of 3, the limit of all trainings"):
         ledger.record(tmp_path, generous)
     ledger.set_limit(tmp_path, 1000, 1e-5)
     assert len(ledger.record(tmp_path, generous).lines) == 2
@@ -38,7 +40,7 @@ def test_the_first_training_binds_all_later_ones_without_a_limit_of_the_owner(tm
 
 def test_the_owners_limit_binds_the_first_training_too(tmp_path):
     ledger.set_limit(tmp_path, 0.5, 1e-5)
-    with pytest.raises(Spent, match=r"of 0\.5, the limit of all trainings"):
+    with pytest.raises(BudgetSpentError, match=r"of 0\.5, the limit of all trainings"):
         ledger.record(tmp_path, LINE)
     assert ledger.read(tmp_path).limit == Limit(epsilon=0.5, delta=1e-5)
     assert not (tmp_path / "privacy" / "ledger.json").exists()
@@ -51,7 +53,7 @@ def test_the_owners_limit_binds_the_first_training_too(tmp_path):
 def test_a_training_keeps_the_numbers_of_its_first_line(tmp_path, change):
     ledger.record(tmp_path, LINE)
     (name,) = change
-    with pytest.raises(Changed, match=f"{name} is .*; this training began with"):
+    with pytest.raises(BudgetChangedError, match=f"{name} is .*; this training began with"):
         ledger.record(tmp_path, replace(LINE, round=2, **change))
     assert len(ledger.read(tmp_path).lines) == 1
 

@@ -103,7 +103,7 @@ def test_a_later_smaller_budget_does_not_become_the_limit(site):
 def test_a_new_training_is_refused_with_an_epsilon_that_lasts_for_all_its_rounds(site):
     site.train("north", FIRST, [1, 2])
     refusal = site.refusal("north", SECOND)
-    assert ledger.read(site.folder / "north").of(SECOND) == ()
+    assert ledger.read(site.folder / "north").lines_of(SECOND) == ()
     left = float(str(refusal).split("a new training with epsilon ")[1].split()[0])
     site.train("north", SECOND, budget=BUDGET | {"epsilon": left})
     assert 7 < site.spent <= 8
@@ -125,7 +125,7 @@ def test_participants_that_record_at_the_same_time_cannot_pass_the_limit(site):
         accounting._divergences.cache_clear()  # so that each process is slow after it has read
         try:
             ledger.record(site.folder / f"name-{number}", replace(LINE, uid=f"uid-{number}"))
-        except ledger.Spent:
+        except ledger.BudgetSpentError:
             return 65
         return 0
 
@@ -160,7 +160,7 @@ def test_work_without_a_budget_needs_the_owners_permission_and_is_recorded(site,
     assert raised.value.reason == "BudgetRequired"
     check_limit(site.task("north", SECOND, role=role, budget=None))
     assert ledger.read(site.folder / "north").unbounded == (
-        ledger.Unbounded(uid=SECOND, training="digits"),
+        ledger.UnboundedTraining(uid=SECOND, training="digits"),
     )
     assert main.main(["privacy", "show", str(site.folder)]) == 0
     assert "unbounded" in capsys.readouterr().out
@@ -214,7 +214,7 @@ def test_a_separate_ledger_does_not_take_over_what_the_default_one_has_spent(
     children = Site(tmp_path / "ledgers" / "children", monkeypatch)
     ledger.set_limit(children.folder, 8, 1e-5)
     children.train("north", SECOND, scratch=site.folder / "north")
-    assert ledger.read(children.folder / "north").of(FIRST) == ()
+    assert ledger.read(children.folder / "north").lines_of(FIRST) == ()
 
 
 def test_the_uid_of_the_first_training_brings_no_larger_budget_under_another_name(site):

@@ -42,7 +42,7 @@ def test_noise_and_sampling_have_no_other_source_than_their_generators(hospital,
     def known(device):
         return torch.Generator(device).manual_seed(5)
 
-    monkeypatch.setattr(randomness, "generator", known)
+    monkeypatch.setattr(randomness, "create_generator", known)
     hospital.train(attempt=1)
     torch.manual_seed(99)
     hospital.train(attempt=2, changes={"seed": 99})

@@ -6,12 +6,12 @@ import re
 
 import pytest
 
-from fedoperator.cli import describe
-from fedoperator.cluster.series import Seen
-from fedoperator.cluster.telemetry import Telemetry
-from fedoperator.local import report
+from fedoperator.cli.commands import describe
+from fedoperator.controller.metrics.collector import TrainingSnapshot
+from fedoperator.controller.metrics.registry import OperatorMetrics
+from fedoperator.local import console
 from fedoperator.report import page
-from fedoperator.tracking import figures
+from fedoperator.tracking import run_data
 from tests.support.reports import Page
 from tests.support.rounds.world import World, a_world, with_a_budget
 
@@ -29,16 +29,18 @@ def world() -> World:
 
 
 def test_the_metric_has_the_epsilon_of_each_participant(world: World) -> None:
-    telemetry = Telemetry()
+    telemetry = OperatorMetrics()
     records = (world.record(2), world.record(3))
-    telemetry.seen(("lab", "digits"), Seen(status=world.training.status, records=records))
+    telemetry.set_training(
+        ("lab", "digits"), TrainingSnapshot(status=world.training.status, records=records)
+    )
     series = r'^fedtrain_training_epsilon{.*participant="(\w+)".*} (\S+)$'
     found = dict(re.findall(series, telemetry.render().decode(), re.MULTILINE))
     assert found == {"north": "3.0", "south": "2.25"}
 
 
 def test_the_report_has_the_epsilon_by_round_and_participant(world: World) -> None:
-    found = Page(page.html(world.training, list(world.records.values())))
+    found = Page(page.render(world.training, list(world.records.values())))
     assert found.tables["table-update-epsilon"] == [
         ["round", "largest", "north", "south"],
         ["1", "2.25", "2.25", "0.75"],
@@ -52,14 +54,14 @@ def test_the_report_has_the_epsilon_by_round_and_participant(world: World) -> No
 
 def test_describe_names_who_has_no_budget_left(world: World) -> None:
     records = sorted(world.records.values(), key=lambda record: record.spec.round)
-    said = list(describe.sentences(world.training, records, "in lab", "digits", False))
+    said = list(describe.summarize(world.training, records, "in lab", "digits", False))
     budget = "Each patient has a budget of epsilon 3 at delta 1e-05"
     assert f"{budget}; spent so far: north 3.0, south 2.3." in said
     assert "No later round invites north, whose patients have too little budget left." in said
 
 
 def test_a_run_ends_with_the_reason_and_the_model(world: World, tmp_path) -> None:
-    first, model, _ = report.epilogue(world.training, tmp_path).splitlines()
+    first, model, _ = console.format_result(world.training, tmp_path).splitlines()
     assert first.startswith("Succeeded: stopped after round 2 of 9: one more round would take")
     assert "accuracy 0.2" in first
     assert "/global/2/" in model
@@ -67,9 +69,9 @@ def test_a_run_ends_with_the_reason_and_the_model(world: World, tmp_path) -> Non
 
 def test_trackers_get_a_round_once_it_may_no_longer_be_evaluated(world: World) -> None:
     record = world.record(2)
-    assert figures.step(world.training, record).values["epsilon/north"] == 3.0
-    assert figures.run(world.training).params["privacy.budget.epsilon"] == "3.0"
+    assert run_data.build_step(world.training, record).values["epsilon/north"] == 3.0
+    assert run_data.build_run(world.training).params["privacy.budget.epsilon"] == "3.0"
     running = with_a_budget(a_world(2, rounds=9, **EVALUATOR), affords=9).in_round(2)
-    assert not figures.is_over(running.training, running.record(1))
+    assert not run_data.is_final(running.training, running.record(1))
     running.in_round(3)
-    assert figures.is_over(running.training, running.record(1))
+    assert run_data.is_final(running.training, running.record(1))

@@ -233,7 +233,7 @@ def test_in_larger_batches_a_loss_is_bounded_or_refused(measure, name, microbatc
 
 @pytest.mark.parametrize("name", ["class weights", "a mean over tokens", "a mean over padding"])
 def test_without_the_check_the_measurement_finds_the_fault(measure, monkeypatch, name):
-    monkeypatch.setattr("fedtrain.privacy.losses.LossCheck.begin", lambda *_: None)
+    monkeypatch.setattr("fedtrain.privacy.loss_check.LossCheck.begin", lambda *_: None)
     without, with_patient = measure(*LOSSES[name][:2], None)
     assert (with_patient - without).norm() > 2 * CLIP
 

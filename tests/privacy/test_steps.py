@@ -13,13 +13,13 @@ import torch
 from torch import nn
 from torch.utils.data import DataLoader
 
+from fedtrain.distributed.collective import SingleRank
 from fedtrain.privacy import randomness
 from fedtrain.privacy.loader import Batch, PrivateLoader, Schedule
+from fedtrain.privacy.mutation_check import MutationCheck
 from fedtrain.privacy.optimizer import PrivateOptimizer
 from fedtrain.privacy.patients import Patients
-from fedtrain.privacy.samples import SampleGradients
-from fedtrain.privacy.untouched import Untouched
-from fedtrain.ranks.collective import SingleRank
+from fedtrain.privacy.per_sample_grads import SampleGradients
 from tests.support.privacy.hospital import small_model
 
 RARE = 5
@@ -42,7 +42,7 @@ class Step:
             batch=mean_batch,
             schedule=self.schedule,
             gradients=self.samples,
-            untouched=Untouched(model, lambda: dict(model.named_parameters())),
+            mutations=MutationCheck(model, lambda: dict(model.named_parameters())),
             ranks=SingleRank(),
         )
 
@@ -198,7 +198,7 @@ def test_patients_are_drawn_independently_and_each_gives_one_of_its_records():
 
 @pytest.mark.parametrize("microbatch", [None, 1, 3])
 def test_ranks_divide_each_draw_and_get_equally_many_batches(microbatch):
-    secret = randomness.generator(torch.device("cpu")).get_state()
+    secret = randomness.create_generator(torch.device("cpu")).get_state()
     ids, batches = [f"patient {index // 2}" for index in range(40)], []
     for rank in range(3):
         ranks = SimpleNamespace(rank=rank, world=3, gather=lambda x: [x], tell=lambda _: secret)
@@ -212,7 +212,7 @@ def test_ranks_divide_each_draw_and_get_equally_many_batches(microbatch):
             rate=0.3,
             microbatch=microbatch,
         )
-        batches.append([(records.tolist(), schedule.trained()) for records in loader])
+        batches.append([(records.tolist(), schedule.finish_batch()) for records in loader])
     alone = Patients(ids, 40, ranks)
     step = []
     for together in zip(*batches, strict=True):
@@ -226,7 +226,7 @@ def test_ranks_divide_each_draw_and_get_equally_many_batches(microbatch):
 def test_the_whole_state_of_a_generator_comes_from_the_operating_system(monkeypatch):
     words = np.random.default_rng(0).integers(0, 2**32, 624, np.uint32)
     monkeypatch.setattr(randomness.os, "urandom", lambda size: words.tobytes()[:size])
-    generator = randomness.generator(torch.device("cpu"))
+    generator = randomness.create_generator(torch.device("cpu"))
     drawn = torch.randint(0, 2**24, (2000,), generator=generator)
     twister = np.random.MT19937()
     twister.state = {"bit_generator": "MT19937", "state": {"key": words, "pos": 624}}
@@ -235,7 +235,7 @@ def test_the_whole_state_of_a_generator_comes_from_the_operating_system(monkeypa
 
 def test_a_generator_does_not_follow_from_the_public_seed():
     torch.manual_seed(7)
-    one = torch.rand(4, generator=randomness.generator(torch.device("cpu")))
+    one = torch.rand(4, generator=randomness.create_generator(torch.device("cpu")))
     torch.manual_seed(7)
-    other = torch.rand(4, generator=randomness.generator(torch.device("cpu")))
+    other = torch.rand(4, generator=randomness.create_generator(torch.device("cpu")))
     assert (one != other).all()

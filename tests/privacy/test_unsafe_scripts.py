@@ -14,7 +14,7 @@ from torch.utils.data import DataLoader, IterableDataset
 from fedtrain.contract import Role
 from fedtrain.errors import ContractError, DataError
 from fedtrain.privacy.budget import check_task
-from fedtrain.privacy.untouched import Untouched
+from fedtrain.privacy.mutation_check import MutationCheck
 from tests.support.privacy.hospital import PATIENTS, records, train
 
 
@@ -329,11 +329,11 @@ def test_a_round_of_single_records_without_any_backward_pass_is_refused(hospital
 def test_a_change_of_a_tensor_that_is_not_exchanged_is_noticed(name):
     """The base model below an adapter is not exchanged, but every later gradient depends on it."""
     model = nn.Sequential(nn.Linear(4, 5), nn.BatchNorm1d(5), nn.Linear(5, 2))
-    untouched = Untouched(model, lambda: {"adapter": model[2].weight})
-    assert untouched.changed() is None
+    untouched = MutationCheck(model, lambda: {"adapter": model[2].weight})
+    assert untouched.find_changed() is None
     with torch.no_grad():
         model.state_dict(keep_vars=True)[name].add_(1)
-    assert untouched.changed() == name
+    assert untouched.find_changed() == name
 
 
 def test_another_model_than_that_of_rounds_is_refused(hospital):

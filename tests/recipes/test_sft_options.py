@@ -12,7 +12,7 @@ from fedtrain import Round
 from fedtrain.contract import BASE_ENV, DATA_ENV
 from fedtrain.errors import ContractError
 from fedtrain.recipes.sft import __main__ as sft
-from fedtrain.recipes.sft import clock
+from fedtrain.recipes.sft import time_limit
 from fedtrain.recipes.sft.batches import pad_records
 from fedtrain.recipes.sft.packing import check_packing, pack_batch
 from fedtrain.recipes.sft.trainer import RecipeTrainer
@@ -41,7 +41,7 @@ def run_ranks(site: Site, task: Any, *words: str, bf16: bool = False, setup: str
 
 def tick(site: Site, seconds: float) -> None:
     """Make every step take `seconds`."""
-    site.patch.setattr(clock, "monotonic", itertools.count(1000, seconds).__next__)
+    site.patch.setattr(time_limit, "monotonic", itertools.count(1000, seconds).__next__)
 
 
 def test_a_duration_takes_the_steps_that_fit_and_follows_the_schedule(site: Site) -> None:
@@ -88,7 +88,7 @@ def test_ranks_whose_clocks_differ_stop_at_the_same_step(site: Site) -> None:
     site.begin("--lora")
     one, two = site.task(steps=4, schedule="Linear"), site.task(1, 2, seconds=60, schedule="Linear")
     site.run(one)
-    setup = "import itertools, os\nfrom fedtrain.recipes.sft import clock\n"
+    setup = "import itertools, os\nfrom fedtrain.recipes.sft import time_limit as clock\n"
     setup += "clock.monotonic = itertools.count(0, 15 + 25 * int(os.environ['RANK'])).__next__"
     run_ranks(site, two, setup=setup)
     assert site.exchange.receipt(two).steps == 4

@@ -5,7 +5,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fedoperator.report import losses, markup
+from fedoperator.report import dropouts, markup
 
 
 @pytest.mark.parametrize(
@@ -20,7 +20,7 @@ from fedoperator.report import losses, markup
     ],
 )
 def test_a_duration_has_two_units(seconds: float, words: str) -> None:
-    assert markup.duration(seconds).replace("\N{NO-BREAK SPACE}", " ") == words
+    assert markup.format_duration(seconds).replace("\N{NO-BREAK SPACE}", " ") == words
 
 
 @given(st.floats(-1e300, 1e300))
@@ -36,7 +36,7 @@ def test_a_figure_is_short_to_read_and_exact_to_copy(value: float) -> None:
 
 @given(st.text())
 def test_no_text_ends_the_element_that_it_is_embedded_in(text: str) -> None:
-    inside = markup.embedded("x", [text]).removeprefix('<script type="application/json" id="x">')
+    inside = markup.embed_json("x", [text]).removeprefix('<script type="application/json" id="x">')
     inside = inside.removesuffix("</script>")
     assert not set("<>&") & set(inside)
     assert json.loads(inside) == [text]
@@ -44,6 +44,6 @@ def test_no_text_ends_the_element_that_it_is_embedded_in(text: str) -> None:
 
 @given(st.sets(st.integers(1, 60)))
 def test_rounds_are_printed_as_ranges(rounds: set[int]) -> None:
-    told = losses.ranges(sorted(rounds))
+    told = dropouts.format_ranges(sorted(rounds))
     ends = [part.split("-") for part in told.split(", ") if part]
     assert {n for part in ends for n in range(int(part[0]), int(part[-1]) + 1)} == rounds

@@ -6,9 +6,9 @@ from collections.abc import Sequence
 
 import pytest
 
-from fedoperator.api.round import Record
+from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import Training
-from fedoperator.report import figures, page
+from fedoperator.report import page, page_data
 from tests.support import reports
 from tests.support.nightly import nightly
 from tests.support.reports import Page, a_round, a_training, accepted, failed
@@ -22,17 +22,17 @@ HOSTILE = [
 ]
 
 
-def read(training: Training, records: Sequence[Record] = ()) -> Page:
-    return Page(page.html(training, records))
+def read(training: Training, records: Sequence[FederatedRound] = ()) -> Page:
+    return Page(page.render(training, records))
 
 
-def repeated(record: Record, rounds: int) -> list[Record]:
+def repeated(record: FederatedRound, rounds: int) -> list[FederatedRound]:
     """Copies of a FederatedRound for each of `rounds` rounds, from round 1 on."""
     specs = (record.spec.model_copy(update={"round": n}) for n in range(1, rounds + 1))
     return [record.model_copy(update={"spec": spec}) for spec in specs]
 
 
-def two_rounds() -> list[Record]:
+def two_rounds() -> list[FederatedRound]:
     return [
         a_round(
             number,
@@ -183,7 +183,7 @@ def test_the_same_values_are_the_same_bytes_in_any_order() -> None:
     records = two_rounds()
     shuffled = records[:]
     random.Random(1).shuffle(shuffled)
-    assert page.html(a_training(), records) == page.html(a_training(), list(reversed(shuffled)))
+    assert page.render(a_training(), records) == page.render(a_training(), list(reversed(shuffled)))
 
 
 def test_the_page_of_a_training_that_has_not_begun_says_so() -> None:
@@ -238,7 +238,7 @@ def test_a_thousand_participants_and_many_rounds_stay_a_page(rounds: int) -> Non
     shared = [accepted(n, metrics={"loss": i / 7}) for i, n in enumerate(names)]
     shared[-1] = failed("site-0999", message="x" * 2000)
     records = repeated(a_round(1, *shared, metrics={"accuracy": 0.5}), rounds)
-    text = page.html(a_training(*names, rounds=rounds), records)
+    text = page.render(a_training(*names, rounds=rounds), records)
     assert len(text) < 8_000_000
     found = Page(text)
     shown = found.figures["rounds"][0]
@@ -253,7 +253,7 @@ def test_a_thousand_participants_and_many_rounds_stay_a_page(rounds: int) -> Non
 
 
 def test_a_page_holds_only_the_last_rounds() -> None:
-    records = repeated(a_round(1, accepted("north")), figures.ROUNDS + 2)
+    records = repeated(a_round(1, accepted("north")), page_data.MAX_ROUNDS + 2)
     found = read(a_training(), records)
     assert found.figures["trained"][0] == 3
     assert "Left out: 2 earlier rounds" in found.words

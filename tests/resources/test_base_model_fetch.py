@@ -2,7 +2,7 @@
 
 import pytest
 
-from fedoperator.objects import jobs
+from fedoperator.resources import jobs
 from fedoperator.rounds.workloads import Workload
 from fedtrain import contract
 from fedtrain.contract import Role
@@ -25,9 +25,9 @@ def container(workload: Workload) -> dict:
 
 def reach(made: list[Workload], address: str, port: int) -> set[Role]:
     """The roles whose pods the training's NetworkPolicies let connect to an address."""
-    shared = [one for workload in made for one in jobs.shared(workload, "fedtrain")]
+    shared = [one for workload in made for one in jobs.build_shared_objects(workload, "fedtrain")]
     policies = [one for one in shared if one["kind"] == "NetworkPolicy"]
-    pods = {w.identity.role: Pod("default", pod_of(job_of(w))["metadata"]["labels"]) for w in made}
+    pods = {w.key.role: Pod("default", pod_of(job_of(w))["metadata"]["labels"]) for w in made}
     target = Pod("", None, address)
     return {role for role, pod in pods.items() if may_connect(policies, pod, target, port)}
 
@@ -37,7 +37,7 @@ def test_only_the_fetch_gets_the_secret_and_only_its_known_keys():
         pod = pod_of(job_of(workload))
         sources = [one.get("valueFrom", {}) for one in container(workload)["env"]]
         keys = [source["secretKeyRef"]["key"] for source in sources if "secretKeyRef" in source]
-        assert keys == (list(contract.FETCH_KEYS) if workload.identity.role is Role.FETCH else [])
+        assert keys == (list(contract.FETCH_KEYS) if workload.key.role is Role.FETCH else [])
         assert "envFrom" not in container(workload)
         assert not any("secret" in volume for volume in pod["spec"]["volumes"])
         assert list(offences(pod)) == []

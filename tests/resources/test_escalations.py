@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from fedoperator import errors
 from fedoperator.api import API_VERSION
+from fedoperator.kube import errors
 from fedtrain import contract
 from tests.support.resources.escalations import attempts
 from tests.support.resources.pod_security import offences
@@ -119,6 +119,6 @@ async def test_no_attempt_makes_an_offending_pod(strict, document, transport) ->
             try:
                 harmless(job_of(made))
             except AssertionError as error:
-                wrong.append(f"{name}, {made.identity.role}: {error}")
+                wrong.append(f"{name}, {made.key.role}: {error}")
     assert wrong == []
     assert len(refused) > (60 if strict == "Strict" else 30), refused

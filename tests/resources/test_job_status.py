@@ -4,8 +4,13 @@ from datetime import timedelta
 
 import pytest
 
-from fedoperator.objects.reading import child, lost_at, wants_pods, with_its_nodes
-from fedoperator.rounds.observed import ChildState, Failure
+from fedoperator.resources.job_status import (
+    detect_lost_node,
+    needs_pods,
+    next_pod_lost_at,
+    read_job,
+)
+from fedoperator.rounds.observed import Failure, WorkloadState
 from fedtrain.contract import Message
 from tests.support.resources.listings import a_condition, a_job, a_pod, by_policy
 from tests.support.rounds.world import START
@@ -18,8 +23,8 @@ DISRUPTED = a_condition(
 
 
 def test_a_job_without_our_labels_is_not_ours():
-    assert child(a_job(labels={"app": "x"})) is None
-    assert child(a_job(labels={"fedtrain.dev/role": "thief", "fedtrain.dev/round": "1"})) is None
+    assert read_job(a_job(labels={"app": "x"})) is None
+    assert read_job(a_job(labels={"fedtrain.dev/role": "thief", "fedtrain.dev/round": "1"})) is None
 
 
 def a_job_of(role, *conditions, **given):
@@ -30,15 +35,15 @@ def a_job_of(role, *conditions, **given):
 def test_a_job_was_over_at_the_first_word_of_its_end():
     first = a_condition("SuccessCriteriaMet") | {"lastTransitionTime": "2026-01-01T00:01:00Z"}
     last = a_condition("Complete") | {"lastTransitionTime": "2026-01-01T00:02:00Z"}
-    assert child(a_job_of("train", first, last)).ended_at.minute == 1
-    assert child(a_job_of("train")).ended_at is None
+    assert read_job(a_job_of("train", first, last)).ended_at.minute == 1
+    assert read_job(a_job_of("train")).ended_at is None
 
 
 def test_of_several_shards_the_first_ones_word_counts_whoever_ends_first():
     whole = Message(result={"digest": "sha256:0", "verdicts": "..."}).encode().decode()
     part = Message(result={"bytes": 7}).encode().decode()
     pods = [a_pod(0, part, index=1, at=1), a_pod(0, whole, index=0, at=9)]
-    found = child(a_job_of("aggregate", a_condition("Complete"), nodes=2), pods)
+    found = read_job(a_job_of("aggregate", a_condition("Complete"), nodes=2), pods)
     assert found.result == {"digest": "sha256:0", "verdicts": "..."}
     assert found.nodes == 2
 
@@ -46,7 +51,7 @@ def test_of_several_shards_the_first_ones_word_counts_whoever_ends_first():
 def test_shards_that_say_nothing_do_not_hide_the_one_that_does():
     whole, empty = (Message(result=r).encode().decode() for r in ({"digest": "sha256:0"}, {}))
     pods = [a_pod(0, empty, index=n, at=n) for n in (1, 2)] + [a_pod(0, whole, index=0, at=9)]
-    found = child(a_job_of("aggregate", a_condition("Complete"), nodes=3), pods)
+    found = read_job(a_job_of("aggregate", a_condition("Complete"), nodes=3), pods)
     assert found.result == {"digest": "sha256:0"}
 
 
@@ -54,8 +59,8 @@ def test_of_several_shards_the_guilty_ones_word_counts():
     rejected = Message(reason="TooFewAccepted", result={"verdicts": ".N"}).encode().decode()
     told = Message(reason="Terminated").encode().decode()
     pods = [a_pod(75, told, index=0, at=3), a_pod(66, rejected, index=1, at=3)]
-    found = child(a_job_of("aggregate", by_policy(66, 1), nodes=2), pods)
-    assert (found.failure, found.trouble.reason) == (Failure.VERDICTS, "TooFewAccepted")
+    found = read_job(a_job_of("aggregate", by_policy(66, 1), nodes=2), pods)
+    assert (found.failure, found.problem.reason) == (Failure.VERDICTS, "TooFewAccepted")
     assert found.result == {"verdicts": ".N"}
 
 
@@ -63,7 +68,7 @@ def test_within_one_second_who_was_told_to_stop_is_not_the_guilty_one():
     job = a_job_of("aggregate", a_condition("Failed", "BackoffLimitExceeded"), nodes=2)
     told = Message(reason="Terminated").encode().decode()
     pods = [a_pod(75, told, index=0, at=3), a_pod(137, reason="OOMKilled", index=1, at=3)]
-    trouble = child(job, pods).trouble
+    trouble = read_job(job, pods).problem
     assert trouble.reason == "OOMKilled"
     assert "raise aggregation.resources.limits.memory" in trouble.message
 
@@ -71,30 +76,30 @@ def test_within_one_second_who_was_told_to_stop_is_not_the_guilty_one():
 def test_a_shard_that_is_done_before_another_begins_does_not_make_the_job_late():
     job = a_job_of("aggregate", ready=1, nodes=2)
     job["status"]["succeeded"] = 1
-    assert child(job).state is ChildState.READY
-    assert not wants_pods(job, START + timedelta(minutes=5))
+    assert read_job(job).state is WorkloadState.READY
+    assert not needs_pods(job, START + timedelta(minutes=5))
 
 
 def test_a_job_is_ready_when_all_its_pods_are():
-    assert child(a_job(ready=1, nodes=2)).state is ChildState.PENDING
-    assert child(a_job(ready=2, nodes=2)).state is ChildState.READY
+    assert read_job(a_job(ready=1, nodes=2)).state is WorkloadState.PENDING
+    assert read_job(a_job(ready=2, nodes=2)).state is WorkloadState.READY
 
 
 @pytest.mark.parametrize("kind", ["SuccessCriteriaMet", "Complete"])
 def test_a_job_has_succeeded_at_the_first_word_of_it(kind):
     message = Message(result={"samples": 7}).encode().decode()
-    found = child(a_job(a_condition(kind)), [a_pod(0, message)])
-    assert (found.state, found.result) == (ChildState.SUCCEEDED, {"samples": 7})
+    found = read_job(a_job(a_condition(kind)), [a_pod(0, message)])
+    assert (found.state, found.result) == (WorkloadState.SUCCEEDED, {"samples": 7})
 
 
 def test_a_complete_job_without_pods_is_a_success_without_a_result():
-    assert child(a_job(a_condition("Complete"))).result is None
+    assert read_job(a_job(a_condition("Complete"))).result is None
 
 
 def test_a_disruption_is_free():
-    found = child(a_job(DISRUPTED))
-    assert (found.state, found.failure, found.trouble.reason) == (
-        ChildState.FAILED,
+    found = read_job(a_job(DISRUPTED))
+    assert (found.state, found.failure, found.problem.reason) == (
+        WorkloadState.FAILED,
         Failure.FREE,
         "Disrupted",
     )
@@ -111,36 +116,36 @@ def test_a_disruption_is_free():
     ],
 )
 def test_the_class_is_read_off_the_jobs_condition_that_survives_its_pods(code, failure):
-    assert child(a_job(by_policy(code, 1))).failure is failure
+    assert read_job(a_job(by_policy(code, 1))).failure is failure
 
 
 def test_the_guilty_pod_tells_why():
     message = Message(reason="ScriptFailed", message="ValueError: no").encode().decode()
     pods = [a_pod(0), a_pod(143), a_pod(75, message)]
-    found = child(a_job(by_policy(75, 2)), pods)
-    assert (found.trouble.reason, found.trouble.message) == ("ScriptFailed", "ValueError: no")
+    found = read_job(a_job(by_policy(75, 2)), pods)
+    assert (found.problem.reason, found.problem.message) == ("ScriptFailed", "ValueError: no")
 
 
 def test_running_out_of_memory_is_counted_and_named_with_its_remedy():
     job = a_job(a_condition("Failed", "BackoffLimitExceeded", "Job has reached the limit"))
-    found = child(job, [a_pod(137, reason="OOMKilled")])
-    assert (found.failure, found.trouble.reason) == (Failure.COUNTED, "OOMKilled")
-    assert "trainer.resources.limits.memory" in found.trouble.message
+    found = read_job(job, [a_pod(137, reason="OOMKilled")])
+    assert (found.failure, found.problem.reason) == (Failure.COUNTED, "OOMKilled")
+    assert "trainer.resources.limits.memory" in found.problem.message
 
 
 def test_the_first_to_fail_is_guilty_whatever_its_peers_say_later():
     job = a_job(a_condition("Failed", "BackoffLimitExceeded", "Job has reached the limit"))
     told = Message(reason="Terminated", message="stopped by SIGTERM").encode().decode()
     first, later = a_pod(137, reason="OOMKilled", at=1), a_pod(75, told, at=9)
-    assert child(job, [later, first]).trouble.reason == "OOMKilled"
+    assert read_job(job, [later, first]).problem.reason == "OOMKilled"
 
 
 def test_the_backstop_is_charged_to_nobody():
     """A Job's activeDeadlineSeconds also counts the time for which its pods wait for free
     resources.
     """
-    found = child(a_job(a_condition("Failed", "DeadlineExceeded", "active longer than")))
-    assert (found.failure, found.trouble.reason) == (Failure.FREE, "DeadlineExceeded")
+    found = read_job(a_job(a_condition("Failed", "DeadlineExceeded", "active longer than")))
+    assert (found.failure, found.problem.reason) == (Failure.FREE, "DeadlineExceeded")
 
 
 def a_failed_pod(reason, message, code=None):
@@ -168,9 +173,9 @@ def test_an_eviction_for_a_limit_of_its_own_is_counted(ended, condition):
         "reason": ended,
         "message": told,
     }
-    found = child(a_job(condition), [pod])
-    assert (found.failure, found.trouble.reason) == (Failure.COUNTED, "Evicted")
-    assert found.trouble.message == (
+    found = read_job(a_job(condition), [pod])
+    assert (found.failure, found.problem.reason) == (Failure.COUNTED, "Evicted")
+    assert found.problem.message == (
         'Usage of EmptyDir volume "scratch" exceeds the limit "1Gi"; write less, or raise that '
         "limit of trainer"
     )
@@ -184,8 +189,8 @@ def test_a_node_that_restarts_under_a_pod_is_nobodys_fault(code, said, condition
     """
     pod = a_failed_pod(None, None, code)
     pod["status"]["containerStatuses"][0]["state"]["terminated"]["reason"] = said
-    found = child(a_job(condition), [a_pod(75), pod])
-    assert (found.failure, found.trouble.reason) == (Failure.FREE, "NodeLost")
+    found = read_job(a_job(condition), [a_pod(75), pod])
+    assert (found.failure, found.problem.reason) == (Failure.FREE, "NodeLost")
 
 
 def test_a_sidecar_that_fails_when_it_is_told_to_end_undoes_nothing():
@@ -199,14 +204,14 @@ def test_a_sidecar_that_fails_when_it_is_told_to_end_undoes_nothing():
         return pod
 
     done, failed = a_pod_with_a_sidecar(0), a_pod_with_a_sidecar(3)
-    found = child(a_job(OVER), [done])
-    assert (found.state, found.result, found.trouble) == (
-        ChildState.SUCCEEDED,
+    found = read_job(a_job(OVER), [done])
+    assert (found.state, found.result, found.problem) == (
+        WorkloadState.SUCCEEDED,
         {"samples": 7},
         None,
     )
-    assert child(a_job(OVER), [failed]).state is ChildState.FAILED
-    assert child(a_job(OVER, nodes=2), [done, failed]).state is ChildState.FAILED
+    assert read_job(a_job(OVER), [failed]).state is WorkloadState.FAILED
+    assert read_job(a_job(OVER, nodes=2), [done, failed]).state is WorkloadState.FAILED
 
 
 def test_an_injected_init_container_that_fails_is_named_and_charged_to_nobody():
@@ -214,21 +219,21 @@ def test_an_injected_init_container_that_fails_is_named_and_charged_to_nobody():
     ended = {"terminated": {"exitCode": 1, "reason": "Error"}}
     init = [{"name": "vault-agent-init", "state": ended}]
     pod["status"] |= {"phase": "Failed", "initContainerStatuses": init}
-    found = child(a_job(OVER), [pod])
-    assert (found.failure, found.trouble.reason) == (Failure.FREE, "InitContainerFailed")
-    assert "'vault-agent-init'" in found.trouble.message
+    found = read_job(a_job(OVER), [pod])
+    assert (found.failure, found.problem.reason) == (Failure.FREE, "InitContainerFailed")
+    assert "'vault-agent-init'" in found.problem.message
 
 
 def test_a_node_that_refuses_a_pod_is_nobodys_fault():
     text = "Pod was rejected: Allocate failed due to no healthy devices present"
-    found = child(a_job(OVER), [a_failed_pod("UnexpectedAdmissionError", text)])
-    assert (found.failure, found.trouble.reason) == (Failure.FREE, "PodRejected")
-    assert found.trouble.message == f"UnexpectedAdmissionError: {text}"
+    found = read_job(a_job(OVER), [a_failed_pod("UnexpectedAdmissionError", text)])
+    assert (found.failure, found.problem.reason) == (Failure.FREE, "PodRejected")
+    assert found.problem.message == f"UnexpectedAdmissionError: {text}"
 
 
 def test_a_broken_contract_stays_one_whatever_befalls_the_other_pods():
     pods = [a_pod(64), a_failed_pod("Evicted", "over the limit", 75)]
-    assert child(a_job(by_policy(64, 1), nodes=2), pods).failure is Failure.CONTRACT
+    assert read_job(a_job(by_policy(64, 1), nodes=2), pods).failure is Failure.CONTRACT
 
 
 def a_terminating_pod(due, phase="Running"):
@@ -240,39 +245,39 @@ def a_terminating_pod(due, phase="Running"):
 def test_a_pod_that_never_ends_is_on_a_lost_node_and_that_is_free():
     """The status of a Job does not change while the node of its pod does not answer."""
     job, pod = a_job(), a_terminating_pod("2026-01-01T00:10:00Z")
-    waits = with_its_nodes(child(job), [pod], START + timedelta(minutes=11, seconds=59))
-    assert (waits.state, waits.trouble) == (ChildState.PENDING, None)
-    lost = with_its_nodes(child(job), [pod], START + timedelta(minutes=12))
-    assert (lost.state, lost.failure, lost.trouble.reason) == (
-        ChildState.FAILED,
+    waits = detect_lost_node(read_job(job), [pod], START + timedelta(minutes=11, seconds=59))
+    assert (waits.state, waits.problem) == (WorkloadState.PENDING, None)
+    lost = detect_lost_node(read_job(job), [pod], START + timedelta(minutes=12))
+    assert (lost.state, lost.failure, lost.problem.reason) == (
+        WorkloadState.FAILED,
         Failure.FREE,
         "NodeLost",
     )
-    assert lost.trouble.message == (
+    assert lost.problem.message == (
         "pod p-0-x was to end by 2026-01-01T00:10:00Z, and its node n1 does not answer"
     )
 
 
 def test_a_pod_that_has_ended_is_on_no_lost_node():
     pod = a_terminating_pod("2026-01-01T00:10:00Z", phase="Failed")
-    assert with_its_nodes(child(a_job()), [pod], START + timedelta(hours=1)).failure is None
-    done = child(a_job(a_condition("Complete")))
+    assert detect_lost_node(read_job(a_job()), [pod], START + timedelta(hours=1)).failure is None
+    done = read_job(a_job(a_condition("Complete")))
     pod = a_terminating_pod("2026-01-01T00:10:00Z")
-    assert with_its_nodes(done, [pod], START + timedelta(hours=1)) == done
+    assert detect_lost_node(done, [pod], START + timedelta(hours=1)) == done
 
 
 def test_an_image_that_cannot_be_pulled_is_named():
     waiting = {"reason": "ImagePullBackOff", "message": "not found"}
-    found = child(a_job(), [a_pod(waiting=waiting)])
-    assert found.trouble.reason == "ImagePullFailed"
-    assert "'digits:1'" in found.trouble.message
+    found = read_job(a_job(), [a_pod(waiting=waiting)])
+    assert found.problem.reason == "ImagePullFailed"
+    assert "'digits:1'" in found.problem.message
 
 
 def test_a_missing_claim_is_named():
     text = '0/1 nodes are available: persistentvolumeclaim "a-data" not found.'
-    found = child(a_job(), [a_pod(unscheduled=text)])
-    assert found.trouble.reason == "ClaimMissing"
-    assert found.trouble.message == "PersistentVolumeClaim 'a-data' does not exist; create it"
+    found = read_job(a_job(), [a_pod(unscheduled=text)])
+    assert found.problem.reason == "ClaimMissing"
+    assert found.problem.message == "PersistentVolumeClaim 'a-data' does not exist; create it"
 
 
 def test_each_try_of_a_pod_that_is_forbidden_says_the_same():
@@ -283,22 +288,22 @@ def test_each_try_of_a_pod_that_is_forbidden_says_the_same():
     for first, name in (("", "x7k2p"), ("(combined from similar events): ", "b2f9z")):
         text = f'{first}Error creating: pods "digits-prepare-0-1-0-{name}" is forbidden: {sentence}'
         event = {"type": "Warning", "reason": "FailedCreate", "message": text}
-        said.add(child(a_job(), [], [event]).trouble.message)
+        said.add(read_job(a_job(), [], [event]).problem.message)
     assert said == {sentence}
 
 
 def test_a_refused_pod_is_known_from_the_jobs_events_only():
     event = {"type": "Warning", "reason": "FailedCreate", "message": "exceeded quota"}
-    found = child(a_job(), [], [event])
-    assert (found.trouble.reason, found.trouble.message) == ("FailedCreate", "exceeded quota")
+    found = read_job(a_job(), [], [event])
+    assert (found.problem.reason, found.problem.message) == ("FailedCreate", "exceeded quota")
 
 
 def test_pods_are_asked_for_only_when_a_job_alone_does_not_tell_enough():
     early, late = START + timedelta(seconds=29), START + timedelta(seconds=30)
-    assert not wants_pods(a_job(), early)
-    assert wants_pods(a_job(), late)
-    assert not wants_pods(a_job(ready=1), late)
-    assert wants_pods(a_job(a_condition("Complete")), early)
+    assert not needs_pods(a_job(), early)
+    assert needs_pods(a_job(), late)
+    assert not needs_pods(a_job(ready=1), late)
+    assert needs_pods(a_job(a_condition("Complete")), early)
 
 
 def test_a_foreign_termination_message_is_no_message_of_ours():
@@ -324,8 +329,8 @@ def test_a_pod_that_was_to_end_counts_as_lost_two_minutes_later_of_which_no_even
     going["metadata"]["deletionTimestamp"] = "2026-01-01T00:01:00Z"
     gone["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:10Z"
     gone["status"]["phase"] = "Failed"
-    assert lost_at([here, gone]) is None
-    assert lost_at([here, gone, going]) == START + timedelta(minutes=3)
+    assert next_pod_lost_at([here, gone]) is None
+    assert next_pod_lost_at([here, gone, going]) == START + timedelta(minutes=3)
 
 
 def test_a_scheduler_that_nobody_runs_is_named():
@@ -333,11 +338,11 @@ def test_a_scheduler_that_nobody_runs_is_named():
     silent = a_pod()
     silent["metadata"]["name"] = "digits-train-3-north-1-0-x7"
     silent["spec"] = {"schedulerName": "mine"}
-    trouble = child(a_job(), [silent]).trouble
+    trouble = read_job(a_job(), [silent]).problem
     assert trouble.reason == "NoScheduler"
     assert "digits-train-3-north-1-0-x7; is there one named 'mine'?" in trouble.message
     silent["status"]["conditions"] = [{"type": "PodScheduled", "status": "True"}]
-    assert child(a_job(), [silent]).trouble is None
+    assert read_job(a_job(), [silent]).problem is None
 
 
 @pytest.mark.parametrize("index", ["²", "9" * 5000, "-1", "", "0x1"])
@@ -345,7 +350,7 @@ def test_an_index_that_somebody_wrote_by_hand_is_none(index):
     """A user who may edit pods may write any annotation; the operator must not fail on it."""
     told = Message(result={"digest": "sha256:0"}).encode().decode()
     pods = [a_pod(0, "", index=index), a_pod(0, told, index=1)]
-    found = child(a_job_of("aggregate", a_condition("Complete"), nodes=2), pods)
+    found = read_job(a_job_of("aggregate", a_condition("Complete"), nodes=2), pods)
     assert found.result == {"digest": "sha256:0"}
 
 
@@ -353,10 +358,10 @@ def test_a_result_that_the_kubelet_cut_off_is_called_that():
     whole = Message(result={"digest": "sha256:0", "verdicts": "." * 900}).encode().decode()
     pod = a_pod(0, whole[:700])
     pod["spec"] = {"containers": [{}] * 7, "initContainers": [{}, {}]}
-    found = child(a_job_of("aggregate", a_condition("Complete")), [pod])
+    found = read_job(a_job_of("aggregate", a_condition("Complete")), [pod])
     assert found.result is None
-    assert found.trouble.reason == "ResultCut"
-    assert "the pod has 9 containers" in found.trouble.message
+    assert found.problem.reason == "ResultCut"
+    assert "the pod has 9 containers" in found.problem.message
 
 
 def test_the_result_of_a_thousand_fits_beside_five_other_containers():

@@ -7,9 +7,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from fedoperator.api.base import NAME_PATTERN
-from fedoperator.objects import jobs
-from fedoperator.objects.labels import identity_of, is_copy
-from fedoperator.rounds.observed import Identity
+from fedoperator.resources import jobs
+from fedoperator.resources.labels import attempt_key, is_user_copy
+from fedoperator.rounds.observed import AttemptKey
 from fedoperator.rounds.workloads import NAME_LIMIT, Workload, workload_name
 from fedtrain import contract
 from fedtrain.contract import Role
@@ -20,7 +20,7 @@ names = st.from_regex(NAME_PATTERN.replace("*", "{0,38}"), fullmatch=True).filte
     lambda name: len(name) <= 40
 )
 identities = st.builds(
-    Identity,
+    AttemptKey,
     st.sampled_from(Role),
     st.integers(0, 10000),
     names,
@@ -37,14 +37,14 @@ def a_workload(role: Role = Role.TRAIN, **trainer) -> Workload:
     )  # fmt: skip
     return Workload(
         training=training,
-        identity=Identity(role, 3, "north", 1),
+        key=AttemptKey(role, 3, "north", 1),
         task=task,
         trainer=training.spec.trainer,
     )
 
 
 def test_a_name_says_what_the_work_is():
-    identity = Identity(Role.TRAIN, 3, "north", 1)
+    identity = AttemptKey(Role.TRAIN, 3, "north", 1)
     assert workload_name("digits", identity) == "digits-train-3-north-1"
 
 
@@ -64,16 +64,16 @@ def test_a_name_leaves_room_for_the_index_of_the_pod(training, identity):
 def test_labels_give_the_identity_back(identity):
     workload = a_workload()
     work = Workload(
-        training=workload.training, identity=identity, task=workload.task, trainer=workload.trainer
+        training=workload.training, key=identity, task=workload.task, trainer=workload.trainer
     )
-    assert identity_of(rendered(work)) == identity
+    assert attempt_key(rendered(work)) == identity
 
 
 def test_a_copy_of_a_job_under_another_name_is_not_taken_for_its_work():
     job = rendered(a_workload())
-    assert not is_copy(job, "digits")
+    assert not is_user_copy(job, "digits")
     job["metadata"]["name"] = "debug"
-    assert is_copy(job, "digits")
+    assert is_user_copy(job, "digits")
 
 
 def test_every_pod_of_a_training_is_restricted():
@@ -208,8 +208,8 @@ def test_participants_that_train_are_told_to_keep_their_optimizers():
 def test_a_claim_is_made_with_the_preparation_and_belongs_to_nobody():
     world = a_world(exchange={"size": "5Gi", "storageClassName": "fast"})
     (workload,) = world.look().create
-    _, claim = jobs.shared(workload, "")
-    job = jobs.job(workload, "controller")
+    _, claim = jobs.build_shared_objects(workload, "")
+    job = jobs.build_job(workload, "controller")
     assert claim["metadata"]["name"] == "digits-exchange"
     assert "ownerReferences" not in claim["metadata"]
     assert claim["spec"]["resources"]["requests"]["storage"] == "5Gi"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from fedoperator.objects import jobs
+from fedoperator.resources import jobs
 from fedtrain.contract import HUB_PORT, Role
 from tests.support.resources.network_policies import Pod, may_connect
 from tests.support.rounds.resident_world import a_resident_world
@@ -21,10 +21,10 @@ def made(world: World) -> tuple[list[dict], dict[tuple[Role, str], Pod]]:
     """All NetworkPolicies of a training, and a pod of each role and participant."""
     policies, pods = {}, {}
     for identity, workload in world.made.items():
-        for document in jobs.shared(workload, SYSTEM):
+        for document in jobs.build_shared_objects(workload, SYSTEM):
             if document["kind"] == "NetworkPolicy":
                 policies[document["metadata"]["name"]] = document
-        template = jobs.job(workload, "controller")["spec"]["template"]
+        template = jobs.build_job(workload, "controller")["spec"]["template"]
         labels = template["metadata"]["labels"]
         pods[identity.role, identity.participant] = Pod(HOME, labels)
     return list(policies.values()), pods
@@ -83,10 +83,10 @@ def test_name_servers_that_are_no_pods_are_reached(where, address, in_resolv_con
     (first,) = (w for i, w in world.made.items() if i.role is Role.PREPARE)
     policies = [
         document
-        for document in jobs.shared(first, SYSTEM, in_resolv_conf)
+        for document in jobs.build_shared_objects(first, SYSTEM, in_resolv_conf)
         if document["kind"] == "NetworkPolicy"
     ]
-    labels = jobs.job(first, "controller")["spec"]["template"]["metadata"]["labels"]
+    labels = jobs.build_job(first, "controller")["spec"]["template"]["metadata"]["labels"]
     pod, server = Pod(HOME, labels), Pod("", None, address)
     assert may_connect(policies, pod, server, 53, "UDP"), where
     assert not may_connect(policies, pod, server, 80), "of a cloud this answers with credentials"
@@ -133,7 +133,10 @@ def test_policy_none_makes_none():
 def test_policies_come_before_the_first_pod_and_are_the_trainings_own():
     world = a_world(2).settle()
     (prepare,) = world.made.values()
-    first, job = jobs.shared(prepare, SYSTEM)[0], jobs.job(prepare, "controller")
+    first, job = (
+        jobs.build_shared_objects(prepare, SYSTEM)[0],
+        jobs.build_job(prepare, "controller"),
+    )
     assert (first["kind"], job["kind"]) == ("NetworkPolicy", "Job")
     assert first["metadata"]["ownerReferences"] == job["metadata"]["ownerReferences"]
     assert first["spec"]["podSelector"] == {"matchLabels": {"fedtrain.dev/training": "digits"}}
@@ -151,7 +154,7 @@ def test_a_script_that_cannot_connect_is_told_what_allows_it(policy, said, helpe
     world = a_world(2, network={"policy": policy}).in_round(1)
     identity = world.live(Role.TRAIN)[0]
     world.fails(identity)
-    object.__setattr__(world.jobs[identity].trouble, "message", said)
+    object.__setattr__(world.jobs[identity].problem, "message", said)
     world.settle()
     failure = world.participant(identity.participant).last_failure
     assert ("spec.network.egress" in failure) == helped

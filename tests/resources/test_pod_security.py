@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from fedoperator import errors
-from fedoperator.api import admission
-from fedoperator.cluster.api import Api
+from fedoperator.api.validation import validate
+from fedoperator.kube import errors
+from fedoperator.kube.api_session import ApiSession
 from tests.support.api.random_trainings import Generator
 from tests.support.nightly import nightly
 from tests.support.resources.pod_security import offences
@@ -27,7 +27,7 @@ def accepted(seed: str) -> Iterator[Object]:
     while True:
         document = Generator(f"{seed}-{number}").training()
         number += 1
-        if not admission.problems(None, document):
+        if not validate.check_training(None, document):
             yield document
 
 
@@ -106,7 +106,7 @@ def test_the_list_knows_each_offence(name) -> None:
 
 @pytest.mark.apiserver
 async def test_the_api_server_says_the_same_of_two_hundred_pods(transport) -> None:
-    api: Api = transport
+    api: ApiSession = transport
     space = {"metadata": {"name": "restricted-pods", "labels": RESTRICTED}}
     await api.request("POST", "/api/v1/namespaces", space)
     chance = random.Random(5)
@@ -141,7 +141,7 @@ async def test_the_api_server_says_the_same_of_two_hundred_pods(transport) -> No
     assert verdicts["insecure"] >= 20, verdicts
 
 
-async def _made(api: Api, pod: Object) -> tuple[str | None, Object]:
+async def _made(api: ApiSession, pod: Object) -> tuple[str | None, Object]:
     """The API server's refusal, or None, and the pod that the API server would store. An older API
     server drops fields whose feature is off, such as procMount, before Pod Security checks the pod.
     """

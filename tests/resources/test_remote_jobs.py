@@ -6,10 +6,11 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from fedoperator.objects import news, reading
-from fedoperator.objects.remote import Progress
-from fedoperator.objects.reported import job_status, progress_of
-from fedoperator.rounds.observed import ChildState
+from fedoperator.controller import predicates
+from fedoperator.resources import job_status
+from fedoperator.resources.remote_job_status import build_status, read_progress
+from fedoperator.resources.site_protocol import Progress
+from fedoperator.rounds.observed import WorkloadState
 from tests.support.resources.listings import a_job
 
 NOON = datetime(2026, 12, 20, 12, tzinfo=UTC)
@@ -21,7 +22,7 @@ def a_remote_job(*reports: Progress) -> dict:
     job["spec"]["managedBy"] = "fedtrain.dev/site"
     job["status"] = {}
     for minute, progress in enumerate(reports):
-        job["status"] = job_status(job, progress, NOON + timedelta(minutes=minute))
+        job["status"] = build_status(job, progress, NOON + timedelta(minutes=minute))
     return job
 
 
@@ -31,8 +32,8 @@ def a_remote_job(*reports: Progress) -> dict:
         Progress(),
         Progress(reason="ConsentMissing", message="nobody has answered"),
         Progress(state="Ready"),
-        Progress(state="Ready").held_up("SiteAway", "last heard at noon"),
-        Progress(reason="Queued", message="busy").held_up("ExchangeFull", "no space is left"),
+        Progress(state="Ready").with_hold("SiteAway", "last heard at noon"),
+        Progress(reason="Queued", message="busy").with_hold("ExchangeFull", "no space is left"),
         Progress(state="Failed", reason="NoSamples", message="no data\nexit code 3: x", exit=65),
         Progress(state="Failed", reason="Killed", message="out of memory"),
         Progress(state="Failed", reason="NotSigned", exit=66, result={"unsigned": ["north"]}),
@@ -40,10 +41,10 @@ def a_remote_job(*reports: Progress) -> dict:
     ],
 )
 def test_the_operator_reads_what_the_gateway_has_written(progress):
-    assert progress_of(a_remote_job(progress)) == progress
-    found = reading.child(a_remote_job(Progress(state="Ready"), progress))
-    assert found.state is ChildState(progress.state)
-    assert (found.trouble.reason if found.trouble else "") == progress.reason
+    assert read_progress(a_remote_job(progress)) == progress
+    found = job_status.read_job(a_remote_job(Progress(state="Ready"), progress))
+    assert found.state is WorkloadState(progress.state)
+    assert (found.problem.reason if found.problem else "") == progress.reason
     assert found.result == progress.result
 
 
@@ -55,7 +56,7 @@ def test_a_condition_keeps_the_time_at_which_it_began():
 
 def test_a_gateway_whose_clock_is_behind_ends_no_job_before_its_start():
     job = a_remote_job(Progress(state="Ready"))
-    status = job_status(job, Progress(state="Succeeded"), NOON - timedelta(hours=1))
+    status = build_status(job, Progress(state="Succeeded"), NOON - timedelta(hours=1))
     assert status["completionTime"] == status["startTime"] == "2026-12-20T12:00:00Z"
 
 
@@ -63,6 +64,6 @@ def test_another_reason_for_waiting_is_news_and_another_sentence_is_not():
     asked = a_remote_job(Progress(reason="ConsentMissing", message="asked today"))
     still = a_remote_job(Progress(reason="ConsentMissing", message="asked yesterday"))
     away = a_remote_job(Progress(reason="SiteAway"))
-    assert news.of_job(asked) == news.of_job(still)
-    assert news.of_job(asked) != news.of_job(away)
-    assert news.of_job(away) != news.of_job(a_remote_job(Progress(state="Ready")))
+    assert predicates.job_facts(asked) == predicates.job_facts(still)
+    assert predicates.job_facts(asked) != predicates.job_facts(away)
+    assert predicates.job_facts(away) != predicates.job_facts(a_remote_job(Progress(state="Ready")))

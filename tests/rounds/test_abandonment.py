@@ -4,14 +4,14 @@ import copy
 
 import pytest
 
-from fedoperator.api.status import MOST_ABANDONED, TrainingStatus
-from fedoperator.cli import describe
-from fedoperator.cluster.series import Seen
-from fedoperator.cluster.telemetry import Telemetry
-from fedoperator.local import report
-from fedoperator.rounds import abandonment, summary
+from fedoperator.api.status import MAX_ABANDONED, TrainingStatus
+from fedoperator.cli.commands import describe
+from fedoperator.controller.metrics.collector import TrainingSnapshot
+from fedoperator.controller.metrics.registry import OperatorMetrics
+from fedoperator.local import console
+from fedoperator.rounds import abandonment, training_status
 from fedoperator.rounds.observed import Failure
-from fedoperator.tracking import figures
+from fedoperator.tracking import run_data
 from fedtrain.contract import Role
 from tests.support.rounds.resident_world import a_resident_world
 from tests.support.rounds.world import a_world, sealed
@@ -97,7 +97,7 @@ def test_an_abandoned_last_round_fails_the_training_after_its_newest_model_is_ev
 
 
 def test_a_training_fails_after_too_many_abandoned_rounds_in_a_row():
-    world, most = a_world(**sealed(rounds=20, history=2)), abandonment.MOST_IN_A_ROW
+    world, most = a_world(**sealed(rounds=20, history=2)), abandonment.MAX_CONSECUTIVE
     for number in (*range(1, most), *range(most + 1, 2 * most + 1)):
         assert not world.training.status.terminal
         abandon(world, number)
@@ -108,13 +108,13 @@ def test_a_training_fails_after_too_many_abandoned_rounds_in_a_row():
 
 
 def test_a_training_fails_after_too_many_abandoned_rounds_in_all():
-    earlier = list(range(1, 2 * MOST_ABANDONED - 1, 2))
+    earlier = list(range(1, 2 * MAX_ABANDONED - 1, 2))
     world = a_world(**sealed(rounds=1000)).in_round(1)
     status = world.training.status.model_copy(update={"abandoned_rounds": earlier, "round": 300})
     world.training = world.training.model_copy(update={"status": status})
     status = abandon(world.settle(), 300).training.status
     assert (status.phase, status.reason) == ("Failed", "RoundsAbandoned")
-    assert len(status.abandoned_rounds) == MOST_ABANDONED
+    assert len(status.abandoned_rounds) == MAX_ABANDONED
 
 
 def test_stop_and_keep_pass_over_an_abandoned_round():
@@ -189,7 +189,7 @@ def test_an_erased_status_is_rebuilt_with_the_model_before_the_abandoned_round()
     before = world.training.status
     world.training = world.training.model_copy(update={"status": TrainingStatus()})
     for record in world.records.values():
-        world.training = summary.recalled(world.training, record)
+        world.training = training_status.restore(world.training, record)
     after = world.settle().training.status
     assert (after.global_model, after.abandoned_rounds) == (before.global_model, [2])
 
@@ -197,21 +197,23 @@ def test_an_erased_status_is_rebuilt_with_the_model_before_the_abandoned_round()
 def test_commands_and_metrics_show_an_abandoned_round():
     world = abandon(a_world(**sealed()), 2)
     training, records = world.training, list(world.records.values())
-    assert report.is_told(world.record(2))
-    assert "SetChanged" in report.round_line(world.record(2), 3)
-    assert "SetChanged" in " ".join(describe.sentences(training, records, "", "digits", False))
-    assert list(describe.dropped(records)) == []
-    telemetry = Telemetry()
-    telemetry.seen(("a", "b"), Seen(status=training.status, records=tuple(records[-2:])))
+    assert console.is_round_complete(world.record(2))
+    assert "SetChanged" in console.format_round(world.record(2), 3)
+    assert "SetChanged" in " ".join(describe.summarize(training, records, "", "digits", False))
+    assert list(describe.list_dropouts(records)) == []
+    telemetry = OperatorMetrics()
+    telemetry.set_training(
+        ("a", "b"), TrainingSnapshot(status=training.status, records=tuple(records[-2:]))
+    )
     assert b'training_abandoned_rounds{namespace="a",training="b"} 1.0' in telemetry.render()
 
 
 def test_a_tracker_gets_an_abandoned_round_and_the_evaluation_before_it():
     world = until_opening(a_world(**sealed(evaluation={"by": "west", "every": 5})), 2)
-    assert not figures.is_over(world.training, world.record(1))
+    assert not run_data.is_final(world.training, world.record(1))
     world.fails(world.identity("north", Role.OPEN), Failure.CONTRACT, "SetChanged")
     training = world.settle().all_succeed(Role.EVALUATE).training
-    assert all(figures.is_over(training, world.record(number)) for number in (1, 2))
-    assert figures.step(training, world.record(1)).values["global/accuracy"] == 0.1
-    step = figures.step(training, world.record(2))
+    assert all(run_data.is_final(training, world.record(number)) for number in (1, 2))
+    assert run_data.build_step(training, world.record(1)).values["global/accuracy"] == 0.1
+    step = run_data.build_step(training, world.record(2))
     assert (step.values["round/abandoned"], step.values["round/accepted"]) == (1, 0)

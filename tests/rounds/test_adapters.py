@@ -1,7 +1,7 @@
 """Tests the settings of LoRA adapters in the tasks of pods, and the mounts of the base model."""
 
 from fedoperator.api.training import TrainingSpec
-from fedoperator.objects import jobs
+from fedoperator.resources import jobs
 from fedoperator.rounds.workloads import Workload
 from fedtrain.contract import Role
 from tests.support.rounds.world import World, a_world
@@ -30,7 +30,7 @@ def made(world: World, role: Role) -> dict[str, Workload]:
 
 def base_of(workload: Workload) -> tuple[dict, dict, str]:
     """(volume, mount, FEDTRAIN_BASE) for the base model in a participant's pod."""
-    pod = jobs.job(workload, "controller")["spec"]["template"]["spec"]
+    pod = jobs.build_job(workload, "controller")["spec"]["template"]["spec"]
     (volume,) = (v for v in pod["volumes"] if v["name"] == "base")
     (container,) = pod["containers"]
     (mount,) = (m for m in container["volumeMounts"] if m["name"] == "base")
@@ -41,7 +41,7 @@ def base_of(workload: Workload) -> tuple[dict, dict, str]:
 def test_who_initialises_makes_the_global_adapter_and_each_trains_one_of_its_own_rank():
     world = a_federation().to_the_end()
     (init,) = made(world, Role.INIT).values()
-    assert init.identity.participant == "north"
+    assert init.key.participant == "north"
     assert init.task.adapters == {"aggregation": "Product", "rank": 8}
     trained = made(world, Role.TRAIN)
     ranks = {name: workload.task.adapters["rank"] for name, workload in trained.items()}
@@ -72,7 +72,7 @@ def test_every_participant_sees_a_base_model_read_only_its_own_copy_if_it_has_on
 def test_the_aggregator_sees_no_base_model():
     world = a_federation().to_the_end()
     for workload in made(world, Role.AGGREGATE).values():
-        pod = jobs.job(workload, "controller")["spec"]["template"]["spec"]
+        pod = jobs.build_job(workload, "controller")["spec"]["template"]["spec"]
         assert not [v for v in pod["volumes"] if v["name"] == "base"]
 
 

@@ -4,8 +4,8 @@ and participants.
 
 import pytest
 
-from fedoperator.objects import jobs
-from fedoperator.objects.labels import INDEX_ANNOTATION
+from fedoperator.resources import jobs
+from fedoperator.resources.labels import INDEX_ANNOTATION
 from fedoperator.rounds.workloads import Workload
 from fedtrain.contract import AggregateTask, ParticipantTask, Role, decode_task, encode_task
 from tests.support.resources.jobs import rendered, workloads_of
@@ -39,7 +39,7 @@ def test_without_a_word_an_aggregation_is_one_pod_that_sums_in_fp32():
     task = workload.task
     assert (task.strategy, task.norm_bound, task.codec) == ({"name": "FedAvg"}, None, None)
     assert (task.precision, task.shards, workload.nodes) == ("Float32", 1, 1)
-    assert container_of(workload)["resources"] == jobs.OWN_RESOURCES
+    assert container_of(workload)["resources"] == jobs.DEFAULT_RESOURCES
 
 
 def test_shards_are_the_pods_of_one_indexed_job():
@@ -130,17 +130,17 @@ def test_a_participants_scratch_is_writable_and_in_its_own_pods_only():
     seen = set()
     for workload in everything(participants=participants).to_the_end().made.values():
         volumes, mounts = volumes_of(workload)
-        if workload.identity.role not in (Role.TRAIN, Role.EVALUATE):
+        if workload.key.role not in (Role.TRAIN, Role.EVALUATE):
             assert "scratch" not in volumes
             assert "FEDTRAIN_SCRATCH" not in environment_of(workload)
             continue
-        own = claims[workload.identity.participant]
+        own = claims[workload.key.participant]
         assert volumes["scratch"] == {
             "name": "scratch", "persistentVolumeClaim": {"claimName": own},
         }  # fmt: skip
         assert mounts["scratch"] == {"name": "scratch", "mountPath": "/scratch"}
         assert environment_of(workload)["FEDTRAIN_SCRATCH"] == "/scratch"
-        seen.add((workload.identity.role, own))
+        seen.add((workload.key.role, own))
     assert seen == {
         (Role.TRAIN, "north-work"), (Role.TRAIN, "south-work"), (Role.EVALUATE, "north-work"),
     }  # fmt: skip
@@ -183,7 +183,7 @@ def test_the_state_of_the_server_is_part_of_the_digest_that_the_next_round_start
     plan = world.look()
     assert world.training.status.global_model.digest == joined
     world.settle()
-    assert {w.task.model.digest for w in plan.create if w.identity.role is Role.TRAIN} == {joined}
+    assert {w.task.model.digest for w in plan.create if w.key.role is Role.TRAIN} == {joined}
 
 
 def test_a_shard_knows_which_one_it_is_from_kubernetes():

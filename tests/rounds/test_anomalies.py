@@ -5,39 +5,41 @@ sent the same update, or normBound does not suit the sealed updates.
 import numpy as np
 import pytest
 
-from fedoperator.api.round import Assignment, Measured, Range, RoundStatus
-from fedoperator.cli import describe
-from fedoperator.rounds import remarks
+from fedoperator.api.round import AggregationStats, Range, RoundStatus, TaskStatus
+from fedoperator.cli.commands import describe
+from fedoperator.rounds import anomalies
 from fedtrain.contract import Role
-from fedtrain.sealing import fixedpoint
+from fedtrain.sealing import fixed_point
 from tests.support.rounds.world import a_world, sealed
 
 
 def published(*digests: str, norm: float = 1.0) -> RoundStatus:
     """A published round in which each participant has submitted an update with one of `digests`."""
-    taken = [Assignment(name=f"p{n}", state="Accepted", digest=d) for n, d in enumerate(digests)]
+    taken = [TaskStatus(name=f"p{n}", state="Accepted", digest=d) for n, d in enumerate(digests)]
     norms = Range(least=norm, median=norm, most=norm)
-    return RoundStatus(phase="Published", participants=taken, measured=Measured(norms=norms))
+    return RoundStatus(
+        phase="Published", participants=taken, measured=AggregationStats(norms=norms)
+    )
 
 
 def test_a_round_of_different_updates_is_not_remarked_upon():
-    assert list(remarks.of(published("a", "b", "c"))) == []
+    assert list(anomalies.detect(published("a", "b", "c"))) == []
 
 
 def test_updates_that_change_nothing_are_named_with_the_usual_cause():
-    ((reason, sentence),) = remarks.of(published("a", "a", norm=0.0))
+    ((reason, sentence),) = anomalies.detect(published("a", "a", norm=0.0))
     assert reason == "NothingTrained"
     assert "given to rounds(...)" in sentence
 
 
 def test_participants_who_share_a_file_are_named():
-    ((reason, sentence),) = remarks.of(published("a", "b", "a"))
+    ((reason, sentence),) = anomalies.detect(published("a", "b", "a"))
     assert reason == "SameUpdates"
     assert sentence.startswith("p0 and p2 handed in the same update")
 
 
 def test_a_thousand_alike_are_one_short_sentence():
-    ((_, sentence),) = remarks.of(published(*["a"] * 1000))
+    ((_, sentence),) = anomalies.detect(published(*["a"] * 1000))
     assert "p4 and 995 more" in sentence
 
 
@@ -62,7 +64,7 @@ def test_the_norm_of_a_sealed_mean_is_compared_with_the_bound(norm, reasons):
     assert (measured.mean_norm, measured.norm_bound) == (norm, 1.0)
     assert warnings_of(world) == reasons
     assert world.training.status.round == 2, "describe looks past the unfinished round"
-    lines = list(describe.sentences(world.training, list(world.records.values()), "", "", False))
+    lines = list(describe.summarize(world.training, list(world.records.values()), "", "", False))
     assert sum(f"norm {norm:g}, " in line and "%" in line for line in lines) == 1
     assert sum("strategy.normBound" in line for line in lines) == len(reasons)
 
@@ -81,8 +83,8 @@ def test_a_refused_sum_says_nothing_about_the_bound():
 def test_the_estimated_rounding_error_is_that_of_real_integers():
     bound, parties, count, elements = 1e4, 5, 3, 10**5
     updates = np.random.default_rng(0).normal(0, 1e-3, (count, elements)).astype(np.float32)
-    factor = fixedpoint.factor(bound, parties)
-    rounded = [fixedpoint.quantize(update.copy(), np.float32(factor))[0] for update in updates]
+    factor = fixed_point.scale_factor(bound, parties)
+    rounded = [fixed_point.quantize(update.copy(), np.float32(factor))[0] for update in updates]
     error = np.linalg.norm(np.stack(rounded).view(np.int32).mean(0) / factor - updates.mean(0))
     changes = {"strategy": {"normBound": bound}, "selection": {"fraction": count / parties}}
     world = open_mean(a_world(**sealed(parties, **changes)).in_round(1), elements=elements)

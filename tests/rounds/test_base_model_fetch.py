@@ -3,7 +3,7 @@
 import pytest
 
 from fedoperator.api.status import TrainingStatus
-from fedoperator.rounds.observed import Failure, Identity
+from fedoperator.rounds.observed import AttemptKey, Failure
 from fedtrain.contract import ParticipantTask, Role
 from tests.support.rounds.resident_world import a_resident_world
 from tests.support.rounds.world import World, a_world
@@ -15,11 +15,11 @@ def fetching(make=a_world, **changes) -> World:
     return make(2, rounds=1, model=HUB, **changes).settle().all_succeed()
 
 
-def fetch(attempt: int) -> Identity:
-    return Identity(Role.FETCH, 0, "", attempt)
+def fetch(attempt: int) -> AttemptKey:
+    return AttemptKey(Role.FETCH, 0, "", attempt)
 
 
-def fetches(world: World) -> list[Identity]:
+def fetches(world: World) -> list[AttemptKey]:
     return [identity for identity in world.created if identity.role is Role.FETCH]
 
 

@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 from fedoperator.api.status import FetchedModel
-from fedoperator.cli import describe
-from fedoperator.report import comparison, page
+from fedoperator.cli.commands import describe
+from fedoperator.report import baselines_table, page
 from fedoperator.rounds.observed import Failure
 from fedtrain.contract import Role
 from tests.support.rounds.resident_world import a_resident_world
@@ -117,7 +117,7 @@ def test_a_failure_is_named_and_left_out_of_every_mean():
     assert status.message == "2 rounds published; the baseline Alone is missing for north"
     assert [event.reason for event in world.events if event.warning] == ["ScriptKilled"]
     assert scores(world)["mean"] == pytest.approx((0.0, 0.5, 0.2))
-    table = comparison.tabulate(world.training)
+    table = baselines_table.tabulate(world.training)
     assert ("accuracy", "north", "0", "-", "0.2") in table.rows
     assert table.notes == [
         "north has no result for alone: ScriptKilled: it went wrong",
@@ -165,7 +165,7 @@ def test_a_baseline_that_cannot_start_blocks_with_a_remedy_that_works():
     assert "remove it from spec.evaluation.baselines" in status.message
     world.edited(evaluation={"baselines": ["Initial"]}).settle()
     assert world.training.status.phase == "Succeeded"
-    assert comparison.tabulate(world.training).heads[2:] == ("initial", "together")
+    assert baselines_table.tabulate(world.training).headers[2:] == ("initial", "together")
 
 
 def test_alone_fails_by_name_if_the_status_has_lost_the_initial_model():
@@ -194,7 +194,7 @@ def test_evaluations_without_metrics_give_a_note_instead_of_a_table():
         for role in (Role.PREPARE, Role.INIT, Role.TRAIN, Role.AGGREGATE):
             for identity in world.live(role):
                 world.succeeds(identity)
-    table = comparison.tabulate(world.training)
+    table = baselines_table.tabulate(world.training)
     assert table.rows == []
     assert table.notes == ["There is nothing to compare: no evaluation reported a metric."]
 
@@ -202,7 +202,7 @@ def test_evaluations_without_metrics_give_a_note_instead_of_a_table():
 def test_the_report_has_the_table_and_escapes_the_names_of_metrics():
     world = training_alone()
     world.succeeds(world.identity("north", Role.ALONE), metrics={"<b>": 0.125})
-    html = page.html(world.to_the_end().training, list(world.records.values()))
+    html = page.render(world.to_the_end().training, list(world.records.values()))
     table = html.partition('id="table-baselines"')[2].partition("</table>")[0]
     assert '&lt;b&gt;</th><td>north</td><td class="number">-</td><td class="number">0.125' in table
 
@@ -212,6 +212,6 @@ def test_describe_names_the_base_model_and_who_still_trains_alone():
     base = FetchedModel(hub="org/model", commit="abc123", digest="sha256:0")
     status = world.training.status.model_copy(update={"base": base})
     training = world.training.model_copy(update={"status": status})
-    lines = list(describe.sentences(training, [world.record()], "here", "digits", False))
+    lines = list(describe.summarize(training, [world.record()], "here", "digits", False))
     assert "The base model is org/model at commit abc123." in lines
     assert "The participants train alone, as a baseline: 0 of 3 are done." in lines

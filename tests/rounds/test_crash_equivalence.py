@@ -16,7 +16,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from fedoperator.rounds.observed import Failure, Identity
+from fedoperator.rounds.observed import AttemptKey, Failure
 from fedtrain.contract import Role
 from tests.support.rounds.resident_world import a_resident_world
 from tests.support.rounds.world import World, a_spec, a_world
@@ -96,7 +96,7 @@ class Play:
     seed: int
     life: int | None = None
     is_behind: bool = False
-    since: dict[Identity, int] = field(default_factory=dict)
+    since: dict[AttemptKey, int] = field(default_factory=dict)
 
     def played(self) -> "Play":
         for step in range(STEPS):
@@ -136,7 +136,7 @@ class Play:
             seen = now
         raise AssertionError("operators that die never come to an end")
 
-    def goes_on(self, work: Identity, steps: int) -> None:
+    def goes_on(self, work: AttemptKey, steps: int) -> None:
         """Make the task's pods ready, and let the task succeed or fail some steps later."""
         dice = random.Random(f"{self.seed}/{work}")
         self.world.becomes_ready(work)
@@ -151,7 +151,7 @@ class Play:
         else:
             self.world.succeeds(work, samples=dice.randint(1, 9))
 
-    def folds(self, work: Identity, dice: random.Random) -> None:
+    def folds(self, work: AttemptKey, dice: random.Random) -> None:
         """End an aggregation that rejects some updates, or too many for the quorum."""
         candidates = self.world.record(work.round).status.candidates
         verdicts = "".join(dice.choice("....a") for _ in candidates)

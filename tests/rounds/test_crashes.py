@@ -15,7 +15,7 @@ from hypothesis.stateful import (
     rule,
 )
 
-from fedoperator.rounds import budget, quarantine
+from fedoperator.rounds import privacy_budget, quarantine
 from fedoperator.rounds.observed import Failure
 from fedtrain.contract import BUDGET_SPENT, Role
 from tests.support.rounds.resident_world import a_resident_world
@@ -270,7 +270,7 @@ class HostileCluster(RuleBasedStateMachine):
             spec = self.specs.get(earlier + 1, self.world.training.spec)
             if p is not None and p.state == "Accepted":
                 row = 0
-            elif p is not None and quarantine.by_own_fault(p):
+            elif p is not None and quarantine.is_at_fault(p):
                 row += 1
             if spec.participant(name) is None or spec.quarantine.after == 0:
                 row = 0
@@ -280,8 +280,8 @@ class HostileCluster(RuleBasedStateMachine):
     def who_has_no_budget_left_is_never_invited_again(self):
         for record in self.world.records.values():
             number, tasks = record.spec.round, record.status.participants
-            self.spent |= {(number, p.name) for p in tasks if budget.is_spent(p)}
-            assert all(budget.is_spent(p) for p in tasks if (number, p.name) in self.spent)
+            self.spent |= {(number, p.name) for p in tasks if privacy_budget.is_spent(p)}
+            assert all(privacy_budget.is_spent(p) for p in tasks if (number, p.name) in self.spent)
             assert not {*record.spec.spent} & {*record.spec.invited}
             assert not {*record.spec.spent} & {p.name for p in tasks}
 

@@ -3,7 +3,7 @@
 from dataclasses import replace
 from datetime import timedelta
 
-from fedoperator.rounds.observed import ChildState, Trouble
+from fedoperator.rounds.observed import Problem, WorkloadState
 from tests.support.rounds.world import a_world
 
 QUORUM = {"minimum": 2, "deadline": "10m"}
@@ -105,7 +105,7 @@ def test_pods_are_not_taken_for_new_ones_where_the_clock_of_the_cluster_is_a_lit
     ahead = world.now + timedelta(seconds=20)
     world.jobs[north] = replace(world.jobs[north], created_at=ahead)
     ready(world)
-    world.jobs[north] = replace(world.jobs[north], state=ChildState.PENDING)
+    world.jobs[north] = replace(world.jobs[north], state=WorkloadState.PENDING)
     world.settle()
     assert world.participant("north").state == "Running"
 
@@ -113,8 +113,8 @@ def test_pods_are_not_taken_for_new_ones_where_the_clock_of_the_cluster_is_a_lit
 def test_who_is_late_because_its_node_is_gone_is_charged_with_nothing():
     world = ready(a_world(quorum=QUORUM).in_round(1))
     north = world.identity("north")
-    gone = Trouble(reason="NodeNotReady", message="Node is not ready")
-    world.jobs[north] = replace(world.jobs[north], state=ChildState.PENDING, trouble=gone)
+    gone = Problem(reason="NodeNotReady", message="Node is not ready")
+    world.jobs[north] = replace(world.jobs[north], state=WorkloadState.PENDING, problem=gone)
     world.settle()
     assert (world.participant("north").state, world.participant("north").reason) == (
         "Running",

@@ -4,9 +4,9 @@ metrics of evaluations.
 
 import pytest
 
-from fedoperator.api.status import Best
+from fedoperator.api.status import BestModel
 from fedoperator.api.training import TrainingSpec
-from fedoperator.rounds import stop
+from fedoperator.rounds import early_stopping
 from fedoperator.rounds.observed import Failure
 from fedtrain.contract import Role
 from tests.support.rounds.world import a_world
@@ -75,7 +75,7 @@ def test_patience_ends_a_training_that_no_longer_gets_better():
         world.settle().all_succeed()
     assert world.training.status.global_model.round == 4
     best = world.training.status.best
-    assert best == Best(metric="loss", mode="Min", round=2, value=0.5, model=best.model)
+    assert best == BestModel(metric="loss", mode="Min", round=2, value=0.5, model=best.model)
     assert best.model.folder == "global/2/1"
 
 
@@ -89,7 +89,7 @@ def test_the_best_of_another_metric_does_not_count():
             world.succeeds(identity, metrics={"accuracy": 0.9, "f1": 0.001})
         world.settle().all_succeed()
     best = world.training.status.best
-    assert best == Best(metric="f1", mode="Max", round=3, value=0.001, model=best.model)
+    assert best == BestModel(metric="f1", mode="Max", round=3, value=0.001, model=best.model)
     assert world.training.status.global_model.round == 5
 
 
@@ -128,7 +128,7 @@ def test_a_target_is_a_floor_or_a_ceiling(mode, value, expected):
 
     rules = {"metric": "m", "target": 0.5, "mode": mode}
     spec = TrainingSpec.model_validate(a_spec(stop=rules, evaluation={}))
-    assert stop.stops(spec, 0, value) is expected
+    assert early_stopping.should_stop(spec, 0, value) is expected
 
 
 @pytest.mark.parametrize(
@@ -163,7 +163,7 @@ def test_without_a_mode_less_of_it_is_better_if_the_evaluation_says_so(listed, m
 
     rules = {"metric": "loss", "target": 0.5, **({"mode": mode} if mode else {})}
     spec = TrainingSpec.model_validate(a_spec(stop=rules, evaluation={"lessIsBetter": listed}))
-    assert stop.stops(spec, 0, 0.81) is expected
+    assert early_stopping.should_stop(spec, 0, 0.81) is expected
     assert spec.less_is_better("loss") is not expected
 
 

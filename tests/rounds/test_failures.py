@@ -2,7 +2,7 @@
 
 import pytest
 
-from fedoperator.rounds.observed import Failure, Trouble
+from fedoperator.rounds.observed import Failure, Problem
 from fedtrain.contract import Role
 from tests.support.rounds.resident_world import a_resident_world
 from tests.support.rounds.world import a_world
@@ -288,7 +288,7 @@ def test_what_kept_a_child_from_starting_is_forgotten_when_it_is_over():
     name = "digits-prepare-0-1"
     world.look(crash_after=0)
     world.jobs.clear()
-    world.troubles = {name: Trouble(reason="Refused", message="exceeded quota")}
+    world.troubles = {name: Problem(reason="Refused", message="exceeded quota")}
     world.look(crash_after=2)
     assert (world.training.status.phase, world.training.status.reason) == ("Blocked", "Refused")
     world.troubles = {}

@@ -1,6 +1,6 @@
 """Simulates a training in which every task succeeds."""
 
-from fedoperator.api.round import record_name
+from fedoperator.api.round import round_name
 from fedtrain.contract import Role
 from tests.support.rounds.world import a_world
 
@@ -22,7 +22,7 @@ def test_a_training_goes_through_all_its_rounds():
     status = world.training.status
     assert (status.phase, status.reason, status.progress) == ("Succeeded", "AllRoundsDone", "4/4")
     assert status.global_model.path == "digits-1a2b3c4d/global/4/1/model.safetensors"
-    assert sorted(world.records) == [record_name("digits", n) for n in range(5)]
+    assert sorted(world.records) == [round_name("digits", n) for n in range(5)]
     for number in range(1, 5):
         states = {p.state for p in world.record(number).status.participants}
         assert states == {"Accepted"}
@@ -107,7 +107,7 @@ def test_a_training_being_deleted_is_left_alone():
     world = a_world().in_round(1)
     world.training = world.training.model_copy(update={"deleting": True})
     plan = world.look()
-    assert (plan.records, plan.create, plan.delete, plan.wake_at) == ((), (), (), None)
+    assert (plan.rounds, plan.create, plan.delete, plan.wake_at) == ((), (), (), None)
 
 
 def test_the_story_is_told_in_events():

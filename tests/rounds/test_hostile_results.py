@@ -77,7 +77,7 @@ def test_the_record_of_a_thousand_talkative_participants_fits_into_etcd():
     for identity in world.live(Role.TRAIN):
         world.jobs[identity] = world.jobs[identity]
         world.fails(identity, reason="ScriptFailed")
-        trouble = world.jobs[identity].trouble
+        trouble = world.jobs[identity].problem
         object.__setattr__(trouble, "message", "x" * 1950)
     world.settle()
     world.passes(minutes=1)

@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fedoperator.api.round import Assignment
+from fedoperator.api.round import TaskStatus
 from fedoperator.api.training import TrainingSpec
-from fedoperator.rounds import spread
+from fedoperator.rounds import metric_spread
 from fedtrain.contract import Role
 from tests.support.rounds.world import World, a_spec, a_world
 
@@ -65,10 +65,10 @@ def test_what_is_worse_depends_on_the_metric(metric, changes, worst):
 def test_nobody_is_worse_than_the_worst_or_better_than_the_best(values, metric):
     spec = TrainingSpec.model_validate(a_spec(evaluation={}))
     done = [
-        Assignment(name=name, state="Reported", metrics={metric: value})
+        TaskStatus(name=name, state="Reported", metrics={metric: value})
         for name, value in values.items()
     ]
-    found = spread.of(spec, done)[metric]
+    found = metric_spread.compute(spec, done)[metric]
     sign = -1 if metric == "loss" else 1
     for name, value in values.items():
         assert sign * found.worst.value <= sign * value <= sign * found.best.value

@@ -6,13 +6,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fedoperator.api.base import timestamp
-from fedoperator.api.round import Assignment, Record, RoundSpec, RoundStatus
+from fedoperator.api.base import truncate_time
+from fedoperator.api.round import FederatedRound, RoundSpec, RoundStatus, TaskStatus
 from fedoperator.api.training import Quarantine, Selection, Training, TrainingSpec
-from fedoperator.cluster.series import Seen
-from fedoperator.cluster.telemetry import Telemetry
-from fedoperator.local import report
-from fedoperator.rounds import quarantine, summary
+from fedoperator.controller.metrics.collector import TrainingSnapshot
+from fedoperator.controller.metrics.registry import OperatorMetrics
+from fedoperator.local import console
+from fedoperator.rounds import quarantine, training_status
 from fedoperator.rounds.context import Context
 from fedoperator.rounds.observed import Failure
 from fedoperator.rounds.selection import select
@@ -72,19 +72,19 @@ def test_who_loses_too_many_rounds_in_a_row_is_left_out_and_everybody_is_told():
 
 def test_the_line_of_the_round_and_the_series_say_who_is_out():
     world = in_quarantine()
-    line = report.round_line(world.record(), 9)
+    line = console.format_round(world.record(), 9)
     assert "quarantined north" in line
     assert "without north" not in line
-    telemetry = Telemetry()
-    seen = Seen(status=world.training.status, rounds=9, records=(world.record(),))
-    telemetry.seen(("default", "digits"), seen)
+    telemetry = OperatorMetrics()
+    seen = TrainingSnapshot(status=world.training.status, rounds=9, records=(world.record(),))
+    telemetry.set_training(("default", "digits"), seen)
     text = telemetry.render().decode()
     of_training = 'namespace="default"'
     assert f'fedtrain_round_quarantined{{{of_training},training="digits"}} 1.0' in text
     north = f'{of_training},participant="north",training="digits"'
     assert f"fedtrain_participant_quarantined_until_round{{{north}}} 4.0" in text
-    seen = Seen(status=world.training.status, rounds=9, records=(world.record(2),))
-    telemetry.seen(("default", "digits"), seen)
+    seen = TrainingSnapshot(status=world.training.status, rounds=9, records=(world.record(2),))
+    telemetry.set_training(("default", "digits"), seen)
     assert f"fedtrain_participant_rounds_lost{{{north}}} 1.0" in telemetry.render().decode()
 
 
@@ -309,7 +309,7 @@ def test_one_participants_story_told_twice(outcomes, after, rounds):
     spec = a_federation(["a", "b"], quarantine=policy, quorum={"minimum": 1})
     before = None
     for number in range(1, len(outcomes) + 2):
-        past = quarantine.past(spec, before)
+        past = quarantine.update_history(spec, before)
         row, until = 0, 0
         for earlier, outcome in enumerate(outcomes[: number - 1], start=1):
             if outcome == "accepted":
@@ -321,8 +321,8 @@ def test_one_participants_story_told_twice(outcomes, after, rounds):
         assert past.losing.get("a", 0) == (0 if until else row)
         if number <= len(outcomes):
             told = OUTCOMES.get(outcomes[number - 1])
-            mine = [] if told is None else [Assignment(name="a", **told)]
-            before = Record(
+            mine = [] if told is None else [TaskStatus(name="a", **told)]
+            before = FederatedRound(
                 name="r",
                 spec=RoundSpec(
                     training="t",
@@ -373,15 +373,15 @@ def test_a_thousand_in_quarantine_take_little_room(state):
     names = [f"a-participant-with-a-very-long-name-{k:04}" for k in range(1000)]
     spec = a_federation(names, quarantine={"after": 1}, rounds=9999, quorum={"minimum": 1})
     training = Training(name="d", namespace="n", uid="12345678", generation=1, spec=spec)
-    lost = [Assignment(name=n, state=state, reason="NotFinite", message="x" * 200) for n in names]
-    empty = Record(name="r", spec=RoundSpec(training="d", round=9998, invited=names))
+    lost = [TaskStatus(name=n, state=state, reason="NotFinite", message="x" * 200) for n in names]
+    empty = FederatedRound(name="r", spec=RoundSpec(training="d", round=9998, invited=names))
     before = empty.model_copy(update={"status": RoundStatus(participants=lost)})
-    past = quarantine.past(spec, before)
+    past = quarantine.update_history(spec, before)
     assert len(past.quarantined) == 1000
     begun = RoundSpec(training="d", round=9999, invited=["x"], quarantined=dict(past.quarantined))
     assert size(begun) <= 49 * 1024
-    record = Record(name="r", spec=begun, status=RoundStatus(phase="Training"))
-    status = summary.status(Context(training, {}, {}, timestamp(START)), {9999: record})
+    record = FederatedRound(name="r", spec=begun, status=RoundStatus(phase="Training"))
+    status = training_status.build(Context(training, {}, {}, truncate_time(START)), {9999: record})
     assert status.participants.quarantined == 1000
     assert len(status.quarantine) <= 253
     assert size(status) <= 8 * 1024

@@ -4,9 +4,9 @@ participants.
 
 import pytest
 
-from fedoperator.objects import jobs, reading
-from fedoperator.objects.labels import ATTEMPT_LABEL
-from fedoperator.rounds.observed import ChildState
+from fedoperator.resources import job_status, jobs
+from fedoperator.resources.labels import ATTEMPT_LABEL
+from fedoperator.rounds.observed import WorkloadState
 from fedtrain.contract import Role
 from tests.support.resources.pod_security import offences
 from tests.support.resources.rendering import job_of, pod_of, training_of, workloads
@@ -29,7 +29,7 @@ def rendered(**spec):
             **spec,
         },
     }
-    return {made.identity.role: job_of(made) for made in workloads(training_of(document))}
+    return {made.key.role: job_of(made) for made in workloads(training_of(document))}
 
 
 def test_every_job_stands_in_the_queue_and_begins_suspended():
@@ -90,23 +90,23 @@ def test_one_pod_is_near_itself():
 
 
 def a_job(**changes):
-    made = next(w for w in workloads(a_training()) if w.identity.role is Role.TRAIN)
-    job = jobs.job(made, "controller")
+    made = next(w for w in workloads(a_training()) if w.key.role is Role.TRAIN)
+    job = jobs.build_job(made, "controller")
     job["metadata"] |= {"uid": "u", "creationTimestamp": "2026-01-01T00:00:00Z"}
     job["spec"] |= changes.pop("spec", {})
     return {**job, **changes}
 
 
 def test_a_suspended_job_is_queued_whatever_its_pods_still_are():
-    seen = reading.child(a_job(spec={"suspend": True}, status={"ready": 1, "active": 1}))
-    assert (seen.state, seen.queued) == (ChildState.PENDING, True)
-    assert seen.trouble.reason == "JobSuspended"
+    seen = job_status.read_job(a_job(spec={"suspend": True}, status={"ready": 1, "active": 1}))
+    assert (seen.state, seen.queued) == (WorkloadState.PENDING, True)
+    assert seen.problem.reason == "JobSuspended"
 
 
 def test_a_job_that_is_over_is_over_although_it_is_suspended():
     failed = {"type": "Failed", "status": "True", "reason": "BackoffLimitExceeded"}
-    seen = reading.child(a_job(spec={"suspend": True}, status={"conditions": [failed]}))
-    assert (seen.state, seen.queued) == (ChildState.FAILED, False)
+    seen = job_status.read_job(a_job(spec={"suspend": True}, status={"conditions": [failed]}))
+    assert (seen.state, seen.queued) == (WorkloadState.FAILED, False)
 
 
 def test_a_queued_participant_is_shown_so_and_no_clock_runs():

@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 import pytest
 
-from fedoperator.rounds.observed import Failure, Identity
+from fedoperator.rounds.observed import AttemptKey, Failure
 from fedtrain.contract import BUDGET_SPENT, Role
 from tests.support.nightly import some
 from tests.support.rounds.resident_world import ResidentWorld, a_resident_world
@@ -235,7 +235,7 @@ def test_plays_with_abandoned_rounds_end_and_sum_only_equal_tasks(
         abandoned += len(world.training.status.abandoned_rounds or ())
         for record in world.records.values():
             chosen = record.status.candidates
-            summed = (Identity(Role.TRAIN, record.spec.round, c.name, c.attempt) for c in chosen)
+            summed = (AttemptKey(Role.TRAIN, record.spec.round, c.name, c.attempt) for c in chosen)
             tasks = [world.made[identity].task for identity in summed if identity in world.made]
             assert len({(t.deadline, t.sealing["minimum"]) for t in tasks}) <= 1, seed
     assert abandoned

@@ -2,9 +2,15 @@
 
 from dataclasses import replace
 
-from fedoperator.rounds.observed import ChildState, Failure, Identity, Observed, Report
-from fedoperator.rounds.resident import GOODBYE, SETTLING, Carrier, carriers, settles_at
-from fedoperator.rounds.workloads import BACKSTOP
+from fedoperator.rounds.observed import AttemptKey, Failure, HubReport, Observed, WorkloadState
+from fedoperator.rounds.resident_pods import (
+    RECONNECT_WINDOW,
+    SHUTDOWN_GRACE,
+    ResidentJob,
+    find_jobs,
+    reconnect_deadline,
+)
+from fedoperator.rounds.workloads import JOB_TIME_LIMIT
 from fedtrain.contract import Role
 from tests.support.rounds.resident_world import ResidentWorld, a_resident_world
 
@@ -14,8 +20,8 @@ def trained(world: ResidentWorld) -> list[str]:
     return [w.name for i, w in world.made.items() if i.role in (Role.TRAIN, Role.EVALUATE)]
 
 
-def staying(world: ResidentWorld, seen: Observed | None = None) -> dict[str, Carrier]:
-    return carriers(world.training.spec, seen or world.observed(), world.now)
+def staying(world: ResidentWorld, seen: Observed | None = None) -> dict[str, ResidentJob]:
+    return find_jobs(world.training.spec, seen or world.observed(), world.now)
 
 
 def test_a_participant_has_one_job_for_all_its_rounds_and_evaluations():
@@ -28,7 +34,7 @@ def test_a_participant_has_one_job_for_all_its_rounds_and_evaluations():
 
 def test_the_initial_models_pod_does_not_stay_for_it_may_write_where_others_may_not():
     world = a_resident_world().in_round(1)
-    assert {w.stays for i, w in world.made.items() if i.role is Role.INIT} == {False}
+    assert {w.resident for i, w in world.made.items() if i.role is Role.INIT} == {False}
 
 
 def test_shards_have_jobs_of_their_own():
@@ -69,9 +75,9 @@ def test_a_participant_says_nothing_of_preparations():
     create no new hub.
     """
     world = a_resident_world(rounds=3).in_round(1)
-    lie = Identity(Role.PREPARE, 2, "north", 10**70)
-    world.reports[lie] = Report(
-        identity=lie, carrier="of nobody", state=ChildState.SUCCEEDED, since=world.now
+    lie = AttemptKey(Role.PREPARE, 2, "north", 10**70)
+    world.reports[lie] = HubReport(
+        key=lie, job_uid="of nobody", state=WorkloadState.SUCCEEDED, since=world.now
     )
     world.in_round(2)
     assert lie in world.reports
@@ -146,9 +152,9 @@ def test_after_the_end_they_have_a_minute_to_end_their_scripts():
     world = a_resident_world(rounds=1).in_round(1)
     while not world.training.status.terminal:
         world.all_succeed()
-    assert {job.state for job in world.jobs.values() if job.resident} == {ChildState.READY}
+    assert {job.state for job in world.jobs.values() if job.resident} == {WorkloadState.READY}
     plan = world.look()
-    assert plan.over
+    assert plan.shutdown
     assert plan.delete == ()
     world.passes(seconds=61)
     world.look()
@@ -188,7 +194,7 @@ def test_one_that_is_made_again_under_its_old_name_does_not_answer_for_what_the_
     taken = world.identity("north")
     carrier = world.carrier(taken)
     world.becomes_ready(taken)
-    again = replace(world.jobs[carrier], uid="another", state=ChildState.PENDING)
+    again = replace(world.jobs[carrier], uid="another", state=WorkloadState.PENDING)
     world.jobs[carrier] = again
     assert staying(world)["north"].busy == carrier != taken
     assert world.to_the_end().training.status.phase == "Succeeded"
@@ -220,7 +226,7 @@ def test_who_says_to_be_the_hub_does_not_cost_it_its_place():
     hub = world.hub
     assert hub is not None
     honest = world.observed().reports
-    lie = replace(world.reports[north], carrier=world.jobs[hub].uid)
+    lie = replace(world.reports[north], job_uid=world.jobs[hub].uid)
     seen = replace(world.observed(), reports=(*honest, lie))
     assert staying(world, seen)[""].busy is None
 
@@ -231,9 +237,9 @@ def test_a_new_hub_gives_up_who_runs_and_was_not_heard_of_at_a_moment_that_is_kn
     world.becomes_ready(north)
     world.settle()
     heard = world.now
-    silent = replace(world.observed(), reports=(), heard_since=heard)
-    assert settles_at(staying(world, silent).values(), heard) == heard + SETTLING
-    assert settles_at(staying(world).values(), heard) is None
+    silent = replace(world.observed(), reports=(), reports_since=heard)
+    assert reconnect_deadline(staying(world, silent).values(), heard) == heard + RECONNECT_WINDOW
+    assert reconnect_deadline(staying(world).values(), heard) is None
 
 
 def test_an_aggregation_whose_hub_dies_while_suspended_waits_for_the_next():
@@ -275,7 +281,7 @@ def test_nobody_stays_until_the_job_is_ended_for_its_age():
     while not world.training.status.terminal:
         world.all_succeed()
         ages = [world.now - job.created_at for job in world.jobs.values() if not job.finished]
-        assert max(ages, default=BACKSTOP / 2) < BACKSTOP
+        assert max(ages, default=JOB_TIME_LIMIT / 2) < JOB_TIME_LIMIT
         world.passes(days=1)
     assert world.training.status.phase == "Succeeded"
 
@@ -353,7 +359,7 @@ def test_one_that_is_let_go_has_a_minute_to_end_its_script():
     world.settle()
     assert world.released == {world.jobs[north].uid}
     assert not world.jobs[north].finished
-    world.now += GOODBYE
+    world.now += SHUTDOWN_GRACE
     world.settle()
     assert north not in world.jobs
     for role in (Role.TRAIN, Role.AGGREGATE):
@@ -366,7 +372,7 @@ def test_one_that_is_let_go_has_a_minute_to_end_its_script():
 def test_one_that_is_asked_in_time_stays_however_long_it_is_about_its_last_work():
     """A script may save or evaluate a model for longer than `idleTimeout` after its submit."""
     world = a_resident_world(rounds=3, idleTimeout="5m").in_round(2)
-    north = world.handed[world.identity("north")].carrier
+    north = world.handed[world.identity("north")].job_uid
     for _ in range(9):
         world.passes(minutes=1)
         world.settle()
@@ -403,7 +409,7 @@ def test_one_that_is_told_to_end_is_not_waited_for_though_it_is_asked_for_within
         world.settle()
     assert world.training.status.round == 2
     assert uid in {job.uid for job in world.jobs.values()}
-    world.now += GOODBYE
+    world.now += SHUTDOWN_GRACE
     world.settle()
     assert uid not in {job.uid for job in world.jobs.values()}
     assert world.to_the_end().training.status.phase == "Succeeded"

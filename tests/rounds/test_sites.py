@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from fedoperator.api.training import Training, TrainingSpec
-from fedoperator.rounds.observed import ChildState, Trouble
+from fedoperator.rounds.observed import Problem, WorkloadState
 from fedtrain.contract import Role
 from tests.support.api.mistakes.sites import with_a_site
 from tests.support.rounds.resident_world import ResidentWorld
@@ -49,9 +49,9 @@ def test_work_that_has_not_begun_follows_its_participant_to_another_site():
 
 
 def is_away(world: World, name: str) -> None:
-    trouble = Trouble(reason="SiteAway", message=f"the site of {name} was last heard at 14:03")
+    trouble = Problem(reason="SiteAway", message=f"the site of {name} was last heard at 14:03")
     identity = world.identity(name, Role.TRAIN)
-    world._replace(identity, state=ChildState.PENDING, trouble=trouble)
+    world._replace(identity, state=WorkloadState.PENDING, trouble=trouble)
 
 
 def test_the_training_names_a_site_that_is_away():
@@ -105,8 +105,8 @@ def test_a_training_is_blocked_while_the_update_of_a_running_participant_cannot_
     north = world.identity("north", Role.TRAIN)
     world.becomes_ready(north)
     world.settle()
-    trouble = Trouble(reason=reason, message="why the site waits")
-    world._replace(north, state=ChildState.PENDING, trouble=trouble)
+    trouble = Problem(reason=reason, message="why the site waits")
+    world._replace(north, state=WorkloadState.PENDING, trouble=trouble)
     status = world.settle().training.status
     assert (status.phase, status.reason) == ("Blocked", reason)
     assert status.message == "participant north: why the site waits"
@@ -119,7 +119,7 @@ def test_the_next_reason_for_which_a_training_is_blocked_is_an_event_too():
     north = world.identity("north", Role.TRAIN)
     reasons = ["ConsentMissing", "SiteNotReady"]
     for reason in reasons:
-        trouble = Trouble(reason=reason, message="why the site waits")
-        world._replace(north, state=ChildState.PENDING, trouble=trouble)
+        trouble = Problem(reason=reason, message="why the site waits")
+        world._replace(north, state=WorkloadState.PENDING, trouble=trouble)
         world.settle()
     assert [event.reason for event in world.events if event.warning] == reasons

@@ -32,7 +32,7 @@ def test_an_evaluator_whose_claim_was_misspelt_starts_once_that_is_mended(make):
     world.edited(evaluation={"evaluator": MENDED}).settle()
     assert world.identity("judge", Role.EVALUATE) == judge, "it costs no attempt"
     assert world.made[judge].data.claim_name == "judges-data"
-    assert world.jobs[judge].trouble is None
+    assert world.jobs[judge].problem is None
 
 
 @EITHER_WORLD
@@ -53,7 +53,7 @@ def test_an_aggregation_that_no_node_has_room_for_starts_once_it_asks_for_less()
     world.cannot_start(fold, "Unschedulable")
     world.settle()
     world.edited(aggregation=less).settle()
-    assert world.jobs[fold].trouble is None
+    assert world.jobs[fold].problem is None
 
 
 @EITHER_WORLD

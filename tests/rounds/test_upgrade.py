@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
-from fedoperator.api.round import Record, RoundSpec, RoundStatus
+from fedoperator.api.round import FederatedRound, RoundSpec, RoundStatus
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training, TrainingSpec
-from fedoperator.rounds.observed import Child, ChildState, Identity
+from fedoperator.rounds.observed import AttemptKey, WorkloadState, WorkloadStatus
 from fedtrain.contract import Role
 from tests.support.rounds.resident_world import ResidentWorld
 from tests.support.rounds.world import World
@@ -29,7 +29,7 @@ def opened(stored: dict[str, Any]) -> World:
     make = ResidentWorld if spec.pods == "Resident" else World
     world = make(training=training, now=datetime.fromisoformat(stored["now"]))
     for r in stored["records"]:
-        world.records[r["name"]] = Record(
+        world.records[r["name"]] = FederatedRound(
             name=r["name"],
             uid=r["uid"],
             resource_version=r["resourceVersion"],
@@ -38,15 +38,15 @@ def opened(stored: dict[str, Any]) -> World:
         )
     for job in stored["jobs"]:
         role, *others = job["identity"]
-        identity = Identity(Role(role), *others)
-        world.jobs[identity] = Child(
-            identity=identity,
+        identity = AttemptKey(Role(role), *others)
+        world.jobs[identity] = WorkloadStatus(
+            key=identity,
             name=job["name"],
             uid="stored-" + job["uid"],
-            state=ChildState(job["state"]),
+            state=WorkloadState(job["state"]),
             created_at=datetime.fromisoformat(job["createdAt"]),
             resident=job["resident"],
-            made_of=job["madeOf"],
+            spec_hash=job["madeOf"],
             result=job["result"],
         )
         if identity.role is Role.PREPARE:
@@ -55,7 +55,9 @@ def opened(stored: dict[str, Any]) -> World:
         # Resident pods repeat their reports.
         if isinstance(world, ResidentWorld) and job["resident"]:
             done = identity.role is Role.PREPARE
-            world._report(identity, identity, ChildState.SUCCEEDED if done else ChildState.READY)
+            world._report(
+                identity, identity, WorkloadState.SUCCEEDED if done else WorkloadState.READY
+            )
     return world
 
 

@@ -6,10 +6,10 @@ import dataclasses
 import sys
 from pathlib import Path
 
-from fedoperator.local.children import Children
-from fedoperator.local.folder import Folder
-from fedoperator.local.machine import Machine
 from fedoperator.rounds.workloads import Workload
+from fedoperator.runtime.executor import Executor
+from fedoperator.runtime.machine import Machine
+from fedoperator.runtime.run_directory import RunDir
 from fedtrain.contract import Role
 from tests.support.resources.jobs import workloads_of
 from tests.support.rounds.world import a_world
@@ -20,12 +20,12 @@ def of_each_role(**spec) -> dict[Role, Workload]:
 
 
 def a_machine(tmp_path: Path) -> Machine:
-    return Machine(folder=Folder(tmp_path), scripts=tmp_path, claims={})
+    return Machine(folder=RunDir(tmp_path), scripts=tmp_path, claims={})
 
 
 def test_the_shards_of_an_aggregation_are_processes_that_know_their_index(tmp_path: Path) -> None:
     workload = of_each_role(aggregation={"shards": 3})[Role.AGGREGATE]
-    commands = a_machine(tmp_path).commands(workload, "uid")
+    commands = a_machine(tmp_path).build_commands(workload, "uid")
     assert [c.environment["JOB_COMPLETION_INDEX"] for c in commands] == ["0", "1", "2"]
     assert {tuple(c.arguments) for c in commands} == {
         (sys.executable, "-P", "-m", "fedtrain.aggregation"),
@@ -40,7 +40,7 @@ def test_the_index_of_our_own_pod_is_not_passed_on(tmp_path: Path, monkeypatch) 
     """
     monkeypatch.setenv("JOB_COMPLETION_INDEX", "7")
     for workload in of_each_role().values():
-        (command,) = a_machine(tmp_path).commands(workload, "uid")
+        (command,) = a_machine(tmp_path).build_commands(workload, "uid")
         assert command.environment["JOB_COMPLETION_INDEX"] == "0"
 
 
@@ -48,37 +48,39 @@ def test_a_participant_keeps_one_folder_for_training_and_evaluation(tmp_path: Pa
     work = of_each_role()
     machine = a_machine(tmp_path)
     for role in (Role.TRAIN, Role.EVALUATE):
-        (command,) = machine.commands(work[role], "uid")
+        (command,) = machine.build_commands(work[role], "uid")
         scratch = Path(command.environment["FEDTRAIN_SCRATCH"])
-        assert scratch == tmp_path / "scratch" / work[role].identity.participant
+        assert scratch == tmp_path / "scratch" / work[role].key.participant
         assert scratch.is_dir()
 
 
 def test_only_participants_get_a_scratch_folder(tmp_path: Path) -> None:
     work = of_each_role()
     for role in (Role.PREPARE, Role.INIT, Role.AGGREGATE):
-        (command,) = a_machine(tmp_path).commands(work[role], "uid")
+        (command,) = a_machine(tmp_path).build_commands(work[role], "uid")
         assert "FEDTRAIN_SCRATCH" not in command.environment
     assert not (tmp_path / "scratch").exists()
 
 
 def test_an_aggregation_of_several_shards_is_observed_as_several(tmp_path: Path) -> None:
-    children = Children(Folder(tmp_path), a_machine(tmp_path), jobs=1)
+    children = Executor(RunDir(tmp_path), a_machine(tmp_path), jobs=1)
     children.create(of_each_role(aggregation={"shards": 3})[Role.AGGREGATE])
-    (child,) = children.observed().children
+    (child,) = children.observe().workloads
     assert child.nodes == 3
 
 
 def test_updates_need_no_flush_if_the_machine_runs_the_whole_training(tmp_path: Path) -> None:
     for whole, flush in ((True, "0"), (False, None)):
-        machine = dataclasses.replace(a_machine(tmp_path), whole=whole)
-        (command,) = machine.commands(of_each_role()[Role.TRAIN], "uid")
+        machine = dataclasses.replace(a_machine(tmp_path), runs_whole_training=whole)
+        (command,) = machine.build_commands(of_each_role()[Role.TRAIN], "uid")
         assert command.environment.get("FEDTRAIN_FLUSH") == flush
 
 
 def test_ranks_know_how_long_they_have_to_save(tmp_path: Path) -> None:
-    (command,) = a_machine(tmp_path).commands(of_each_role()[Role.TRAIN], "uid")
+    (command,) = a_machine(tmp_path).build_commands(of_each_role()[Role.TRAIN], "uid")
     assert command.environment["FEDTRAIN_GRACE"] == "10"
     trainer = {"image": "i", "command": ["c"], "terminationGracePeriodSeconds": 45}
-    (command,) = a_machine(tmp_path).commands(of_each_role(trainer=trainer)[Role.TRAIN], "uid")
+    (command,) = a_machine(tmp_path).build_commands(
+        of_each_role(trainer=trainer)[Role.TRAIN], "uid"
+    )
     assert command.environment["FEDTRAIN_GRACE"] == "45"

@@ -10,7 +10,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from fedtrain.aggregation import gathering
+from fedtrain.aggregation import masked_sum
 from fedtrain.contract import (
     SCHEMA_FILE,
     SET_FILE,
@@ -22,12 +22,12 @@ from fedtrain.contract import (
 )
 from fedtrain.files.schema import Schema, TensorSpec
 from fedtrain.files.tensorfile import TensorFile
-from fedtrain.identity.folder import ParticipantIdentity, written
+from fedtrain.identity.credentials import ParticipantIdentity, write_identity
 from fedtrain.identity.keys import KeyInvalid
-from fedtrain.sealing import fixedpoint, masks
-from fedtrain.sealing.gathered import UpdateSet
+from fedtrain.sealing import fixed_point, masks
+from fedtrain.sealing.key_holder import build_statement
 from fedtrain.sealing.keystreams import SEED_BYTES, Keystream
-from fedtrain.sealing.openings import build_statement
+from fedtrain.sealing.update_set import UpdateSet
 from tests.support.sealing.federation import BOUND, UID, updates
 
 NAMES, SIZE = ["north", "south", "east", "west"], 4096
@@ -68,7 +68,7 @@ def read_integers(folder):
 
 def decrypt(one, member, key, box):
     context = masks.seed_context(one.roster, "digits", (UID, 1, member.participant, member.attempt))
-    return one.identities[key].key.unseal(member.seeds[box], context)
+    return one.identities[key].key.decrypt(member.seeds[box], context)
 
 
 def masks_of(one, member, holder):
@@ -118,8 +118,8 @@ def hostile_requests(one):
     yield request(fewer, []), "", "SetChanged"
     # Another schema moves the tensors within the same keystreams.
     split = [TensorSpec(name=n, dtype="I32", shape=(SIZE // 2,), kind="integer") for n in "ab"]
-    yield request(whole, schema=Schema.of(split)), "", "Completed"
-    yield request(fewer, schema=Schema.of(split)), "", "SetChanged"
+    yield request(whole, schema=Schema.from_specs(split)), "", "Completed"
+    yield request(fewer, schema=Schema.from_specs(split)), "", "SetChanged"
     # Other spellings and values of what names the record.
     for number in (1.0, True):
         yield request(fewer, round=number), "", "SetChanged"
@@ -137,7 +137,7 @@ def hostile_requests(one):
     one.train("west", GIVEN["west"], attempt=2)
     candidates = tuple((name, 1 + (name == "west")) for name in sorted(NAMES))
     task = one.aggregate_task(Role.GATHER, gathered_folder(1, 2), 1, candidates=candidates)
-    gathering.gather(task, one.root, threads=2)
+    masked_sum.sum_masked_updates(task, one.root, threads=2)
     yield request(read_set(one, 2)), "", "SetChanged"
 
 
@@ -164,7 +164,7 @@ def test_one_honest_holder_of_two_keeps_every_update_sealed(gathered):
     for member in read_set(one).members:
         total += read_integers(one.root / f"updates/{member.participant}/1/1")
         total -= masks_of(one, member, "north")
-    factor = np.float32(fixedpoint.factor(BOUND, len(NAMES)))
+    factor = np.float32(fixed_point.scale_factor(BOUND, len(NAMES)))
     exact = sum(np.rint(GIVEN[name]["w"] * factor).astype(np.int32) for name in NAMES)
     np.testing.assert_array_equal(total.view(np.int32), exact)
 
@@ -195,10 +195,14 @@ def test_seeds_cannot_be_opened_under_another_roster_with_the_same_holder(gather
     found, north = read_set(one), one.identities["north"].key
     keys = dict.fromkeys(NAMES, north.public.base64) | {"south": one.roster.keys["south"]}
     roster = replace(one.roster, keys=keys)
-    written(ParticipantIdentity(one.identities["south"].key, roster), one.folder / "identities/2")
+    write_identity(
+        ParticipantIdentity(one.identities["south"].key, roster), one.folder / "identities/2"
+    )
     found = replace(found, roster=roster.fingerprint)
     members = [m for m in found.members if m.participant != "south"]
-    signed = [replace(m, signature=north.sign(build_statement(found, m).text())) for m in members]
+    signed = [
+        replace(m, signature=north.sign(build_statement(found, m).to_bytes())) for m in members
+    ]
     write_set(one, 2, replace(found, members=tuple(signed)))
     task = replace(one.open_task("south", ["south"], n=2), roster=roster.fingerprint)
     code, message = one.ask("2", task)

@@ -11,7 +11,7 @@ import pytest
 
 from fedtrain.files import publication
 from fedtrain.files.tensorfile import TensorWriter
-from fedtrain.sealing import openings
+from fedtrain.sealing import key_holder
 from tests.support.sealing.federation import SealedFederation, updates
 
 NAMES, SHAPES = ["north", "south", "west"], {"a": (50,), "b": (3, 4)}
@@ -82,7 +82,7 @@ def killed(act, at):
     TensorWriter.write = dying(TensorWriter.write)
     publication._write_durably = dying(publication._write_durably)
     publication.rename_without_replacing = dying(publication.rename_without_replacing)
-    openings._remember = dying(openings._remember)
+    key_holder._record_opened = dying(key_holder._record_opened)
     try:
         act()
     finally:

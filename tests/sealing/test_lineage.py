@@ -12,9 +12,9 @@ from fedtrain import verify
 from fedtrain.contract import MANIFEST_FILE, MODEL_FILE
 from fedtrain.files.manifest import Manifest, Rejected
 from fedtrain.identity.keys import SecretKey
-from fedtrain.identity.lineage import Broken, followed
+from fedtrain.identity.lineage import LineageError, trace_lineage
 from fedtrain.identity.roster import Roster
-from fedtrain.sealing.masks import UpdateSeal
+from fedtrain.sealing.masks import UpdateMasker
 from tests.support.sealing.federation import SealedFederation, updates
 
 NAMES, SHAPES, ROUNDS = ["north", "south", "west"], {"w": (50,)}, 10
@@ -160,7 +160,7 @@ def test_abandoned_rounds_leave_gaps_in_the_lineage(federation):
             one.train(name, given[name], number=number)
         one.gather(NAMES, number=number)
         one.open("north", ["north"], number=number)
-    steps = list(followed(one.root / one.model.path, one.roster))
+    steps = list(trace_lineage(one.root / one.model.path, one.roster))
     assert [step.manifest.round for step in steps] == [7, 5, 2, 0]
     assert steps[0].manifest.last_accepted == dict.fromkeys(NAMES, (7, 1))
     assert sorted(path.name for path in (one.root / "global").iterdir()) == ["5", "7", "lineage"]
@@ -171,7 +171,7 @@ def test_a_round_whose_sum_was_refused_signs_no_model(federation, monkeypatch, c
     one = federation(NAMES, SHAPES, holders=2)
     one.run_round(updates(NAMES, SHAPES))
     with monkeypatch.context() as patch:
-        patch.setattr(UpdateSeal, "clip", lambda *_: None)
+        patch.setattr(UpdateMasker, "clip", lambda *_: None)
         long = {"w": 4 * updates(NAMES, SHAPES)["north"]["w"]}
         one.run_round(dict.fromkeys(NAMES, long), number=2)
     one.run_round(updates(NAMES, SHAPES), number=3)
@@ -194,11 +194,11 @@ def test_a_lineage_in_which_every_sum_is_called_refused_proves_nothing(federatio
 
 
 def test_an_exchanged_key_is_noticed(trained):
-    other = SecretKey.make("west")
+    other = SecretKey.generate("west")
     keys = [trained.identities[name].key.public for name in NAMES[:2]]
-    roster = Roster.of([*keys, other.public])
-    with pytest.raises(Broken, match="names the roster"):
-        list(followed(trained.root / trained.model.path, roster))
+    roster = Roster.from_keys([*keys, other.public])
+    with pytest.raises(LineageError, match="names the roster"):
+        list(trace_lineage(trained.root / trained.model.path, roster))
 
 
 def test_an_update_signed_with_another_key_is_noticed(federation):
@@ -208,11 +208,11 @@ def test_an_update_signed_with_another_key_is_noticed(federation):
         one.train(name, given[name])
     path = one.root / "updates/west/1/1/receipt.json"
     receipt = json.loads(path.read_text())
-    receipt["signature"] = SecretKey.make("west").sign(b"something")
+    receipt["signature"] = SecretKey.generate("west").sign(b"something")
     path.write_text(json.dumps(receipt))
     one.aggregate(candidates=tuple((name, 1) for name in NAMES))
-    with pytest.raises(Broken, match="west has not signed its update"):
-        list(followed(one.root / one.model.path, one.roster))
+    with pytest.raises(LineageError, match="west has not signed its update"):
+        list(trace_lineage(one.root / one.model.path, one.roster))
 
 
 def test_manifests_of_unsigned_rounds_have_no_new_fields(federation):

@@ -23,7 +23,7 @@ from fedtrain.contract import (
 from fedtrain.errors import DataError
 from fedtrain.files.schema import Schema
 from fedtrain.participant import seeds
-from fedtrain.sealing.gathered import UpdateSet
+from fedtrain.sealing.update_set import UpdateSet
 from tests.support.sealing.federation import updates
 
 NAMES, SHAPES = ["north", "south", "west"], {"w": (8,)}
@@ -86,7 +86,7 @@ def test_a_buffer_cannot_be_sealed(federation):
     one = federation(NAMES, SHAPES, holders=2)
     path = one.root / one.model.path / SCHEMA_FILE
     (spec,) = Schema.from_json(path.read_text()).tensors
-    path.write_text(Schema.of([replace(spec, kind="buffer")]).to_json())
+    path.write_text(Schema.from_specs([replace(spec, kind="buffer")]).to_json())
     with pytest.raises(DataError) as refused:
         one.train("west", updates(NAMES, SHAPES)["west"])
     assert refused.value.reason == "NotSealable"

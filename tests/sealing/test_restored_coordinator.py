@@ -9,9 +9,9 @@ import pytest
 import yaml
 from safetensors.numpy import load_file
 
-from fedoperator.local import machine
+from fedoperator.runtime import machine
 from fedoperator.sites import keys as site_keys
-from fedtrain.identity.folder import ParticipantIdentity, written
+from fedtrain.identity.credentials import ParticipantIdentity, write_identity
 from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.roster import Roster
 from tests.support.sealing.commands import ABOUT, command, ended
@@ -36,11 +36,11 @@ for rnd in rounds(model):
 
 def prepare(folder, **changes):
     """Write a training with two key holders. Returns the words of the command that runs it."""
-    keys = [SecretKey.make(name) for name in NAMES]
-    roster = Roster.of([key.public for key in keys], NAMES[:2])
+    keys = [SecretKey.generate(name) for name in NAMES]
+    roster = Roster.from_keys([key.public for key in keys], NAMES[:2])
     (folder / "roster.json").write_text(roster.to_json())
     for name, key in zip(NAMES, keys, strict=True):
-        written(ParticipantIdentity(key, roster), folder / name)
+        write_identity(ParticipantIdentity(key, roster), folder / name)
     spec = {
         "retries": 0,
         "trainer": {"image": "none", "command": ["python", "train.py"]},
@@ -105,11 +105,11 @@ def test_key_holders_at_sites_tell_a_restored_coordinator_that_the_set_has_chang
     prepare(tmp_path, rounds=3, retries=2, quorum=quorum, participants=participants)
     (tmp_path / "train.py").write_text(WAITING)
     for name in holders:
-        key = site_keys.new_key()
+        key = site_keys.generate_key()
         (tmp_path / f"at-{name}").mkdir()
         (tmp_path / f"at-{name}/key").write_text(key)
         site = {**ABOUT, "kind": "FederatedSite", "metadata": {"name": name}}
-        site["spec"] = {"keys": [site_keys.digest_of(key)]}
+        site["spec"] = {"keys": [site_keys.hash_key(key)]}
         with (tmp_path / "federation.yaml").open("a") as file:
             file.write("---\n" + yaml.safe_dump(site))
     address, started = f"127.0.0.1:{machine.free_port()}", []

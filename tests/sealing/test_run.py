@@ -5,9 +5,9 @@ import subprocess
 import pytest
 import yaml
 
-from fedoperator.local import machine
+from fedoperator.runtime import machine
 from fedoperator.sites import keys
-from fedtrain.identity.folder import ParticipantIdentity, written
+from fedtrain.identity.credentials import ParticipantIdentity, write_identity
 from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.roster import Roster
 from tests.support.nightly import nightly
@@ -30,18 +30,18 @@ for rnd in rounds(model):
 def training(request, tmp_path):
     """Write the training's file, its script, an identity for each participant, and a folder for the
     agent of each site. Returns the folder of the training's file."""
-    secrets = {name: SecretKey.make(name) for name in (*AT_SITES, HERE)}
+    secrets = {name: SecretKey.generate(name) for name in (*AT_SITES, HERE)}
     holders = list(secrets)[: request.param]
-    roster = Roster.of([secret.public for secret in secrets.values()], holders)
+    roster = Roster.from_keys([secret.public for secret in secrets.values()], holders)
     (tmp_path / "roster.json").write_text(roster.to_json())
     for name, secret in secrets.items():
-        written(ParticipantIdentity(secret, roster), tmp_path / f"{name}.identity")
+        write_identity(ParticipantIdentity(secret, roster), tmp_path / f"{name}.identity")
     sites = []
     for name in AT_SITES:
-        key, out = keys.new_key(), tmp_path / f"at-{name}"
+        key, out = keys.generate_key(), tmp_path / f"at-{name}"
         out.mkdir()
         (out / "key").write_text(key)
-        spec = {"keys": [keys.digest_of(key)]}
+        spec = {"keys": [keys.hash_key(key)]}
         sites.append({**ABOUT, "kind": "FederatedSite", "metadata": {"name": name}, "spec": spec})
     own = {"identity": {"secretName": "own"}, "scratch": {"claimName": "own"}}
     spec = {

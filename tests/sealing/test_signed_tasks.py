@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from fedoperator.objects.remote import Offer
+from fedoperator.resources.site_protocol import Offer
 from fedtrain.contract import (
     RECEIPT_FILE,
     SCHEMA_FILE,
@@ -17,8 +17,8 @@ from fedtrain.contract import (
     encode_task,
 )
 from fedtrain.errors import ContractError
-from fedtrain.identity.folder import ParticipantIdentity, written
-from fedtrain.identity.lineage import followed
+from fedtrain.identity.credentials import ParticipantIdentity, write_identity
+from fedtrain.identity.lineage import trace_lineage
 from fedtrain.identity.roster import Roster
 from fedtrain.identity.statements import digest_task
 from tests.support.rounds.world import a_world, sealed
@@ -109,7 +109,7 @@ def test_a_roster_of_version_1_stays_open_to_different_tasks(federation):
     one.roster = replace(one.roster, version=1)
     for name in NAMES:
         one.identities[name] = ParticipantIdentity(one.identities[name].key, one.roster)
-        written(one.identities[name], one.folder / "identities" / name)
+        write_identity(one.identities[name], one.folder / "identities" / name)
         one.train(name, GIVEN[name], parameters={"steps": int(name == "west")})
     one.gather(NAMES)
     assert one.open_and_publish().result["meanNorm"] > 0
@@ -120,7 +120,7 @@ def test_updates_that_are_only_signed_may_have_different_tasks(federation):
     for name in NAMES:
         one.train(name, GIVEN[name], deadline=60.0 if name == "west" else None)
     one.aggregate(candidates=tuple((name, 1) for name in NAMES))
-    last, _ = followed(one.root / one.model.path, one.roster)
+    last, _ = trace_lineage(one.root / one.model.path, one.roster)
     assert len({entry.task for entry in last.manifest.accepted}) == 2
 
 
@@ -149,5 +149,5 @@ def test_an_honest_operator_gives_all_participants_and_attempts_the_same_task():
     assert [workload.task.attempt for workload in workloads] == [1, 1, 1, 1, 2]
     tasks = [workload.task for workload in workloads]
     # A site's agent reads the offer, and encodes the task again for its own processes.
-    tasks += [Offer.from_document(Offer.of(one).to_document()).task for one in workloads]
+    tasks += [Offer.from_document(Offer.from_workload(one).to_document()).task for one in workloads]
     assert len({digest_task(decode_task(encode_task(task))) for task in tasks}) == 1

@@ -5,15 +5,15 @@ updates.
 import numpy as np
 import pytest
 
-from fedtrain.aggregation.verdicts import VerdictsError
+from fedtrain.aggregation.validate.verdicts import VerdictsError
 from fedtrain.contract import RECEIPT_FILE, UPDATE_FILE, Receipt
 from fedtrain.errors import ContractError
 from fedtrain.files.tensorfile import TensorFile
-from fedtrain.identity.folder import ParticipantIdentity
-from fedtrain.sealing import fixedpoint
+from fedtrain.identity.credentials import ParticipantIdentity
+from fedtrain.sealing import fixed_point
+from fedtrain.sealing.key_holder import UnsignedUpdates
 from fedtrain.sealing.keystreams import Keystream
-from fedtrain.sealing.masks import UpdateSeal, seed_context
-from fedtrain.sealing.openings import UnsignedUpdates
+from fedtrain.sealing.masks import UpdateMasker, seed_context
 from tests.support.sealing.federation import BOUND, UID, updates
 
 pytestmark = pytest.mark.thorough
@@ -24,13 +24,13 @@ SHAPES = {"a": (37, 11), "b": (5,), "c": (1, 300_001)}
 
 def integers(values, parties):
     """The integers that a participant seals, computed without fedtrain's key streams."""
-    wide = values.astype(np.float32) * np.float32(fixedpoint.factor(BOUND, parties))
+    wide = values.astype(np.float32) * np.float32(fixed_point.scale_factor(BOUND, parties))
     return np.rint(wide).astype(np.int64)
 
 
 def mean(given, names, tensor, parties):
     total = sum(integers(given[name][tensor], parties) for name in names)
-    return total * (BOUND * parties / fixedpoint.ONE / len(names))
+    return total * (BOUND * parties / fixed_point.ONE / len(names))
 
 
 def test_the_sum_is_exact_although_two_fail_and_a_key_holder_is_missing(federation):
@@ -87,7 +87,7 @@ def test_the_exchange_and_one_key_holder_see_only_noise(federation):
     seen = [hidden]
     for holder in names:
         about = seed_context(one.roster, "digits", (UID, 1, names[0], 1))
-        secret = one.identities[holder].key.unseal(receipt.seeds[holder], about)
+        secret = one.identities[holder].key.decrypt(receipt.seeds[holder], about)
         minus = np.zeros_like(hidden)
         for seed in (secret[:32], secret[32:]):
             Keystream(seed).add_to(minus, 0)
@@ -133,7 +133,7 @@ def test_an_unclipped_update_is_noticed_and_changes_nothing(federation, monkeypa
     one, given = federation(NAMES[:4], SHAPES), updates(NAMES[:4], SHAPES)
     for name in NAMES[:3]:
         one.train(name, given[name])
-    monkeypatch.setattr(UpdateSeal, "clip", lambda *_: None)
+    monkeypatch.setattr(UpdateMasker, "clip", lambda *_: None)
     one.train(NAMES[3], {tensor: 9 * part for tensor, part in given[NAMES[3]].items()})
     one.gather(NAMES[:4])
     one.open(NAMES[0], NAMES[1:3])

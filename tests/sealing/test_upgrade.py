@@ -16,7 +16,7 @@ import pytest
 from fedtrain import verify
 from fedtrain.contract import MANIFEST_FILE, RECEIPT_FILE, SET_FILE, ModelRef
 from fedtrain.errors import ContractError
-from fedtrain.identity.folder import ParticipantIdentity
+from fedtrain.identity.credentials import ParticipantIdentity
 
 RELEASED = Path(__file__).with_name("released.tar.gz")
 NAMES = ["north", "south", "east", "west"]

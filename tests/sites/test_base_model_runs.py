@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 import yaml
 
-from fedoperator.local import machine, processes
+from fedoperator.runtime import machine, processes
 from fedoperator.sites import keys
 from tests.support.hf_mirror import MODEL, OLD, OTHERS, Mirror
 from tests.support.local.federation import SCRIPT
@@ -40,7 +40,7 @@ class Site:
 
     def __init__(self, home: Path, port: int, hub: NoHub, stack: contextlib.ExitStack) -> None:
         self.name, self.out, self.data = home.name, home / "out", home / "data"
-        self.key, self.hf_home = keys.new_key(), home / "hf"
+        self.key, self.hf_home = keys.generate_key(), home / "hf"
         self.relay = stack.enter_context(Relay(port, down=True))
         self.out.mkdir(parents=True)
         self.data.mkdir()
@@ -72,9 +72,7 @@ class Consortium:
         people = [{"name": site.name, "site": site.name} for site in self.sites]
         spec = {"rounds": 1, "participants": people, "quorum": {"deadline": "1h"}, **spec}
         objects = [("FederatedTraining", name, spec)]
-        objects += [
-            ("FederatedSite", s.name, {"keys": [keys.digest_of(s.key)]}) for s in self.sites
-        ]
+        objects += [("FederatedSite", s.name, {"keys": [keys.hash_key(s.key)]}) for s in self.sites]
         file, about = self.folder / f"{name}.yaml", {"apiVersion": "fedtrain.dev/v1alpha1"}
         documents = [about | {"kind": k, "metadata": {"name": n}, "spec": s} for k, n, s in objects]
         file.write_text(yaml.safe_dump_all(documents))

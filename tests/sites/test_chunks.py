@@ -7,17 +7,17 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fedoperator.sites import pieces
-from fedoperator.sites.pieces import Piece
+from fedoperator.sites import chunks
+from fedoperator.sites.chunks import Chunk
 
 
 def test_a_piece_names_its_first_and_last_byte() -> None:
-    assert Piece(0, 100, 1000).content_range == "bytes 0-99/1000"
+    assert Chunk(0, 100, 1000).content_range == "bytes 0-99/1000"
 
 
-@pytest.mark.parametrize("piece", [Piece(0, 0, 0), Piece(0, 1, 1), Piece(7, 9, 10**17)])
-def test_content_range_is_read_as_it_was_written(piece: Piece) -> None:
-    assert Piece.from_content_range(piece.content_range) == piece
+@pytest.mark.parametrize("piece", [Chunk(0, 0, 0), Chunk(0, 1, 1), Chunk(7, 9, 10**17)])
+def test_content_range_is_read_as_it_was_written(piece: Chunk) -> None:
+    assert Chunk.from_content_range(piece.content_range) == piece
 
 
 @pytest.mark.parametrize(
@@ -29,21 +29,21 @@ def test_content_range_is_read_as_it_was_written(piece: Piece) -> None:
 )
 def test_a_range_outside_its_file_is_refused(header: str) -> None:
     with pytest.raises(ValueError, match="Content-Range"):
-        Piece.from_content_range(header)
+        Chunk.from_content_range(header)
 
 
 def test_the_crc_of_parts_is_the_crc_of_the_whole() -> None:
-    assert pieces.crc_text(pieces.crc32(b"6789", pieces.crc32(b"12345"))) == "cbf43926"
+    assert chunks.format_crc(chunks.crc32(b"6789", chunks.crc32(b"12345"))) == "cbf43926"
 
 
 @given(total=st.integers(0, 200), size=st.integers(1, 50), seed=st.integers(0, 99))
 def test_arrived_and_missing_pieces_are_the_whole_file(total: int, size: int, seed: int) -> None:
     chosen = random.Random(seed)
     cuts = sorted({0, total, *(chosen.randint(0, total) for _ in range(8))})
-    every = [Piece(a, b, total) for a, b in itertools.pairwise(cuts)] or [Piece(0, 0, 0)]
+    every = [Chunk(a, b, total) for a, b in itertools.pairwise(cuts)] or [Chunk(0, 0, 0)]
     arrived = [piece for piece in every if chosen.random() < 0.5]
-    left = list(pieces.missing(total, arrived, size))
+    left = list(chunks.missing_chunks(total, arrived, size))
     assert all(piece.size <= size for piece in left)
     places = [place for piece in [*arrived, *left] for place in range(piece.start, piece.stop)]
     assert sorted(places) == list(range(total))
-    assert not list(pieces.missing(total, [*arrived, *left], size))
+    assert not list(chunks.missing_chunks(total, [*arrived, *left], size))

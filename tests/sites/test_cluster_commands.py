@@ -15,7 +15,7 @@ from tests.support.sites.offers import a_consent
 pytestmark = pytest.mark.apiserver
 
 NAME = "digits.hospital-a"
-FIRST, SECOND, THIRD = (keys.digest_of(key) for key in "abc")
+FIRST, SECOND, THIRD = (keys.hash_key(key) for key in "abc")
 
 
 @pytest.fixture

@@ -8,19 +8,19 @@ from typing import Any
 import pytest
 
 from fedoperator.api.consent import ConsentSpec
-from fedoperator.api.site import TRAVELS
+from fedoperator.api.site import SENT_TRAINER_FIELDS
 from fedoperator.api.trainer import TrainerFields
-from fedoperator.objects.remote import Offer, Progress, Unfit
+from fedoperator.resources.site_protocol import InvalidOffer, Offer, Progress
 from fedoperator.sites import consent as consents
-from fedoperator.sites.consent import Consent, refusals, request
+from fedoperator.sites.consent import Consent, build_request, find_violations
 from fedtrain.contract import Exit, ParticipantTask, Role
 from tests.support.sites.offers import NOW, PINNED, a_consent, an_offer
 
 
 def test_a_request_is_covered_by_a_consent_with_the_same_fields() -> None:
     offer = an_offer()
-    assert refusals(a_consent(offer), offer, NOW) == []
-    assert refusals(a_consent(offer), Offer.from_document(offer.to_document()), NOW) == []
+    assert find_violations(a_consent(offer), offer, NOW) == []
+    assert find_violations(a_consent(offer), Offer.from_document(offer.to_document()), NOW) == []
 
 
 @pytest.mark.parametrize(
@@ -33,7 +33,7 @@ def test_a_request_is_covered_by_a_consent_with_the_same_fields() -> None:
     ],
 )
 def test_later_rounds_of_the_same_training_are_covered(task: dict[str, Any]) -> None:
-    assert refusals(a_consent(), an_offer(task), NOW) == []
+    assert find_violations(a_consent(), an_offer(task), NOW) == []
 
 
 @pytest.mark.parametrize(
@@ -55,13 +55,13 @@ def test_later_rounds_of_the_same_training_are_covered(task: dict[str, Any]) -> 
     ],
 )
 def test_one_changed_field_is_refused_with_one_sentence(offer: Offer, beginning: str) -> None:
-    (sentence,) = refusals(a_consent(), offer, NOW)
+    (sentence,) = find_violations(a_consent(), offer, NOW)
     assert sentence.startswith(beginning)
 
 
 def test_each_variable_that_differs_has_its_sentence() -> None:
     offer = an_offer(env=[{"name": "SPLIT", "value": "iid"}, {"name": "LD_PRELOAD", "value": "x"}])
-    assert refusals(a_consent(), offer, NOW) == [
+    assert find_violations(a_consent(), offer, NOW) == [
         'env.LD_PRELOAD: the request has "x", and the consent has nothing',
         'env.SPLIT: the request has "iid", and the consent has "shards"',
     ]
@@ -69,10 +69,10 @@ def test_each_variable_that_differs_has_its_sentence() -> None:
 
 def test_a_role_that_the_owner_removed_is_refused() -> None:
     narrow = a_consent(roles=["Train", "Evaluate"])
-    assert refusals(narrow, an_offer(), NOW) == []
+    assert find_violations(narrow, an_offer(), NOW) == []
     offer = an_offer({"role": Role.PERSONALIZE})
     expected = "roles: the request is for Personalize, and the consent for Train, Evaluate"
-    assert refusals(narrow, offer, NOW) == [expected]
+    assert find_violations(narrow, offer, NOW) == [expected]
 
 
 def test_a_training_must_keep_the_privacy_budget_of_the_consent() -> None:
@@ -80,31 +80,31 @@ def test_a_training_must_keep_the_privacy_budget_of_the_consent() -> None:
     private = a_consent(an_offer({"budget": budget}))
     assert private.spec.allow.budget.to_dict() == {"epsilon": 3.0, "delta": 1e-5}
     for fitting in ({}, {"epsilon": 2, "rounds": 90}):
-        assert refusals(private, an_offer({"budget": budget | fitting}), NOW) == []
+        assert find_violations(private, an_offer({"budget": budget | fitting}), NOW) == []
     larger = an_offer({"budget": budget | {"epsilon": 8, "delta": 1e-4}})
-    assert refusals(private, larger, NOW) == [
+    assert find_violations(private, larger, NOW) == [
         "budget.epsilon: the request has 8, and the consent allows 3",
         "budget.delta: the request has 0.0001, and the consent allows 1e-05",
     ]
-    (sentence,) = refusals(private, an_offer(), NOW)
+    (sentence,) = find_violations(private, an_offer(), NOW)
     assert sentence.startswith("budget: the request has none, and the consent allows")
-    assert refusals(a_consent(), an_offer({"budget": budget}), NOW) == []
+    assert find_violations(a_consent(), an_offer({"budget": budget}), NOW) == []
 
 
 def test_a_training_must_keep_the_roster_of_the_consent() -> None:
     signed = a_consent(an_offer({"roster": "9" * 32}))
-    assert refusals(signed, an_offer({"roster": "9" * 32}), NOW) == []
+    assert find_violations(signed, an_offer({"roster": "9" * 32}), NOW) == []
     for other, shown in (("7" * 32, f'"{"7" * 32}"'), (None, "nothing")):
         expected = f'roster: the request has {shown}, and the consent has "{"9" * 32}"'
-        assert refusals(signed, an_offer({"roster": other}), NOW) == [expected]
-    assert refusals(a_consent(), an_offer({"roster": "9" * 32}), NOW) == []
+        assert find_violations(signed, an_offer({"roster": other}), NOW) == [expected]
+    assert find_violations(a_consent(), an_offer({"roster": "9" * 32}), NOW) == []
 
 
 def test_only_tensors_that_the_consent_includes_may_leave() -> None:
     narrow = a_consent(tensors={"include": ["lora.*", "norm.*"]})
-    assert refusals(narrow, an_offer({"include": ("lora.*",)}), NOW) == []
+    assert find_violations(narrow, an_offer({"include": ("lora.*",)}), NOW) == []
     for include in ((), ("lora.*", "*.weight")):
-        (sentence,) = refusals(narrow, an_offer({"include": include}), NOW)
+        (sentence,) = find_violations(narrow, an_offer({"include": include}), NOW)
         assert sentence.startswith("tensors.include: the consent does not name")
 
 
@@ -124,12 +124,12 @@ def test_only_tensors_that_the_consent_includes_may_leave() -> None:
 )
 def test_resources_are_compared_as_quantities(limits: dict[str, Any], expected: list[str]) -> None:
     offer = an_offer(resources={"limits": limits}, processesPerNode=1)
-    assert refusals(a_consent(), offer, NOW) == expected
+    assert find_violations(a_consent(), offer, NOW) == expected
 
 
 def test_more_gpus_are_also_more_processes() -> None:
     offer = an_offer(resources={"limits": {"nvidia.com/gpu": 8, "memory": "1Gi"}})
-    assert refusals(a_consent(), offer, NOW) == [
+    assert find_violations(a_consent(), offer, NOW) == [
         "processesPerNode: the request has 8, and the consent allows 4",
         "resources.nvidia.com/gpu: the request has 8, and the consent allows 4",
     ]
@@ -137,18 +137,20 @@ def test_more_gpus_are_also_more_processes() -> None:
 
 def test_a_consent_ends_at_its_time() -> None:
     ending = a_consent(until="2026-12-20")
-    assert refusals(ending, an_offer(), NOW - timedelta(microseconds=1)) == []
-    sentences = refusals(ending, an_offer(), NOW)
+    assert find_violations(ending, an_offer(), NOW - timedelta(microseconds=1)) == []
+    sentences = find_violations(ending, an_offer(), NOW)
     assert sentences == ["until: the consent ended at 2026-12-20 00:00 UTC"]
 
 
 def test_without_an_answer_or_after_a_refusal_no_work_starts() -> None:
     empty = Consent(name="digits.hospital-a")
-    (sentence,) = refusals(empty, an_offer(), NOW)
+    (sentence,) = find_violations(empty, an_offer(), NOW)
     assert "has not answered" in sentence
     refused = replace(empty, spec=ConsentSpec(refuse="4f0c1d2e-0000"))
-    assert refusals(refused, an_offer(), NOW) == ["the owner of the data refuses this training"]
-    (sentence,) = refusals(refused, an_offer({"uid": "5f0c1d2e-0000"}), NOW)
+    assert find_violations(refused, an_offer(), NOW) == [
+        "the owner of the data refuses this training"
+    ]
+    (sentence,) = find_violations(refused, an_offer({"uid": "5f0c1d2e-0000"}), NOW)
     assert "has not answered" in sentence
 
 
@@ -157,32 +159,32 @@ def test_somebody_has_decided_about_every_field_of_an_offer() -> None:
     ANY_VALUE.
     """
     task = {f"task.{field.name}" for field in dataclasses.fields(ParticipantTask)}
-    trainer = {f"trainer.{name}" for name in TRAVELS}
-    assert task | trainer == consents.CONSENTED | consents.ANY_VALUE
-    assert not consents.CONSENTED & consents.ANY_VALUE
+    trainer = {f"trainer.{name}" for name in SENT_TRAINER_FIELDS}
+    assert task | trainer == consents.CHECKED_FIELDS | consents.UNCHECKED_FIELDS
+    assert not consents.CHECKED_FIELDS & consents.UNCHECKED_FIELDS
 
 
 def test_a_field_that_nobody_has_decided_about_is_refused(monkeypatch) -> None:
-    monkeypatch.setattr(consents, "ANY_VALUE", consents.ANY_VALUE - {"task.seed"})
-    (sentence,) = refusals(a_consent(), an_offer(), NOW)
+    monkeypatch.setattr(consents, "UNCHECKED_FIELDS", consents.UNCHECKED_FIELDS - {"task.seed"})
+    (sentence,) = find_violations(a_consent(), an_offer(), NOW)
     assert sentence == "task.seed: a consent cannot allow this field"
 
 
 def test_fields_that_the_site_decides_about_are_refused() -> None:
-    for name in set(TrainerFields.model_fields) - set(TRAVELS):
+    for name in set(TrainerFields.model_fields) - set(SENT_TRAINER_FIELDS):
         trainer = an_offer().trainer.model_copy(update={name: "given"})
         offer = replace(an_offer(), trainer=trainer)
-        assert refusals(a_consent(), offer, NOW) == [
+        assert find_violations(a_consent(), offer, NOW) == [
             f"trainer.{name}: a consent cannot allow this field"
         ]
 
 
 def test_an_image_without_a_digest_cannot_be_allowed() -> None:
     offer = an_offer(image="digits:latest")
-    with pytest.raises(Unfit) as refused:
-        request(offer)
+    with pytest.raises(InvalidOffer) as refused:
+        build_request(offer)
     assert str(refused.value).startswith('image: "digits:latest" is not an image with a digest')
-    assert refusals(a_consent(), offer, NOW) == [str(refused.value)]
+    assert find_violations(a_consent(), offer, NOW) == [str(refused.value)]
 
 
 @pytest.mark.parametrize(
@@ -190,7 +192,7 @@ def test_an_image_without_a_digest_cannot_be_allowed() -> None:
 )
 def test_values_of_another_type_are_refused_when_the_offer_is_read(change: dict[str, Any]) -> None:
     document = an_offer(change).to_document()
-    with pytest.raises(Unfit) as refused:
+    with pytest.raises(InvalidOffer) as refused:
         Offer.from_document(document)
     assert refused.value.reason == "OfferInvalid"
     assert str(refused.value).startswith(next(iter(change)))
@@ -200,15 +202,15 @@ def test_a_key_holder_reads_only_the_folder_of_a_set() -> None:
     opening = {"role": Role.OPEN, "output": "updates/hospital-a/3/opening-1"}
     known = an_offer({**opening, "sealing": {"gathered": "global/3/gathered-1", "seeds": ["b"]}})
     assert Offer.from_document(known.to_document()) == known
-    assert known.source == "global/3/gathered-1"
+    assert known.input_path == "global/3/gathered-1"
     for sealing in (None, {}, {"gathered": "../other/global/3/gathered-1"}, {"gathered": 5}):
-        with pytest.raises(Unfit, match=r"^sealing\.gathered: it is not the folder"):
+        with pytest.raises(InvalidOffer, match=r"^sealing\.gathered: it is not the folder"):
             Offer.from_document(an_offer({**opening, "sealing": sealing}).to_document())
 
 
 def test_a_site_reports_whose_updates_a_key_holder_does_not_accept() -> None:
     said: dict[str, Any] = {"state": "Failed", "result": {"unsigned": ["north", "No name", 5]}}
     said["exit"] = int(Exit.VERDICTS)
-    assert Progress.from_document(said, of_a_site=True).result == {"unsigned": ["north"]}
+    assert Progress.from_document(said, from_site=True).result == {"unsigned": ["north"]}
     said["exit"] = int(Exit.DATA)
-    assert Progress.from_document(said, of_a_site=True).result is None
+    assert Progress.from_document(said, from_site=True).result is None

@@ -6,23 +6,23 @@ from fedoperator.api.site import SiteSpec
 from fedoperator.sites import keys
 
 KEY = "0123456789abcdef" * 4
-KNOWN = {"north": [keys.digest_of(KEY)], "south": [keys.digest_of(keys.new_key())]}
+KNOWN = {"north": [keys.hash_key(KEY)], "south": [keys.hash_key(keys.generate_key())]}
 
 
 def test_a_new_key_opens_the_gateway_for_its_site() -> None:
-    key = keys.new_key()
-    known = {"north": [keys.digest_of(KEY), keys.digest_of(key)]}
-    assert keys.site_of(keys.header_of("north", key), known) == "north"
+    key = keys.generate_key()
+    known = {"north": [keys.hash_key(KEY), keys.hash_key(key)]}
+    assert keys.authenticate(keys.authorization_header("north", key), known) == "north"
 
 
 def test_a_federated_site_accepts_the_digest_of_a_new_key() -> None:
-    digest = keys.digest_of(keys.new_key())
+    digest = keys.hash_key(keys.generate_key())
     assert SiteSpec(keys=[digest]).keys == [digest]
 
 
 def test_the_digest_is_the_sha256_of_the_text_of_the_key() -> None:
     # The expected digest is the output of `printf %s 0123...cdef | sha256sum`.
-    assert keys.digest_of(KEY) == (
+    assert keys.hash_key(KEY) == (
         "sha256:a8ae6e6ee929abea3afcfc5258c8ccd6f85273e0d4626d26c7279f3250f77c8e"
     )
 
@@ -40,8 +40,8 @@ def test_the_digest_is_the_sha256_of_the_text_of_the_key() -> None:
         f"Bearer north.{KEY}\n",
         f"Bearer north.{KEY[:-1]}é",
         f"Basic north.{KEY}",
-        f"Bearer north.{keys.digest_of(KEY)}",
+        f"Bearer north.{keys.hash_key(KEY)}",
     ],
 )
 def test_a_wrong_header_belongs_to_no_site(header: str) -> None:
-    assert keys.site_of(header, KNOWN) is None
+    assert keys.authenticate(header, KNOWN) is None

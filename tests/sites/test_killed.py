@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from fedoperator.local import processes
+from fedoperator.runtime import processes
 from tests.support.sites.example import HOSPITALS, Example
 from tests.support.sites.terminals import Terminal
 
@@ -53,7 +53,7 @@ def test_no_round_is_lost_when_processes_are_killed(tmp_path: Path, kills: int) 
             assert started[COORDINATOR].process.poll() is None, started[COORDINATOR].text
             name = chance.choice([COORDINATOR, GATEWAY, *HOSPITALS])
             if name == GATEWAY:  # the coordinator starts the gateway again
-                for pid in processes.marked(str(tmp_path / "runs/sites/gateway")):
+                for pid in processes.find_marked(str(tmp_path / "runs/sites/gateway")):
                     os.kill(pid, signal.SIGKILL)
             else:
                 started[name].process.kill()

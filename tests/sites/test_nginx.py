@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from fedoperator.sites.agent import download, upload
-from fedoperator.sites.agent.client import Client
 from fedoperator.sites.agent.output import Output
+from fedoperator.sites.agent.transport import download, upload
+from fedoperator.sites.agent.transport.client import GatewayClient
 from tests.support.sites.coordinator import coordinating, receipt_of, until
 from tests.support.sites.nginx import NGINX, nginx
 
@@ -29,19 +29,21 @@ def test_a_model_and_an_update_pass_nginx(tmp_path: Path) -> None:
         coordinator.know("north")
         offer = coordinator.offer("north", coordinator.model(size=10 * MIB))
         until(lambda: offer.id in coordinator.ask("north", "GET", "offers").json["work"])
-        client = Client(url, "north", coordinator.keys["north"], certificate)
+        client = GatewayClient(url, "north", coordinator.keys["north"], certificate)
         files = client.request("GET", "offers")["work"][offer.id]["files"]
         model, update = tmp_path / "global", tmp_path / "update"
         assert offer.task.model is not None
         digest = offer.task.model.digest
-        client.run(lambda: download.fetched(client, offer.id, files, model, digest)).result(60)
+        client.run_in_thread(
+            lambda: download.fetch_model(client, offer.id, files, model, digest)
+        ).result(60)
 
         update.mkdir()
         (update / "update.safetensors").write_bytes(os.urandom(40 * MIB))
         receipt, memory = receipt_of(offer, 40 * MIB), tmp_path / "sent.json"
         (update / "receipt.json").write_text(receipt)
         output = Output.read(tmp_path, update, offer, None)
-        sent = client.run(lambda: upload.sent(client, offer.id, output, memory))
+        sent = client.run_in_thread(lambda: upload.upload_output(client, offer.id, output, memory))
         assert sent.result(60) == receipt
         arrived = coordinator.root / offer.task.output / "update.safetensors"
         assert arrived.read_bytes() == (update / "update.safetensors").read_bytes()

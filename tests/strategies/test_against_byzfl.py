@@ -15,7 +15,7 @@ import numpy as np
 import pytest
 
 from benchmarks import peers
-from fedtrain.strategies import strategy
+from fedtrain.strategies import create_strategy
 from tests.support.nightly import some
 from tests.support.strategies.rounds_in_memory import initial, reduce_by, reduced, updates
 
@@ -86,7 +86,7 @@ def test_centered_clipping_is_byzfls_for_several_rounds(
     seed: int, radius: float, iterations: int
 ) -> None:
     theirs = byzfl.CenteredClipping(L=iterations, tau=radius)
-    rule = strategy({"name": "CenteredClipping", "radius": radius, "iterations": iterations})
+    rule = create_strategy({"name": "CenteredClipping", "radius": radius, "iterations": iterations})
     slots = initial(rule, 33)
     model = np.zeros(33, np.float32)
     for round_number in range(4):

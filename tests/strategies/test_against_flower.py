@@ -12,7 +12,7 @@ import numpy as np
 import pytest
 
 from benchmarks import peers
-from fedtrain.strategies import Array, strategy
+from fedtrain.strategies import Array, create_strategy
 from tests.support.strategies.rounds_in_memory import initial, reduce_by, reduced, updates
 
 pytestmark = pytest.mark.processes  # the first run downloads Flower
@@ -63,7 +63,7 @@ def counts(seed: int, participants: int) -> list[int]:
 @pytest.mark.parametrize("seed", SEEDS)
 def test_fedavgm_is_flowers_for_several_rounds(seed: int) -> None:
     eta, beta = 0.5 + seed / 20, 0.5 + seed / 50
-    rule = strategy({"name": "FedAvgM", "learningRate": eta, "momentum": beta})
+    rule = create_strategy({"name": "FedAvgM", "learningRate": eta, "momentum": beta})
     theirs = flower.FedAvgM(server_learning_rate=eta, server_momentum=beta)
     model = updates(seed, 1)[0]
     theirs.current_arrays = app.ArrayRecord({"w": app.Array(model)})

@@ -5,7 +5,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from fedtrain.strategies import strategy
+from fedtrain.strategies import create_strategy
 from tests.support.strategies import naive
 from tests.support.strategies.rounds_in_memory import facts_of, initial, reduced, updates
 
@@ -20,7 +20,7 @@ from tests.support.strategies.rounds_in_memory import facts_of, initial, reduced
 def test_it_equals_the_loop_over_vectors_for_several_rounds(
     seed: int, participants: int, iterations: int, radius: float
 ) -> None:
-    rule = strategy({"name": "CenteredClipping", "radius": radius, "iterations": iterations})
+    rule = create_strategy({"name": "CenteredClipping", "radius": radius, "iterations": iterations})
     slots = initial(rule, 33)
     v = np.zeros(33)
     model = np.zeros(33, np.float32)
@@ -36,7 +36,7 @@ def test_it_equals_the_loop_over_vectors_for_several_rounds(
 
 
 def test_each_iteration_moves_no_further_than_the_radius() -> None:
-    rule = strategy({"name": "CenteredClipping", "radius": 2.0, "iterations": 3})
+    rule = create_strategy({"name": "CenteredClipping", "radius": 2.0, "iterations": 3})
     slots = {"center": updates(1, 1)[0]}
     deltas = np.full((5, 33), 1e30, np.float32)
     result = reduced(rule, deltas, slots=slots)
@@ -44,14 +44,14 @@ def test_each_iteration_moves_no_further_than_the_radius() -> None:
 
 
 def test_updates_at_the_center_and_at_the_radius_are_not_clipped() -> None:
-    rule = strategy({"name": "CenteredClipping", "radius": 5.0})
+    rule = create_strategy({"name": "CenteredClipping", "radius": 5.0})
     slots = {"center": np.float32([1, 1])}
     deltas = np.float32([[1, 1], [4, 5]])
     assert np.allclose(reduced(rule, deltas, slots=slots), [2.5, 3])
 
 
 def test_samples_are_ignored_and_clipped_updates_weigh_less_in_buffers() -> None:
-    rule = strategy({"name": "CenteredClipping", "radius": 1.0})
+    rule = create_strategy({"name": "CenteredClipping", "radius": 1.0})
     deltas = np.float32([[1, 0], [0, 1], [0, 4]])
     facts = facts_of(rule, deltas, samples=[1, 1, 98])
     coefficients = rule.coefficients(facts)

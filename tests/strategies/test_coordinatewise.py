@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from fedtrain.strategies import strategy
-from fedtrain.strategies.ordering import NETWORK_LIMIT, network, ordered
+from fedtrain.strategies import create_strategy
+from fedtrain.strategies.sorting import NETWORK_LIMIT, sort_rows, sorting_network
 from tests.support.strategies import naive
 from tests.support.strategies.rounds_in_memory import reduce_by, updates
 
@@ -41,21 +41,21 @@ def test_the_network_sorts_every_sequence_of_zeros_and_ones(count: int) -> None:
     """
     rows = np.array(list(product((0, 1), repeat=count)), np.float32).T.copy()
     expected = np.sort(rows, axis=0)
-    assert np.array_equal(ordered(list(rows)), expected)
+    assert np.array_equal(sort_rows(list(rows)), expected)
 
 
 @pytest.mark.parametrize("count", [17, 33, NETWORK_LIMIT, NETWORK_LIMIT + 1, 300])
 def test_many_rows_are_ordered_as_numpy_orders_them(count: int) -> None:
     rows = updates(1, count, size=5000)
     expected = np.sort(rows, axis=0)
-    assert np.array_equal(ordered(list(rows)), expected)
+    assert np.array_equal(sort_rows(list(rows)), expected)
 
 
 def test_the_network_is_batchers() -> None:
     """Batcher's network has 5, 19, 63 and 191 comparators for 4, 8, 16 and 32 rows (TAOCP 3,
     5.3.4).
     """
-    assert [len(network(n)) for n in (1, 2, 4, 8, 16, 32)] == [0, 1, 5, 19, 63, 191]
+    assert [len(sorting_network(n)) for n in (1, 2, 4, 8, 16, 32)] == [0, 1, 5, 19, 63, 191]
 
 
 @pytest.mark.parametrize("document", [{"name": "Median"}, {"name": "TrimmedMean"}])
@@ -71,7 +71,7 @@ def test_running_variances_stay_variances(name: str) -> None:
 
     Combining deltas or whole values gives the same result.
     """
-    rule = strategy({"name": name})
+    rule = create_strategy({"name": name})
     variances = np.abs(updates(8, 8)) + np.float32(0.01)
     coefficients = np.full(8, 1 / 8)
     whole = rule.combine(variances.copy(), coefficients)
@@ -87,5 +87,5 @@ def test_no_zero_is_negative(name: str) -> None:
     machines.
     """
     stack = np.where(np.arange(7)[:, None] % 2, np.float32(0.0), np.float32(-0.0)).repeat(9, axis=1)
-    result = strategy({"name": name}).combine(stack, np.full(7, 1 / 7))
+    result = create_strategy({"name": name}).combine(stack, np.full(7, 1 / 7))
     assert not np.signbit(result).any()

@@ -5,7 +5,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from fedtrain.strategies import Array, strategy
+from fedtrain.strategies import Array, create_strategy
 from tests.support.strategies import naive
 from tests.support.strategies.rounds_in_memory import facts_of, reduce_by, reduced, updates
 
@@ -96,7 +96,7 @@ def test_outliers_with_less_than_half_of_the_weight_move_it_by_a_bounded_distanc
 
 
 def test_buffers_are_weighted_like_the_parameters() -> None:
-    rule = strategy({"name": "GeometricMedian"})
+    rule = create_strategy({"name": "GeometricMedian"})
     deltas = updates(2, 5)
     deltas[3] = 1e30
     facts = facts_of(rule, deltas, samples=[1, 2, 3, 4, 5])
@@ -106,6 +106,6 @@ def test_buffers_are_weighted_like_the_parameters() -> None:
 
 
 def test_it_stops_when_an_iteration_changes_nothing() -> None:
-    rule = strategy({"name": "GeometricMedian", "iterations": 10_000})
+    rule = create_strategy({"name": "GeometricMedian", "iterations": 10_000})
     deltas = np.ones((4, 3), np.float32)
     assert np.array_equal(reduced(rule, deltas, samples=[1, 1, 2, 4]), deltas[0])

@@ -5,7 +5,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from fedtrain.strategies import Array, strategy
+from fedtrain.strategies import Array, create_strategy
 from tests.support.strategies import naive
 from tests.support.strategies.rounds_in_memory import facts_of, reduce_by, reduced, updates
 
@@ -45,7 +45,7 @@ def test_multi_krum_never_selects_more_than_all_but_the_byzantine() -> None:
 @given(seed=SEEDS, f=st.integers(0, 3), more=st.integers(0, 4))
 def test_bulyan_follows_its_paper(seed: int, f: int, more: int) -> None:
     deltas = updates(seed, 4 * f + 3 + more)
-    rule = strategy({"name": "Bulyan", "byzantine": f})
+    rule = create_strategy({"name": "Bulyan", "byzantine": f})
     coefficients = rule.coefficients(facts_of(rule, deltas))
     selection = naive.bulyan_selection(deltas, f)
     assert set(np.flatnonzero(coefficients)) == set(selection)
@@ -73,18 +73,18 @@ def test_the_first_participant_wins_a_tie_of_scores(name: str) -> None:
         (np.stack([b, a, a, b, a]), 1),
         (np.stack([a, b] * 3), 0),
     ):
-        rule = strategy({"name": name, **({"selected": 1} if name == "MultiKrum" else {})})
+        rule = create_strategy({"name": name, **({"selected": 1} if name == "MultiKrum" else {})})
         coefficients = rule.coefficients(facts_of(rule, deltas))
         assert list(np.flatnonzero(coefficients)) == [first]
 
 
 def test_ties_are_broken_by_the_order_of_participants() -> None:
     deltas = np.zeros((7, 3), np.float32)
-    krum = strategy({"name": "Krum"})
+    krum = create_strategy({"name": "Krum"})
     assert list(krum.coefficients(facts_of(krum, deltas))) == [1, 0, 0, 0, 0, 0, 0]
-    multi = strategy({"name": "MultiKrum", "selected": 2})
+    multi = create_strategy({"name": "MultiKrum", "selected": 2})
     assert list(multi.coefficients(facts_of(multi, deltas))) == [0.5, 0.5, 0, 0, 0, 0, 0]
-    bulyan = strategy({"name": "Bulyan"})
+    bulyan = create_strategy({"name": "Bulyan"})
     assert list(bulyan.coefficients(facts_of(bulyan, deltas))) == [0.2] * 5 + [0, 0]
 
 
@@ -93,7 +93,7 @@ def test_the_smaller_of_two_values_equally_close_to_the_median_counts() -> None:
     to 2. With the values -2, -1, 0, 1, 2, Bulyan would find no tie, since -1, 0 and 1 are closest
     to 0.
     """
-    rule = strategy({"name": "Bulyan", "byzantine": 1})
+    rule = create_strategy({"name": "Bulyan", "byzantine": 1})
     coefficients = np.array([0.2] * 5 + [0.0] * 2)
     column = [-2, -2, 0, 2, 1, 9, -9]
     stack = np.array(column, np.float32).reshape(7, 1)
@@ -101,7 +101,7 @@ def test_the_smaller_of_two_values_equally_close_to_the_median_counts() -> None:
 
 
 def test_bulyan_ignores_the_rows_that_are_not_selected() -> None:
-    rule = strategy({"name": "Bulyan", "byzantine": 1})
+    rule = create_strategy({"name": "Bulyan", "byzantine": 1})
     deltas = updates(3, 7)
     coefficients = rule.coefficients(facts_of(rule, deltas))
     expected = rule.combine(deltas.copy(), coefficients)
@@ -111,7 +111,7 @@ def test_bulyan_ignores_the_rows_that_are_not_selected() -> None:
 
 @pytest.mark.parametrize("name", ["Krum", "MultiKrum", "Bulyan"])
 def test_buffers_come_from_the_selected_updates(name: str) -> None:
-    rule = strategy({"name": name, "byzantine": 1})
+    rule = create_strategy({"name": name, "byzantine": 1})
     facts = facts_of(rule, updates(5, 8), samples=range(1, 9))
     coefficients = rule.coefficients(facts)
     weights = rule.buffer_weights(facts, coefficients)

@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from fedtrain.steps.length import Length
-from fedtrain.strategies import Array, strategy
+from fedtrain.optim.round_length import RoundLength
+from fedtrain.strategies import Array, create_strategy
 from tests.support.strategies import naive
 from tests.support.strategies.rounds_in_memory import facts_of, initial, reduced, updates
 
@@ -25,7 +25,7 @@ SEEDS = st.integers(0, 2**32)
 def test_a_norm_is_the_sum_of_the_coefficients_magnitudes(
     steps: int, rate: float, momentum: float, mu: float
 ) -> None:
-    length = Length(mu)
+    length = RoundLength(mu)
     for _ in range(steps):
         length.step(rate, momentum)
     a = naive.coefficients(steps, rate, momentum, mu)
@@ -40,7 +40,7 @@ def test_fednova_normalises_each_update_by_its_norm(seed: int, participants: int
     deltas, base = updates(seed, participants), updates(seed + 1, 1)[0]
     samples = rng.integers(1, 1000, participants)
     norms = rng.uniform(1, 40, participants)
-    rule = strategy({"name": "FedNova"})
+    rule = create_strategy({"name": "FedNova"})
     lengths = (0.03 * norms).tolist()
     coefficients = rule.coefficients(facts_of(rule, deltas, samples=samples, lengths=lengths))
     ours = base + coefficients @ deltas.astype(np.float64)
@@ -51,8 +51,8 @@ def test_fednova_normalises_each_update_by_its_norm(seed: int, participants: int
 
 def test_with_equal_norms_fednova_is_fedavg() -> None:
     deltas, samples = updates(1, 5), [1, 2, 3, 4, 5]
-    ours = reduced(strategy({"name": "FedNova"}), deltas, samples)
-    assert np.array_equal(ours, reduced(strategy({"name": "FedAvg"}), deltas, samples))
+    ours = reduced(create_strategy({"name": "FedNova"}), deltas, samples)
+    assert np.array_equal(ours, reduced(create_strategy({"name": "FedAvg"}), deltas, samples))
 
 
 @settings(deadline=None, max_examples=40)
@@ -72,7 +72,7 @@ def test_the_scaffold_server_computes_the_changes_of_control_variates(
     everybody, rate = invited + absent, 0.1
     optima = rng.normal(size=(everybody, 7))
     twin = naive.Scaffold(np.zeros(7), everybody, eta)
-    rule = strategy({"name": "SCAFFOLD", "learningRate": eta})
+    rule = create_strategy({"name": "SCAFFOLD", "learningRate": eta})
     slots, model = initial(rule, 7), np.zeros(7, np.float32)
     for _ in range(4):
         there = rng.choice(everybody, invited, replace=False)

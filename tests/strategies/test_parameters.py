@@ -9,7 +9,7 @@ import pytest
 from pydantic.alias_generators import to_camel
 
 from fedoperator.api.strategy import DEFAULTS as OF_THE_API
-from fedtrain.strategies import STRATEGIES, Needs, strategy
+from fedtrain.strategies import STRATEGIES, Needs, create_strategy
 
 DEFAULTS: Mapping[str, Mapping[str, object]] = {
     name: {to_camel(parameter): default for parameter, default in defaults.items()}
@@ -19,8 +19,8 @@ DEFAULTS: Mapping[str, Mapping[str, object]] = {
 
 @pytest.mark.parametrize("name", DEFAULTS)
 def test_a_missing_parameter_takes_its_default(name: str) -> None:
-    given = strategy({"name": name, **DEFAULTS[name]})
-    assert strategy({"name": name}) == given
+    given = create_strategy({"name": name, **DEFAULTS[name]})
+    assert create_strategy({"name": name}) == given
     assert given.name == name
     assert len(dataclasses.fields(given)) == len(DEFAULTS[name])  # type: ignore[arg-type]
 
@@ -46,17 +46,21 @@ def test_the_api_has_defaults_for_every_strategy() -> None:
 def test_the_fewest_updates_for_which_a_rule_is_defined(
     document: Mapping[str, object], minimum: int
 ) -> None:
-    assert strategy(document).minimum == minimum
+    assert create_strategy(document).minimum == minimum
 
 
 def test_only_rules_that_need_distances_ask_for_products() -> None:
-    asking = {name for name in STRATEGIES if strategy({"name": name}).needs is Needs.PRODUCTS}
+    asking = {
+        name for name in STRATEGIES if create_strategy({"name": name}).needs is Needs.PRODUCTS
+    }
     assert asking == {"Krum", "MultiKrum", "Bulyan", "GeometricMedian", "CenteredClipping"}
-    assert all(strategy({"name": n}).needs is Needs.NOTHING for n in set(STRATEGIES) - asking)
+    assert all(
+        create_strategy({"name": n}).needs is Needs.NOTHING for n in set(STRATEGIES) - asking
+    )
 
 
 def test_whole_numbers_are_numbers() -> None:
-    assert strategy({"name": "DiLoCo", "learningRate": 1}) == strategy(
+    assert create_strategy({"name": "DiLoCo", "learningRate": 1}) == create_strategy(
         {"name": "DiLoCo", "learningRate": 1.0}
     )
 
@@ -68,13 +72,13 @@ def test_a_number_out_of_its_range_is_refused(value: object) -> None:
         if fits and value is not True:
             continue
         with pytest.raises(ValueError, match=rf"^strategy\.{key}: .* is not a number .*; use one"):
-            strategy({"name": "DiLoCo", key: value})
+            create_strategy({"name": "DiLoCo", key: value})
 
 
 @pytest.mark.parametrize("value", [-1, 1.0, 1.5, "1", True, None, 1001, 10**400, float("nan")])
 def test_a_number_that_is_not_whole_is_refused(value: object) -> None:
     with pytest.raises(ValueError, match=r"^strategy\.byzantine: .* is not a whole number from 0"):
-        strategy({"name": "Krum", "byzantine": value})
+        create_strategy({"name": "Krum", "byzantine": value})
 
 
 @pytest.mark.parametrize(
@@ -108,16 +112,16 @@ def test_a_refusal_names_the_field_the_value_and_the_remedy(
     document: Mapping[str, object], sentence: str
 ) -> None:
     with pytest.raises(ValueError, match=r"^strategy\.") as refused:
-        strategy(document)
+        create_strategy(document)
     assert str(refused.value) == sentence
 
 
 @pytest.mark.parametrize("name", [None, "fedavg", "", 3, ["FedAvg"], {}])
 def test_an_unknown_name_is_refused_with_the_list_of_strategies(name: object) -> None:
     with pytest.raises(ValueError, match=r"^strategy\.name: .* is not one of FedAvg, FedProx"):
-        strategy({"name": name})
+        create_strategy({"name": name})
 
 
 def test_a_document_without_a_name_is_refused() -> None:
     with pytest.raises(ValueError, match=r"^strategy\.name: None is not one of"):
-        strategy({})
+        create_strategy({})

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from fedtrain.strategies import Needs, strategy
+from fedtrain.strategies import Needs, create_strategy
 from tests.support.strategies.rounds_in_memory import (
     DOCUMENTS,
     facts_of,
@@ -68,7 +68,7 @@ def test_equal_updates_give_the_same_update(
 def test_a_first_round_with_the_fewest_participants_and_no_progress_changes_nothing(
     document: Document,
 ) -> None:
-    rule = strategy(document)
+    rule = create_strategy(document)
     base = updates(1, 1)[0]
     slots = initial(rule, 33)
     delta = reduced(rule, np.zeros((rule.minimum, 33), np.float32), slots=slots)
@@ -80,7 +80,7 @@ def test_a_first_round_with_the_fewest_participants_and_no_progress_changes_noth
 @laws
 @given(seed=SEEDS, more=st.integers(0, 2))
 def test_the_fewest_participants_are_enough(document: Document, seed: int, more: int) -> None:
-    rule = strategy(document)
+    rule = create_strategy(document)
     deltas = updates(seed, rule.minimum + more)
     result = reduced(rule, deltas)
     assert result.dtype == np.float32
@@ -103,7 +103,7 @@ def test_finite_updates_never_make_the_model_or_the_state_infinite(
     """The updates' values reach 1.3e30, far more than the aggregator accepts. The test also fails
     if numpy warns, for example about an overflow.
     """
-    rule = strategy(document)
+    rule = create_strategy(document)
     model = updates(seed, 1)[0]
     slots = initial(rule, 33)
     rng = np.random.default_rng(signs)
@@ -122,7 +122,7 @@ def test_finite_updates_never_make_the_model_or_the_state_infinite(
 def test_pieces_give_the_same_bytes_as_the_whole(
     document: Document, seed: int, cuts: set[int]
 ) -> None:
-    rule = strategy(document)
+    rule = create_strategy(document)
     deltas = updates(seed, 12)
     model = updates(seed + 1, 1)[0]
     coefficients = rule.coefficients(facts_of(rule, deltas))
@@ -149,7 +149,7 @@ def test_pieces_give_the_same_bytes_as_the_whole(
 def test_floating_buffers_are_a_mean_of_the_accepted(
     document: Document, seed: int, participants: int, samples: int
 ) -> None:
-    rule = strategy(document)
+    rule = create_strategy(document)
     counts = np.random.default_rng(samples).integers(1, 1000, participants)
     facts = facts_of(rule, updates(seed, participants), samples=counts)
     weights = rule.buffer_weights(facts, rule.coefficients(facts))
@@ -160,7 +160,7 @@ def test_floating_buffers_are_a_mean_of_the_accepted(
 
 @every_strategy
 def test_coefficients_use_only_the_declared_needs(document: Document) -> None:
-    rule = strategy(document)
+    rule = create_strategy(document)
     facts = facts_of(rule, updates(1, 12))
     lean = type(facts)(
         weights=facts.weights,

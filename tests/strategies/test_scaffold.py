@@ -12,10 +12,10 @@ from torch import nn
 
 from fedtrain import Round
 from fedtrain.contract import DIGESTS_ENV
+from fedtrain.distributed.sharded_digest import PieceHashes
 from fedtrain.errors import ContractError
 from fedtrain.files.layout import TensorInfo
-from fedtrain.participant.scaffold import CONTROL_FILE, LOST
-from fedtrain.ranks.pieces import Pieces
+from fedtrain.participant.scaffold import CONTROL_FILE, CONTROL_LOST
 from tests.support.nightly import nightly
 from tests.support.strategies import naive
 
@@ -201,13 +201,13 @@ def test_the_control_variate_does_not_hash_the_global_model_again(
     a_training: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     training, model, hashed = a_training(NAMES, name="SCAFFOLD").begin(zeros()), zeros(), []
-    add = Pieces.add
+    add = PieceHashes.add
 
-    def counted(pieces: Pieces, info: TensorInfo, start: int, data: memoryview) -> None:
+    def counted(pieces: PieceHashes, info: TensorInfo, start: int, data: memoryview) -> None:
         hashed.append(len(data))
         add(pieces, info, start, data)
 
-    monkeypatch.setattr(Pieces, "add", counted)
+    monkeypatch.setattr(PieceHashes, "add", counted)
     training.train("a", model, numpy_round("a", model))
     loaded = based = sent = 24
     assert sum(hashed) == loaded + based + sent
@@ -222,7 +222,7 @@ def test_a_lost_control_variate_is_reported_and_starts_again_at_zero(
         training.train("a", model, numpy_round("a", model))
         training.aggregate(["a"])
         shutil.rmtree(training.root / "scratch")
-    assert LOST in capsys.readouterr().err
+    assert CONTROL_LOST in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("algorithm", ["sha256", "blake3"])

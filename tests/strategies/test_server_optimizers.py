@@ -5,7 +5,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from fedtrain.strategies import Array, strategy
+from fedtrain.strategies import Array, create_strategy
 from tests.support.strategies.rounds_in_memory import initial, updates
 
 ROUNDS = 5
@@ -31,7 +31,7 @@ def test_adaptive_strategies_follow_algorithm_2(
     name: str, seed: int, scale: float, eta: float, beta1: float, beta2: float, tau: float
 ) -> None:
     document = {"name": name, "learningRate": eta, "beta1": beta1, "tau": tau}
-    rule = strategy(document if name == "FedAdagrad" else {**document, "beta2": beta2})
+    rule = create_strategy(document if name == "FedAdagrad" else {**document, "beta2": beta2})
     slots = initial(rule, 33)
     deltas = updates(seed, ROUNDS, scale=scale)
     model = updates(seed + 1, 1)[0]
@@ -55,7 +55,7 @@ def test_adaptive_strategies_follow_algorithm_2(
 @settings(deadline=None)
 @given(seed=SEEDS, scale=SCALES, beta=st.sampled_from([0.0, 0.5, 0.9]), eta=st.floats(0.1, 2))
 def test_fedavgm_is_momentum_on_the_mean(seed: int, scale: float, beta: float, eta: float) -> None:
-    rule = strategy({"name": "FedAvgM", "learningRate": eta, "momentum": beta})
+    rule = create_strategy({"name": "FedAvgM", "learningRate": eta, "momentum": beta})
     slots = initial(rule, 33)
     model = updates(seed + 1, 1)[0]
     w, v = model.astype(np.float64), np.zeros(33)
@@ -71,7 +71,7 @@ def test_fedavgm_is_momentum_on_the_mean(seed: int, scale: float, beta: float, e
 @given(seed=SEEDS, scale=SCALES, momentum=st.sampled_from([0.5, 0.9]), eta=st.floats(0.1, 1))
 def test_diloco_is_torchs_nesterov(seed: int, scale: float, momentum: float, eta: float) -> None:
     torch = pytest.importorskip("torch", reason="the extra `trainer` brings torch")
-    rule = strategy({"name": "DiLoCo", "learningRate": eta, "momentum": momentum})
+    rule = create_strategy({"name": "DiLoCo", "learningRate": eta, "momentum": momentum})
     slots = initial(rule, 33)
     model = updates(seed + 1, 1)[0]
     parameter = torch.nn.Parameter(torch.tensor(model))
@@ -88,13 +88,13 @@ def test_diloco_is_torchs_nesterov(seed: int, scale: float, momentum: float, eta
 def test_the_first_step_of_plain_strategies_is_that_of_fedavg(name: str) -> None:
     base, delta = updates(1, 2)
     expected = base + delta
-    rule = strategy({"name": name})
+    rule = create_strategy({"name": name})
     assert np.array_equal(rule.step(base, delta, initial(rule, 33)), expected)
 
 
 def test_the_first_step_of_fedadam_by_hand() -> None:
     """For d = 1, FedAdam gives m = 0.1, v = 0.99e-6 + 0.01 and w = 0.01 * 0.1 / (√v + 0.001)."""
-    rule = strategy({"name": "FedAdam"})
+    rule = create_strategy({"name": "FedAdam"})
     slots = initial(rule, 1)
     model = rule.step(np.zeros(1, np.float32), np.ones(1, np.float32), slots)
     assert model[0] == pytest.approx(0.001 / (0.01000099**0.5 + 0.001), rel=1e-6)
@@ -102,7 +102,7 @@ def test_the_first_step_of_fedadam_by_hand() -> None:
 
 def test_a_parameter_that_no_update_changes_stays_the_same() -> None:
     for name in ("FedAvgM", "FedAdam", "FedYogi", "FedAdagrad", "DiLoCo"):
-        rule = strategy({"name": name})
+        rule = create_strategy({"name": name})
         slots = initial(rule, 4)
         base = updates(1, 1, size=4)[0]
         model = base.copy()

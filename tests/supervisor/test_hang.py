@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from fedtrain.contract import HANG_ENV
-from fedtrain.ranks import collective
-from fedtrain.supervisor import hang
-from fedtrain.supervisor.hang import guilty, sentence_of, suspects
-from fedtrain.supervisor.heartbeat import Beat, Heart, hearts, stacks
+from fedtrain.distributed import collective
+from fedtrain.supervisor import hang_detection
+from fedtrain.supervisor.hang_detection import describe_hang, find_hung_rank, find_stalled
+from fedtrain.supervisor.heartbeat import Beat, Heartbeat, read_beats, request_stacks
 
 pytestmark = pytest.mark.processes
 
@@ -69,13 +69,13 @@ SCRIPT_LINE = '"/code/train.py", line 30 in read_batch'
 
 def test_no_rank_is_suspected_before_the_timeout_and_then_all_that_stand_still() -> None:
     beats = {0: beat(at=100.0), 1: beat(at=99.8), 2: beat(at=108.0)}
-    assert suspects(beats, now=109.0, timeout=10.0) == {}
-    assert set(suspects(beats, now=109.9, timeout=10.0)) == {0, 1}
+    assert find_stalled(beats, now=109.0, timeout=10.0) == {}
+    assert set(find_stalled(beats, now=109.9, timeout=10.0)) == {0, 1}
 
 
 def test_an_unwatched_or_submitting_rank_is_not_suspected() -> None:
     submits = Beat(pid=1, main=1, steps=9, watched=False, at=0.0)
-    assert suspects({0: submits}, now=1e6, timeout=1.0) == {}
+    assert find_stalled({0: submits}, now=1e6, timeout=1.0) == {}
 
 
 @pytest.mark.parametrize(
@@ -96,13 +96,13 @@ def test_an_unwatched_or_submitting_rank_is_not_suspected() -> None:
 def test_the_rank_that_the_others_wait_for_is_the_guilty_one(
     beats: dict[int, Beat], stacks: dict[int, str], rank: int | None
 ) -> None:
-    assert guilty(beats, stacks) == rank
+    assert find_hung_rank(beats, stacks) == rank
 
 
 def test_the_sentence_names_rank_time_step_and_place() -> None:
     beats = {0: beat(at=70.0), 1: beat(at=70.0)}
     stacks = {0: stack(BACKWARD), 1: stack(READING, SCRIPT_LINE)}
-    assert sentence_of(1, beats, stacks, now=100.0) == (
+    assert describe_hang(1, beats, stacks, now=100.0) == (
         "rank 1 has made no step for 30 s, since step 3: it is at npyio.py:7 (load), called from "
         "train.py:30 (read_batch); waiting for it: rank 0"
     )
@@ -112,13 +112,13 @@ def test_a_heart_beats_into_a_file_that_others_read(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("FEDTRAIN_OUTCOME", str(tmp_path / "outcome"))
-    heart = Heart(3)
+    heart = Heartbeat(3)
     heart.beat(41, watched=True, saves=True)
-    ((rank, last),) = hearts(tmp_path / "outcome").items()
+    ((rank, last),) = read_beats(tmp_path / "outcome").items()
     assert (rank, last.steps, last.watched, last.saves) == (3, 41, True, True)
     assert last.pid == os.getpid()
     assert 0 <= time.monotonic() - last.at < 5
-    (where,) = stacks(tmp_path / "outcome", {3: last}).values()
+    (where,) = request_stacks(tmp_path / "outcome", {3: last}).values()
     assert "test_hang.py" in where
     heart.close()
 
@@ -170,11 +170,11 @@ def test_another_nodes_own_launch_speaks_first(
     its hung rank first.
     """
     ended: list[float] = []
-    monkeypatch.setattr(hang, "ELSEWHERE_SECONDS", 1.5)
-    monkeypatch.setattr(hang.heartbeat, "hearts", lambda _: {0: beat(at=began)})
-    monkeypatch.setattr(hang.heartbeat, "stacks", lambda *_: {0: stack(BACKWARD)})
+    monkeypatch.setattr(hang_detection, "OTHER_NODE_SECONDS", 1.5)
+    monkeypatch.setattr(hang_detection.heartbeat, "read_beats", lambda _: {0: beat(at=began)})
+    monkeypatch.setattr(hang_detection.heartbeat, "request_stacks", lambda *_: {0: stack(BACKWARD)})
     began = time.monotonic()
-    watch = hang.HangWatch(tmp_path, 0.5, 2, lambda: ended.append(time.monotonic()))
+    watch = hang_detection.HangWatchdog(tmp_path, 0.5, 2, lambda: ended.append(time.monotonic()))
     with watch:
         while not ended and time.monotonic() - began < 20:
             time.sleep(0.05)

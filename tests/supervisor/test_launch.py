@@ -141,10 +141,10 @@ def test_only_an_absent_receipt_is_no_receipt(
 
     monkeypatch.setattr("builtins.open", failing)
     if found is None:
-        assert launch.published(Role.TRAIN, tmp_path) is None
+        assert launch.read_result(Role.TRAIN, tmp_path) is None
         return
     with pytest.raises(ExchangeError) as failed:
-        launch.published(Role.TRAIN, tmp_path)
+        launch.read_result(Role.TRAIN, tmp_path)
     assert failed.value.reason == found
 
 
@@ -288,8 +288,8 @@ def test_a_torchrun_with_options_or_several_processes_keeps_its_agent(torchrun: 
         return {"PATH": os.environ["PATH"], "PET_NNODES": "1", "PET_NPROC_PER_NODE": str(processes)}
 
     with_options = [torchrun[0], "--nnodes=1", torchrun[1]]
-    assert launch.without_agent(with_options, environment(1)) == with_options
-    assert launch.without_agent(torchrun, environment(2)) == torchrun
+    assert launch.skip_torchrun_agent(with_options, environment(1)) == with_options
+    assert launch.skip_torchrun_agent(torchrun, environment(2)) == torchrun
 
 
 @nightly
@@ -350,10 +350,10 @@ def test_a_name_that_never_resolves_is_waited_for_with_one_line(
 ) -> None:
     started = time.monotonic()
     pause = threading.Event().wait
-    assert not launch.wait_for_name("pod-0.nowhere.invalid", pause, seconds=0.2)
+    assert not launch.wait_for_dns("pod-0.nowhere.invalid", pause, seconds=0.2)
     assert time.monotonic() - started < 5
     assert capsys.readouterr().err.count("waits up to") == 1
-    assert launch.wait_for_name("localhost", pause, seconds=0.2)
+    assert launch.wait_for_dns("localhost", pause, seconds=0.2)
 
 
 def test_launch_loads_neither_torch_nor_numpy() -> None:

@@ -8,12 +8,12 @@ import time
 from typing import Any, Self
 
 from fedoperator.api.status import TrainingStatus
-from fedoperator.link import Link
-from fedoperator.rounds.observed import Identity
+from fedoperator.hub_client import HubClient
+from fedoperator.rounds.observed import AttemptKey
 from fedoperator.rounds.plan import Plan
 from fedoperator.rounds.workloads import Workload
 from fedtrain.contract import ParticipantTask, Role
-from fedtrain.hub.call import Seal, greeting
+from fedtrain.hub.client import Authenticator, make_greeting
 from tests.support.rounds.world import a_training
 
 PATIENCE = 60.0
@@ -29,24 +29,24 @@ class End:
         line.settimeout(PATIENCE)
         self.socket = line
         self._stream = line.makefile("rb")
-        self._seal: Seal | None = None
+        self._seal: Authenticator | None = None
 
     def call(self, token: str, participant: str = "", carrier: str = "uid") -> Self:
         """Greet the hub as a participant, or as the operator if `participant` is empty."""
-        hello = greeting(hello={"participant": participant, "carrier": carrier})
+        hello = make_greeting(hello={"participant": participant, "carrier": carrier})
         self.send(hello + b"\n")
-        self._seal = Seal(token.encode(), hello, self._next(), is_hub=False)
-        self._seal.open(self._next())
+        self._seal = Authenticator(token.encode(), hello, self._next(), is_hub=False)
+        self._seal.verify(self._next())
         self.say({"beat": 1})
         return self
 
     def answer(self, token: str) -> Self:
         """Answer the greeting of the participant or operator that has connected, as a hub does."""
-        hello, answer = self._next(), greeting()
-        self._seal = Seal(token.encode(), hello, answer, is_hub=True)
+        hello, answer = self._next(), make_greeting()
+        self._seal = Authenticator(token.encode(), hello, answer, is_hub=True)
         self.send(answer + b"\n")
         self.say({"beat": 1})
-        self._seal.open(self._next())
+        self._seal.verify(self._next())
         return self
 
     def say(self, message: Any) -> None:
@@ -55,7 +55,7 @@ class End:
     def sealed(self, text: bytes) -> bytes:
         """Sign `text` as the next message of the connection, and return the signed line."""
         assert self._seal is not None, "greet first"
-        return self._seal.close(text)
+        return self._seal.sign(text)
 
     def send(self, data: bytes) -> None:
         self.socket.sendall(data)
@@ -71,7 +71,7 @@ class End:
             except ConnectionError:
                 return None
             if self._seal is not None:
-                text = self._seal.open(text)
+                text = self._seal.verify(text)
             if word.encode() in text and text != b'{"beat": 1}':
                 return json.loads(text)
         raise AssertionError(f"{word!r} was not heard in {PATIENCE:.0f} s")
@@ -94,9 +94,9 @@ class End:
         return line[:-1]
 
 
-def rounds_of(participant: str, link: Link) -> list[int]:
+def rounds_of(participant: str, link: HubClient) -> list[int]:
     """The numbers of the rounds for which the operator has a report of `participant`."""
-    identities = [report.identity for report in link.reports()]
+    identities = [report.key for report in link.reports()]
     return [one.round for one in identities if one.participant == participant]
 
 
@@ -104,9 +104,9 @@ def a_plan(round_number: int, carrier: str = "uid") -> Plan:
     """The operator's plan in round `round_number`: the hub must give a training task to participant
     a.
     """
-    identity = Identity(Role.TRAIN, 1, "a", 1)
+    identity = AttemptKey(Role.TRAIN, 1, "a", 1)
     task = ParticipantTask(
         role=Role.TRAIN, training="t", uid="u", round=1, participant="a", attempt=1, output="o"
     )
-    work = Workload(training=a_training(), identity=identity, task=task, carrier=carrier)
-    return Plan(status=TrainingStatus(round=round_number), handed=(work,))
+    work = Workload(training=a_training(), key=identity, task=task, job_uid=carrier)
+    return Plan(status=TrainingStatus(round=round_number), dispatch=(work,))

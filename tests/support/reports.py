@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 from html.parser import HTMLParser
 from typing import Any
 
-from fedoperator.api.round import Record, record_name
+from fedoperator.api.round import FederatedRound, round_name
 from fedoperator.api.training import Training
 
 BEGIN = datetime(2026, 3, 1, 12, tzinfo=UTC)
@@ -36,7 +36,7 @@ def a_training(*names: str, name: str = "digits", rounds: int = 3, **status: Any
 
 def a_round(
     number: int, *participants: dict[str, Any], begin: float = 0.0, **status: Any
-) -> Record:
+) -> FederatedRound:
     """A FederatedRound that was published 30 s after the start of the round.
 
     `spec` changes the round's spec; other arguments set fields of the round's status.
@@ -59,8 +59,8 @@ def a_round(
         "participants": list(participants),
         **status,
     }
-    metadata = {"name": record_name("digits", number), "uid": "r", "resourceVersion": "1"}
-    return Record.from_object({"metadata": metadata, "spec": spec, "status": status})
+    metadata = {"name": round_name("digits", number), "uid": "r", "resourceVersion": "1"}
+    return FederatedRound.from_object({"metadata": metadata, "spec": spec, "status": status})
 
 
 def accepted(name: str, *, begin: float = 0.0, **values: Any) -> dict[str, Any]:

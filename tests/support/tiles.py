@@ -7,8 +7,8 @@ import pytest
 MODULES = (
     "fedtrain.files.digest",
     "fedtrain.files.tensorfile",
-    "fedtrain.aggregation.units",
-    "fedtrain.aggregation.hashing",
+    "fedtrain.aggregation.work_units",
+    "fedtrain.aggregation.storage.tile_hashes",
 )
 """The modules that import the size of a tile."""
 

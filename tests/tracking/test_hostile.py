@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from fedoperator.cli.server import Server
-from fedoperator.cli.tracker import Platform
-from fedoperator.tracking import figures
-from fedoperator.tracking.patient import Patient, Telling
+from fedoperator.cli.commands.track.all_trainings import TrackingService
+from fedoperator.client.kube import KubeClient
+from fedoperator.tracking import run_data
+from fedoperator.tracking.retrying import Output, RetryingTracker
 from tests.support.tracking.rounds import Heard, a_training
 
 DEEP = '{"a":' * 2000 + "1" + "}" * 2000
@@ -87,14 +87,14 @@ def sent(cluster: Cluster, tmp_path: Path) -> Iterator[Any]:
     names: list[str] = []
 
     class Names(Heard):
-        def send(self, run: figures.TrackedRun, step: figures.Step) -> None:
+        def send(self, run: run_data.TrackedRun, step: run_data.Step) -> None:
             names.append(run.name)
 
     def look() -> list[str]:
-        asked = Server(kubeconfig=tmp_path / "config")
-        quiet = Telling(say=lambda _: None, complain=lambda _: None)
-        tracker = Patient("MLflow", Names(), quiet)
-        Platform(asked, everywhere=False, trackers={"mlflow": tracker}).look()
+        asked = KubeClient(kubeconfig=tmp_path / "config")
+        quiet = Output(info=lambda _: None, warn=lambda _: None)
+        tracker = RetryingTracker("MLflow", Names(), quiet)
+        TrackingService(asked, all_namespaces=False, trackers={"mlflow": tracker}).poll()
         return names
 
     yield look

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 import yaml
 
-from fedoperator.tracking import figures, mlflow
-from fedoperator.tracking.sending import TrackerRefuses
+from fedoperator.tracking import mlflow, run_data
+from fedoperator.tracking.sync import TrackerRejected
 from tests.support.local.federation import Federation
 from tests.support.nightly import nightly
 from tests.support.tracking.event_files import read
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.processes
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
 
 
-def a_run(**fields: Any) -> figures.TrackedRun:
+def a_run(**fields: Any) -> run_data.TrackedRun:
     whole: dict[str, Any] = {
         "uid": "u-1",
         "name": "digits",
@@ -35,12 +35,12 @@ def a_run(**fields: Any) -> figures.TrackedRun:
         "params": {},
         "tags": {},
     }
-    return figures.TrackedRun(**whole | fields)
+    return run_data.TrackedRun(**whole | fields)
 
 
-def a_step(number: int) -> figures.Step:
-    values = {"global/a": 0.1 * number, "global/b": 1.0, "global/c": 2.0, figures.STEP: 3.0}
-    return figures.Step(number=number, at=NOON, values=values, tags={})
+def a_step(number: int) -> run_data.Step:
+    values = {"global/a": 0.1 * number, "global/b": 1.0, "global/c": 2.0, run_data.STEP_MARKER: 3.0}
+    return run_data.Step(number=number, at=NOON, values=values, tags={})
 
 
 def test_a_run_has_the_values_of_its_records(tracked: Federation, client: Any) -> None:
@@ -61,7 +61,7 @@ def test_a_run_has_the_values_of_its_records(tracked: Federation, client: Any) -
     assert steps(client, run.info.run_id, "aggregation/bytes") == [
         (n, records[n]["measured"]["bytes"]) for n in (1, 2)
     ]
-    assert [step for step, _ in steps(client, run.info.run_id, figures.STEP)] == [0, 1, 2]
+    assert [step for step, _ in steps(client, run.info.run_id, run_data.STEP_MARKER)] == [0, 1, 2]
     (second,) = (
         m for m in client.get_metric_history(run.info.run_id, "global/loss") if m.step == 2
     )
@@ -92,7 +92,7 @@ def test_tensorboard_is_shown_the_same(tracked: Federation) -> None:
     assert shown["global/loss"] == losses
     samples = [(n, {p["name"]: p for p in records[n]["participants"]}["b"]) for n in (1, 2)]
     assert shown["samples/b"] == [(n, pytest.approx(p["samples"])) for n, p in samples]
-    assert [step for step, _ in shown[figures.STEP]] == [0, 1, 2]
+    assert [step for step, _ in shown[run_data.STEP_MARKER]] == [0, 1, 2]
 
 
 @nightly  # `make test` runs the next test, in which a killed tracker's rounds are not sent again
@@ -124,7 +124,7 @@ def test_a_tracker_killed_in_the_middle_goes_on_from_there(
     assert (again.returncode, err) == (0, "")
     assert out.startswith(f"linear is tracked by MLflow: {server}/#/experiments/")
     (one,) = everything(client, "killed").values()
-    assert one[figures.STEP] == [(n, 2.0 if n else 0.0) for n in range(41)]
+    assert one[run_data.STEP_MARKER] == [(n, 2.0 if n else 0.0) for n in range(41)]
     for name, values in one.items():
         first = 0 if name.startswith("round/") else 1
         assert [step for step, _ in values] == list(range(first, 41)), name
@@ -133,21 +133,23 @@ def test_a_tracker_killed_in_the_middle_goes_on_from_there(
 def test_an_incomplete_step_is_completed(
     server: str, client: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(mlflow, "BATCH", 1)
+    monkeypatch.setattr(mlflow, "METRICS_PER_BATCH", 1)
     run, half = a_run(uid="half"), dataclasses.replace(a_step(0), values={"global/a": 0.0})
-    first = mlflow.MlflowTracker(server, below=True)
+    first = mlflow.MlflowTracker(server, per_namespace=True)
     assert first.begin(run) == 0
     first.send(run, half)
-    second = mlflow.MlflowTracker(server, below=True)
+    second = mlflow.MlflowTracker(server, per_namespace=True)
     assert second.begin(run) == 0, "the step is not complete"
     second.send(run, a_step(0))
     assert second.begin(run) == 1
-    (found,) = (r for r in runs(client, "hospitals/digits") if r.data.tags[mlflow.UID] == "half")
+    (found,) = (
+        r for r in runs(client, "hospitals/digits") if r.data.tags[mlflow.UID_TAG] == "half"
+    )
     assert {name: steps(client, found.info.run_id, name) for name in found.data.metrics} == {
         "global/a": [(0, 0.0)],
         "global/b": [(0, 1.0)],
         "global/c": [(0, 2.0)],
-        figures.STEP: [(0, 3.0)],
+        run_data.STEP_MARKER: [(0, 3.0)],
     }
 
 
@@ -158,38 +160,42 @@ def test_the_run_stands_as_the_training_does(
     server: str, client: Any, state: Any, status: str
 ) -> None:
     run = a_run(uid=f"state-{state}", state=state, finished_at=NOON)
-    sink = mlflow.MlflowTracker(server, below=True)
+    sink = mlflow.MlflowTracker(server, per_namespace=True)
     sink.begin(run)
-    sink.settle(run)
-    (found,) = (r for r in runs(client, "hospitals/digits") if r.data.tags[mlflow.UID] == run.uid)
+    sink.update_run(run)
+    (found,) = (
+        r for r in runs(client, "hospitals/digits") if r.data.tags[mlflow.UID_TAG] == run.uid
+    )
     assert found.info.status == status
 
 
 def test_a_run_whose_training_was_deleted_is_marked_as_killed(server: str, client: Any) -> None:
     run = a_run(uid="gone")
-    mlflow.MlflowTracker(server, below=True).begin(run)
-    mlflow.MlflowTracker(server, below=True).abandon(run)
-    (found,) = (r for r in runs(client, "hospitals/digits") if r.data.tags[mlflow.UID] == "gone")
+    mlflow.MlflowTracker(server, per_namespace=True).begin(run)
+    mlflow.MlflowTracker(server, per_namespace=True).abandon(run)
+    (found,) = (
+        r for r in runs(client, "hospitals/digits") if r.data.tags[mlflow.UID_TAG] == "gone"
+    )
     assert found.info.status == "KILLED"
 
 
 def test_a_run_deleted_in_mlflow_is_not_made_again(server: str, client: Any) -> None:
     run = a_run(uid="deleted", experiment="mine")
-    mlflow.MlflowTracker(server, below=True).begin(run)
+    mlflow.MlflowTracker(server, per_namespace=True).begin(run)
     (found,) = runs(client, "hospitals/mine")
     client.delete_run(found.info.run_id)
-    with pytest.raises(TrackerRefuses, match="its run in hospitals/mine was deleted; restore it"):
-        mlflow.MlflowTracker(server, below=True).begin(run)
+    with pytest.raises(TrackerRejected, match="its run in hospitals/mine was deleted; restore it"):
+        mlflow.MlflowTracker(server, per_namespace=True).begin(run)
     client.delete_experiment(found.info.experiment_id)
-    with pytest.raises(TrackerRefuses, match="the experiment hospitals/mine was deleted; restore"):
-        mlflow.MlflowTracker(server, below=True).begin(run)
+    with pytest.raises(TrackerRejected, match="the experiment hospitals/mine was deleted; restore"):
+        mlflow.MlflowTracker(server, per_namespace=True).begin(run)
 
 
 def test_an_address_is_http_and_its_password_is_not_shown() -> None:
     for uri in ("file:///etc", "databricks", "sqlite:///x", "http:///"):
-        with pytest.raises(TrackerRefuses, match="is not the address of an MLflow server"):
-            mlflow.MlflowTracker(uri, below=True)
-    assert mlflow.shown("https://me:secret@mlflow.example.com/x") == "https://mlflow.example.com/x"
+        with pytest.raises(TrackerRejected, match="is not the address of an MLflow server"):
+            mlflow.MlflowTracker(uri, per_namespace=True)
+    assert mlflow.redact("https://me:secret@mlflow.example.com/x") == "https://mlflow.example.com/x"
 
 
 def test_a_server_that_is_away_disturbs_no_run_and_is_complained_about_once(
@@ -232,7 +238,9 @@ def sent(client: Any, experiment: str) -> list[tuple[int, float]]:
     experiment has no run.
     """
     return [
-        s for run in runs(client, experiment) for s in steps(client, run.info.run_id, figures.STEP)
+        s
+        for run in runs(client, experiment)
+        for s in steps(client, run.info.run_id, run_data.STEP_MARKER)
     ]
 
 

@@ -9,9 +9,9 @@ from threading import Thread
 import pytest
 
 from fedoperator.api.training import Training
-from fedoperator.tracking import figures, mlflow, patient
-from fedoperator.tracking.patient import Patient, Telling
-from fedoperator.tracking.sending import TrackerRefuses, TrackerUnavailable
+from fedoperator.tracking import mlflow, retrying, run_data
+from fedoperator.tracking.retrying import Output, RetryingTracker
+from fedoperator.tracking.sync import TrackerRejected, TrackerUnavailable
 from tests.support.tracking.rounds import Heard, a_round, a_training, at
 
 
@@ -27,7 +27,7 @@ class Clock:
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     made = Clock()
-    monkeypatch.setattr(patient, "time", made)
+    monkeypatch.setattr(retrying, "time", made)
     return made
 
 
@@ -39,7 +39,7 @@ class Broken(Heard):
         self.raises: dict[str, Exception] = {}
         self.asked: list[str] = []
 
-    def begin(self, run: figures.TrackedRun) -> int:
+    def begin(self, run: run_data.TrackedRun) -> int:
         self.asked.append(run.uid)
         if run.uid in self.raises:
             raise self.raises[run.uid]
@@ -50,7 +50,7 @@ class Told:
     def __init__(self) -> None:
         self.said: list[str] = []
         self.complained: list[str] = []
-        self.telling = Telling(say=self.said.append, complain=self.complained.append)
+        self.telling = Output(info=self.said.append, warn=self.complained.append)
 
 
 @pytest.fixture
@@ -64,8 +64,8 @@ def told() -> Told:
 
 
 @pytest.fixture
-def tracker(sink: Broken, told: Told, clock: Clock) -> Patient:
-    return Patient("MLflow", sink, told.telling)
+def tracker(sink: Broken, told: Told, clock: Clock) -> RetryingTracker:
+    return RetryingTracker("MLflow", sink, told.telling)
 
 
 def training(uid: str = "u-1") -> Training:
@@ -73,7 +73,7 @@ def training(uid: str = "u-1") -> Training:
 
 
 def test_an_unavailable_tracker_is_reported_once_and_asked_less_and_less(
-    tracker: Patient, sink: Broken, told: Told, clock: Clock
+    tracker: RetryingTracker, sink: Broken, told: Told, clock: Clock
 ) -> None:
     sink.raises["u-1"] = TrackerUnavailable("it is away")
     for _ in range(600):
@@ -82,14 +82,14 @@ def test_an_unavailable_tracker_is_reported_once_and_asked_less_and_less(
     assert told.complained == ["it is away; the training goes on without it"]
     assert 8 < len(sink.asked) < 20
     sink.raises.clear()
-    clock.now += 3 * patient.LONGEST_PAUSE
+    clock.now += 3 * retrying.MAX_DELAY
     assert tracker.update(training(), lambda _: a_round(0))
     assert told.said == ["MLflow is available again", "digits is tracked by MLflow: here"]
     assert sink.numbers == [0]
 
 
 def test_a_training_that_breaks_the_tracker_does_not_stop_the_others(
-    tracker: Patient, sink: Broken, clock: Clock
+    tracker: RetryingTracker, sink: Broken, clock: Clock
 ) -> None:
     sink.raises["bad"] = TrackerUnavailable("500")
     tracker.update(training("bad"), lambda _: a_round(0))
@@ -101,9 +101,9 @@ def test_a_training_that_breaks_the_tracker_does_not_stop_the_others(
 
 
 def test_a_refusal_is_reported_once_and_concerns_no_other_training(
-    tracker: Patient, sink: Broken, told: Told, clock: Clock
+    tracker: RetryingTracker, sink: Broken, told: Told, clock: Clock
 ) -> None:
-    sink.raises["bad"] = TrackerRefuses("its run was deleted; restore it")
+    sink.raises["bad"] = TrackerRejected("its run was deleted; restore it")
     for _ in range(400):
         assert not tracker.update(training("bad"), lambda _: a_round(0))
         assert tracker.update(training("good"), lambda _: a_round(0))
@@ -111,7 +111,7 @@ def test_a_refusal_is_reported_once_and_concerns_no_other_training(
     assert told.complained == ["digits is not tracked: its run was deleted; restore it"]
     assert sink.asked.count("bad") == 2
     sink.raises.clear()
-    clock.now += patient.REFUSED_PAUSE
+    clock.now += retrying.REJECTED_DELAY
     assert tracker.update(training("bad"), lambda _: a_round(0))
 
 
@@ -142,6 +142,6 @@ def somebody_else() -> Iterator[str]:
 
 @pytest.mark.processes
 def test_a_server_that_is_not_mlflow_is_one_sentence(somebody_else: str) -> None:
-    run = figures.run(training())
+    run = run_data.build_run(training())
     with pytest.raises(TrackerUnavailable, match=f"^MLflow at {somebody_else} "):
-        mlflow.MlflowTracker(somebody_else, below=True).begin(run)
+        mlflow.MlflowTracker(somebody_else, per_namespace=True).begin(run)

@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from fedoperator.tracking import figures, tensorboard
-from fedoperator.tracking.sending import TrackerRefuses, TrackerUnavailable
+from fedoperator.tracking import run_data, tensorboard
+from fedoperator.tracking.sync import TrackerRejected, TrackerUnavailable
 from fedoperator.tracking.tensorboard import FILE, TensorBoardTracker
 from tests.support.tracking.event_files import read
 
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
-RUN = figures.TrackedRun(
+RUN = run_data.TrackedRun(
     uid="0123456789ab",
     name="digits",
     namespace="hospitals",
@@ -25,15 +25,18 @@ RUN = figures.TrackedRun(
 )
 
 
-def a_step(number: int) -> figures.Step:
-    return figures.Step(
-        number=number, at=NOON, values={"global/a": 0.5 * number, figures.STEP: 3.0}, tags={}
+def a_step(number: int) -> run_data.Step:
+    return run_data.Step(
+        number=number,
+        at=NOON,
+        values={"global/a": 0.5 * number, run_data.STEP_MARKER: 3.0},
+        tags={},
     )
 
 
 def test_the_next_writer_goes_on_where_the_last_one_was(tmp_path: Path) -> None:
     for number in range(3):
-        board = TensorBoardTracker(tmp_path, below=True)
+        board = TensorBoardTracker(tmp_path, per_namespace=True)
         assert board.begin(RUN) == number
         board.send(RUN, a_step(number))
         board.abandon(RUN)
@@ -44,7 +47,7 @@ def test_the_next_writer_goes_on_where_the_last_one_was(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("left", [1, 8, 11, 12, 20, 60])
 def test_an_incomplete_step_of_a_killed_writer_is_written_again(tmp_path: Path, left: int) -> None:
-    board = TensorBoardTracker(tmp_path, below=False)
+    board = TensorBoardTracker(tmp_path, per_namespace=False)
     board.begin(RUN)
     file = tmp_path / "digits-01234567" / FILE
     sizes = []
@@ -54,7 +57,7 @@ def test_an_incomplete_step_of_a_killed_writer_is_written_again(tmp_path: Path, 
     board.abandon(RUN)
     with file.open("r+b") as torn:
         torn.truncate(sizes[0] + left)
-    board = TensorBoardTracker(tmp_path, below=False)
+    board = TensorBoardTracker(tmp_path, per_namespace=False)
     assert board.begin(RUN) == 1
     for number in (1, 2):
         board.send(RUN, a_step(number))
@@ -63,37 +66,37 @@ def test_an_incomplete_step_of_a_killed_writer_is_written_again(tmp_path: Path, 
 
 
 def test_a_file_that_something_else_has_damaged_is_refused_with_the_remedy(tmp_path: Path) -> None:
-    board = TensorBoardTracker(tmp_path, below=False)
+    board = TensorBoardTracker(tmp_path, per_namespace=False)
     board.begin(RUN)
     board.send(RUN, a_step(0))
     board.abandon(RUN)
     file = tmp_path / "digits-01234567" / FILE
     whole = file.read_bytes()
     file.write_bytes(whole[:-30] + bytes(26) + whole[-4:])
-    with pytest.raises(TrackerRefuses, match="is damaged; move it away"):
-        TensorBoardTracker(tmp_path, below=False).begin(RUN)
+    with pytest.raises(TrackerRejected, match="is damaged; move it away"):
+        TensorBoardTracker(tmp_path, per_namespace=False).begin(RUN)
     file.rename(tmp_path / "away")
     assert board.begin(RUN) == 0
     board.abandon(RUN)
 
 
 def test_a_writer_that_was_killed_before_its_first_step_begins_anew(tmp_path: Path) -> None:
-    board = TensorBoardTracker(tmp_path, below=False)
+    board = TensorBoardTracker(tmp_path, per_namespace=False)
     board.begin(RUN)
     board.abandon(RUN)
     file = tmp_path / "digits-01234567" / FILE
     for size in (file.stat().st_size, 5, 0):
         with file.open("r+b") as torn:
             torn.truncate(size)
-        board = TensorBoardTracker(tmp_path, below=False)
+        board = TensorBoardTracker(tmp_path, per_namespace=False)
         assert board.begin(RUN) == 0
         board.abandon(RUN)
 
 
 def test_two_trackers_do_not_write_the_same_file(tmp_path: Path) -> None:
     first, second = (
-        TensorBoardTracker(tmp_path, below=False),
-        TensorBoardTracker(tmp_path, below=False),
+        TensorBoardTracker(tmp_path, per_namespace=False),
+        TensorBoardTracker(tmp_path, per_namespace=False),
     )
     first.begin(RUN)
     with pytest.raises(TrackerUnavailable, match="another tracker writes to"):
@@ -106,14 +109,14 @@ def test_two_trackers_do_not_write_the_same_file(tmp_path: Path) -> None:
 def test_a_folder_that_cannot_be_written_is_one_sentence(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     with pytest.raises(TrackerUnavailable, match=r"cannot write to .*: Not a directory"):
-        TensorBoardTracker(tmp_path / "file", below=True).begin(RUN)
+        TensorBoardTracker(tmp_path / "file", per_namespace=True).begin(RUN)
 
 
 def test_only_some_files_of_many_trainings_are_open(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tensorboard, "OPEN", 3)
-    writer = TensorBoardTracker(tmp_path, below=False)
+    monkeypatch.setattr(tensorboard, "MAX_OPEN_FILES", 3)
+    writer = TensorBoardTracker(tmp_path, per_namespace=False)
     runs = [replace(RUN, uid=f"{n:08d}", name=f"t{n}") for n in range(9)]
     before = len(list(Path("/proc/self/fd").iterdir()))
     for number in range(2):

@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 import yaml
 
-from fedoperator.cli.server import Server
-from fedoperator.cli.tracker import Platform
-from fedoperator.tracking import figures
-from fedoperator.tracking.patient import Patient, Telling
+from fedoperator.cli.commands.track.all_trainings import TrackingService
+from fedoperator.client.kube import KubeClient
+from fedoperator.tracking import run_data
+from fedoperator.tracking.retrying import Output, RetryingTracker
 from tests.support.chart.permissions import READS
 from tests.support.tracking.event_files import read
 from tests.support.tracking.mlflow_server import track
@@ -176,7 +176,7 @@ def test_it_sends_the_rounds_of_tracked_trainings_and_goes_on_after_a_kill(
     second.communicate(timeout=30)
     assert second.returncode == 0
     board = tmp_path / "boards" / hospitals.name / f"digits-{uid[:8]}"
-    assert [step for step, _ in read(board)[figures.STEP]] == [0, 1, 2, 3]
+    assert [step for step, _ in read(board)[run_data.STEP_MARKER]] == [0, 1, 2, 3]
     assert [path.name for path in board.parent.iterdir()] == [board.name]
 
 
@@ -201,7 +201,7 @@ class Remembers(Heard):
         super().__init__()
         self.left: list[str] = []
 
-    def abandon(self, run: figures.TrackedRun) -> None:
+    def abandon(self, run: run_data.TrackedRun) -> None:
         self.left.append(run.uid)
 
 
@@ -217,17 +217,17 @@ def test_only_deleted_or_untracked_unfinished_runs_are_abandoned(
     hospitals.status("fedt", "over", phase="Failed", finishedAt=ENDED)
     said: list[str] = []
     sink = Remembers()
-    tracker = Patient("MLflow", sink, Telling(say=said.append, complain=said.append))
-    server = Server(hospitals.name, hospitals.kubeconfig)
-    platform = Platform(server, everywhere=False, trackers={"mlflow": tracker})
-    platform.look()
+    tracker = RetryingTracker("MLflow", sink, Output(info=said.append, warn=said.append))
+    server = KubeClient(hospitals.name, hospitals.kubeconfig)
+    platform = TrackingService(server, all_namespaces=False, trackers={"mlflow": tracker})
+    platform.poll()
     assert (sink.numbers, sink.left) == ([0, 0, 0, 0], [])
-    platform.look()
+    platform.poll()
     assert sink.numbers == [0, 0, 0, 0], "nothing is new"
     for name in ("deleted", "over"):
         hospitals("delete", "fedt", name, "-n", hospitals.name)
     words = ("patch", "fedt", "silent", "-n", hospitals.name, "--type=merge", "-p")
     hospitals(*words, '{"spec": {"tracking": null}}')
-    platform.look()
+    platform.poll()
     assert sorted(sink.left) == sorted([uids["deleted"], uids["silent"]])
     assert len(said) == 4

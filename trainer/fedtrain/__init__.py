@@ -28,8 +28,8 @@ import importlib
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from fedtrain.files.basemodel import base_model as base_model
-    from fedtrain.files.datafolder import data_dir as data_dir
+    from fedtrain.files.base_model import base_model as base_model
+    from fedtrain.files.data_dir import data_dir as data_dir
     from fedtrain.models.adapters import adapter_rank as adapter_rank
     from fedtrain.participant.loop import rounds as rounds
     from fedtrain.participant.round import Round as Round
@@ -39,17 +39,17 @@ from fedtrain.contract import VERSION
 __version__ = VERSION
 __all__ = ["Round", "__version__", "adapter_rank", "base_model", "data_dir", "rounds"]
 
-_HOMES = {
+_MODULES = {
     "Round": "participant.round",
     "adapter_rank": "models.adapters",
-    "base_model": "files.basemodel",
-    "data_dir": "files.datafolder",
+    "base_model": "files.base_model",
+    "data_dir": "files.data_dir",
     "rounds": "participant.loop",
 }
 
 
 def __getattr__(name: str) -> Any:
     """Import each name on its first use (PEP 562), so that `import fedtrain` costs milliseconds."""
-    if name in _HOMES:
-        return getattr(importlib.import_module(f"fedtrain.{_HOMES[name]}"), name)
+    if name in _MODULES:
+        return getattr(importlib.import_module(f"fedtrain.{_MODULES[name]}"), name)
     raise AttributeError(f"module 'fedtrain' has no attribute {name!r}")

@@ -1,7 +1,7 @@
 """The contract between the operator and its processes: tasks, paths, receipts and exit codes.
 
 `contract` imports the standard library only, because the operator imports `fedtrain.contract` and
-`fedtrain.hub.call`, but no other module of this package. The operator's Jobs and `fedtrain run`
+`fedtrain.hub.client`, but no other module of this package. The operator's Jobs and `fedtrain run`
 start a process with two environment variables. `FEDTRAIN_TASK` holds what the process must do, its
 *task*, as one JSON document. `FEDTRAIN_ROOT` is the training's folder on the exchange volume; every
 path in a task is relative to that folder:
@@ -197,7 +197,7 @@ SUM_FILE = "sum.safetensors"
 
 SET_FILE = "set.json"
 """File that lists the updates that were added up in a round's sealed sum, see
-`fedtrain.sealing.gathered`.
+`fedtrain.sealing.update_set`.
 """
 
 LINEAGE_FOLDER = "lineage"
@@ -310,11 +310,11 @@ class ParticipantTask:
     set, see `fedtrain.models.adapters`. `aggregation` says how the aggregator combines LoRA
     factors, and `rank` is the LoRA rank that this participant's adapter must have. base: digest of
     the frozen base model, or None for the base model in the global model's manifest, see
-    `fedtrain.files.basemodel`. strategy: name of the aggregation strategy; some strategies also
-    change the participants' training, see `fedtrain.steps.correction`. optimizer_state: whether the
+    `fedtrain.files.base_model`. strategy: name of the aggregation strategy; some strategies also
+    change the participants' training, see `fedtrain.optim.correction`. optimizer_state: whether the
     optimizer begins with an empty state ("Reset"), or with the state from the last accepted round
     ("Keep"). include, exclude: patterns that choose the exchanged tensors by name, see
-    `fedtrain.models.partial`. pull: the weight λ with which Ditto pulls the participant's personal
+    `fedtrain.models.exchange_filter`. pull: the weight λ with which Ditto pulls the participant's personal
     model towards the global model, or None without Ditto. budget: {"epsilon", "delta", "rounds"},
     the privacy budget of each patient over all rounds, see `fedtrain.privacy`, or None without a
     budget. roster: fingerprint of the roster, the list of all participants' public keys, or None if
@@ -475,52 +475,54 @@ _KINDS: Mapping[str, type[Task]] = {
 
 def task_id(task: Task) -> str:
     """Name of a task, such as `train/3/north/1`; all processes of an attempt use the same name."""
-    return work_id(task.role, task.round, getattr(task, "participant", ""), task.attempt)
+    return format_task_id(task.role, task.round, getattr(task, "participant", ""), task.attempt)
 
 
-def work_id(role: Role, round_number: int, participant: str, attempt: int) -> str:
+def format_task_id(role: Role, round_number: int, participant: str, attempt: int) -> str:
     return f"{role}/{round_number}/{participant}/{attempt}"
 
 
-def parted_id(text: str) -> tuple[Role, int, str, int]:
-    """Split a name from `work_id` into (role, round, participant, attempt). Raises ValueError."""
+def parse_task_id(text: str) -> tuple[Role, int, str, int]:
+    """Split a name from `format_task_id` into (role, round, participant, attempt). Raises ValueError."""
     role, number, participant, attempt = text.split("/")
     return Role(role), int(number), participant, int(attempt)
 
 
-def remembered(told: Iterable[str], wanted: Container[str], oldest: int) -> list[str]:
-    """Choose the tasks that a hub must remember; `told` holds all reported tasks, the latest last.
+def select_retained_tasks(
+    reported: Iterable[str], wanted: Container[str], oldest: int
+) -> list[str]:
+    """Choose the tasks that a hub must remember; `reported` holds all reported tasks, the latest last.
 
     The hub always remembers the last task of each participant, so that the operator sees that the
     participant has finished it.
     """
-    parted = {name: parted_id(name) for name in told}
-    last = {participant: name for name, (_, _, participant, _) in parted.items()}
+    parsed = {name: parse_task_id(name) for name in reported}
+    last = {participant: name for name, (_, _, participant, _) in parsed.items()}
     return [
         name
-        for name, (_, number, participant, _) in parted.items()
+        for name, (_, number, participant, _) in parsed.items()
         if name in wanted or number >= oldest or name == last[participant]
     ]
 
 
-_NEWER = frozenset(
+_OMITTED_IF_NONE = frozenset(
     {"budget", "epsilon", "roster", "seeds", "bound", "signature", "sealing", "task", "fetches"}
 )
 """Optional fields of tasks and receipts that the first release of fedtrain does not know. The first
 release refuses unknown fields, so `encode_task` and `Receipt.to_json` leave out the fields in
-`_NEWER` that are None. So an image with the first release of the trainer library works with a new
+`_OMITTED_IF_NONE` that are None. So an image with the first release of the trainer library works with a new
 operator.
 """
 
 
 def encode_task(task: Task) -> str:
     """Encode a task as one line of JSON for `FEDTRAIN_TASK`; `decode_task` reverses it."""
-    document = {"kind": type(task).__name__, **_for_all_releases(dataclasses.asdict(task))}
+    document = {"kind": type(task).__name__, **_omit_new_fields(dataclasses.asdict(task))}
     return json.dumps(document, separators=(",", ":"), sort_keys=True)
 
 
-def _for_all_releases(document: dict[str, Any]) -> dict[str, Any]:
-    return {k: v for k, v in document.items() if v is not None or k not in _NEWER}
+def _omit_new_fields(document: dict[str, Any]) -> dict[str, Any]:
+    return {k: v for k, v in document.items() if v is not None or k not in _OMITTED_IF_NONE}
 
 
 def decode_task(text: str) -> Task:
@@ -551,11 +553,11 @@ BUDGET_SPENT = "BudgetSpent"
 budget. The operator does not count an attempt with the reason BudgetSpent as a failure.
 """
 
-LENGTHS = 1e-9, 1e9
+STEP_LENGTH_RANGE = 1e-9, 1e9
 """Smallest and largest product of learning rate and norm that a participant's receipt may report
 for a round.
 
-`fedtrain.steps.length` calls the product of learning rate and norm the length. `LENGTHS` keeps the
+`fedtrain.optim.round_length` calls the product of learning rate and norm the length. `STEP_LENGTH_RANGE` keeps the
 factors by which the aggregator multiplies updates far below the limit of fp32, even if a
 participant lies.
 """
@@ -569,7 +571,7 @@ class Receipt:
     model that was trained or evaluated. size: number of bytes in the published safetensors file.
     codec: encoding of the update's parameters, or None for fp32. steps: number of optimizer steps
     in the round. learning_rate: mean learning rate over the round's steps. norm: the norm ‖a‖₁ of
-    the factors with which gradients enter the update, see `fedtrain.steps.length`, or None if the
+    the factors with which gradients enter the update, see `fedtrain.optim.round_length`, or None if the
     strategy does not need the norm. before: the global model's metrics before the participant
     trained the model for itself alone. epsilon: the privacy budget that this participant's patients
     have spent in this training, this attempt included, or None without a budget. roster: the
@@ -604,7 +606,7 @@ class Receipt:
     task: str | None = None
 
     def to_json(self) -> str:
-        document = _for_all_releases(dataclasses.asdict(self))
+        document = _omit_new_fields(dataclasses.asdict(self))
         return json.dumps(document, indent=1, sort_keys=True) + "\n"
 
     @classmethod
@@ -614,7 +616,7 @@ class Receipt:
         Raises ValueError with a one-sentence message if `text` is not a receipt.
         """
         try:
-            receipt = cls(**json.loads(text, object_pairs_hook=_once))
+            receipt = cls(**json.loads(text, object_pairs_hook=_reject_duplicate_keys))
         except (ValueError, TypeError, RecursionError) as error:
             raise ValueError(f"not a receipt: {error}") from error
         if not isinstance(receipt.seeds, Mapping | None):
@@ -638,14 +640,14 @@ class Receipt:
         return receipt
 
 
-def _once(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+def _reject_duplicate_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     document = dict(pairs)
     if len(document) != len(pairs):
         raise ValueError("a JSON object has the same key twice")
     return document
 
 
-_IN_A_RECEIPT: Mapping[Role, tuple[str, ...]] = {
+_RESULT_FIELDS: Mapping[Role, tuple[str, ...]] = {
     Role.INIT: ("digest", "size", "base_model"),
     Role.TRAIN: ("digest", "samples", "steps", "seconds", "metrics", "epsilon"),
     Role.OPEN: ("digest",),
@@ -655,7 +657,7 @@ _IN_A_RECEIPT: Mapping[Role, tuple[str, ...]] = {
 }
 
 
-def result_of(role: Role, text: str) -> dict[str, Any]:
+def parse_result(role: Role, text: str) -> dict[str, Any]:
     """A participant's results, read from the receipt of its update.
 
     A participant that made the initial model has no receipt: its results are in the manifest.
@@ -668,7 +670,7 @@ def result_of(role: Role, text: str) -> dict[str, Any]:
         raise ValueError(str(error)) from error
     if not isinstance(document, dict):
         raise ValueError(f"it holds a {type(document).__name__}, not an object")
-    return {name: document[name] for name in _IN_A_RECEIPT[role] if name in document}
+    return {name: document[name] for name in _RESULT_FIELDS[role] if name in document}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -721,13 +723,13 @@ class Message:
         )
 
 
-def joined_digest(model: str, state: str | None) -> str:
+def join_digest(model: str, state: str | None) -> str:
     """Join the digests of a global model and of the strategy's state, if there is a state."""
     return model if state is None else f"{model}+{state}"
 
 
-def parted_digest(digest: str) -> tuple[str, str | None]:
-    """Split a result of `joined_digest` into (the model's digest, the state's digest or None)."""
+def split_digest(digest: str) -> tuple[str, str | None]:
+    """Split a result of `join_digest` into (the model's digest, the state's digest or None)."""
     model, plus, state = digest.partition("+")
     return model, state if plus else None
 
@@ -744,11 +746,11 @@ def base_digest(files: Mapping[str, str]) -> str:
     return f"sha256:{hashlib.sha256(''.join(lines).encode()).hexdigest()}"
 
 
-def weight_of(samples: int, by: str, maximum: int | None) -> int:
+def compute_weight(samples: int, by: str, maximum: int | None) -> int:
     """A participant's weight before normalisation: its samples or tokens, at most `maximum`.
 
     by: the unit of the weight, "Samples" or "Tokens", or "Uniform" for a weight of 1. The operator
-    and the aggregator both use `weight_of`. Raises ValueError if `by` is another unit.
+    and the aggregator both use `compute_weight`. Raises ValueError if `by` is another unit.
     """
     if by == "Uniform":
         return 1

@@ -21,8 +21,8 @@ class FedtrainError(Exception):
         self.reason = reason
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Pickle the error as a call of `of(...)`, because errors are sent between ranks."""
-        return of, (int(self.exit), self.reason, str(self))
+        """Pickle the error as a call of `from_exit_code(...)`, because errors are sent between ranks."""
+        return from_exit_code, (int(self.exit), self.reason, str(self))
 
 
 class ContractError(FedtrainError):
@@ -53,7 +53,7 @@ class TryAgain(FedtrainError):
 KINDS: tuple[type[FedtrainError], ...] = (ContractError, DataError, ExchangeError, TryAgain)
 
 
-def of(exit_code: int, reason: str, message: str) -> FedtrainError:
+def from_exit_code(exit_code: int, reason: str, message: str) -> FedtrainError:
     """Rebuild the error of another rank from its exit code, reason and message."""
     for kind in KINDS:
         if kind.exit == exit_code:

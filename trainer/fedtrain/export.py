@@ -16,17 +16,17 @@ from typing import Any
 
 import numpy as np
 
-from fedtrain.contract import MANIFEST_FILE, MODEL_FILE, SCHEMA_FILE, parted_digest
-from fedtrain.files import adapterbase, modeltexts, subfolders
+from fedtrain.contract import MANIFEST_FILE, MODEL_FILE, SCHEMA_FILE, split_digest
+from fedtrain.files import adapter_config, sbert_layout, text_files
 from fedtrain.files.codecs import BFloat16
 from fedtrain.files.digest import algorithm_of
 from fedtrain.files.layout import FLOATING, numpy_dtype, plan
+from fedtrain.files.lora_pairs import CONFIG_FILE
 from fedtrain.files.manifest import Manifest
 from fedtrain.files.modelfiles import ModelFiles, open_model
-from fedtrain.files.pairs import CONFIG_FILE
 from fedtrain.files.schema import Schema
 from fedtrain.files.tensorfile import PIECE_BYTES, TensorWriter, read_text
-from fedtrain.verify import digest_of, must_match
+from fedtrain.verify import check_digest, digest_model
 
 ADAPTER_FILE = "adapter_model.safetensors"
 DTYPES = ("fp32", "bf16")
@@ -47,20 +47,22 @@ def export(folder: Path, out: Path, dtype: str = "fp32", base: str | None = None
         OSError: A file cannot be read or written.
     """
     manifest = Manifest.from_json(read_text(folder / MANIFEST_FILE))
-    texts = modeltexts.read(folder, manifest.files)
+    texts = text_files.read(folder, manifest.files)
     is_adapter, narrow = CONFIG_FILE in texts, dtype == "bf16"
     if base is not None:
         if not is_adapter:
             raise ValueError(f"--base is for adapters, and this model has no {CONFIG_FILE}")
-        texts[CONFIG_FILE] = adapterbase.set_base(texts[CONFIG_FILE], *adapterbase.parse(base))
+        texts[CONFIG_FILE] = adapter_config.set_base(
+            texts[CONFIG_FILE], *adapter_config.parse_base(base)
+        )
     with open_model(folder) as model:
-        wanted, _ = parted_digest(manifest.digest)
-        must_match(digest_of(model, algorithm_of(wanted)), wanted)
+        wanted, _ = split_digest(manifest.digest)
+        check_digest(digest_model(model, algorithm_of(wanted)), wanted)
         names = {name: name for name in model.tensors}
         if is_adapter:
             files = {ADAPTER_FILE: names | _read_aliases(folder, names)}
-        elif subfolders.has_subfolders(texts):
-            files, texts = subfolders.unpack(texts, names)
+        elif sbert_layout.has_subfolders(texts):
+            files, texts = sbert_layout.unpack(texts, names)
         else:
             files = {MODEL_FILE: names}
         for file, sources in files.items():
@@ -68,7 +70,7 @@ def export(folder: Path, out: Path, dtype: str = "fp32", base: str | None = None
     for name, text in texts.items():
         path = out / name
         if path.name == "config.json":
-            text = _with_dtype(text, "bfloat16" if narrow else "float32")
+            text = _set_dtype(text, "bfloat16" if narrow else "float32")
         path.parent.mkdir(exist_ok=True)
         path.write_text(text, encoding="utf-8")
     return out / min(files, key=len)
@@ -99,7 +101,7 @@ def _write_tensors(model: ModelFiles, sources: Mapping[str, str], path: Path, na
                 writer.write(name, start, piece)
 
 
-def _with_dtype(text: str, dtype: str) -> str:
+def _set_dtype(text: str, dtype: str) -> str:
     """Set the dtype in config.json, which Transformers uses, to the exported tensors' dtype."""
     try:
         config = json.loads(text)
@@ -133,7 +135,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return 1
     print(path)
     config = options.out / CONFIG_FILE
-    if path.name == ADAPTER_FILE and adapterbase.get_base(config.read_text("utf-8")) is None:
+    if path.name == ADAPTER_FILE and adapter_config.get_base(config.read_text("utf-8")) is None:
         note = "the adapter names no base model; for AutoPeftModel, export it with --base NAME"
         print(note, file=sys.stderr)
     return os.EX_OK

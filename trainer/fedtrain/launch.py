@@ -39,13 +39,13 @@ from fedtrain.contract import (
     ParticipantTask,
     Role,
     decode_task,
-    result_of,
+    parse_result,
 )
 from fedtrain.errors import FedtrainError, TryAgain
-from fedtrain.files import hubmodel, publication
-from fedtrain.log import say
-from fedtrain.supervisor.hang import HangWatch
-from fedtrain.supervisor.outcome import Ended, Verdict, judge
+from fedtrain.files import hf_hub, publication
+from fedtrain.log import log
+from fedtrain.supervisor.hang_detection import HangWatchdog
+from fedtrain.supervisor.outcome import CommandResult, Verdict, decide_verdict
 from fedtrain.supervisor.process import ProcessGroup
 
 LINGER_SECONDS = 15.0
@@ -63,25 +63,29 @@ def main(arguments: Sequence[str]) -> int:
     """Run the command after `--` and return the exit code of the container."""
     command = list(arguments[1:] if arguments[:1] == ["--"] else arguments)
     if not command:
-        return _end(_contract("NoCommand", "usage: python -m fedtrain.launch -- COMMAND..."))
+        return _finish(
+            _contract_failure("NoCommand", "usage: python -m fedtrain.launch -- COMMAND...")
+        )
     try:
         task = decode_task(os.environ[TASK_ENV])
         if not isinstance(task, ParticipantTask):
             raise ValueError(f"{TASK_ENV} holds a {type(task).__name__}, not a ParticipantTask")
     except KeyError:
-        return _end(_contract("NoTask", f"{TASK_ENV} is not set; run the script without launch"))
+        return _finish(
+            _contract_failure("NoTask", f"{TASK_ENV} is not set; run the script without launch")
+        )
     except ValueError as error:
-        return _end(_contract("BadTask", str(error)))
+        return _finish(_contract_failure("BadTask", str(error)))
     folder = Path(os.environ.get(ROOT_ENV, MOUNT)) / task.output
     try:
-        already = published(task.role, folder)
-        if already is not None and not stays():
-            say(f"{task.output} has a receipt already; the command does not run again")
-            return _end(Verdict(exit=Exit.OK, message=already))
-        return _end(_run(command, task, folder))
+        previous = read_result(task.role, folder)
+        if previous is not None and not is_resident():
+            log(f"{task.output} has a receipt already; the command does not run again")
+            return _finish(Verdict(exit=Exit.OK, message=previous))
+        return _finish(_run(command, task, folder))
     except FedtrainError as error:
         message = Message(reason=error.reason, message=str(error))
-        return _end(Verdict(exit=error.exit, message=message))
+        return _finish(Verdict(exit=error.exit, message=message))
 
 
 def _run(command: list[str], task: ParticipantTask, folder: Path) -> Verdict:
@@ -90,52 +94,52 @@ def _run(command: list[str], task: ParticipantTask, folder: Path) -> Verdict:
     prepare_environment(environment, nodes)
     if task.budget is not None:
         environment = _QUIET_LIBRARIES | environment
-    command = without_agent(command, environment)
+    command = skip_torchrun_agent(command, environment)
     with hide_other_files(environment), ProcessGroup(environment) as process:
         master = environment.get("PET_MASTER_ADDR", "")
-        if nodes > 1 and not wait_for_name(master, process.linger):
-            return _unresolved(master)
+        if nodes > 1 and not wait_for_dns(master, process.linger):
+            return _unresolved_failure(master)
         timeout = float(environment[HANG_ENV]) if environment.get(HANG_ENV) else None
-        watch = HangWatch(process.prefix, timeout, nodes, process.kill)
+        watch = HangWatchdog(process.prefix, timeout, nodes, process.kill)
         try:
             with watch:
                 code = process.run(command)
         except OSError as error:
-            sentence = f"{command[0]!r} cannot be started: {error.strerror or error}"
-            return _contract("CommandNotFound", sentence)
-        result = published(task.role, folder)
-        if stays():
+            message = f"{command[0]!r} cannot be started: {error.strerror or error}"
+            return _contract_failure("CommandNotFound", message)
+        result = read_result(task.role, folder)
+        if is_resident():
             # In a resident pod, the receipt of the first round may be deleted by now, and says
             # nothing about later rounds.
-            clean = code == 0 and not process.outcomes() and process.published()
+            clean = code == 0 and not process.outcomes() and process.has_published()
             result = (result or Message()) if clean else None
         if result is not None:
             # The receipt counts even if the script failed afterwards: after a restart this
             # container would find the receipt and exit with 0.
             if code != 0:
-                say(f"the command exited with {code} after it had published its result")
+                log(f"the command exited with {code} after it had published its result")
             return Verdict(exit=Exit.OK, message=result)
         if watch.verdict is not None:
             return watch.verdict
-        verdict = judge(
-            Ended(
+        verdict = decide_verdict(
+            CommandResult(
                 role=task.role,
                 code=code,
                 outcomes=process.outcomes(),
-                told=process.told,
+                forwarded_signal=process.forwarded_signal,
                 tail=process.tail(),
                 nodes=nodes,
                 node=node,
             )
         )
         if verdict.linger:
-            say(f"lost its peers; waits {LINGER_SECONDS:.0f} s so that the faulty pod fails first")
+            log(f"lost its peers; waits {LINGER_SECONDS:.0f} s so that the faulty pod fails first")
             if process.linger(LINGER_SECONDS):
-                say("a signal has ended the wait")
+                log("a signal has ended the wait")
         return verdict
 
 
-def stays() -> bool:
+def is_resident() -> bool:
     """Whether the pod is resident, so that the command trains more rounds than the first."""
     return bool(os.environ.get(HUB_ENV))
 
@@ -176,21 +180,21 @@ def hide_other_files(environment: MutableMapping[str, str]) -> Iterator[None]:
     cover them, so the script must not load them: FEDTRAIN_BASE becomes a folder of links.
     """
     copy = environment.get(BASE_ENV)
-    if not (copy and environment.get(BASE_NAME_ENV) and hubmodel.has_other_files(Path(copy))):
+    if not (copy and environment.get(BASE_NAME_ENV) and hf_hub.has_other_files(Path(copy))):
         yield
         return
     with tempfile.TemporaryDirectory(prefix="fedtrain-base-") as links:
-        hubmodel.link_files(Path(copy).absolute(), Path(links))
+        hf_hub.link_files(Path(copy).absolute(), Path(links))
         environment[BASE_ENV] = links
         yield
 
 
-def without_agent(command: list[str], environment: MutableMapping[str, str]) -> list[str]:
+def skip_torchrun_agent(command: list[str], environment: MutableMapping[str, str]) -> list[str]:
     """Run a single process of `torchrun train.py` as `python train.py`, and set its environment.
 
     torchrun's agent imports torch a second time. The second import costs over a second of CPU time
     and half a gigabyte in every round of every small participant. The agent would only watch a
-    process that `fedtrain.launch` watches already. `without_agent` does not change a command with
+    process that `fedtrain.launch` watches already. `skip_torchrun_agent` does not change a command with
     options for torchrun, or with several processes.
     """
     single = (environment.get("PET_NNODES"), environment.get("PET_NPROC_PER_NODE")) == ("1", "1")
@@ -206,14 +210,14 @@ def without_agent(command: list[str], environment: MutableMapping[str, str]) -> 
     return [str(python), "-u", *command[1:]]
 
 
-def wait_for_name(
+def wait_for_dns(
     name: str, pause: Callable[[float], bool], seconds: float = RESOLVE_SECONDS
 ) -> bool:
     """Wait until the name of node 0 resolves, which takes a headless Service some seconds.
 
     pause: a function that sleeps, and returns True if a signal asked the process to stop.
     """
-    started, told = time.monotonic(), False
+    started, logged = time.monotonic(), False
     while True:
         try:
             socket.getaddrinfo(name, None)
@@ -221,14 +225,14 @@ def wait_for_name(
         except OSError as error:
             if time.monotonic() - started >= seconds:
                 return False
-            if not told:
-                say(f"waits up to {seconds:.0f} s for {name!r} to resolve ({error})")
-                told = True
+            if not logged:
+                log(f"waits up to {seconds:.0f} s for {name!r} to resolve ({error})")
+                logged = True
         if pause(min(1.0, seconds)):
             return False
 
 
-def published(role: Role, folder: Path) -> Message | None:
+def read_result(role: Role, folder: Path) -> Message | None:
     """The termination message for a published result, or None if there is no receipt yet.
 
     Raises ExchangeError (ExchangeUnreadable) if `folder` cannot be read, and TryAgain
@@ -237,24 +241,24 @@ def published(role: Role, folder: Path) -> Message | None:
     """
     name = MANIFEST_FILE if role is Role.INIT else RECEIPT_FILE
     try:
-        text = publication.readable(folder, name)
-        return None if text is None else Message(result=result_of(role, text))
+        text = publication.read_receipt_checked(folder, name)
+        return None if text is None else Message(result=parse_result(role, text))
     except ValueError as error:
-        sentence = f"{folder / name} is not a receipt: {error}"
-        raise TryAgain("ReceiptBroken", sentence) from error
+        message = f"{folder / name} is not a receipt: {error}"
+        raise TryAgain("ReceiptBroken", message) from error
 
 
-def _contract(reason: str, sentence: str) -> Verdict:
-    return Verdict(exit=Exit.CONTRACT, message=Message(reason=reason, message=sentence))
+def _contract_failure(reason: str, message: str) -> Verdict:
+    return Verdict(exit=Exit.CONTRACT, message=Message(reason=reason, message=message))
 
 
-def _unresolved(name: str) -> Verdict:
-    sentence = f"{name!r}, the name of node 0, did not resolve within {RESOLVE_SECONDS:.0f} s"
-    message = Message(reason="MasterUnresolved", message=sentence)
+def _unresolved_failure(name: str) -> Verdict:
+    text = f"{name!r}, the name of node 0, did not resolve within {RESOLVE_SECONDS:.0f} s"
+    message = Message(reason="MasterUnresolved", message=text)
     return Verdict(exit=Exit.TRY_AGAIN, message=message)
 
 
-def _end(verdict: Verdict) -> int:
+def _finish(verdict: Verdict) -> int:
     """Write and log the termination message, and return the exit code; ignore a failed write."""
     path = os.environ.get(MESSAGE_ENV)
     if path is None and os.access(DEFAULT_MESSAGE_PATH, os.W_OK):
@@ -263,7 +267,7 @@ def _end(verdict: Verdict) -> int:
         with contextlib.suppress(OSError):
             Path(path).write_bytes(verdict.message.encode())
     if verdict.exit is not Exit.OK:
-        say(f"{verdict.message.reason}: {verdict.message.message}")
+        log(f"{verdict.message.reason}: {verdict.message.message}")
     return int(verdict.exit)
 
 

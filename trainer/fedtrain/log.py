@@ -3,6 +3,6 @@
 import sys
 
 
-def say(line: str) -> None:
+def log(line: str) -> None:
     """Write one line to standard error, with the prefix "fedtrain: "."""
     print(f"fedtrain: {line}", file=sys.stderr, flush=True)

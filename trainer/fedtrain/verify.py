@@ -12,8 +12,8 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from fedtrain.contract import MANIFEST_FILE, SERVER_FILE, joined_digest, parted_digest
-from fedtrain.files import modeltexts
+from fedtrain.contract import MANIFEST_FILE, SERVER_FILE, join_digest, split_digest
+from fedtrain.files import text_files
 from fedtrain.files.digest import Digest, algorithm_of, new_hash, tensor_tiles
 from fedtrain.files.layout import TensorFileError
 from fedtrain.files.manifest import Manifest
@@ -21,14 +21,14 @@ from fedtrain.files.modelfiles import INDEX_SUFFIX, ModelFiles, open_model
 from fedtrain.files.tensorfile import bytes_of, read_text
 
 
-def verified(folder: Path, expected: str | None = None) -> str:
+def verify_model(folder: Path, expected: str | None = None) -> str:
     """Return the digest of the files in `folder`, which must match the manifest.
 
     expected: a digest that the files must match in addition to the manifest's. Raises ValueError,
     with a message of one sentence, if a digest differs, and OSError if a file cannot be read.
     """
     manifest = Manifest.from_json(read_text(folder / MANIFEST_FILE))
-    modeltexts.read(folder, manifest.files)  # `read` raises ValueError if a text was changed
+    text_files.read(folder, manifest.files)  # `read` raises ValueError if a text was changed
     digests = {}
     for what, wanted in (
         ("the manifest says", manifest.digest),
@@ -36,31 +36,31 @@ def verified(folder: Path, expected: str | None = None) -> str:
     ):
         algorithm = algorithm_of(wanted)
         if algorithm not in digests:
-            digests[algorithm] = _whole_digest(folder, manifest, algorithm)
-        must_match(digests[algorithm], wanted, what)
+            digests[algorithm] = _digest_with_state(folder, manifest, algorithm)
+        check_digest(digests[algorithm], wanted, what)
     return manifest.digest
 
 
-def must_match(digest: str, wanted: str, what: str = "the manifest says") -> None:
+def check_digest(digest: str, wanted: str, what: str = "the manifest says") -> None:
     """Raise ValueError if a model's digest differs from the wanted one."""
     if digest != wanted:
         raise ValueError(f"the digest is {digest}, but {what} {wanted}; copy the model again")
 
 
-def _whole_digest(folder: Path, manifest: Manifest, algorithm: str) -> str:
+def _digest_with_state(folder: Path, manifest: Manifest, algorithm: str) -> str:
     """The digest of the model in `folder`, and of the strategy's state if there is one."""
     with open_model(folder) as model:
-        found = digest_of(model, algorithm)
-    state = _state(folder)
+        found = digest_model(model, algorithm)
+    state = _open_state(folder)
     if state is not None:
         with state:
-            return joined_digest(found, digest_of(state, algorithm))
-    if parted_digest(manifest.digest)[1] is not None:
+            return join_digest(found, digest_model(state, algorithm))
+    if split_digest(manifest.digest)[1] is not None:
         raise ValueError(f"{SERVER_FILE} is missing, and the manifest has its digest")
     return found
 
 
-def digest_of(model: ModelFiles, algorithm: str) -> str:
+def digest_model(model: ModelFiles, algorithm: str) -> str:
     """The digest of all tensors, which does not depend on how the tensors are spread over files."""
     digest = Digest(algorithm)
     for name, info in model.tensors.items():
@@ -79,19 +79,19 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = parser.parse_args(arguments)
     try:
         if options.roster is not None:
-            _follow(options.folder, options.roster)
+            _print_lineage(options.folder, options.roster)
     except (ValueError, OSError) as error:
         print(f"{options.folder} cannot be followed back: {error}", file=sys.stderr)
         return 1
     try:
-        print(f"{options.folder}: {verified(options.folder, options.digest)}")
+        print(f"{options.folder}: {verify_model(options.folder, options.digest)}")
     except (ValueError, OSError) as error:
         print(f"{options.folder} is not as it was published: {error}", file=sys.stderr)
         return 1
     return os.EX_OK
 
 
-def _follow(folder: Path, file: Path) -> None:
+def _print_lineage(folder: Path, file: Path) -> None:
     """Print a line for each round, from the model back to the initial model.
 
     Raises ValueError if a file was changed, if an update is not signed, or if no trained round has
@@ -102,11 +102,11 @@ def _follow(folder: Path, file: Path) -> None:
 
     unsigned, is_signed = [], False
     is_trained = has_updates = False
-    for step in lineage.followed(folder, Roster.from_json(read_text(file))):
+    for step in lineage.trace_lineage(folder, Roster.from_json(read_text(file))):
         manifest, models = step.manifest, step.file.parent
         if step.file.name == MANIFEST_FILE and models != folder:
             try:
-                verified(models)
+                verify_model(models)
             except ValueError as error:
                 raise ValueError(f"{models}: {error}") from error
         print(f"round {manifest.round}: {_describe_origin(manifest)}")
@@ -132,7 +132,7 @@ def _describe_origin(manifest: Manifest) -> str:
     return f"updates signed by {', '.join(entry.participant for entry in manifest.accepted)}"
 
 
-def _state(folder: Path) -> ModelFiles | None:
+def _open_state(folder: Path) -> ModelFiles | None:
     for name in (SERVER_FILE, SERVER_FILE + INDEX_SUFFIX):
         try:
             return open_model(folder / name)

@@ -1,7 +1,7 @@
 """The fields spec.adapters and spec.model.base of a training: low-rank adapters (LoRA), and the
 frozen model that they adapt.
 
-The modules `fedtrain.models.adapters` and `fedtrain.aggregation.pairing` explain what each value of
+The modules `fedtrain.models.adapters` and `fedtrain.aggregation.lora.factors` explain what each value of
 spec.adapters.aggregation computes.
 """
 
@@ -10,7 +10,7 @@ from typing import Annotated, Any, Literal
 from pydantic import Field
 
 from fedoperator.api.base import Model, Rule
-from fedoperator.api.fields import ObjectName, RelativePath
+from fedoperator.api.field_types import ObjectName, RelativePath
 from fedoperator.api.strategy import StrategyName
 from fedtrain import contract
 
@@ -36,7 +36,7 @@ class Adapters(Model):
     """Rank of the global adapter. The training script gets the rank of its adapter from
     fedtrain.adapter_rank(). Default: the training script chooses the rank of the adapter."""
 
-    def document(self, rank: int | None) -> dict[str, Any]:
+    def to_task(self, rank: int | None) -> dict[str, Any]:
         """The adapter settings as `fedtrain.models.adapters` reads them, for a participant whose
         adapter has the rank `rank`."""
         return {"aggregation": self.aggregation, "rank": self.rank if rank is None else rank}
@@ -95,23 +95,23 @@ class BaseModel(Model):
     rules = (
         Rule(
             cel="has(self.hub) != has(self.claimName)",
-            holds=lambda base: (base.hub is None) != (base.claim_name is None),
-            says="give either hub or claimName",
+            check=lambda base: (base.hub is None) != (base.claim_name is None),
+            message="give either hub or claimName",
         ),
         Rule(
             cel="has(self.claimName) || !has(self.path)",
-            holds=lambda base: base.claim_name is not None or base.path is None,
-            says="path is a folder of a claim; remove it, or use claimName",
+            check=lambda base: base.claim_name is not None or base.path is None,
+            message="path is a folder of a claim; remove it, or use claimName",
         ),
         Rule(
             cel="has(self.hub) || !has(self.revision)",
-            holds=lambda base: base.hub is not None or base.revision is None,
-            says="revision belongs to hub; remove it, or use hub",
+            check=lambda base: base.hub is not None or base.revision is None,
+            message="revision belongs to hub; remove it, or use hub",
         ),
         Rule(
             cel="has(self.hub) || !has(self.secretName)",
-            holds=lambda base: base.hub is not None or base.secret_name is None,
-            says="secretName belongs to hub; remove it, or use hub",
+            check=lambda base: base.hub is not None or base.secret_name is None,
+            message="secretName belongs to hub; remove it, or use hub",
         ),
     )
 
@@ -145,64 +145,66 @@ class BaseModel(Model):
         return BaseCopy(claim_name=self.claim_name, path=self.path)
 
 
-def _product(field: str, cel: str, holds: Any, says: str, value: Any = None) -> Rule:
+def _rule_for_product(field: str, cel: str, check: Any, message: str, value: Any = None) -> Rule:
     """A validation rule: the field `field` must have a value that works with the adapter
     aggregation Product. cel, holds: the rule's check, in CEL and in Python."""
     return Rule(
         field=field,
         cel=f"!has(self.adapters) || self.adapters.aggregation != 'Product' || {cel}",
-        holds=lambda spec: (
-            spec.adapters is None or spec.adapters.aggregation != "Product" or holds(spec)
+        check=lambda spec: (
+            spec.adapters is None or spec.adapters.aggregation != "Product" or check(spec)
         ),
-        says=says,
+        message=message,
         values=() if value is None else (value,),
     )
 
 
-TURNS = "the adapter aggregation Product, which changes the basis of A and B every round"
+_PRODUCT = "the adapter aggregation Product, which changes the basis of A and B every round"
 
 RULES = (
-    _product(
+    _rule_for_product(
         "strategy.name",
         f"self.strategy.name in {list(AVERAGING)}",
         lambda spec: spec.strategy.name in AVERAGING,
-        "{0} does not work with " + TURNS + "; use FedAvg or FedProx, or the adapter aggregation "
+        "{0} does not work with "
+        + _PRODUCT
+        + "; use FedAvg or FedProx, or the adapter aggregation "
         "FrozenA",
         ("self.strategy.name", lambda spec: spec.strategy.name),
     ),
-    _product(
+    _rule_for_product(
         "strategy.normBound",
         "!has(self.strategy.normBound)",
         lambda spec: spec.strategy.norm_bound is None,
         "bounds A and B, but the adapter aggregation Product averages their products; remove it, "
         "or use the adapter aggregation FrozenA",
     ),
-    _product(
+    _rule_for_product(
         "compression.codec",
         "!has(self.compression) || self.compression.codec == 'BFloat16'",
         lambda spec: spec.compression is None or spec.compression.codec == "BFloat16",
-        "{0} does not work with " + TURNS + ": values from earlier updates (error feedback) no "
+        "{0} does not work with " + _PRODUCT + ": values from earlier updates (error feedback) no "
         "longer fit; use BFloat16, or remove compression",
         ("self.compression.codec", lambda spec: spec.compression.codec),
     ),
-    _product(
+    _rule_for_product(
         "aggregation.precision",
         "self.aggregation.precision != 'Exact'",
         lambda spec: spec.aggregation.precision != "Exact",
         "Exact works only for sums, and the adapter aggregation Product also factorises them; use "
         "Float32 or Float64",
     ),
-    _product(
+    _rule_for_product(
         "optimizerState",
         "self.optimizerState == 'Reset'",
         lambda spec: spec.optimizer_state == "Reset",
-        "Keep does not work with " + TURNS + "; use Reset, or the adapter aggregation FrozenA",
+        "Keep does not work with " + _PRODUCT + "; use Reset, or the adapter aggregation FrozenA",
     ),
-    _product(
+    _rule_for_product(
         "personalization.ditto",
         "!has(self.personalization) || !has(self.personalization.ditto)",
         lambda spec: spec.personalization is None or spec.personalization.ditto is None,
-        "does not work with " + TURNS + "; remove it, or use the adapter aggregation FrozenA",
+        "does not work with " + _PRODUCT + "; remove it, or use the adapter aggregation FrozenA",
     ),
     Rule(
         field="model",
@@ -210,12 +212,12 @@ RULES = (
             "!has(self.adapters) || self.adapters.aggregation == 'Factors' || "
             "!has(self.model.claimName)"
         ),
-        holds=lambda spec: (
+        check=lambda spec: (
             spec.adapters is None
             or spec.adapters.aggregation == "Factors"
             or spec.model.claim_name is None
         ),
-        says=(
+        message=(
             "{0} starts from the adapter that the script builds; remove claimName and path, and "
             "load the adapter in the script"
         ),
@@ -224,12 +226,12 @@ RULES = (
     Rule(
         field="model.base.digest",
         cel="!has(self.model.base) || has(self.model.base.digest) || !has(self.model.claimName)",
-        holds=lambda spec: (
+        check=lambda spec: (
             spec.model.base is None
             or spec.model.base.digest is not None
             or spec.model.claim_name is None
         ),
-        says=(
+        message=(
             "is missing; give it, because no script computes it when the initial model is imported"
         ),
     ),
@@ -239,7 +241,7 @@ RULES = (
             "self.participants.all(p, !has(p.adapterRank)) || (has(self.adapters) && "
             "self.adapters.aggregation == 'Product' && has(self.adapters.rank))"
         ),
-        holds=lambda spec: (
+        check=lambda spec: (
             all(p.adapter_rank is None for p in spec.participants)
             or (
                 spec.adapters is not None
@@ -247,7 +249,7 @@ RULES = (
                 and spec.adapters.rank is not None
             )
         ),
-        says=(
+        message=(
             "adapterRank needs adapters.rank and the adapter aggregation Product; set both, or "
             "remove adapterRank"
         ),
@@ -258,21 +260,21 @@ RULES = (
             "!has(self.adapters) || !has(self.adapters.rank) || self.participants.all(p, "
             "!has(p.adapterRank) || p.adapterRank <= self.adapters.rank)"
         ),
-        holds=lambda spec: (
+        check=lambda spec: (
             spec.adapters is None
             or spec.adapters.rank is None
             or all((p.adapter_rank or 1) <= spec.adapters.rank for p in spec.participants)
         ),
-        says="an adapterRank is larger than adapters.rank, which is {0}; use {0} or less",
+        message="an adapterRank is larger than adapters.rank, which is {0}; use {0} or less",
         values=(("self.adapters.rank", lambda spec: spec.adapters.rank),),
     ),
     Rule(
         field="participants",
         cel="has(self.model.base) || self.participants.all(p, !has(p.base))",
-        holds=lambda spec: (
+        check=lambda spec: (
             spec.model.base is not None or all(p.base is None for p in spec.participants)
         ),
-        says="base is a copy of model.base, which is missing; add model.base, or remove base",
+        message="base is a copy of model.base, which is missing; add model.base, or remove base",
     ),
 )
 """Validation rules between spec.adapters, spec.model.base and other fields of the spec."""

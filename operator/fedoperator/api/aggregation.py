@@ -43,32 +43,32 @@ class Compression(Model):
         Rule(
             field="block",
             cel="!has(self.block) || self.codec != 'BFloat16'",
-            holds=lambda compression: compression.block is None or compression.codec != "BFloat16",
-            says="is not a parameter of BFloat16, which has none; remove it",
+            check=lambda compression: compression.block is None or compression.codec != "BFloat16",
+            message="is not a parameter of BFloat16, which has none; remove it",
         ),
         Rule(
             field="fraction",
             cel="!has(self.fraction) || self.codec == 'TopK'",
-            holds=lambda compression: compression.fraction is None or compression.codec == "TopK",
-            says="is not a parameter of {0}; remove it, or set codec to TopK",
+            check=lambda compression: compression.fraction is None or compression.codec == "TopK",
+            message="is not a parameter of {0}; remove it, or set codec to TopK",
             values=(("self.codec", lambda compression: compression.codec),),
         ),
         Rule(
             field="block",
             cel=f"!has(self.block) || self.codec != 'Int8' || self.block in {INT8_BLOCKS}",
-            holds=lambda compression: (
+            check=lambda compression: (
                 compression.codec != "Int8" or (compression.block or 256) in INT8_BLOCKS
             ),
-            says="{0} is not a block size of Int8; use a power of two from 64 to 4096",
+            message="{0} is not a block size of Int8; use a power of two from 64 to 4096",
             values=(("self.block", _block),),
         ),
         Rule(
             field="block",
             cel=f"!has(self.block) || self.codec != 'TopK' || self.block >= {TOPK_BLOCKS[0]}",
-            holds=lambda compression: (
+            check=lambda compression: (
                 compression.codec != "TopK" or (compression.block or 65536) >= TOPK_BLOCKS[0]
             ),
-            says="{0} is not a block size of TopK; use 1024 to 65536",
+            message="{0} is not a block size of TopK; use 1024 to 65536",
             values=(("self.block", _block),),
         ),
     )
@@ -87,7 +87,7 @@ class Compression(Model):
     """TopK: share of the model's values that a participant sends in an update. Default: 0.01."""
 
     @property
-    def document(self) -> dict[str, Any]:
+    def to_task(self) -> dict[str, Any]:
         """The compression settings as `fedtrain.files.codecs` reads them: the codec's name and
         every parameter."""
         if self.codec == "Int8":

@@ -9,7 +9,7 @@ from typing import Annotated
 from pydantic import Field
 
 from fedoperator.api.base import KEYED_BY_NAME, Model
-from fedoperator.api.fields import ObjectName
+from fedoperator.api.field_types import ObjectName
 
 KIND = "FederatedAllowlist"
 PLURAL = "federatedallowlists"

@@ -16,7 +16,7 @@ NAME_PATTERN = "^[a-z]([-a-z0-9]*[a-z0-9])?$"
 NAME_LIMIT = 40
 UID_PATTERN = "^[0-9a-f]{8}[-0-9a-z]{0,56}$"
 DURATION_PATTERN = "^([0-9]{1,5}h)?([0-9]{1,6}m)?([0-9]{1,8}s)?$"
-WHOLE = 2**53 - 1
+MAX_SAFE_INTEGER = 2**53 - 1
 """The largest whole number that every JSON reader reads exactly."""
 
 KEYED_BY_NAME: dict[str, Any] = {
@@ -44,13 +44,13 @@ class Rule:
     """
 
     cel: str
-    holds: Callable[[Any], bool]
-    says: str
+    check: Callable[[Any], bool]
+    message: str
     field: str = ""
     values: tuple[tuple[str, Callable[[Any], object]], ...] = ()
 
-    def sentence(self, model: "Model") -> str:
-        return self.says.format(*(value(model) for _, value in self.values))
+    def format_message(self, model: "Model") -> str:
+        return self.message.format(*(value(model) for _, value in self.values))
 
 
 class Model(pydantic.BaseModel):
@@ -69,18 +69,22 @@ class Model(pydantic.BaseModel):
 
     @pydantic.model_validator(mode="before")
     @classmethod
-    def _null_is_nothing(cls, given: Any) -> Any:
+    def _drop_nulls(cls, given: Any) -> Any:
         """Drop null fields, as the API server does, except where null is a valid value or the field
         is unknown."""
         if not isinstance(given, dict) or None not in given.values():
             return given
-        return {key: v for key, v in given.items() if v is not None or key not in _omitted(cls)}
+        return {
+            key: v
+            for key, v in given.items()
+            if v is not None or key not in _non_nullable_fields(cls)
+        }
 
     @pydantic.model_validator(mode="after")
-    def _rules_hold(self) -> Self:
+    def _check_rules(self) -> Self:
         for rule in self.rules:
-            if not rule.holds(self):
-                context = {"sentence": rule.sentence(self), "field": rule.field}
+            if not rule.check(self):
+                context = {"sentence": rule.format_message(self), "field": rule.field}
                 raise pydantic_core.PydanticCustomError("rule", "{sentence}", context)
         return self
 
@@ -91,7 +95,7 @@ class Model(pydantic.BaseModel):
 
 
 @functools.cache
-def _omitted(model: type[Model]) -> frozenset[str]:
+def _non_nullable_fields(model: type[Model]) -> frozenset[str]:
     """The model's fields in which null means no value, by their names in Python and in the API."""
     usual = [
         (name, field.alias or name)
@@ -118,8 +122,8 @@ Name = Annotated[
         json_schema_extra={"example": "hospital-a"},
     ),
 ]
-Short = Annotated[str, pydantic.Field(max_length=253, title="text")]
-Sentence = Annotated[str, pydantic.Field(max_length=2048, title="text")]
+ShortText = Annotated[str, pydantic.Field(max_length=253, title="text")]
+MessageText = Annotated[str, pydantic.Field(max_length=2048, title="text")]
 Duration = Annotated[
     str,
     pydantic.Field(
@@ -136,13 +140,13 @@ Metrics = Annotated[dict[str, float], pydantic.Field(max_length=20)]
 
 
 @functools.lru_cache(maxsize=1024)
-def seconds(duration: str) -> timedelta:
+def parse_duration(duration: str) -> timedelta:
     """The length of a `Duration` that has passed validation."""
     amounts = re.findall(r"([0-9]+)([hms])", duration)
     return timedelta(seconds=sum(int(n) * {"h": 3600, "m": 60, "s": 1}[u] for n, u in amounts))
 
 
-def timestamp(moment: datetime) -> datetime:
+def truncate_time(moment: datetime) -> datetime:
     """Convert `moment` to UTC and whole milliseconds, which the API server stores unchanged in an
     object's status."""
     moment = moment.astimezone(UTC)
@@ -152,17 +156,17 @@ def timestamp(moment: datetime) -> datetime:
 class Condition(StatusModel):
     """A Kubernetes condition (KEP-1623)."""
 
-    type: Annotated[Short, pydantic.Field(min_length=1)]
+    type: Annotated[ShortText, pydantic.Field(min_length=1)]
     """Type of the condition, which is Complete, Failed, Suspended or Blocked."""
 
     status: Literal["True", "False", "Unknown"]
     """Whether the condition is True, False or Unknown."""
 
-    reason: Short
+    reason: ShortText
     """Reason for the condition's status in one CamelCase word, which events and metrics also
     use."""
 
-    message: Sentence = ""
+    message: MessageText = ""
     """The condition's reason in one sentence, with the remedy."""
 
     last_transition_time: datetime
@@ -178,15 +182,15 @@ class GlobalModel(StatusModel):
     round: int
     """Number of the round that published the model."""
 
-    path: Short
+    path: ShortText
     """Path of the model's safetensors file, relative to the root of the exchange volume; for
     several files, the path of their index."""
 
-    digest: Short
+    digest: ShortText
     """Digest of the model, which is the same for one file and for several files. If the strategy
     has a state, such as momentum, the digest of the state follows after a plus sign."""
 
-    base_model: Short | None = None
+    base_model: ShortText | None = None
     """Digest of the frozen base model with which the global model was trained."""
 
     @property

@@ -4,7 +4,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from fedoperator.api.base import GlobalModel, Metrics, Sentence, Short, StatusModel
+from fedoperator.api.base import GlobalModel, MessageText, Metrics, ShortText, StatusModel
 
 Baseline = Literal["Initial", "Alone"]
 
@@ -27,10 +27,10 @@ class Scores(StatusModel):
 class ParticipantScores(Scores):
     """The metrics that one participant, or the evaluator, measured on its own data."""
 
-    name: Short
+    name: ShortText
     """Name of the participant or the evaluator."""
 
-    missing: Annotated[dict[str, Sentence], Field(max_length=3)] = {}
+    missing: Annotated[dict[str, MessageText], Field(max_length=3)] = {}
     """Why the task for initial, alone or together ended without a result."""
 
 

@@ -16,16 +16,16 @@ from fedoperator.api.adapters import BaseCopy, BaseDigest, HubName, Revision
 from fedoperator.api.base import (
     KEYED_BY_NAME,
     UID_PATTERN,
+    MessageText,
     Model,
     Name,
     Rule,
-    Sentence,
-    Short,
+    ShortText,
     StatusModel,
 )
-from fedoperator.api.fields import MetricName, ObjectName, Quantity
+from fedoperator.api.field_types import MetricName, ObjectName, Quantity
 from fedoperator.api.privacy import Budget
-from fedoperator.api.sealing import Fingerprint, PartyIdentity
+from fedoperator.api.secure_aggregation import Fingerprint, PartyIdentity
 from fedoperator.api.site import IMAGE_PATTERN
 from fedoperator.api.trainer import Labels, PullSecret, Toleration
 from fedoperator.api.training import Data, Patterns, Scratch
@@ -47,7 +47,7 @@ RoleName = Literal["Init", "Train", "Evaluate", "Personalize", "Open", "Alone"]
 Text = Annotated[str, Field(max_length=8192)]
 
 
-def _moment(given: object) -> object:
+def _parse_time(given: object) -> object:
     """Convert a time, which is text in YAML, to a datetime. A time without a zone, such as
     2027-06-30, is in UTC."""
     if isinstance(given, str):
@@ -58,9 +58,9 @@ def _moment(given: object) -> object:
     return given
 
 
-Moment = Annotated[
+Timestamp = Annotated[
     datetime,
-    BeforeValidator(_moment),
+    BeforeValidator(_parse_time),
     Field(
         title="time",
         json_schema_extra={"maxLength": 35, "example": "2027-06-30T00:00:00Z"},
@@ -90,7 +90,7 @@ class TensorNames(Model):
     trainings whose spec.exchange.exclude has every pattern of the consent."""
 
 
-class Most(Model):
+class TaskLimits(Model):
     """The limits for one task of a training at the site: its pods, ranks and resources."""
 
     nodes: Annotated[int, Field(ge=1, le=1024)] = 1
@@ -107,7 +107,7 @@ class Most(Model):
     may use GPUs and other extended resources only if `resources` names them."""
 
 
-class NamedBase(Model):
+class HubBaseModel(Model):
     """A base model from the Hugging Face Hub, which the site downloads from the gateway unless it
     has it already. The consent covers no other name, commit or digest, and no larger size."""
 
@@ -124,7 +124,7 @@ class NamedBase(Model):
     """Bytes that the model's files may take on the site's disk."""
 
 
-class Allowed(Model):
+class Permissions(Model):
     """A training's request to work with the owner's data. A request that asks for more than the
     owner has allowed needs new consent."""
 
@@ -145,7 +145,7 @@ class Allowed(Model):
     env: Annotated[dict[str, Text], Field(max_length=128)] = {}
     """Environment variables of the command, with their values."""
 
-    base: NamedBase | None = None
+    base: HubBaseModel | None = None
     """The training's base model, if it names one with spec.model.base.hub. Default: the consent
     covers no such training, and the site downloads no base model."""
 
@@ -160,7 +160,7 @@ class Allowed(Model):
     rounds on its own data only, as a baseline, and sends just the metrics. Neither Train nor
     Personalize covers Alone, so a consent that was given without it needs a new answer."""
 
-    parameters: Annotated[list[Short], Field(max_length=200)] = []
+    parameters: Annotated[list[ShortText], Field(max_length=200)] = []
     """Names of the parameters that the training script gets. The values of the parameters may
     change in each round."""
 
@@ -178,9 +178,9 @@ class Allowed(Model):
     the roster names key holders, random masks hide every update that leaves the site. Default: the
     training may work with any roster, or with none."""
 
-    most: Most = Most()
+    most: TaskLimits = TaskLimits()
 
-    until: Moment | None = None
+    until: Timestamp | None = None
     """Time at which the consent ends. Default: the consent ends when its FederatedConsent is
     deleted."""
 
@@ -189,7 +189,7 @@ _VARIABLE = "^[A-Za-z_][A-Za-z0-9_.-]*$"
 _RESERVED = sorted(contract.RESERVED_ENV)
 
 
-def _is_free(name: str) -> bool:
+def _is_settable(name: str) -> bool:
     """Whether a site may set the environment variable `name`."""
     return (
         re.fullmatch(_VARIABLE, name) is not None
@@ -222,7 +222,7 @@ class SiteTrainer(Model):
     """Size of /dev/shm. Default: 64 MiB."""
 
 
-class Given(Model):
+class SiteSettings(Model):
     """Fields that the site adds to the training's request, such as the claim with its data. The
     cluster of the training never sees the fields that the site adds."""
 
@@ -235,8 +235,8 @@ class Given(Model):
                 + " && ".join(f"!name.startsWith('{p}')" for p in contract.RESERVED_ENV_PREFIXES)
                 + ")"
             ),
-            holds=lambda given: all(map(_is_free, given.env)),
-            says=(
+            check=lambda given: all(map(_is_settable, given.env)),
+            message=(
                 "a name is not one of an environment variable, or fedtrain sets the variable "
                 "itself; use another name"
             ),
@@ -275,7 +275,7 @@ class Given(Model):
     `base`."""
 
 
-class Leaving(Model):
+class MetricsFilter(Model):
     """The metrics that may leave the site, beside the model's tensors."""
 
     metrics: Annotated[
@@ -291,12 +291,12 @@ class ConsentSpec(Model):
     rules = (
         Rule(
             cel="!has(self.allow) || !has(self.refuse)",
-            holds=lambda spec: spec.allow is None or spec.refuse is None,
-            says="allow and refuse exclude each other; remove one of them",
+            check=lambda spec: spec.allow is None or spec.refuse is None,
+            message="allow and refuse exclude each other; remove one of them",
         ),
     )
 
-    allow: Allowed | None = None
+    allow: Permissions | None = None
     """The training's request that the owner of the data allows. Default: the owner allows no
     request, and no pod starts."""
 
@@ -304,12 +304,12 @@ class ConsentSpec(Model):
     """Uid of a training that the owner refuses. The site's agent does not ask the owner again about
     a refused training."""
 
-    give: Given = Given()
-    leaves: Leaving | None = None
+    give: SiteSettings = SiteSettings()
+    leaves: MetricsFilter | None = None
     """Metrics that may leave the site. Default: all metrics that the script reports may leave."""
 
 
-class Sent(StatusModel):
+class SentCounters(StatusModel):
     """Counters of the task outputs that have left the site. The agent counts an output before it
     sends the first byte, and again if it continues the upload after a restart, so the counters can
     be too high, but not too low."""
@@ -327,7 +327,7 @@ class Sent(StatusModel):
 class ConsentStatus(StatusModel):
     """The report of the site's agent to the owner of the data."""
 
-    asked: Allowed | None = None
+    asked: Permissions | None = None
     """The training's latest request to work with the owner's data. An owner who copies `asked` to
     spec.allow allows exactly what the training requests."""
 
@@ -336,11 +336,11 @@ class ConsentStatus(StatusModel):
     consent covers the request. Refused: the owner refuses the training. Over: the consent has
     ended."""
 
-    refusals: Annotated[list[Sentence], Field(max_length=REFUSALS_LIMIT)] = []
+    refusals: Annotated[list[MessageText], Field(max_length=REFUSALS_LIMIT)] = []
     """The reasons why the site does not start the work, one sentence for each field that the
     consent does not cover."""
 
-    ledgers: Annotated[dict[str, Sentence], Field(max_length=LEDGERS_LIMIT)] = {}
+    ledgers: Annotated[dict[str, MessageText], Field(max_length=LEDGERS_LIMIT)] = {}
     """What each privacy ledger of the site had spent when the training last asked for work."""
 
-    sent: Sent = Sent()
+    sent: SentCounters = SentCounters()

@@ -22,8 +22,8 @@ class Egress(Model):
     rules: ClassVar[tuple[Rule, ...]] = (
         Rule(
             cel="isCIDR(self.cidr) && cidr(self.cidr) == cidr(self.cidr).masked()",
-            holds=lambda egress: _is_cidr(egress.cidr),
-            says="is not a range of addresses; write 10.20.0.0/16, or 10.20.30.40/32 for one",
+            check=lambda egress: _is_cidr(egress.cidr),
+            message="is not a range of addresses; write 10.20.0.0/16, or 10.20.30.40/32 for one",
             field="cidr",
         ),
     )

@@ -12,7 +12,7 @@ from typing import Annotated, Any
 from pydantic import Field
 
 from fedoperator.api.base import Model, Rule
-from fedoperator.api.sealing import Fingerprint, KeyHolders
+from fedoperator.api.secure_aggregation import Fingerprint, KeyHolders
 from fedoperator.api.strategy import COUNTING
 
 
@@ -38,14 +38,14 @@ class Privacy(Model):
     rules = (
         Rule(
             cel="has(self.budget) || has(self.roster)",
-            holds=lambda privacy: privacy.budget is not None or privacy.roster is not None,
-            says="protects nothing; add a budget, a roster, or both",
+            check=lambda privacy: privacy.budget is not None or privacy.roster is not None,
+            message="protects nothing; add a budget, a roster, or both",
         ),
         Rule(
             field="keyHolders",
             cel="!has(self.keyHolders) || has(self.roster)",
-            holds=lambda privacy: privacy.key_holders is None or privacy.roster is not None,
-            says="key holders need the keys of all participants; add the roster",
+            check=lambda privacy: privacy.key_holders is None or privacy.roster is not None,
+            message="key holders need the keys of all participants; add the roster",
         ),
     )
 
@@ -63,14 +63,14 @@ class Privacy(Model):
     key can read a single update. Default: updates are not sealed."""
 
 
-def _with_budget(field: str, cel: str, holds: Callable[[Any], bool], says: str) -> Rule:
+def _with_budget(field: str, cel: str, check: Callable[[Any], bool], message: str) -> Rule:
     """A validation rule that applies only to trainings with a privacy budget. cel, holds: the
     rule's check, in CEL and in Python."""
     return Rule(
         field=field,
         cel=f"!has(self.privacy) || !has(self.privacy.budget) || {cel}",
-        holds=lambda spec: spec.budget is None or holds(spec),
-        says=says,
+        check=lambda spec: spec.budget is None or check(spec),
+        message=message,
     )
 
 
@@ -84,7 +84,7 @@ _NEEDS_EVALUATOR = (
     "with patients that nobody trains on"
 )
 
-SPEC = (
+RULES = (
     _with_budget(
         "privacy.budget",
         "self.participants.all(p, has(p.scratch) || has(p.site))",

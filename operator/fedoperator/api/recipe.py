@@ -10,7 +10,7 @@ from typing import Annotated, Any, Literal
 
 from pydantic import Field
 
-from fedoperator.api.base import ATOMIC, Duration, Model, Rule, seconds
+from fedoperator.api.base import ATOMIC, Duration, Model, Rule, parse_duration
 
 COMMAND = ("torchrun", "-m", "fedtrain.recipes.sft")
 
@@ -35,8 +35,8 @@ class Columns(Model):
                 "(has(self.messages) ? 1 : 0) + (has(self.text) ? 1 : 0) + "
                 "(has(self.prompt) || has(self.completion) ? 1 : 0) <= 1"
             ),
-            holds=lambda c: sum(map(bool, (c.messages, c.text, c.prompt or c.completion))) <= 1,
-            says="records have one shape; name either messages, or prompt and completion, or text",
+            check=lambda c: sum(map(bool, (c.messages, c.text, c.prompt or c.completion))) <= 1,
+            message="records have one shape; name either messages, or prompt and completion, or text",
         ),
     )
 
@@ -63,8 +63,8 @@ class RecipeData(Model):
     rules = (
         Rule(
             cel="!has(self.testFiles) || !has(self.holdOut)",
-            holds=lambda data: data.test_files is None or data.hold_out is None,
-            says="testFiles and holdOut exclude each other; remove one of them",
+            check=lambda data: data.test_files is None or data.hold_out is None,
+            message="testFiles and holdOut exclude each other; remove one of them",
         ),
     )
 
@@ -84,7 +84,7 @@ class RecipeData(Model):
     columns.patient. A patient with several records is then protected less than epsilon says."""
 
 
-class OwnRecipe(Model):
+class RecipeOverride(Model):
     """The recipe's settings that differ for one participant."""
 
     model_config = {"json_schema_extra": ATOMIC}
@@ -105,26 +105,26 @@ class Recipe(Model):
     rules = (
         Rule(
             cel="!has(self.steps) || !has(self.epochs)",
-            holds=lambda recipe: recipe.steps is None or recipe.epochs is None,
-            says="steps and epochs exclude each other; remove one of them",
+            check=lambda recipe: recipe.steps is None or recipe.epochs is None,
+            message="steps and epochs exclude each other; remove one of them",
         ),
         Rule(
             field="duration",
             cel="!has(self.duration) || !(has(self.steps) || has(self.epochs))",
-            holds=lambda recipe: recipe.duration is None or not (recipe.steps or recipe.epochs),
-            says="takes the place of steps and epochs; remove it, or remove them",
+            check=lambda recipe: recipe.duration is None or not (recipe.steps or recipe.epochs),
+            message="takes the place of steps and epochs; remove it, or remove them",
         ),
         Rule(
             field="duration",
             cel="!has(self.duration) || self.duration.matches('[1-9]')",
-            holds=lambda recipe: recipe.duration is None or bool(seconds(recipe.duration)),
-            says="leaves no time to train; use 1s or more",
+            check=lambda recipe: recipe.duration is None or bool(parse_duration(recipe.duration)),
+            message="leaves no time to train; use 1s or more",
         ),
         Rule(
             field="quantization",
             cel="!has(self.quantization) || !self.fsdp",
-            holds=lambda recipe: recipe.quantization is None or not recipe.fsdp,
-            says="does not work with fsdp; remove one of them",
+            check=lambda recipe: recipe.quantization is None or not recipe.fsdp,
+            message="does not work with fsdp; remove one of them",
         ),
     )
 
@@ -187,24 +187,26 @@ class Recipe(Model):
     """Names of the layers that get a LoRA adapter, such as q_proj. Default: all linear layers
     except the output layer."""
 
-    def find_columns(self, own: OwnRecipe | None) -> Columns:
+    def find_columns(self, override: RecipeOverride | None) -> Columns:
         """The columns at a participant whose own settings are `own`."""
         shared = self.data.columns or Columns()
-        if own is None or own.columns is None:
+        if override is None or override.columns is None:
             return shared
-        return own.columns.model_copy(update={"patient": own.columns.patient or shared.patient})
+        return override.columns.model_copy(
+            update={"patient": override.columns.patient or shared.patient}
+        )
 
-    def build_arguments(self, own: OwnRecipe | None, *, lora: bool) -> list[str]:
+    def build_arguments(self, override: RecipeOverride | None, *, lora: bool) -> list[str]:
         """The script's arguments at a participant whose own settings are `own`."""
-        own = own or OwnRecipe()
-        columns = self.find_columns(own)
+        override = override or RecipeOverride()
+        columns = self.find_columns(override)
         options: list[tuple[str, object]] = [
             *(("files", pattern) for pattern in self.data.files),
             *(("test-files", pattern) for pattern in self.data.test_files or ()),
             ("hold-out", self.data.hold_out),
             *(("column", f"{role}={name}") for role, name in columns.to_dict().items()),
             ("system-prompt", self.system_prompt),
-            ("micro-batch-size", own.micro_batch_size or self.micro_batch_size),
+            ("micro-batch-size", override.micro_batch_size or self.micro_batch_size),
         ]
         arguments = [f"--{name}={value}" for name, value in options if value is not None]
         if self.data.one_record_per_patient:
@@ -217,18 +219,18 @@ class Recipe(Model):
         for name in ("name", "data", "systemPrompt", "microBatchSize"):
             parameters.pop(name, None)
         if self.duration is not None:
-            parameters["seconds"] = int(seconds(parameters.pop("duration")).total_seconds())
+            parameters["seconds"] = int(parse_duration(parameters.pop("duration")).total_seconds())
             return parameters
         return parameters if self.steps else {"epochs": 1.0, **parameters}
 
 
-def _with_recipe(field: str, cel: str, holds: Callable[[Any], bool], says: str) -> Rule:
+def _with_recipe(field: str, cel: str, check: Callable[[Any], bool], message: str) -> Rule:
     """A validation rule that applies only to trainings with a recipe."""
     return Rule(
         field=field,
         cel=f"!has(self.recipe) || ({cel})",
-        holds=lambda spec: spec.recipe is None or holds(spec),
-        says=says,
+        check=lambda spec: spec.recipe is None or check(spec),
+        message=message,
     )
 
 
@@ -245,24 +247,26 @@ def _without_budget(name: str, is_set: str, reason: str) -> Rule:
     )
 
 
-def _names_no_script(trainer: str) -> str:
+def _cel_has_no_script(trainer: str) -> str:
     return f"(!has({trainer}) || !(has({trainer}.command) || has({trainer}.args)))"
 
 
-def _knows_patients(spec: Any) -> bool:
+def _has_patient_ids(spec: Any) -> bool:
     columns = (spec.recipe.find_columns(one.recipe) for one in spec.participants)
-    return bool(spec.recipe.data.one_record_per_patient or all(own.patient for own in columns))
+    return bool(
+        spec.recipe.data.one_record_per_patient or all(override.patient for override in columns)
+    )
 
 
 _EVALUATOR = "self.evaluation.evaluator"
 _NO_EVALUATOR = f"!has(self.evaluation) || !has({_EVALUATOR})"
 
-SPEC = (
+RULES = (
     _with_recipe(
         "recipe",
-        f"{_names_no_script('self.trainer')} && "
-        f"self.participants.all(p, {_names_no_script('p.trainer')}) && "
-        f"({_NO_EVALUATOR} || {_names_no_script(f'{_EVALUATOR}.trainer')})",
+        f"{_cel_has_no_script('self.trainer')} && "
+        f"self.participants.all(p, {_cel_has_no_script('p.trainer')}) && "
+        f"({_NO_EVALUATOR} || {_cel_has_no_script(f'{_EVALUATOR}.trainer')})",
         lambda spec: all(
             trainer is None or (trainer.command is None and trainer.args is None)
             for trainer in (spec.trainer, *(party.trainer for party in spec.parties))
@@ -317,7 +321,7 @@ SPEC = (
         "duration(self.recipe.duration) < duration(self.quorum.deadline)",
         lambda spec: (
             None in (spec.recipe.duration, spec.quorum.deadline)
-            or seconds(spec.recipe.duration) < seconds(spec.quorum.deadline)
+            or parse_duration(spec.recipe.duration) < parse_duration(spec.quorum.deadline)
         ),
         "would make every participant late; make it shorter than spec.quorum.deadline",
     ),
@@ -331,7 +335,7 @@ SPEC = (
         "(has(self.recipe.data.columns) && has(self.recipe.data.columns.patient)) || "
         "self.participants.all(p, has(p.recipe) && has(p.recipe.columns) && "
         "has(p.recipe.columns.patient))",
-        lambda spec: spec.budget is None or _knows_patients(spec),
+        lambda spec: spec.budget is None or _has_patient_ids(spec),
         "privacy.budget protects patients; name the column with their ids in columns.patient, or "
         "set oneRecordPerPatient if no person has two records",
     ),
@@ -344,8 +348,8 @@ SPEC = (
     Rule(
         field="participants",
         cel="has(self.recipe) || self.participants.all(p, !has(p.recipe))",
-        holds=lambda spec: bool(spec.recipe or not any(p.recipe for p in spec.participants)),
-        says="recipe changes spec.recipe, which is missing; add it, or remove the participant's",
+        check=lambda spec: bool(spec.recipe or not any(p.recipe for p in spec.participants)),
+        message="recipe changes spec.recipe, which is missing; add it, or remove the participant's",
     ),
 )
 """Validation rules between spec.recipe and other fields of the spec."""

@@ -13,20 +13,20 @@ from fedoperator.api.base import (
     ATOMIC,
     Duration,
     GlobalModel,
+    MessageText,
     Metrics,
     Model,
     Name,
-    Sentence,
-    Short,
+    ShortText,
     StatusModel,
 )
-from fedoperator.api.status import Personalized, Spreads
+from fedoperator.api.status import PersonalizedMetric, Spreads
 from fedtrain.contract import Role
 
 KIND = "FederatedRound"
 PLURAL = "federatedrounds"
 
-State = Literal[
+TaskState = Literal[
     "Invited",  # The task's pods are requested, but not all are ready.
     "Running",  # All pods of the task have been ready at least once.
     "Retrying",  # The task's last attempt failed; the next attempt starts at notBefore.
@@ -38,19 +38,19 @@ State = Literal[
     "Late",  # The deadline passed before the task succeeded.
     "Dropped",  # The participant was removed or has no budget left, or the round was abandoned.
 ]
-OPEN: frozenset[State] = frozenset({"Invited", "Running", "Retrying", "Suspended"})
-LIVE: frozenset[State] = frozenset({"Invited", "Running"})
-LOST: frozenset[State] = frozenset({"Failed", "Late", "Rejected", "Dropped"})
+OPEN: frozenset[TaskState] = frozenset({"Invited", "Running", "Retrying", "Suspended"})
+LIVE: frozenset[TaskState] = frozenset({"Invited", "Running"})
+LOST: frozenset[TaskState] = frozenset({"Failed", "Late", "Rejected", "Dropped"})
 
 
-class Assignment(StatusModel):
+class TaskStatus(StatusModel):
     """One task of a round, which may need several attempts: the work of a participant, or of
     fedtrain's own pods."""
 
-    name: Short = ""
+    name: ShortText = ""
     """Name of the participant that does the task; empty for the preparation and the aggregation."""
 
-    state: State = "Invited"
+    state: TaskState = "Invited"
     """State of the task. The state Accepted is final. If too few participants report, the operator
     again invites those that are Failed, Late, Rejected or Dropped."""
 
@@ -60,18 +60,18 @@ class Assignment(StatusModel):
     failures: int = 0
     """Number of failed attempts that count against spec.retries."""
 
-    failure: Short = ""
+    failure: ShortText = ""
     """Class of the last failure, which is Free, Counted, Contract, Data or Verdicts. Verdicts: the
     aggregation rejected too many updates, and the round goes back to the phase Training."""
 
-    last_failure: Sentence = ""
+    last_failure: MessageText = ""
     """Cause of the last failed attempt, kept when a later attempt succeeds."""
 
-    reason: Short = ""
+    reason: ShortText = ""
     """Why the task makes no progress now: the reason of a failure, of a rejection, or of pods that
     cannot start."""
 
-    message: Sentence = ""
+    message: MessageText = ""
     """Why the task makes no progress now, in a sentence."""
 
     started_at: datetime | None = None
@@ -98,10 +98,10 @@ class Assignment(StatusModel):
     """Cosine between the accepted update and the combined update of the round, estimated from
     samples of both updates."""
 
-    digest: Short | None = None
+    digest: ShortText | None = None
     """Digest of the update or model that the task published."""
 
-    base_model: Short | None = None
+    base_model: ShortText | None = None
     """Digest of the frozen base model, computed by the task that makes the initial model."""
 
     epsilon: float | None = None
@@ -112,7 +112,7 @@ class Assignment(StatusModel):
     the metrics that a participant measures while it trains never leave the participant."""
 
     @model_serializer(mode="wrap")
-    def _without_what_is_empty(self, dump: SerializerFunctionWrapHandler) -> dict[str, Any]:
+    def _omit_empty(self, dump: SerializerFunctionWrapHandler) -> dict[str, Any]:
         """Drop empty fields, because the empty fields of 1,000 participants would take more room
         than their digests."""
         kept = {key: v for key, v in dump(self).items() if v not in ("", {}) and v is not None}
@@ -133,29 +133,31 @@ class Assignment(StatusModel):
         """Whether the task is over and its update is not part of the model."""
         return self.state in LOST
 
-    def becomes(self, state: State, reason: str = "", message: str = "", **changes: Any) -> Self:
+    def with_state(
+        self, state: TaskState, reason: str = "", message: str = "", **changes: Any
+    ) -> Self:
         """A copy of the task in another state, with the reason. changes: new values for further
         fields of the task."""
         update = {"state": state, "reason": reason, "message": message[:2048], **changes}
         return self.model_copy(update=update)
 
 
-class Opening(Assignment):
+class OpeningStatus(TaskStatus):
     """A key holder's task, which helps to open the sum of a round's sealed updates."""
 
-    seeds: Annotated[list[Short], Field(max_length=3)] = []
+    seeds: Annotated[list[ShortText], Field(max_length=3)] = []
     """Names of the masks that the key holder sums. With two key holders, a mask is named after
     the holder that knows it; with three, after the one that must not know it."""
 
 
-class Fetch(Assignment):
+class FetchStatus(TaskStatus):
     """The task that fetches spec.model.base.hub. The field `digest` has the digest of the files."""
 
-    commit: Short | None = None
+    commit: ShortText | None = None
     """The commit that was fetched."""
 
 
-class FineTuned(Assignment):
+class FineTuneStatus(TaskStatus):
     """One participant's fine-tuning of the last global model. The field `metrics` has the
     participant's metrics after the fine-tuning."""
 
@@ -166,7 +168,7 @@ class FineTuned(Assignment):
 class Candidate(StatusModel):
     """An update that the aggregation reads, identified by its participant and attempt."""
 
-    name: Short
+    name: ShortText
     """Name of the participant that published the update."""
 
     attempt: int = 1
@@ -174,7 +176,7 @@ class Candidate(StatusModel):
     attempt."""
 
     @model_serializer(mode="wrap")
-    def _without_the_first(self, dump: SerializerFunctionWrapHandler) -> dict[str, Any]:
+    def _omit_first_attempt(self, dump: SerializerFunctionWrapHandler) -> dict[str, Any]:
         return {key: v for key, v in dump(self).items() if v != 1}
 
 
@@ -191,7 +193,7 @@ class Range(StatusModel):
     """Largest norm or cosine of the accepted updates."""
 
 
-class Measured(StatusModel):
+class AggregationStats(StatusModel):
     """Measurements of an aggregation."""
 
     bytes: int = 0
@@ -233,11 +235,11 @@ class Measured(StatusModel):
 class Abandonment(StatusModel):
     """Why a round with sealed updates ended without a global model."""
 
-    reason: Short
+    reason: ShortText
     """Why the key holders cannot open the round's sum: SetChanged, TasksDiffer, TooFewUpdates or
     SetInvalid."""
 
-    message: Sentence = ""
+    message: MessageText = ""
     """Why the key holders cannot open the round's sum, in a sentence."""
 
 
@@ -317,14 +319,14 @@ class RoundSpec(Model):
     whose budget is spent."""
 
     @model_serializer(mode="wrap")
-    def _without_empty_budgets(self, dump: SerializerFunctionWrapHandler) -> dict[str, Any]:
+    def _omit_empty_budgets(self, dump: SerializerFunctionWrapHandler) -> dict[str, Any]:
         """Leave out `epsilon` and `spent` if they are empty, because the first release refuses
         folders of runs with fields that it does not know."""
         new = {"epsilon", "spent"}
         return {field: value for field, value in dump(self).items() if value or field not in new}
 
 
-_WORK = (
+_TASK_FIELDS = (
     (Role.PREPARE, "prepare"),
     (Role.FETCH, "fetch"),
     (Role.INIT, "init"),
@@ -338,16 +340,16 @@ _WORK = (
 )
 """The fields of a round's status that hold tasks, with the role of their tasks."""
 
-_PHASES: Mapping[Role, RoundPhase] = {
+_PHASE_BY_ROLE: Mapping[Role, RoundPhase] = {
     Role.GATHER: "Gathering",
     Role.OPEN: "Opening",
     Role.AGGREGATE: "Aggregating",
 }
-"""Role → the only phase of a round in which `RoundStatus.work` lists tasks with this role. `work`
+"""Role → the only phase of a round in which `RoundStatus.tasks` lists tasks with this role. `work`
 lists the tasks of all other roles in every phase."""
 
-_IN_PHASE = {
-    phase: tuple(one for one in _WORK if _PHASES.get(one[0], phase) == phase)
+_TASK_FIELDS_BY_PHASE = {
+    phase: tuple(one for one in _TASK_FIELDS if _PHASE_BY_ROLE.get(one[0], phase) == phase)
     for phase in get_args(RoundPhase)
 }
 
@@ -392,20 +394,20 @@ class RoundStatus(StatusModel):
     """When the operator again invites the participants without a usable update, or again asks
     missing key holders."""
 
-    prepare: Assignment | None = None
+    prepare: TaskStatus | None = None
     """The task that makes the participants' folders on the exchange volume."""
 
     prepare_generation: int = 0
     """Generation of the FederatedTraining for whose participants the task `prepare` makes
     folders."""
 
-    fetch: Fetch | None = None
+    fetch: FetchStatus | None = None
     """The task that fetches the base model from the Hugging Face Hub, on a cluster."""
 
-    init: Assignment | None = None
+    init: TaskStatus | None = None
     """The task that makes or imports the initial model, in round 0."""
 
-    participants: Annotated[list[Assignment], Field(max_length=1000)] = []
+    participants: Annotated[list[TaskStatus], Field(max_length=1000)] = []
     """The tasks of all invited participants."""
 
     candidates: Annotated[list[Candidate], Field(max_length=1000)] = []
@@ -414,27 +416,27 @@ class RoundStatus(StatusModel):
     is published. The participants' states Accepted and Rejected then show which updates the
     aggregation read."""
 
-    gathering: Assignment | None = None
+    gathering: TaskStatus | None = None
     """The task that adds up the sealed updates in `candidates`."""
 
-    openings: Annotated[list[Opening], Field(max_length=100)] = []
+    openings: Annotated[list[OpeningStatus], Field(max_length=100)] = []
     """The tasks of the key holders, which together open the sum of the sealed updates."""
 
     opening_since: datetime | None = None
     """When key holders were last asked to open the sum of the sealed updates. The key holders'
     deadline counts from openingSince."""
 
-    aggregation: Assignment | None = None
+    aggregation: TaskStatus | None = None
     """The task that makes the global model from the updates in `candidates`."""
 
-    measured: Measured | None = None
+    measured: AggregationStats | None = None
     """Measurements of the aggregation that made the global model."""
 
     evaluating_since: datetime | None = None
     """When the evaluation of the round's global model began. The deadline of evaluators that have
     not started counts from evaluatingSince."""
 
-    evaluation: Annotated[list[Assignment], Field(max_length=1000)] = []
+    evaluation: Annotated[list[TaskStatus], Field(max_length=1000)] = []
     """The evaluations of this round's global model, one for each evaluator."""
 
     global_model: GlobalModel | None = None
@@ -450,31 +452,31 @@ class RoundStatus(StatusModel):
     """When the participants' fine-tuning of the last global model began. The deadline of
     participants that have not started counts from personalizingSince."""
 
-    personalization: Annotated[list[FineTuned], Field(max_length=1000)] = []
+    personalization: Annotated[list[FineTuneStatus], Field(max_length=1000)] = []
     """The tasks in which participants fine-tune the last global model, with the metrics before and
     after."""
 
-    personalized: Annotated[dict[str, Personalized], Field(max_length=20)] = {}
+    personalized: Annotated[dict[str, PersonalizedMetric], Field(max_length=20)] = {}
     """Each metric before and after the participants' fine-tuning."""
 
     alone_since: datetime | None = None
     """When the baseline Alone began. The deadline of participants that have not started counts from
     aloneSince."""
 
-    alone: Annotated[list[Assignment], Field(max_length=1000)] = []
+    alone: Annotated[list[TaskStatus], Field(max_length=1000)] = []
     """The tasks of the baseline Alone, in the last round, with the metrics of their models."""
 
-    accepted: Short = ""
+    accepted: ShortText = ""
     """Number of accepted updates and of invited participants, like 2/3."""
 
-    shares: Short = ""
+    shares: ShortText = ""
     """The participants whose updates were accepted, with their samples and shares, shortened for a
     column of `kubectl get`."""
 
-    score: Short = ""
+    score: ShortText = ""
     """One metric of the global model, for a column of `kubectl get`."""
 
-    worst: Short = ""
+    worst: ShortText = ""
     """The evaluator with the worst value of the metric in `score`, if there are several
     evaluators."""
 
@@ -483,7 +485,7 @@ class RoundStatus(StatusModel):
         """Whether the round is published or abandoned; its evaluation may still run."""
         return self.phase in ("Published", "Abandoned")
 
-    def work(self) -> Iterator[tuple[Role, Assignment]]:
+    def tasks(self) -> Iterator[tuple[Role, TaskStatus]]:
         """Every task of the round with its role. Tasks that gather, open or aggregate updates are
         included only during the phase of that name."""
         for role, name in self._fields():
@@ -494,7 +496,7 @@ class RoundStatus(StatusModel):
             elif tasks is not None:
                 yield role, tasks
 
-    def with_work(self, change: Callable[[Role, Assignment], Assignment]) -> Self:
+    def map_tasks(self, change: Callable[[Role, TaskStatus], TaskStatus]) -> Self:
         """The round with `change` applied to every task that `work` lists; the same object if
         `change` changes no task."""
         update: dict[str, object] = {}
@@ -509,9 +511,9 @@ class RoundStatus(StatusModel):
         return self.model_copy(update=update) if update else self
 
     def _fields(self) -> tuple[tuple[Role, str], ...]:
-        return _IN_PHASE[self.phase]
+        return _TASK_FIELDS_BY_PHASE[self.phase]
 
-    def trained(self, metric: str) -> float | None:
+    def training_metric(self, metric: str) -> float | None:
         """Mean of a metric that the accepted participants reported while they trained.
 
         The mean uses the weights of the participants' updates. The result is None if no participant
@@ -526,7 +528,7 @@ class RoundStatus(StatusModel):
         return total / whole if whole and math.isfinite(total / whole) else None
 
 
-class Record(StatusModel):
+class FederatedRound(StatusModel):
     """A FederatedRound as read from the cluster. resource_version is empty until the API server has
     stored the FederatedRound."""
 
@@ -537,7 +539,7 @@ class Record(StatusModel):
     status: RoundStatus = RoundStatus()
 
     @classmethod
-    def from_object(cls, document: dict[str, Any]) -> "Record":
+    def from_object(cls, document: dict[str, Any]) -> "FederatedRound":
         meta = document["metadata"]
         return cls(
             name=meta["name"],
@@ -559,15 +561,15 @@ class Record(StatusModel):
         return self.model_copy(update={"status": self.status.model_copy(update=changes)})
 
 
-def record_name(training: str, number: int) -> str:
+def round_name(training: str, number: int) -> str:
     """Name of a FederatedRound: the training's name and the round's number, padded with zeros so
     that names sort."""
     return f"{training}-{number:05d}"
 
 
-def round_of(name: str, training: str) -> int | None:
+def parse_round_number(name: str, training: str) -> int | None:
     """The number of the round in the name of a FederatedRound, or None if the name belongs to
     another training."""
     text = name.rpartition("-")[2]
     number = int(text) if re.fullmatch("[0-9]{5,6}", text) else None
-    return number if number is not None and name == record_name(training, number) else None
+    return number if number is not None and name == round_name(training, number) else None

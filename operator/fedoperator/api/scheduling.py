@@ -9,7 +9,7 @@ from typing import Annotated, Any
 from pydantic import Field
 
 from fedoperator.api.base import Model, Rule
-from fedoperator.api.fields import ObjectName
+from fedoperator.api.field_types import ObjectName
 
 QUEUE_LABEL = "kueue.x-k8s.io/queue-name"
 """Label that marks a Job as one that Kueue manages."""
@@ -54,37 +54,37 @@ def _has_queue(spec: Any) -> bool:
     return spec.scheduling is not None and spec.scheduling.queue_name is not None
 
 
-def _asks_a_queue(spec: Any) -> bool:
+def _needs_queue(spec: Any) -> bool:
     trainers = [spec.trainer, *(party.trainer for party in spec.parties)]
     topologies = [trainer.topology for trainer in trainers if trainer is not None]
     return any(topology is not None and topology.by == "Queue" for topology in topologies)
 
 
-def _no_queue_asked(trainer: str) -> str:
+def _cel_needs_no_queue(trainer: str) -> str:
     return f"(!has({trainer}.topology) || {trainer}.topology.by == 'Scheduler')"
 
 
 _QUEUED = "has(self.scheduling) && has(self.scheduling.queueName)"
 _EVALUATOR = "self.evaluation.evaluator"
 _BY_SCHEDULER = (
-    f"{_no_queue_asked('self.trainer')} && "
-    f"self.participants.all(p, !has(p.trainer) || {_no_queue_asked('p.trainer')}) && "
+    f"{_cel_needs_no_queue('self.trainer')} && "
+    f"self.participants.all(p, !has(p.trainer) || {_cel_needs_no_queue('p.trainer')}) && "
     f"(!has(self.evaluation) || !has({_EVALUATOR}) || !has({_EVALUATOR}.trainer) || "
-    f"{_no_queue_asked(f'{_EVALUATOR}.trainer')})"
+    f"{_cel_needs_no_queue(f'{_EVALUATOR}.trainer')})"
 )
 
-SPEC = (
+RULES = (
     Rule(
         field="scheduling.queueName",
         cel=f"!({_QUEUED}) || self.pods == 'PerRound'",
-        holds=lambda spec: not _has_queue(spec) or spec.pods == "PerRound",
-        says="does not work with resident pods; set spec.pods to PerRound, or remove queueName",
+        check=lambda spec: not _has_queue(spec) or spec.pods == "PerRound",
+        message="does not work with resident pods; set spec.pods to PerRound, or remove queueName",
     ),
     Rule(
         field="scheduling.queueName",
         cel=f"({_QUEUED}) || ({_BY_SCHEDULER})",
-        holds=lambda spec: _has_queue(spec) or not _asks_a_queue(spec),
-        says=(
+        check=lambda spec: _has_queue(spec) or not _needs_queue(spec),
+        message=(
             "is missing, but a trainer's topology.by is Queue; set queueName, or set topology.by "
             "to Scheduler"
         ),

@@ -7,7 +7,7 @@ from typing import Annotated, Any, Literal
 
 from pydantic import Field
 
-from fedoperator.api.base import Model, Rule, Short, StatusModel
+from fedoperator.api.base import Model, Rule, ShortText, StatusModel
 from fedoperator.api.trainer import TrainerFields
 
 KIND = "FederatedSite"
@@ -17,7 +17,7 @@ IMAGE_PATTERN = "^(none|.+@sha256:[0-9a-f]{64})$"
 """A pattern for the images that a site accepts: an image with its digest, or `none` for a trainer
 without containers."""
 
-TRAVELS = (
+SENT_TRAINER_FIELDS = (
     "image",
     "command",
     "args",
@@ -61,29 +61,29 @@ class SiteStatus(StatusModel):
     """Unknown: the site has never connected. Connected: the site's agent asks for work. Away: the
     site's agent has been silent for 90 seconds."""
 
-    since: Short = ""
+    since: ShortText = ""
     """Time of the last change of the site's state."""
 
-    agent: Short = ""
+    agent: ShortText = ""
     """Version of the site's agent."""
 
-    second_agent: Short = ""
+    second_agent: ShortText = ""
     """Time at which the gateway last refused a second agent with the site's key."""
 
-    work: Short = ""
+    work: ShortText = ""
     """The site's tasks, as a short text for a column of `kubectl get`."""
 
 
-def _trainers(spec: Any) -> Iterator[TrainerFields]:
+def _site_trainers(spec: Any) -> Iterator[TrainerFields]:
     """The trainers of all participants that have a site."""
-    return (spec.trainer_of(p) for p in spec.participants if p.site is not None)
+    return (spec.trainer_for(p) for p in spec.participants if p.site is not None)
 
 
-def _some(spec: Any) -> bool:
+def _has_site(spec: Any) -> bool:
     return any(participant.site is not None for participant in spec.participants)
 
 
-_SOME = "self.participants.exists(p, has(p.site))"
+_HAS_SITE = "self.participants.exists(p, has(p.site))"
 _PLAIN = (
     "(!has({0}.volumes) || size({0}.volumes) == 0) && "
     "(!has({0}.env) || {0}.env.all(e, !has(e.valueFrom)))"
@@ -95,32 +95,32 @@ def _is_plain(trainer: TrainerFields) -> bool:
     return not trainer.volumes and all(one.value_from is None for one in variables)
 
 
-PARTICIPANT = Rule(
+PARTICIPANT_RULE = Rule(
     field="site",
     cel=(
         "!has(self.site) || !(has(self.data) || has(self.scratch) || has(self.base) "
         "|| has(self.identity))"
     ),
-    holds=lambda p: p.site is None or not (p.data or p.scratch or p.base or p.identity),
-    says=(
+    check=lambda p: p.site is None or not (p.data or p.scratch or p.base or p.identity),
+    message=(
         "{0} chooses its own data, scratch, base and identity; remove these fields of the "
         "participant"
     ),
     values=(("self.site", lambda participant: participant.site),),
 )
 
-SPEC = (
+RULES = (
     Rule(
         field="quorum.deadline",
-        cel=f"has(self.quorum.deadline) || !({_SOME})",
-        holds=lambda spec: spec.quorum.deadline is not None or not _some(spec),
-        says="is missing; a site may be away for a long time, so give a time like 3h",
+        cel=f"has(self.quorum.deadline) || !({_HAS_SITE})",
+        check=lambda spec: spec.quorum.deadline is not None or not _has_site(spec),
+        message="is missing; a site may be away for a long time, so give a time like 3h",
     ),
     Rule(
         field="exchange.claimName",
-        cel=f"has(self.exchange.claimName) || !({_SOME})",
-        holds=lambda spec: spec.exchange.claim_name is not None or not _some(spec),
-        says="is missing; sites reach only the gateway's volume, which is fedtrain-sites",
+        cel=f"has(self.exchange.claimName) || !({_HAS_SITE})",
+        check=lambda spec: spec.exchange.claim_name is not None or not _has_site(spec),
+        message="is missing; sites reach only the gateway's volume, which is fedtrain-sites",
     ),
     Rule(
         field="trainer.image",
@@ -129,22 +129,25 @@ SPEC = (
             "(has(p.trainer) && has(p.trainer.image) ? p.trainer.image : "
             f"(has(self.trainer.image) ? self.trainer.image : '')).matches('{IMAGE_PATTERN}'))"
         ),
-        holds=lambda spec: all(
-            re.fullmatch(IMAGE_PATTERN, trainer.image or "") for trainer in _trainers(spec)
+        check=lambda spec: all(
+            re.fullmatch(IMAGE_PATTERN, trainer.image or "") for trainer in _site_trainers(spec)
         ),
-        says="must end in a digest, because a site allows one image; write name@sha256:...",
+        message="must end in a digest, because a site allows one image; write name@sha256:...",
     ),
     Rule(
         field="trainer",
         cel=(
-            f"!({_SOME}) || ({_PLAIN.format('self.trainer')} && self.participants.all(p, "
+            f"!({_HAS_SITE}) || ({_PLAIN.format('self.trainer')} && self.participants.all(p, "
             f"!has(p.site) || !has(p.trainer) || ({_PLAIN.format('p.trainer')})))"
         ),
-        holds=lambda spec: (
-            not _some(spec)
-            or (_is_plain(spec.trainer) and all(_is_plain(trainer) for trainer in _trainers(spec)))
+        check=lambda spec: (
+            not _has_site(spec)
+            or (
+                _is_plain(spec.trainer)
+                and all(_is_plain(trainer) for trainer in _site_trainers(spec))
+            )
         ),
-        says=(
+        message=(
             "volumes and env.valueFrom would read a site's Secrets and claims; remove them if a "
             "participant has a site"
         ),

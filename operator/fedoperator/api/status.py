@@ -5,14 +5,21 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from fedoperator.api.base import Condition, GlobalModel, Metrics, Sentence, Short, StatusModel
+from fedoperator.api.base import (
+    Condition,
+    GlobalModel,
+    MessageText,
+    Metrics,
+    ShortText,
+    StatusModel,
+)
 from fedoperator.api.baselines import Baselines
 
-MOST_ABANDONED = 100
+MAX_ABANDONED = 100
 """A training fails once it has abandoned this many rounds."""
 
 
-class Counts(StatusModel):
+class ParticipantCounts(StatusModel):
     """Numbers of participants in the current round, by their state, such as running or failed."""
 
     invited: int = 0
@@ -33,10 +40,10 @@ class Counts(StatusModel):
     rounds in a row."""
 
 
-class Best(StatusModel):
+class BestModel(StatusModel):
     """A global model that is among the best by a metric: stop.metric or keep.metric."""
 
-    metric: Short = ""
+    metric: ShortText = ""
     """Name of the metric by which the global model was among the best. The operator ignores the
     model if the spec now names another metric."""
 
@@ -58,10 +65,10 @@ class Best(StatusModel):
     stay on the exchange volume."""
 
 
-class Extreme(StatusModel):
+class ParticipantValue(StatusModel):
     """The value of a metric at one participant."""
 
-    name: Short
+    name: ShortText
     """Name of the participant that measured the value."""
 
     value: float
@@ -71,11 +78,11 @@ class Extreme(StatusModel):
 class Spread(StatusModel):
     """The worst and the best value of a metric among the participants that measured it."""
 
-    worst: Extreme
+    worst: ParticipantValue
     """The worst value of the metric, and its participant. If several participants have the worst
     value, the status shows the first by name."""
 
-    best: Extreme
+    best: ParticipantValue
     """The best value of the metric, and its participant. If several participants have the best
     value, the status shows the first by name."""
 
@@ -83,7 +90,7 @@ class Spread(StatusModel):
 Spreads = Annotated[dict[str, Spread], Field(max_length=20)]
 
 
-class Personalized(StatusModel):
+class PersonalizedMetric(StatusModel):
     """A metric before and after the participants fine-tuned the global model for themselves."""
 
     before: float
@@ -93,23 +100,23 @@ class Personalized(StatusModel):
     after: float
     """Mean of the metric for the participants' fine-tuned models."""
 
-    worst: Extreme
+    worst: ParticipantValue
     """The participant whose fine-tuned model has the worst value of the metric."""
 
-    best: Extreme
+    best: ParticipantValue
     """The participant whose fine-tuned model has the best value of the metric."""
 
 
 class FetchedModel(StatusModel):
     """The base model that was fetched for spec.model.base.hub."""
 
-    hub: Short
+    hub: ShortText
     """Name of the model on the Hugging Face Hub."""
 
-    commit: Short
+    commit: ShortText
     """The commit that was fetched, which the training keeps even if the branch moves on."""
 
-    digest: Short
+    digest: ShortText
     """Digest of the fetched files."""
 
 
@@ -140,33 +147,33 @@ class TrainingStatus(StatusModel):
     round: int = 0
     """Number of the round in progress. Round 0 makes the initial model."""
 
-    progress: Short = ""
+    progress: ShortText = ""
     """Number of published rounds without round 0, and of all rounds, like 3/10."""
 
-    abandoned_rounds: Annotated[list[int], Field(max_length=MOST_ABANDONED)] | None = None
+    abandoned_rounds: Annotated[list[int], Field(max_length=MAX_ABANDONED)] | None = None
     """Numbers of the rounds that made no model, because key holders could not open their sealed
     updates. Abandoned rounds count towards spec.rounds."""
 
-    reported: Short = ""
+    reported: ShortText = ""
     """Number of participants that reported in this round and of those invited, like 1/2."""
 
-    score: Short = ""
+    score: ShortText = ""
     """One metric of the last evaluated global model."""
 
-    epsilon: Short = ""
+    epsilon: ShortText = ""
     """The largest epsilon that a participant's patients have spent, and the privacy budget, like
     2.0 / 3."""
 
-    reason: Short = ""
+    reason: ShortText = ""
     """Why the training makes no progress, in one CamelCase word."""
 
-    message: Sentence = ""
+    message: MessageText = ""
     """The reason of the training's phase in a sentence, with the remedy."""
 
-    participants: Counts = Counts()
+    participants: ParticipantCounts = ParticipantCounts()
     """Numbers of participants in the current round, by their state, such as running or failed."""
 
-    quarantine: Short = ""
+    quarantine: ShortText = ""
     """Participants in quarantine, which this round does not invite, each with the last round of its
     quarantine; the operator shortens a long list."""
 
@@ -176,7 +183,7 @@ class TrainingStatus(StatusModel):
     base: FetchedModel | None = None
     """Commit and digest of the base model, if spec.model.base.hub is set."""
 
-    folders: Short = ""
+    folders: ShortText = ""
     """Digest of the names of the participants that have a folder on the exchange volume."""
 
     prepared_generation: int = 0
@@ -195,16 +202,16 @@ class TrainingStatus(StatusModel):
     baselines: Baselines | None = None
     """Each participant's metrics for spec.evaluation.baselines and for the global model."""
 
-    best: Best | None = None
+    best: BestModel | None = None
     """The best global model so far, with which spec.stop compares new models."""
 
     since_best: int = 0
     """Number of evaluations in a row without a new best model, which stop.patience limits."""
 
-    kept: Annotated[list[Best], Field(max_length=100)] = []
+    kept: Annotated[list[BestModel], Field(max_length=100)] = []
     """The global models that keep.best keeps, the best first."""
 
-    personalized: Annotated[dict[str, Personalized], Field(max_length=20)] = {}
+    personalized: Annotated[dict[str, PersonalizedMetric], Field(max_length=20)] = {}
     """Each metric before and after the fine-tuning by spec.personalization.fineTune."""
 
     started_at: datetime | None = None

@@ -71,7 +71,7 @@ COORDINATEWISE: tuple[StrategyName, ...] = ("Median", "TrimmedMean", "Bulyan")
 COUNTING: tuple[StrategyName, ...] = ("SCAFFOLD", "FedNova")
 """Strategies that scale an update by the number of its participant's steps."""
 
-LEAST: Mapping[str, float] = {"tau": 1e-12, "epsilon": 1e-30, "radius": 1e-30}
+LOWER_BOUNDS: Mapping[str, float] = {"tau": 1e-12, "epsilon": 1e-30, "radius": 1e-30}
 """Lower bounds of parameters for which "more than 0" is not enough. The lower bounds of parameters
 are CEL rules, because the API server reads a schema's bound without a decimal point as a whole
 number."""
@@ -81,45 +81,45 @@ PARAMETERS = tuple(sorted({name for given in DEFAULTS.values() for name in given
 Fraction = Annotated[float, Field(ge=0, lt=1, allow_inf_nan=False)]
 
 
-def spelled(name: StrategyName) -> str:
+def format_parameters(name: StrategyName) -> str:
     """The names of a strategy's parameters in one line, as a user writes them."""
     return ", ".join(map(to_camel, DEFAULTS[name])) or "none"
 
 
-def _only_its_own(parameter: str) -> Rule:
+def _applicability_rule(parameter: str) -> Rule:
     """A validation rule: the user may set the parameter only for a strategy that has this
     parameter."""
     field = to_camel(parameter)
     owners = [name for name in NAMES if parameter in DEFAULTS[name]]
-    texts = ", ".join(f"'{name}': '{spelled(name)}'" for name in NAMES)
+    texts = ", ".join(f"'{name}': '{format_parameters(name)}'" for name in NAMES)
     return Rule(
         field=field,
         cel=f"!has(self.{field}) || self.name in {owners}",
-        holds=lambda strategy: getattr(strategy, parameter) is None or strategy.name in owners,
-        says="is not a parameter of {0}; its parameters: {1}",
+        check=lambda strategy: getattr(strategy, parameter) is None or strategy.name in owners,
+        message="is not a parameter of {0}; its parameters: {1}",
         values=(
             ("self.name", lambda strategy: strategy.name),
-            (f"{{{texts}}}[self.name]", lambda strategy: spelled(strategy.name)),
+            (f"{{{texts}}}[self.name]", lambda strategy: format_parameters(strategy.name)),
         ),
     )
 
 
-def _not_too_small(field: str) -> Rule:
-    least = LEAST[field]
+def _lower_bound_rule(field: str) -> Rule:
+    least = LOWER_BOUNDS[field]
     return Rule(
         field=field,
         cel=f"!has(self.{field}) || self.{field} >= {least}",
-        holds=lambda strategy: (getattr(strategy, field) or least) >= least,
-        says=f"{{0}} is too small; use {least} or more",
+        check=lambda strategy: (getattr(strategy, field) or least) >= least,
+        message=f"{{0}} is too small; use {least} or more",
         values=((f"self.{field}", lambda strategy: getattr(strategy, field)),),
     )
 
 
-_NO_BOUND = Rule(
+_NORM_BOUND_RULE = Rule(
     field="normBound",
     cel=f"!has(self.normBound) || !(self.name in {list(COUNTING)})",
-    holds=lambda strategy: strategy.norm_bound is None or strategy.name not in COUNTING,
-    says=(
+    check=lambda strategy: strategy.norm_bound is None or strategy.name not in COUNTING,
+    message=(
         "{0} scales bounded updates by what their participants report, so the bound has no "
         "effect; remove it, or use another strategy"
     ),
@@ -131,7 +131,11 @@ class StrategySpec(Model):
     """How the accepted updates become the next global model. Each strategy has its own parameters;
     normBound works with all strategies except SCAFFOLD and FedNova."""
 
-    rules = (*map(_only_its_own, PARAMETERS), *map(_not_too_small, LEAST), _NO_BOUND)
+    rules = (
+        *map(_applicability_rule, PARAMETERS),
+        *map(_lower_bound_rule, LOWER_BOUNDS),
+        _NORM_BOUND_RULE,
+    )
 
     name: StrategyName = "FedAvg"
     """Name of the strategy. FedAvg: the weighted mean of the updates (McMahan and others 2017).
@@ -212,7 +216,7 @@ class StrategySpec(Model):
         return factor * int(self.parameter(parameter) or 0) + more
 
     @property
-    def document(self) -> dict[str, Any]:
+    def to_task(self) -> dict[str, Any]:
         """The strategy's settings as `fedtrain.strategies` reads them: the name, and every
         parameter with a value."""
         values = {to_camel(name): self.parameter(name) for name in DEFAULTS[self.name]}

@@ -42,8 +42,8 @@ class Tracking(Model):
     rules = (
         Rule(
             cel="has(self.mlflow) || has(self.tensorboard)",
-            holds=lambda given: given.mlflow is not None or given.tensorboard is not None,
-            says="names no tracker; add mlflow, tensorboard, or both",
+            check=lambda given: given.mlflow is not None or given.tensorboard is not None,
+            message="names no tracker; add mlflow, tensorboard, or both",
         ),
     )
 

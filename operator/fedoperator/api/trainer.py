@@ -13,25 +13,25 @@ from pydantic import ConfigDict, Field
 from fedoperator.api.base import (
     ATOMIC,
     KEYED_BY_NAME,
-    WHOLE,
+    MAX_SAFE_INTEGER,
     Duration,
     Model,
     Name,
     Rule,
-    Short,
-    seconds,
+    ShortText,
+    parse_duration,
 )
-from fedoperator.api.fields import (
+from fedoperator.api.field_types import (
     MountPath,
     ObjectName,
     Quantity,
     RelativePath,
-    free_path,
-    one_of,
+    mount_path_rule,
+    one_of_rule,
 )
 from fedtrain import contract
 
-Labels = Annotated[dict[str, Short], Field(max_length=32)]
+Labels = Annotated[dict[str, ShortText], Field(max_length=32)]
 
 
 class KeyRef(Model):
@@ -58,7 +58,7 @@ class KeyRef(Model):
 class EnvSource(Model):
     """Source of a variable's value: a key of a Secret or of a ConfigMap."""
 
-    rules = (one_of("secret_key_ref", "config_map_key_ref"),)
+    rules = (one_of_rule("secret_key_ref", "config_map_key_ref"),)
 
     secret_key_ref: KeyRef | None = None
     config_map_key_ref: KeyRef | None = None
@@ -77,17 +77,17 @@ class EnvVar(Model):
                     *(f"!self.name.startsWith('{p}')" for p in contract.RESERVED_ENV_PREFIXES),
                 ]
             ),
-            holds=lambda env: (
+            check=lambda env: (
                 env.name not in contract.RESERVED_ENV
                 and not env.name.startswith(contract.RESERVED_ENV_PREFIXES)
             ),
-            says="{0} is set by fedtrain itself; remove it, or use another name",
+            message="{0} is set by fedtrain itself; remove it, or use another name",
             values=(("self.name", lambda env: env.name),),
         ),
         Rule(
             cel="has(self.value) != has(self.valueFrom)",
-            holds=lambda env: (env.value is None) != (env.value_from is None),
-            says="{0} needs either value (which may be empty) or valueFrom",
+            check=lambda env: (env.value is None) != (env.value_from is None),
+            message="{0} needs either value (which may be empty) or valueFrom",
             values=(("self.name", lambda env: env.name),),
         ),
     )
@@ -125,20 +125,22 @@ class Resources(Model):
 class Toleration(Model):
     """A toleration of node taints, as in core/v1."""
 
-    key: Short | None = None
+    key: ShortText | None = None
     """Key of the node taint. Default: the pods tolerate taints with any key."""
 
     operator: Literal["Exists", "Equal"] | None = None
     """Exists: any value of the taint matches. Equal: the taint must have the value in `value`.
     `operator` is Equal if left out."""
 
-    value: Short | None = None
+    value: ShortText | None = None
     """Value of the taint, if `operator` is Equal."""
 
     effect: Literal["NoSchedule", "PreferNoSchedule", "NoExecute"] | None = None
     """Effect of the taint. Default: the pods tolerate taints with any effect."""
 
-    toleration_seconds: Annotated[int, Field(ge=-WHOLE, le=WHOLE)] | None = None
+    toleration_seconds: Annotated[int, Field(ge=-MAX_SAFE_INTEGER, le=MAX_SAFE_INTEGER)] | None = (
+        None
+    )
     """Seconds for which the pods tolerate a taint with the effect NoExecute. Default: the pods
     tolerate the taint without a time limit."""
 
@@ -179,8 +181,8 @@ class Volume(Model):
     """A volume, mounted at one path, from exactly one source in the namespace of the training."""
 
     rules = (
-        one_of("persistent_volume_claim", "config_map", "secret", "empty_dir"),
-        free_path(),
+        one_of_rule("persistent_volume_claim", "config_map", "secret", "empty_dir"),
+        mount_path_rule(),
     )
 
     name: Name
@@ -241,10 +243,10 @@ class TrainerFields(Model):
         Rule(
             field="hangTimeout",
             cel="!has(self.hangTimeout) || self.hangTimeout.matches('[1-9]')",
-            holds=lambda trainer: (
-                trainer.hang_timeout is None or seconds(trainer.hang_timeout) > timedelta()
+            check=lambda trainer: (
+                trainer.hang_timeout is None or parse_duration(trainer.hang_timeout) > timedelta()
             ),
-            says="{0} is zero; use 10s or more, or leave it out to wait without limit",
+            message="{0} is zero; use 10s or more, or leave it out to wait without limit",
             values=(("self.hangTimeout", lambda trainer: trainer.hang_timeout),),
         ),
     )
@@ -334,7 +336,7 @@ class TrainerOverride(TrainerFields):
     model_config = ConfigDict(json_schema_extra=ATOMIC)
 
 
-def merged(default: TrainerFields, override: TrainerFields | None) -> TrainerFields:
+def merge_trainers(default: TrainerFields, override: TrainerFields | None) -> TrainerFields:
     """A copy of the trainer `default` with the values of all fields that `override` sets."""
     if override is None:
         return default
@@ -345,10 +347,10 @@ def merged(default: TrainerFields, override: TrainerFields | None) -> TrainerFie
 def processes_per_node(trainer: TrainerFields) -> int:
     """Number of ranks in each pod: processesPerNode, or else the number of accelerators, or else
     1."""
-    return trainer.processes_per_node or max(1, accelerators(trainer))
+    return trainer.processes_per_node or max(1, count_accelerators(trainer))
 
 
-def accelerators(trainer: TrainerFields) -> int:
+def count_accelerators(trainer: TrainerFields) -> int:
     """Number of accelerators in each pod: the count of the extended resource named in limits, or 0.
 
     An extended resource has a domain outside kubernetes.io. If limits name several extended

@@ -15,40 +15,40 @@ from fedoperator.api.aggregation import Aggregation, Compression
 from fedoperator.api.base import (
     ATOMIC,
     KEYED_BY_NAME,
-    WHOLE,
+    MAX_SAFE_INTEGER,
     Duration,
     Model,
     Name,
     Rule,
-    Short,
+    ShortText,
     StatusModel,
-    seconds,
+    parse_duration,
 )
 from fedoperator.api.baselines import Baseline
-from fedoperator.api.fields import (
+from fedoperator.api.field_types import (
     MetricName,
     MountPath,
     ObjectName,
     Quantity,
     RelativePath,
-    free_path,
+    mount_path_rule,
 )
 from fedoperator.api.network import Network
-from fedoperator.api.personal import Ditto, FineTune, Personalization
+from fedoperator.api.personalization import Ditto, FineTune, Personalization
 from fedoperator.api.privacy import Budget, Privacy
-from fedoperator.api.recipe import COMMAND, OwnRecipe, Recipe
+from fedoperator.api.recipe import COMMAND, Recipe, RecipeOverride
 from fedoperator.api.scheduling import Scheduling
-from fedoperator.api.sealing import PartyIdentity
+from fedoperator.api.secure_aggregation import PartyIdentity
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.strategy import StrategySpec
 from fedoperator.api.tracking import Tracking
-from fedoperator.api.trainer import Trainer, TrainerFields, TrainerOverride, merged
+from fedoperator.api.trainer import Trainer, TrainerFields, TrainerOverride, merge_trainers
 
 KIND = "FederatedTraining"
 PLURAL = "federatedtrainings"
 
 
-Seed = Annotated[int, Field(ge=-WHOLE, le=WHOLE)]
+Seed = Annotated[int, Field(ge=-MAX_SAFE_INTEGER, le=MAX_SAFE_INTEGER)]
 Id = Annotated[int, Field(ge=1, le=2**31 - 1, title="user or group id other than root's")]
 
 
@@ -58,8 +58,8 @@ class Stop(Model):
     rules = (
         Rule(
             cel="has(self.target) || has(self.patience)",
-            holds=lambda stop: stop.target is not None or stop.patience is not None,
-            says="gives no reason to stop; add target, patience, or both",
+            check=lambda stop: stop.target is not None or stop.patience is not None,
+            message="gives no reason to stop; add target, patience, or both",
         ),
     )
 
@@ -103,8 +103,10 @@ class Quorum(Model):
         Rule(
             field="deadline",
             cel="!has(self.deadline) || self.deadline.matches('[1-9]')",
-            holds=lambda quorum: quorum.deadline is None or seconds(quorum.deadline) > timedelta(),
-            says="{0} is zero; use 1s or more, or leave it out to wait for all participants",
+            check=lambda quorum: (
+                quorum.deadline is None or parse_duration(quorum.deadline) > timedelta()
+            ),
+            message="{0} is zero; use 1s or more, or leave it out to wait for all participants",
             values=(("self.deadline", lambda quorum: quorum.deadline),),
         ),
     )
@@ -145,7 +147,7 @@ class Weight(Model):
     """Unit of a participant's weight: the number of samples or of tokens that the training script
     reports. Uniform: the updates of all participants have the same weight."""
 
-    max: Annotated[int, Field(ge=1, le=WHOLE)] | None = None
+    max: Annotated[int, Field(ge=1, le=MAX_SAFE_INTEGER)] | None = None
     """Largest weight of a participant, in the unit of `by`."""
 
 
@@ -154,7 +156,7 @@ class Data(Model):
 
     model_config = ConfigDict(json_schema_extra=ATOMIC)
 
-    rules = (free_path(),)
+    rules = (mount_path_rule(),)
 
     claim_name: ObjectName
     """Name of the PersistentVolumeClaim with the data, in the namespace of the training."""
@@ -177,7 +179,7 @@ class Scratch(Model):
 class Participant(Model):
     """A participant: an owner of data, whose pods train the model."""
 
-    rules = (site.PARTICIPANT,)
+    rules = (site.PARTICIPANT_RULE,)
 
     name: Name
     """Name of the participant, which also appears in the names of folders, in rounds and in
@@ -191,7 +193,7 @@ class Participant(Model):
     trainer: TrainerOverride | None = None
     """Fields of the participant's trainer that differ from spec.trainer."""
 
-    recipe: OwnRecipe | None = None
+    recipe: RecipeOverride | None = None
     data: Data | None = None
     """Data that the participant trains on. The data never leaves the participant's pods."""
 
@@ -226,17 +228,17 @@ class InitialModel(Model):
     rules = (
         Rule(
             cel="has(self.claimName) == has(self.path)",
-            holds=lambda model: (model.claim_name is None) == (model.path is None),
-            says="claimName and path go together; give both or neither",
+            check=lambda model: (model.claim_name is None) == (model.path is None),
+            message="claimName and path go together; give both or neither",
         ),
         Rule(
             cel="has(self.claimName) ? !has(self.init) : has(self.init) || has(self.base)",
-            holds=lambda model: (
+            check=lambda model: (
                 model.init is None
                 if model.claim_name is not None
                 else model.init is not None or model.base is not None
             ),
-            says="give either init, or claimName and path",
+            message="give either init, or claimName and path",
         ),
     )
 
@@ -270,8 +272,8 @@ class Exchange(Model):
     rules = (
         Rule(
             cel="has(self.claimName) != has(self.size)",
-            holds=lambda exchange: (exchange.claim_name is None) != (exchange.size is None),
-            says="give either the claimName of an existing claim, or the size of a new one",
+            check=lambda exchange: (exchange.claim_name is None) != (exchange.size is None),
+            message="give either the claimName of an existing claim, or the size of a new one",
         ),
     )
 
@@ -302,10 +304,10 @@ class Exchange(Model):
     them."""
 
     @property
-    def keeps_at_home(self) -> bool:
+    def has_local_layers(self) -> bool:
         return self.include is not None or self.exclude is not None
 
-    def claim_of(self, training: str) -> str:
+    def claim_for(self, training: str) -> str:
         """Name of the exchange volume's claim: the claim that the user names, or the one that the
         operator creates for this training."""
         return self.claim_name or f"{training}-exchange"
@@ -332,13 +334,13 @@ class Evaluation(Model):
         Rule(
             field="by",
             cel="!has(self.evaluator) || self.by == 'Participants'",
-            holds=lambda given: given.evaluator is None or given.by == "Participants",
-            says="{0} cannot evaluate together with evaluation.evaluator; remove one of them",
+            check=lambda given: given.evaluator is None or given.by == "Participants",
+            message="{0} cannot evaluate together with evaluation.evaluator; remove one of them",
             values=(("self.by", lambda given: given.by),),
         ),
     )
 
-    by: Short = "Participants"
+    by: ShortText = "Participants"
     """Name of the one participant that evaluates the global models. Participants: all participants
     evaluate the global models."""
 
@@ -400,7 +402,7 @@ class Security(Model):
     """Group ID of the files on volumes."""
 
     @model_serializer
-    def _with_null(self) -> dict[str, int | None]:
+    def _keep_nulls(self) -> dict[str, int | None]:
         """Keep null values, because null leaves the choice to the platform."""
         return {to_camel(name): getattr(self, name) for name in type(self).model_fields}
 
@@ -473,7 +475,7 @@ class TrainingSpec(Model):
     def participant(self, name: str) -> Participant | None:
         return self.by_name.get(name)
 
-    def site_of(self, name: str) -> str | None:
+    def site_for(self, name: str) -> str | None:
         """Name of the participant's FederatedSite, or None if the participant trains in this
         cluster."""
         participant = self.participant(name)
@@ -491,7 +493,7 @@ class TrainingSpec(Model):
         copied.__dict__.pop("by_name", None)
         return copied
 
-    def base_of(self, participant: Participant) -> BaseCopy | None:
+    def base_for(self, participant: Participant) -> BaseCopy | None:
         """The claim and folder from which the participant reads the base model, if any."""
         return participant.base or (self.model.base.claim if self.model.base else None)
 
@@ -568,8 +570,8 @@ class TrainingSpec(Model):
     def _mode(self, metric: str) -> Literal["Max", "Min"]:
         return "Min" if self.less_is_better(metric) else "Max"
 
-    def trainer_of(self, participant: Participant) -> TrainerFields:
-        trainer = merged(self.trainer, participant.trainer)
+    def trainer_for(self, participant: Participant) -> TrainerFields:
+        trainer = merge_trainers(self.trainer, participant.trainer)
         if self.recipe is None:
             return trainer
         args = self.recipe.build_arguments(participant.recipe, lora=self.adapters is not None)

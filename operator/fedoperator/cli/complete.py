@@ -11,44 +11,44 @@ from collections.abc import Sequence
 
 from fedoperator.cli import main as command
 
-ONLY_THESE, FILES_TOO = ":4", ":0"
+NO_FILES, WITH_FILES = ":4", ":0"
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     words = list(sys.argv[1:] if arguments is None else arguments) or [""]
-    found, files = ways(command.parser(plugin=True), words[:-1], words[-1])
-    print("\n".join([*found, FILES_TOO if files else ONLY_THESE]))
+    found, files = find_completions(command.build_parser(plugin=True), words[:-1], words[-1])
+    print("\n".join([*found, WITH_FILES if files else NO_FILES]))
     return 0
 
 
-def ways(
+def find_completions(
     parser: argparse.ArgumentParser, before: Sequence[str], last: str
 ) -> tuple[list[str], bool]:
     """(completions of the word `last`, whether `last` may also be the beginning of a file name)."""
     option: argparse.Action | None = None
     for word in before:
-        verbs = _verbs(parser)
+        subcommands = _subcommands(parser)
         if option is not None:
             option = None
-        elif verbs is not None and word in verbs:
-            parser = verbs[word]
+        elif subcommands is not None and word in subcommands:
+            parser = subcommands[word]
         elif word.startswith("-") and "=" not in word:
             named = parser._option_string_actions.get(word)
             option = named if named is not None and named.nargs != 0 else None
-    verbs = _verbs(parser)
+    subcommands = _subcommands(parser)
     if option is not None:
         words = [str(choice) for choice in option.choices or ()]
         files = not words
     elif last.startswith("-"):
         words, files = sorted(parser._option_string_actions), False
-    elif verbs is not None:
-        words, files = list(verbs), False
+    elif subcommands is not None:
+        words, files = list(subcommands), False
     else:
         words, files = [], True
     return [word for word in words if word.startswith(last)], files
 
 
-def _verbs(parser: argparse.ArgumentParser) -> dict[str, argparse.ArgumentParser] | None:
+def _subcommands(parser: argparse.ArgumentParser) -> dict[str, argparse.ArgumentParser] | None:
     for action in parser._actions:
         if isinstance(action, argparse._SubParsersAction):
             return dict(action.choices)

@@ -14,14 +14,14 @@ import socket
 import sys
 import time
 
-PATIENCE = 20.0
+STARTUP_TIMEOUT = 20.0
 """Seconds to wait for an operator that has just started or is being replaced."""
 
-PAUSE = 1.0
-ANSWER = 5.0
+POLL_INTERVAL = 1.0
+REQUEST_TIMEOUT = 5.0
 """Timeout of one request in seconds."""
 
-_LEADS = "\nfedtrain_operator_leader 1.0\n"
+_LEADER_METRIC = "\nfedtrain_operator_leader 1.0\n"
 
 
 def main(arguments: list[str]) -> int:
@@ -29,33 +29,33 @@ def main(arguments: list[str]) -> int:
         print(__doc__, file=sys.stderr)
         return 2
     host, port = arguments[0], int(arguments[1])
-    until = time.monotonic() + PATIENCE
-    while (wrong := problems(host, port)) and time.monotonic() < until:
-        time.sleep(PAUSE)
-    for sentence in wrong or [f"the operator at {host} works"]:
-        print(sentence)
-    return 1 if wrong else 0
+    until = time.monotonic() + STARTUP_TIMEOUT
+    while (problems := find_problems(host, port)) and time.monotonic() < until:
+        time.sleep(POLL_INTERVAL)
+    for message in problems or [f"the operator at {host} works"]:
+        print(message)
+    return 1 if problems else 0
 
 
-def problems(host: str, port: int) -> list[str]:
+def find_problems(host: str, port: int) -> list[str]:
     """A sentence for each problem of the operator's pods."""
     try:
-        replicas = addresses(host, port)
+        replicas = resolve(host, port)
     except OSError as error:
         return [f"no pod of the operator has an address ({host}: {error.strerror})"]
-    wrong, leaders = [], 0
+    problems, leaders = [], 0
     for address in replicas:
         for path in ("readyz", "healthz"):
-            code, said = _get(address, port, path)
+            code, body = _get(address, port, path)
             if code != 200:
-                wrong += [f"{address}/{path}: {line}" for line in said.splitlines()]
-        leaders += _LEADS in _get(address, port, "metrics")[1]
-    if not wrong and leaders != 1:
-        wrong.append(f"{leaders} of {len(replicas)} replicas hold the lease; exactly one must")
-    return wrong
+                problems += [f"{address}/{path}: {line}" for line in body.splitlines()]
+        leaders += _LEADER_METRIC in _get(address, port, "metrics")[1]
+    if not problems and leaders != 1:
+        problems.append(f"{leaders} of {len(replicas)} replicas hold the lease; exactly one must")
+    return problems
 
 
-def addresses(host: str, port: int) -> list[str]:
+def resolve(host: str, port: int) -> list[str]:
     """The addresses of all pods behind a host name. Raises OSError if the name has no address."""
     found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     return sorted({str(address[0]) for *_, address in found})
@@ -65,11 +65,11 @@ def _get(address: str, port: int, path: str) -> tuple[int, str]:
     """HTTP status and body of a pod's answer, or 0 and the reason if the pod does not answer. The
     request goes directly to the pod, even if environment variables name a proxy."""
     host = f"[{address}]" if ipaddress.ip_address(address).version == 6 else address
-    connection = http.client.HTTPConnection(host, port, timeout=ANSWER)
+    connection = http.client.HTTPConnection(host, port, timeout=REQUEST_TIMEOUT)
     try:
         connection.request("GET", f"/{path}")
-        answer = connection.getresponse()
-        return answer.status, answer.read().decode(errors="replace")
+        response = connection.getresponse()
+        return response.status, response.read().decode(errors="replace")
     except (OSError, http.client.HTTPException) as error:
         return 0, f"no answer ({error or type(error).__name__})"
     finally:

@@ -10,7 +10,7 @@ from pathlib import Path
 PLUGIN = "kubectl-fedtrain"
 """File name of this program as a kubectl plugin, which users call as `kubectl fedtrain`."""
 
-PROLOGUE = """\
+DESCRIPTION = """\
 Train one model over data that never leaves its owners.
 
   fedtrain validate federation.yaml           find mistakes in the file
@@ -32,22 +32,22 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if isinstance(sys.stdout, io.TextIOWrapper):  # an ASCII terminal gets \xf6 instead of ö
         sys.stdout.reconfigure(errors="backslashreplace")
     try:
-        return _done(sys.argv[1:] if arguments is None else list(arguments))
+        return _dispatch(sys.argv[1:] if arguments is None else list(arguments))
     except KeyboardInterrupt:
         return 130
 
 
-def _done(given: list[str]) -> int:
-    from fedoperator.cli.federation import Unreadable
-    from fedoperator.local import visible
-    from fedoperator.local.folder import Refused
+def _dispatch(arguments: list[str]) -> int:
+    from fedoperator.client.manifest import UnreadableError
+    from fedoperator.common import escape
+    from fedoperator.runtime.run_directory import UsageError
 
-    options = parser(plugin=Path(sys.argv[0]).name == PLUGIN).parse_args(given)
+    options = build_parser(plugin=Path(sys.argv[0]).name == PLUGIN).parse_args(arguments)
     try:
         code: int = options.act(options)
         sys.stdout.flush()
-    except (Refused, Unreadable) as refused:
-        print(visible.lines(str(refused)), file=sys.stderr)
+    except (UsageError, UnreadableError) as error:
+        print(escape.lines(str(error)), file=sys.stderr)
         return 1
     except RecursionError:
         print("the input is nested too deeply to be read", file=sys.stderr)
@@ -58,45 +58,45 @@ def _done(given: list[str]) -> int:
     return code
 
 
-def parser(*, plugin: bool = False) -> argparse.ArgumentParser:
+def build_parser(*, plugin: bool = False) -> argparse.ArgumentParser:
     """The parser of the command line. plugin: whether kubectl runs the program; this changes only
     the program's name in the help."""
-    from fedoperator.cli import (
+    from fedoperator.cli.commands import (
         allowlist,
         apply,
         completion,
-        consent,
         describe,
         diff,
-        export,
         keys,
         logs,
-        models,
-        plan,
-        privacy,
         report,
         run,
-        site,
         suspend,
-        track,
         validate,
-        watch,
     )
+    from fedoperator.cli.commands.consent import command
+    from fedoperator.cli.commands.export import command as export
+    from fedoperator.cli.commands.models import command as models
+    from fedoperator.cli.commands.plan import command as plan
+    from fedoperator.cli.commands.privacy import command as privacy
+    from fedoperator.cli.commands.site import command as site
+    from fedoperator.cli.commands.track import command as track
+    from fedoperator.cli.commands.watch import command as watch
 
     verbs = [validate, plan, run, apply, watch, describe, logs]
-    verbs += [report, models, track, export, suspend, diff, site, consent, allowlist]
+    verbs += [report, models, track, export, suspend, diff, site, command, allowlist]
     verbs += [privacy, keys]
     result = argparse.ArgumentParser(
         prog="kubectl fedtrain" if plugin else "fedtrain",
-        description=PROLOGUE,
+        description=DESCRIPTION,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     text = "print the version, and whether the aggregator has its compiled kernel"
-    result.add_argument("--version", action=_Version, nargs=0, help=text)
+    result.add_argument("--version", action=_VersionAction, nargs=0, help=text)
     commands = result.add_subparsers(title="commands", metavar="COMMAND", required=True)
     for verb in verbs:
         verb.add(commands)
-    completion.add(commands, parser)
+    completion.add_parser(commands, build_parser)
     version = commands.add_parser("version", help="print the version")
     version.set_defaults(act=_print_version)
     return result
@@ -108,7 +108,7 @@ def _version() -> str:
     return f"fedtrain {contract.VERSION}"
 
 
-class _Version(argparse.Action):
+class _VersionAction(argparse.Action):
     """Prints fedtrain's version to stdout, which scripts read. Prints to stderr whether the
     aggregator has its compiled library for sums, the kernel. Only the option --version loads this
     library, because the library needs numpy."""
@@ -117,7 +117,9 @@ class _Version(argparse.Action):
         print(_version(), flush=True)
         from fedtrain.aggregation import kernel
 
-        sums = "compiled kernel" if kernel.kernel() else "numpy, slower than the compiled kernel"
+        sums = (
+            "compiled kernel" if kernel.load_kernel() else "numpy, slower than the compiled kernel"
+        )
         print(f"sums: {sums}", file=sys.stderr)
         parser.exit()
 

@@ -3,18 +3,18 @@
 import sys
 from collections.abc import Sequence
 
-from fedoperator.local import columns, visible
+from fedoperator.common import escape, formatting
 
 
 def print_table(heads: Sequence[str], rows: Sequence[Sequence[object]]) -> None:
-    heads = [visible.line(head) for head in heads]
-    cells = [["" if cell is None else visible.line(str(cell)) for cell in row] for row in rows]
+    heads = [escape.line(head) for head in heads]
+    cells = [["" if cell is None else escape.line(str(cell)) for cell in row] for row in rows]
     if sys.stdout.isatty():
         try:
             return _rich(heads, cells)
         except ImportError:
             pass
-    for line in columns.align(heads, cells):
+    for line in formatting.align_columns(heads, cells):
         print(line)
     return None
 

@@ -10,13 +10,13 @@ from pathlib import Path
 from typing import Any, Self
 
 from fedoperator.api.base import GlobalModel
-from fedoperator.cli import apply
-from fedoperator.cli.server import Server
-from fedoperator.cli.source import OnCluster
-from fedoperator.local.folder import Refused
+from fedoperator.cli.commands import apply
+from fedoperator.client.kube import KubeClient
+from fedoperator.client.source import ClusterSource
 from fedoperator.notebook.run import Run
+from fedoperator.runtime.run_directory import UsageError
 
-_LOOK_SECONDS = 1.0
+_POLL_INTERVAL = 1.0
 _REMEDY = "give kubeconfig="
 
 
@@ -36,8 +36,8 @@ class ClusterRun(Run):
         kubeconfig: str | Path | None = None,
         context: str | None = None,
     ) -> None:
-        self._server = Server(namespace, kubeconfig, context, remedy=_REMEDY)
-        super().__init__(OnCluster(self._server, name, "submit it, or name another namespace"))
+        self._server = KubeClient(namespace, kubeconfig, context, remedy=_REMEDY)
+        super().__init__(ClusterSource(self._server, name, "submit it, or name another namespace"))
 
     @classmethod
     def submit(
@@ -51,8 +51,8 @@ class ClusterRun(Run):
         """Create the training; if the training exists, change the fields that may change."""
         metadata = document["metadata"]
         namespace = namespace or metadata.get("namespace")
-        server = Server(namespace, kubeconfig, context, remedy=_REMEDY)
-        apply.applied(server, document)
+        server = KubeClient(namespace, kubeconfig, context, remedy=_REMEDY)
+        apply.apply_training(server, document)
         return cls(metadata["name"], server.namespace, kubeconfig=kubeconfig, context=context)
 
     @property
@@ -61,25 +61,25 @@ class ClusterRun(Run):
 
     def suspend(self) -> None:
         """Suspend the training: end running attempts; `resume` continues with the same round."""
-        self._server.patch(self.name, {"spec": {"suspend": True}})
+        self._server.patch_training(self.name, {"spec": {"suspend": True}})
 
     def resume(self) -> None:
-        self._server.patch(self.name, {"spec": {"suspend": False}})
+        self._server.patch_training(self.name, {"spec": {"suspend": False}})
 
     def delete(self) -> None:
         """Delete the training, its rounds and its pods, but not the claim with the model."""
-        self._server.remove(self._server.ours(name=self.name))
+        self._server.delete(self._server.resource_path(name=self.name))
 
-    def _over(self) -> bool:
+    def _is_finished(self) -> bool:
         return False  # only the training's phase says whether it is over
 
-    def _pause(self) -> None:
-        time.sleep(_LOOK_SECONDS)
+    def _wait_for_change(self) -> None:
+        time.sleep(_POLL_INTERVAL)
 
-    def _place(self, model: GlobalModel, exchange: str | Path | None) -> Path:
+    def _model_path(self, model: GlobalModel, exchange: str | Path | None) -> Path:
         if exchange is None:
-            claim = self._training().spec.exchange.claim_of(self.name)
-            raise Refused(
+            claim = self._get_training().spec.exchange.claim_for(self.name)
+            raise UsageError(
                 f"the model is {model.path} on the claim {claim} in namespace {self.namespace}; "
                 "mount the claim here, or copy its files with kubectl cp, and pass the folder: "
                 "model(exchange='/mnt/exchange')"

@@ -12,7 +12,7 @@ from pydantic.alias_generators import to_camel
 Schema = Mapping[str, Any]
 
 
-def plain(value: Any, schema: Schema) -> Any:
+def to_plain(value: Any, schema: Schema) -> Any:
     """Turn a value into mappings, lists, texts and numbers, with the field names of the
     FederatedTraining API.
 
@@ -30,9 +30,11 @@ def plain(value: Any, schema: Schema) -> Any:
         return _mapping(value, schema)
     if isinstance(value, list | tuple | set | frozenset):
         items = sorted(value) if isinstance(value, set | frozenset) else value
-        of = schema.get("items", {})
+        item_schema = schema.get("items", {})
         named = schema.get("x-kubernetes-list-map-keys") == ["name"]
-        return [{"name": v} if named and isinstance(v, str) else plain(v, of) for v in items]
+        return [
+            {"name": v} if named and isinstance(v, str) else to_plain(v, item_schema) for v in items
+        ]
     return _scalar(value)
 
 
@@ -47,7 +49,7 @@ def _mapping(given: Mapping[Any, Any], schema: Schema) -> dict[str, Any]:
         name = camel if camel in fields and key not in fields else key
         if name in result:
             raise ValueError(f"{key} and {name} are the same field; give only one of them")
-        result[name] = plain(value, fields.get(name, of_free))
+        result[name] = to_plain(value, fields.get(name, of_free))
     return result
 
 

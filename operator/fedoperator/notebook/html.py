@@ -3,20 +3,20 @@
 from collections.abc import Iterable, Mapping
 from html import escape
 
-MOST = 20
+MAX_ROWS = 20
 """Maximum number of rows in a table."""
 
 
 def table(
     name: str,
     title: str,
-    heads: Iterable[str],
+    headers: Iterable[str],
     rows: Iterable[Iterable[object]],
     left_out: tuple[int, str] = (0, ""),
 ) -> str:
     """A table as HTML. left_out: the number of rows that the table leaves out, and a noun for these
     rows, such as `participants`."""
-    head = "".join(f"<th>{escape(text)}</th>" for text in heads)
+    head = "".join(f"<th>{escape(text)}</th>" for text in headers)
     body = "".join(
         f"<tr>{''.join(f'<td>{escape(str(cell))}</td>' for cell in row)}</tr>" for row in rows
     )
@@ -26,6 +26,6 @@ def table(
     return f"<table>{caption}<thead><tr>{head}</tr></thead><tbody>{body}</tbody></table>{more}"
 
 
-def measured(metrics: Mapping[str, float]) -> str:
+def format_metrics(metrics: Mapping[str, float]) -> str:
     """All metrics as the text of one cell of a table."""
     return ", ".join(f"{name} {value:.4g}" for name, value in sorted(metrics.items()))

@@ -19,18 +19,18 @@ from typing import IO, Any, Self
 from fedoperator.api.base import GlobalModel
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training
-from fedoperator.cli.source import InFolder
-from fedoperator.local import machine, processes
-from fedoperator.local.folder import Folder, Refused
+from fedoperator.client.source import LocalSource
 from fedoperator.notebook.rounds import Round
 from fedoperator.notebook.run import Failed, Run
+from fedoperator.runtime import machine, processes
+from fedoperator.runtime.run_directory import RunDir, UsageError
 
-_GLANCE = 0.02
+_POLL_INTERVAL = 0.02
 """Seconds between two checks whether files in the run's folder have changed."""
-_LONGEST_PAUSE = 1.0
+_MAX_WAIT = 1.0
 """Seconds after which the run's files are read even if their folders show no change: a coarse clock
 can hide a change."""
-_END_SECONDS = machine.GRACE_SECONDS + 10.0
+_STOP_TIMEOUT = machine.GRACE_SECONDS + 10.0
 
 
 class LocalRun(Run):
@@ -41,9 +41,9 @@ class LocalRun(Run):
     """
 
     def __init__(self, out: str | Path) -> None:
-        self._folder = Folder(Path(out).resolve())
-        self._process: _Process | None = None
-        super().__init__(InFolder(self._folder, str(out), f"run one with out={str(out)!r}"))
+        self._folder = RunDir(Path(out).resolve())
+        self._process: _WorkerProcess | None = None
+        super().__init__(LocalSource(self._folder, str(out), f"run one with out={str(out)!r}"))
 
     @classmethod
     def start(
@@ -65,8 +65,8 @@ class LocalRun(Run):
             "claims": {name: str(path.resolve()) for name, path in claims.items()},
             "give_up_after": give_up_after,
         }
-        process = _Process(options, out.resolve())
-        process.wait_until_begun()
+        process = _WorkerProcess(options, out.resolve())
+        process.wait_until_started()
         run = cls(out)
         run._process = process
         return run
@@ -90,76 +90,80 @@ class LocalRun(Run):
         """The folder of the run, with status.yaml, rounds/, logs/ and exchange/."""
         return self._folder.root
 
-    def _training(self) -> Training:
+    def _get_training(self) -> Training:
         # Note the mtimes of the run's folders before reading the training; otherwise, a change
         # between the two steps could be missed.
-        self._seen = self._changes()
-        return super()._training()
+        self._seen = self._mtimes()
+        return super()._get_training()
 
-    def _over(self) -> bool:
-        return self._process is None or self._process.over
+    def _is_finished(self) -> bool:
+        return self._process is None or self._process.has_exited
 
-    def _pause(self) -> None:
-        until = time.monotonic() + _LONGEST_PAUSE
-        while self._changes() == self._seen and not self._over() and time.monotonic() < until:
-            time.sleep(_GLANCE)
+    def _wait_for_change(self) -> None:
+        until = time.monotonic() + _MAX_WAIT
+        while self._mtimes() == self._seen and not self._is_finished() and time.monotonic() < until:
+            time.sleep(_POLL_INTERVAL)
 
-    def _changes(self) -> tuple[int, int]:
+    def _mtimes(self) -> tuple[int, int]:
         """The mtimes of the run's folders, which change whenever `fedtrain run` replaces a file."""
         root, rounds = os.stat(self._folder.root), os.stat(self._folder.rounds)
         return root.st_mtime_ns, rounds.st_mtime_ns
 
-    def _place(self, model: GlobalModel, exchange: str | Path | None) -> Path:
+    def _model_path(self, model: GlobalModel, exchange: str | Path | None) -> Path:
         return Path(exchange or self._folder.exchange) / model.path
 
-    def _judge(self, status: TrainingStatus) -> None:
-        super()._judge(status)
+    def _raise_if_failed(self, status: TrainingStatus) -> None:
+        super()._raise_if_failed(status)
         process = self._process
         if status.terminal or process is None or process.stopped:
             return
         if status.phase in ("Blocked", "Suspended"):
             raise Failed(status.phase, f"{status.reason}: {status.message}; run it again to go on")
-        raise Failed("Interrupted", f"{process.said() or 'it ended'}; run it again to go on")
+        raise Failed("Interrupted", f"{process.read_output() or 'it ended'}; run it again to go on")
 
 
-class _Process:
-    """A process that runs a training by `python -m fedoperator.notebook.child`, and ends at the
+class _WorkerProcess:
+    """A process that runs a training by `python -m fedoperator.notebook.worker`, and ends at the
     latest with the notebook."""
 
     def __init__(self, options: Mapping[str, Any], out: Path) -> None:
         self._out = out
-        self._before = self._applied()
-        # The function `_end` closes the temporary file with the process's output.
-        self._said = tempfile.TemporaryFile("w+", errors="replace")  # noqa: SIM115
+        self._before = self._training_file_id()
+        # The function `_stop_process` closes the temporary file with the process's output.
+        self._output = tempfile.TemporaryFile("w+", errors="replace")  # noqa: SIM115
         self.stopped = False
         self._process = subprocess.Popen(
-            [sys.executable, "-m", "fedoperator.notebook.child"],
+            [sys.executable, "-m", "fedoperator.notebook.worker"],
             stdin=subprocess.PIPE,
-            stdout=self._said,
-            stderr=self._said,
+            stdout=self._output,
+            stderr=self._output,
             text=True,
-            start_new_session=True,  # Ctrl-C reaches the run's process only through `_end`
+            start_new_session=True,  # Ctrl-C reaches the run's process only through `_stop_process`
         )
-        self._end = weakref.finalize(self, _end, os.getpid(), self._process, self._said, out)
+        self._finalize = weakref.finalize(
+            self, _stop_process, os.getpid(), self._process, self._output, out
+        )
         assert self._process.stdin is not None
         with contextlib.suppress(BrokenPipeError):  # the process ended early and printed the reason
             self._process.stdin.write(json.dumps(options) + "\n")
             self._process.stdin.flush()  # the pipe to the run stays open until the notebook ends
 
     @property
-    def over(self) -> bool:
+    def has_exited(self) -> bool:
         return self._process.poll() is not None
 
-    def wait_until_begun(self) -> None:
+    def wait_until_started(self) -> None:
         """Wait until the run has written a new training.yaml. Raises Refused with the run's output
         if the run ends before it has written training.yaml."""
         try:
-            while self._applied() == self._before:
-                if self.over:
-                    said = self.said()
-                    self._end()
-                    raise Refused(said or f"it ended with exit code {self._process.returncode}")
-                time.sleep(_GLANCE)
+            while self._training_file_id() == self._before:
+                if self.has_exited:
+                    output = self.read_output()
+                    self._finalize()
+                    raise UsageError(
+                        output or f"it ended with exit code {self._process.returncode}"
+                    )
+                time.sleep(_POLL_INTERVAL)
         except BaseException:
             self.stop()
             raise
@@ -167,17 +171,17 @@ class _Process:
     def stop(self) -> None:
         """Send the run's process SIGTERM, and later SIGKILL if it still runs. If the user presses
         Ctrl-C while `stop` waits, send SIGTERM again."""
-        self.stopped = self.stopped or not self.over
-        self._end()
+        self.stopped = self.stopped or not self.has_exited
+        self._finalize()
 
-    def said(self) -> str:
+    def read_output(self) -> str:
         """The last 2,000 characters of the process's output; empty once the process was stopped."""
-        if self._said.closed:
+        if self._output.closed:
             return ""
-        self._said.seek(0)
-        return self._said.read()[-2000:].strip()
+        self._output.seek(0)
+        return self._output.read()[-2000:].strip()
 
-    def _applied(self) -> tuple[int, int] | None:
+    def _training_file_id(self) -> tuple[int, int] | None:
         """Inode and mtime of training.yaml, which every run replaces when it begins."""
         try:
             status = os.stat(self._out / "training.yaml")
@@ -186,18 +190,20 @@ class _Process:
         return status.st_ino, status.st_mtime_ns
 
 
-def _end(ours: int, process: subprocess.Popen[str], said: IO[str], out: Path) -> None:
-    """End the process of a run. Python also calls `_end` when the interpreter ends or the run is
-    garbage-collected. In a fork of the notebook's process, `_end` does nothing."""
-    if os.getpid() != ours:
+def _stop_process(
+    owner_pid: int, process: subprocess.Popen[str], output: IO[str], out: Path
+) -> None:
+    """End the process of a run. Python also calls `_stop_process` when the interpreter ends or the run is
+    garbage-collected. In a fork of the notebook's process, `_stop_process` does nothing."""
+    if os.getpid() != owner_pid:
         return
     if process.poll() is None:
         process.terminate()
         try:
-            process.wait(_END_SECONDS)
+            process.wait(_STOP_TIMEOUT)
         except KeyboardInterrupt:
             process.terminate()
-            process.wait(_END_SECONDS)
+            process.wait(_STOP_TIMEOUT)
             raise
         except subprocess.TimeoutExpired:
             process.kill()
@@ -206,4 +212,4 @@ def _end(ours: int, process: subprocess.Popen[str], said: IO[str], out: Path) ->
     assert process.stdin is not None
     with contextlib.suppress(BrokenPipeError):
         process.stdin.close()
-    said.close()
+    output.close()

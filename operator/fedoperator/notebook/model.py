@@ -5,7 +5,7 @@ from typing import Any
 
 import numpy as np
 
-from fedoperator.local.folder import Refused
+from fedoperator.runtime.run_directory import UsageError
 from fedtrain.contract import SCHEMA_FILE
 from fedtrain.files import codecs, modelfiles, schema, tensorfile
 
@@ -37,21 +37,23 @@ def read(path: str | Path) -> StateDict:
     `read` loads the whole model into memory. numpy has no bf16, so bf16 tensors become float32.
     Raises Refused if the path has no model or the model cannot be read.
     """
-    place = Path(path)
+    location = Path(path)
     result = StateDict()
-    result.path = place
+    result.path = location
     try:
-        with modelfiles.open_model(place, links=True) as files:
+        with modelfiles.open_model(location, links=True) as files:
             for name, info in files.tensors.items():
                 array = files.read(name)
                 if info.dtype == "BF16":
-                    array = codecs.widened(array)
+                    array = codecs.to_fp32(array)
                 result[name] = array.reshape(info.shape)
-        folder = place if place.is_dir() else place.parent
-        beside = folder / SCHEMA_FILE
-        if beside.exists():  # only fedtrain's own models have schema.json, which lists tied names
-            for spec in schema.Schema.from_json(tensorfile.read_text(beside)).tensors:
+        folder = location if location.is_dir() else location.parent
+        schema_path = folder / SCHEMA_FILE
+        if (
+            schema_path.exists()
+        ):  # only fedtrain's own models have schema.json, which lists tied names
+            for spec in schema.Schema.from_json(tensorfile.read_text(schema_path)).tensors:
                 result |= dict.fromkeys(spec.aliases, result[spec.name])
     except (OSError, ValueError, KeyError) as error:
-        raise Refused(f"{place}: cannot read a model there: {error}") from error
+        raise UsageError(f"{location}: cannot read a model there: {error}") from error
     return result

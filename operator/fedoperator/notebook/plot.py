@@ -3,27 +3,29 @@
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from fedoperator.local.folder import Refused
 from fedoperator.notebook.rounds import Round
+from fedoperator.runtime.run_directory import UsageError
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
 
-def history(rounds: Sequence[Round], metrics: Sequence[str], ax: "Axes | None") -> "list[Axes]":
+def plot_history(
+    rounds: Sequence[Round], metrics: Sequence[str], ax: "Axes | None"
+) -> "list[Axes]":
     """Draw a plot for each metric, or draw all metrics into the matplotlib axes `ax` if given.
     Raises Refused for an unknown metric."""
     try:
         from matplotlib import pyplot
         from matplotlib.ticker import MaxNLocator
     except ImportError as error:
-        raise Refused("matplotlib is not installed; pip install 'fedtrain[notebook]'") from error
+        raise UsageError("matplotlib is not installed; pip install 'fedtrain[notebook]'") from error
 
     known = sorted({name for rnd in rounds for name in (*rnd.metrics, *rnd.trained())})
     for name in metrics:
         if name not in known:
             there = f"use {', '.join(known)}" if known else "no round has reported any yet"
-            raise Refused(f"these rounds have no metric {name}; {there}")
+            raise UsageError(f"these rounds have no metric {name}; {there}")
     shown = list(metrics) or known
     if ax is not None:
         axes = [ax] * len(shown)

@@ -5,19 +5,19 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from fedoperator.api.base import GlobalModel
-from fedoperator.api.round import Assignment, Record
+from fedoperator.api.round import FederatedRound, TaskStatus
 from fedoperator.notebook import html
 from fedoperator.notebook.model import StateDict
 
-Reader = Callable[[GlobalModel | None, "str | Path | None"], StateDict]
+ModelLoader = Callable[[GlobalModel | None, "str | Path | None"], StateDict]
 
 
 @dataclass(frozen=True, slots=True)
 class Round:
     """A finished round. record: the FederatedRound of the round, with all its fields."""
 
-    record: Record
-    _read: Reader = field(repr=False, compare=False)
+    record: FederatedRound
+    _read: ModelLoader = field(repr=False, compare=False)
 
     @property
     def number(self) -> int:
@@ -30,7 +30,7 @@ class Round:
         return dict(self.record.status.metrics)
 
     @property
-    def participants(self) -> tuple[Assignment, ...]:
+    def participants(self) -> tuple[TaskStatus, ...]:
         """The invited participants: state, samples, weight, seconds, metrics and digest of each."""
         return tuple(self.record.status.participants)
 
@@ -69,7 +69,7 @@ class Round:
         their updates."""
         status = self.record.status
         reported = sorted({name for p in self.participants for name in p.metrics})
-        means = {name: status.trained(name) for name in reported}
+        means = {name: status.training_metric(name) for name in reported}
         return {name: mean for name, mean in means.items() if mean is not None}
 
     def model(self, exchange: str | Path | None = None) -> StateDict:
@@ -89,13 +89,13 @@ class Round:
                 p.state,
                 "" if p.samples is None else p.samples,
                 "" if p.weight is None else f"{p.weight:.1%}",
-                html.measured(p.metrics),
+                html.format_metrics(p.metrics),
                 "" if p.seconds is None else f"{p.seconds:.1f}",
                 "" if p.state == "Accepted" else p.message or p.reason,
             ]
-            for p in self.participants[: html.MOST]
+            for p in self.participants[: html.MAX_ROWS]
         ]
         heads = ["participant", "state", "samples", "weight", "metrics", "seconds", "why not"]
-        left_out = len(self.participants) - html.MOST, "participants"
-        title = html.measured(self.metrics)
+        left_out = len(self.participants) - html.MAX_ROWS, "participants"
+        title = html.format_metrics(self.metrics)
         return html.table(f"round {self.number}", title, heads, rows, left_out)

@@ -8,16 +8,16 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Self
 
 from fedoperator.api.base import GlobalModel
-from fedoperator.api.round import Record
+from fedoperator.api.round import FederatedRound
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training
-from fedoperator.cli.source import Source
-from fedoperator.local import report
-from fedoperator.local.folder import Refused
+from fedoperator.client.source import Source
+from fedoperator.local import console
 from fedoperator.notebook import html
 from fedoperator.notebook import model as models
 from fedoperator.notebook.model import StateDict
 from fedoperator.notebook.rounds import Round
+from fedoperator.runtime.run_directory import UsageError
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -27,8 +27,8 @@ class Failed(RuntimeError):
     """A training did not succeed. The attribute `reason` says in one word why the training did not
     succeed; the error's text also has a sentence."""
 
-    def __init__(self, reason: str, sentence: str) -> None:
-        super().__init__(f"{reason}: {sentence}")
+    def __init__(self, reason: str, message: str) -> None:
+        super().__init__(f"{reason}: {message}")
         self.reason = reason
 
 
@@ -41,37 +41,37 @@ class Run(abc.ABC):
     """
 
     def __init__(self, found: Source) -> None:
-        self._found = found
-        self._ended: dict[tuple[str, int], Record] = {}
+        self._source = found
+        self._completed: dict[tuple[str, int], FederatedRound] = {}
         """FederatedRounds of finished rounds, which do not change any more, by the training's uid
         and the round's number."""
-        self._name = found.training().name
+        self._name = found.get_training().name
 
     def __iter__(self) -> Iterator[Round]:
-        number, told = 1, ""
+        number, last_warning = 1, ""
         while True:
             # Check whether the run is over before reading its rounds; otherwise, rounds that end
             # between the two steps could be missed.
-            over = self._over()
-            training = self._training()
-            for record in self._ended_from(number, training):
+            over = self._is_finished()
+            training = self._get_training()
+            for record in self._completed_rounds(number, training):
                 yield self._round(record)
                 number = record.spec.round + 1
-            told = _warn(training.status, told)
+            last_warning = _warn_if_stalled(training.status, last_warning)
             if over or training.status.terminal:
-                self._judge(training.status)
+                self._raise_if_failed(training.status)
                 return
-            self._pause()
+            self._wait_for_change()
 
     @property
     def rounds(self) -> list[Round]:
         """All finished rounds of the training."""
-        return [self._round(record) for record in self._ended_from(1, self._training())]
+        return [self._round(record) for record in self._completed_rounds(1, self._get_training())]
 
     @property
     def status(self) -> TrainingStatus:
         """The training's status: phase, round, progress, metrics, global_model, message ..."""
-        return self._training().status
+        return self._get_training().status
 
     def wait(self) -> Self:
         """Wait until the training is over. Raises Failed if the training did not succeed."""
@@ -85,7 +85,7 @@ class Run(abc.ABC):
         exchange: the folder that holds the exchange; for a training on a cluster, the folder where
         the exchange's claim is mounted. Raises Refused if this folder has no model (yet).
         """
-        return self._read(self.status.global_model, exchange)
+        return self._load_model(self.status.global_model, exchange)
 
     def plot(self, *metrics: str, ax: "Axes | None" = None) -> "list[Axes]":
         """Plot the history, one plot per metric: lines for global models, dots for participants.
@@ -95,58 +95,58 @@ class Run(abc.ABC):
         """
         from fedoperator.notebook import plot
 
-        return plot.history(self.rounds, metrics, ax)
+        return plot.plot_history(self.rounds, metrics, ax)
 
     @property
     def name(self) -> str:
         """Name of the training."""
         return self._name
 
-    def _training(self) -> Training:
+    def _get_training(self) -> Training:
         """The training as it is now."""
-        return self._found.training()
+        return self._source.get_training()
 
     @abc.abstractmethod
-    def _over(self) -> bool:
+    def _is_finished(self) -> bool:
         """Whether the run has ended, so that the training's status and rounds will not change any
         more."""
 
     @abc.abstractmethod
-    def _pause(self) -> None:
+    def _wait_for_change(self) -> None:
         """Wait before the training is read again."""
 
     @abc.abstractmethod
-    def _place(self, model: GlobalModel, exchange: str | Path | None) -> Path:
+    def _model_path(self, model: GlobalModel, exchange: str | Path | None) -> Path:
         """The path at which this machine can read a global model. Raises Refused if the path is
         unknown."""
 
-    def _judge(self, status: TrainingStatus) -> None:
+    def _raise_if_failed(self, status: TrainingStatus) -> None:
         """Raise Failed if the training did not succeed."""
         if status.phase == "Failed":
             raise Failed(status.reason or "Failed", status.message)
 
-    def _round(self, record: Record) -> Round:
-        return Round(record, self._read)
+    def _round(self, record: FederatedRound) -> Round:
+        return Round(record, self._load_model)
 
-    def _read(self, model: GlobalModel | None, exchange: str | Path | None) -> StateDict:
+    def _load_model(self, model: GlobalModel | None, exchange: str | Path | None) -> StateDict:
         if model is None:
-            raise Refused(f"{self.name} has no global model yet; wait for its first round")
-        place = self._place(model, exchange)
-        if not place.exists():
+            raise UsageError(f"{self.name} has no global model yet; wait for its first round")
+        path = self._model_path(model, exchange)
+        if not path.exists():
             remedy = "spec.keep.last sets how many rounds models are kept"
-            raise Refused(f"the model of round {model.round} is not at {place}; {remedy}")
-        return models.read(place)
+            raise UsageError(f"the model of round {model.round} is not at {path}; {remedy}")
+        return models.read(path)
 
-    def _ended_from(self, number: int, training: Training) -> Iterator[Record]:
+    def _completed_rounds(self, number: int, training: Training) -> Iterator[FederatedRound]:
         """FederatedRounds of finished rounds from `number` on, except deleted ones
         (spec.history)."""
         for n in range(number, training.status.round + 1):
             key = (training.uid, n)
-            record = self._ended.get(key) or self._found.record(training, n)
-            if record is not None and not report.is_told(record):
+            record = self._completed.get(key) or self._source.get_round(training, n)
+            if record is not None and not console.is_round_complete(record):
                 return
             if record is not None:
-                self._ended[key] = record
+                self._completed[key] = record
                 yield record
 
     def __repr__(self) -> str:
@@ -160,22 +160,22 @@ class Run(abc.ABC):
 def table(name: str, status: TrainingStatus, rounds: Sequence[Round]) -> str:
     """A training as an HTML table for a notebook, with its last rounds."""
     rows = []
-    for rnd in rounds[-html.MOST :]:
+    for rnd in rounds[-html.MAX_ROWS :]:
         seconds = "" if rnd.seconds is None else f"{rnd.seconds:.1f}"
         missing = ", ".join(f"{who} ({why})" for who, why in rnd.missing.items())
         count = f"{len(rnd.accepted)}/{len(rnd.participants)}"
-        rows.append([rnd.number, count, html.measured(rnd.metrics), seconds, missing])
+        rows.append([rnd.number, count, html.format_metrics(rnd.metrics), seconds, missing])
     title = " ".join(filter(None, [status.phase, status.progress, status.message]))
     heads = ["round", "accepted", "metrics", "seconds", "without"]
-    return html.table(name, title, heads, rows, (len(rounds) - html.MOST, "earlier rounds"))
+    return html.table(name, title, heads, rows, (len(rounds) - html.MAX_ROWS, "earlier rounds"))
 
 
-def _warn(status: TrainingStatus, told: str) -> str:
-    """Warn about a blocked or suspended training, unless the last warning, `told`, had the same
+def _warn_if_stalled(status: TrainingStatus, last_warning: str) -> str:
+    """Warn about a blocked or suspended training, unless the last warning, `last_warning`, had the same
     text. Returns the text of the last warning."""
     if status.phase not in ("Blocked", "Suspended"):
-        return told
-    sentence = f"{status.phase}: {status.reason}: {status.message}"
-    if sentence != told:
-        warnings.warn(sentence, stacklevel=3)
-    return sentence
+        return last_warning
+    message = f"{status.phase}: {status.reason}: {status.message}"
+    if message != last_warning:
+        warnings.warn(message, stacklevel=3)
+    return message

@@ -5,14 +5,16 @@ import re
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar
 
-from fedoperator.api import API_VERSION, admission, base, crd
+from fedoperator.api import API_VERSION, base
+from fedoperator.api.codegen import crd
 from fedoperator.api.training import KIND, TrainingSpec
-from fedoperator.cli import federation
-from fedoperator.local import folder
-from fedoperator.local.folder import Refused
+from fedoperator.api.validation import validate
+from fedoperator.client import manifest
 from fedoperator.notebook import html
-from fedoperator.notebook.document import plain
+from fedoperator.notebook.document import to_plain
 from fedoperator.notebook.local import LocalRun
+from fedoperator.runtime import run_directory
+from fedoperator.runtime.run_directory import UsageError
 
 if TYPE_CHECKING:
     from fedoperator.notebook.cluster import ClusterRun
@@ -47,12 +49,12 @@ class FederatedTraining:
     """The constructor's signature with all fields of `spec`, for a notebook's help."""
 
     def __init__(self, name: str, **spec: Any) -> None:
-        metadata = {"name": plain(name, {})}
+        metadata = {"name": to_plain(name, {})}
         document = {"apiVersion": API_VERSION, "kind": KIND, "metadata": metadata}
-        self._become({**document, "spec": _spelled(spec)}, None)
+        self._set_document({**document, "spec": _to_api_fields(spec)}, None)
 
-    def _become(self, document: dict[str, Any], scripts: Path | None) -> None:
-        problems = admission.problems(None, document)
+    def _set_document(self, document: dict[str, Any], scripts: Path | None) -> None:
+        problems = validate.check_training(None, document)
         if problems:
             raise Invalid("\n".join(str(problem) for problem in problems))
         if "name" not in document["metadata"]:
@@ -68,19 +70,21 @@ class FederatedTraining:
     @property
     def document(self) -> dict[str, Any]:
         """A copy of the document that `to_yaml` writes, as plain values."""
-        copied: dict[str, Any] = plain(self._document, {})
+        copied: dict[str, Any] = to_plain(self._document, {})
         return copied
 
     def replace(self, **changes: Any) -> "FederatedTraining":
         """A new training with the given fields of the spec changed."""
         document = self.document
         made = type(self).__new__(type(self))
-        made._become({**document, "spec": document["spec"] | _spelled(changes)}, self._scripts)
+        made._set_document(
+            {**document, "spec": document["spec"] | _to_api_fields(changes)}, self._scripts
+        )
         return made
 
     def to_yaml(self) -> str:
         """The training as YAML, for `kubectl apply -f` and `fedtrain run`."""
-        return folder.dump(self._document)
+        return run_directory.dump_yaml(self._document)
 
     @classmethod
     def from_yaml(cls, source: str | Path) -> "FederatedTraining":
@@ -92,14 +96,16 @@ class FederatedTraining:
         text = isinstance(source, str) and ("\n" in source or source.lstrip().startswith("{"))
         try:
             found = (
-                federation.trainings_in(str(source)) if text else federation.trainings(str(source))
+                manifest.parse_trainings(str(source))
+                if text
+                else manifest.read_trainings(str(source))
             )
-        except federation.Unreadable as error:
+        except manifest.UnreadableError as error:
             raise Invalid(f"{'the text' if text else source} {error}") from error
         if len(found) != 1:
             raise Invalid(f"there are {len(found)} trainings in the YAML; give exactly one")
         made = cls.__new__(cls)
-        made._become(found[0], None if text else Path(source).resolve().parent)
+        made._set_document(found[0], None if text else Path(source).resolve().parent)
         return made
 
     def run(
@@ -121,11 +127,11 @@ class FederatedTraining:
         """
         if len(give_up_after) < 2 or not re.match(base.DURATION_PATTERN, give_up_after):
             remedy = "write it like 90s or 10m"
-            raise Refused(f"give_up_after: {give_up_after!r} is not a duration; {remedy}")
+            raise UsageError(f"give_up_after: {give_up_after!r} is not a duration; {remedy}")
         for name, path in (claims or {}).items():
             if not Path(path).is_dir():
                 remedy = "name one that exists"
-                raise Refused(f"claims[{name!r}]: {path} is not a folder; {remedy}")
+                raise UsageError(f"claims[{name!r}]: {path} is not a folder; {remedy}")
         return LocalRun.start(
             self.document,
             out=Path(out),
@@ -166,20 +172,20 @@ class FederatedTraining:
 
     def _repr_html_(self) -> str:
         rows = []
-        for participant in self.spec.participants[: html.MOST]:
-            trainer = self.spec.trainer_of(participant)
+        for participant in self.spec.participants[: html.MAX_ROWS]:
+            trainer = self.spec.trainer_for(participant)
             command = " ".join([*(trainer.command or []), *(trainer.args or [])])
             rows.append([participant.name, trainer.nodes or 1, command])
         title = f"{self.spec.rounds} rounds of {self.spec.strategy.name}"
-        left_out = len(self.spec.participants) - html.MOST, "participants"
+        left_out = len(self.spec.participants) - html.MAX_ROWS, "participants"
         return html.table(self.name, title, ["participant", "nodes", "command"], rows, left_out)
 
 
-def _spelled(fields: dict[str, Any]) -> dict[str, Any]:
+def _to_api_fields(fields: dict[str, Any]) -> dict[str, Any]:
     """Turn the fields of a spec from Python objects into the names and values of the
     FederatedTraining API."""
     try:
-        spelled: dict[str, Any] = plain(fields, crd.spec_schema())
+        spelled: dict[str, Any] = to_plain(fields, crd.spec_schema())
     except ValueError as error:
         raise Invalid(f"spec: {error}") from error
     return spelled

@@ -5,12 +5,12 @@ import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from fedoperator.api.round import Assignment, Record
+from fedoperator.api.round import FederatedRound, TaskStatus
 from fedoperator.api.training import TrainingSpec
 
-MOST = 12
+MAX_METRICS = 12
 """Maximum number of metrics that the report draws."""
-LINES = 24
+MAX_LINES = 24
 """Maximum number of participants with a line of their own in a plot; the plot's band covers all
 participants."""
 
@@ -35,20 +35,20 @@ class Curve:
     key: str
     title: str
     subtitle: str
-    centre_name: str
-    centre: Values
-    own: Mapping[str, Values]
-    least: tuple[ParticipantValue | None, ...]
-    greatest: tuple[ParticipantValue | None, ...]
-    left_out: int
+    center_name: str
+    center: Values
+    by_participant: Mapping[str, Values]
+    minimum: tuple[ParticipantValue | None, ...]
+    maximum: tuple[ParticipantValue | None, ...]
+    omitted: int
     """Number of participants without a line in the plot."""
 
     @property
     def is_empty(self) -> bool:
-        return all(v is None for v in self.centre) and all(e is None for e in self.least)
+        return all(v is None for v in self.center) and all(e is None for e in self.minimum)
 
 
-def metrics(spec: TrainingSpec, records: Sequence[Record]) -> list[str]:
+def metric_names(spec: TrainingSpec, records: Sequence[FederatedRound]) -> list[str]:
     """Names of all metrics: first the metric of spec.stop, then accuracy and loss, then all others
     by name."""
     names = {
@@ -62,33 +62,33 @@ def metrics(spec: TrainingSpec, records: Sequence[Record]) -> list[str]:
     return sorted(names, key=lambda name: (first.index(name) if name in first else 9, name))
 
 
-def measured(spec: TrainingSpec, records: Sequence[Record]) -> tuple[list[Curve], int]:
+def metric_curves(spec: TrainingSpec, records: Sequence[FederatedRound]) -> tuple[list[Curve], int]:
     """The plots of the first MOST metrics, and the number of metrics without plots. A metric has
     one plot for the global model and one for the training, unless a plot would be empty."""
-    names = metrics(spec, records)
+    names = metric_names(spec, records)
     found = []
-    for name in names[:MOST]:
+    for name in names[:MAX_METRICS]:
         better = "less is better" if spec.less_is_better(name) else "more is better"
         found += [
-            curve(
+            build_curve(
                 f"model-{name}",
                 f"{name} of the global model",
                 f"as measured after the round; {better}",
                 ("global model", [finite(r.status.metrics.get(name)) for r in records]),
-                [_of(record.status.evaluation, name) for record in records],
+                [_metric_values(record.status.evaluation, name) for record in records],
             ),
-            curve(
+            build_curve(
                 f"training-{name}",
                 f"{name} in training",
                 f"as the scripts reported it with their updates; {better}",
-                ("weighted mean", [record.status.trained(name) for record in records]),
-                [_of(record.status.participants, name) for record in records],
+                ("weighted mean", [record.status.training_metric(name) for record in records]),
+                [_metric_values(record.status.participants, name) for record in records],
             ),
         ]
-    return [c for c in found if not c.is_empty], max(0, len(names) - MOST)
+    return [c for c in found if not c.is_empty], max(0, len(names) - MAX_METRICS)
 
 
-def of_updates(records: Sequence[Record]) -> list[Curve]:
+def update_curves(records: Sequence[FederatedRound]) -> list[Curve]:
     """Plots of the spent privacy budget, and of the updates' norms and cosines, if the
     FederatedRounds have these values. The FederatedRound of a large round has only the range of
     norms and cosines, not the values of each participant."""
@@ -100,7 +100,7 @@ def of_updates(records: Sequence[Record]) -> list[Curve]:
             "cosine between an update and the combined update; 1 means the same direction",
         ),
     )
-    found = [_of_budget(records)]
+    found = [_budget_curve(records)]
     for key, title, subtitle in wanted:
         rounds = [_values(r.status.participants, _field(key)) for r in records]
         ranges = [getattr(r.status.measured, f"{key}s", None) for r in records]
@@ -108,21 +108,21 @@ def of_updates(records: Sequence[Record]) -> list[Curve]:
             _median(values) if given is None else finite(given.median)
             for values, given in zip(rounds, ranges, strict=True)
         ]
-        one = curve(f"update-{key}", title, subtitle, ("median", medians), rounds)
+        one = build_curve(f"update-{key}", title, subtitle, ("median", medians), rounds)
         found.append(
             replace(
                 one,
-                least=_or_of_all(one.least, [g and g.least for g in ranges]),
-                greatest=_or_of_all(one.greatest, [g and g.most for g in ranges]),
+                minimum=_fill_from_range(one.minimum, [g and g.least for g in ranges]),
+                maximum=_fill_from_range(one.maximum, [g and g.most for g in ranges]),
             )
         )
     return [c for c in found if not c.is_empty]
 
 
-def _of_budget(records: Sequence[Record]) -> Curve:
+def _budget_curve(records: Sequence[FederatedRound]) -> Curve:
     """The plot of the privacy budget that each participant's patients have spent."""
     rounds = [_values(r.status.participants, _field("epsilon")) for r in records]
-    return curve(
+    return build_curve(
         "update-epsilon",
         "epsilon of each patient",
         "the part of spec.privacy.budget that the participants' patients have spent so far",
@@ -131,26 +131,26 @@ def _of_budget(records: Sequence[Record]) -> Curve:
     )
 
 
-def curve(
+def build_curve(
     key: str,
     title: str,
     subtitle: str,
-    centre: tuple[str, Sequence[float | None]],
+    center: tuple[str, Sequence[float | None]],
     rounds: Sequence[Mapping[str, float]],
 ) -> Curve:
     """Make one plot of values by round. rounds: for each round, the value of each participant."""
     names = sorted({name for values in rounds for name in values})
-    shown = names if len(names) <= LINES else _outermost(names, rounds)
+    shown = names if len(names) <= MAX_LINES else _outermost(names, rounds)
     return Curve(
         key=key,
         title=title,
         subtitle=subtitle,
-        centre_name=centre[0],
-        centre=tuple(centre[1]),
-        own={name: tuple(values.get(name) for values in rounds) for name in shown},
-        least=tuple(_extreme(values, min) for values in rounds),
-        greatest=tuple(_extreme(values, max) for values in rounds),
-        left_out=len(names) - len(shown),
+        center_name=center[0],
+        center=tuple(center[1]),
+        by_participant={name: tuple(values.get(name) for values in rounds) for name in shown},
+        minimum=tuple(_extreme(values, min) for values in rounds),
+        maximum=tuple(_extreme(values, max) for values in rounds),
+        omitted=len(names) - len(shown),
     )
 
 
@@ -159,23 +159,21 @@ def finite(value: float | None) -> float | None:
     return value if value is not None and math.isfinite(value) else None
 
 
-def _of(assignments: Iterable[Assignment], name: str) -> dict[str, float]:
-    return _values(assignments, lambda a: a.metrics.get(name))
+def _metric_values(tasks: Iterable[TaskStatus], name: str) -> dict[str, float]:
+    return _values(tasks, lambda a: a.metrics.get(name))
 
 
-def _values(
-    assignments: Iterable[Assignment], read: Callable[[Assignment], object]
-) -> dict[str, float]:
+def _values(tasks: Iterable[TaskStatus], read: Callable[[TaskStatus], object]) -> dict[str, float]:
     found = {}
-    for assignment in assignments:
-        value = read(assignment)
+    for task in tasks:
+        value = read(task)
         if isinstance(value, int | float) and math.isfinite(value):
-            found[assignment.name] = float(value)
+            found[task.name] = float(value)
     return found
 
 
-def _field(name: str) -> Callable[[Assignment], object]:
-    return lambda assignment: getattr(assignment, name)
+def _field(name: str) -> Callable[[TaskStatus], object]:
+    return lambda task: getattr(task, name)
 
 
 def _outermost(names: Sequence[str], rounds: Sequence[Mapping[str, float]]) -> list[str]:
@@ -183,7 +181,7 @@ def _outermost(names: Sequence[str], rounds: Sequence[Mapping[str, float]]) -> l
     values, sorted by name."""
     last = {name: value for values in rounds for name, value in values.items()}
     ranked = sorted(names, key=lambda name: (last[name], name))
-    return sorted({*ranked[: LINES // 2], *ranked[-(LINES // 2) :]})
+    return sorted({*ranked[: MAX_LINES // 2], *ranked[-(MAX_LINES // 2) :]})
 
 
 def _extreme(values: Mapping[str, float], choose: Callable[..., str]) -> ParticipantValue | None:
@@ -193,7 +191,7 @@ def _extreme(values: Mapping[str, float], choose: Callable[..., str]) -> Partici
     return ParticipantValue(name=name, value=values[name])
 
 
-def _or_of_all(
+def _fill_from_range(
     named: Sequence[ParticipantValue | None], values: Sequence[float | None]
 ) -> tuple[ParticipantValue | None, ...]:
     """The smallest or largest value of each round. If a FederatedRound lacks the values of single

@@ -33,13 +33,13 @@ Cell = str | int | float | Exact | Code | Raw | None
 
 
 def table(
-    key: str, caption: str, heads: Sequence[str], rows: Iterable[Sequence[Cell]], notes: str = ""
+    key: str, caption: str, headers: Sequence[str], rows: Iterable[Sequence[Cell]], notes: str = ""
 ) -> str:
     """An HTML table. A column whose head ends in # holds numbers. notes: a text below the table."""
-    numeric = [head.endswith("#") for head in heads]
+    numeric = [head.endswith("#") for head in headers]
     head = "".join(
-        f'<th scope="col"{_kind(right)}>{escape(text.removesuffix("#"))}</th>'
-        for text, right in zip(heads, numeric, strict=True)
+        f'<th scope="col"{_align_class(right)}>{escape(text.removesuffix("#"))}</th>'
+        for text, right in zip(headers, numeric, strict=True)
     )
     body = "".join(f"<tr>{_cells(row, numeric)}</tr>\n" for row in rows)
     return (
@@ -49,7 +49,7 @@ def table(
     )
 
 
-def folded(summary: str, inside: str) -> str:
+def collapsible(summary: str, inside: str) -> str:
     return f"<details><summary>{escape(summary)}</summary>{inside}</details>"
 
 
@@ -68,18 +68,18 @@ def cell(value: Cell) -> str:
     if isinstance(value, Exact):
         if value.value is None:
             return ""
-        return f'<data value="{value.value!r}" title="{value.value!r}">{brief(value.value)}</data>'
+        return f'<data value="{value.value!r}" title="{value.value!r}">{format_number(value.value)}</data>'
     return escape(str(value))
 
 
-def brief(value: float) -> str:
+def format_number(value: float) -> str:
     """A number with four significant digits: `0.9333`, `12.35`, `1.2e-05`, `12345`."""
     if value != 0 and not 1e-4 <= abs(value) < 1e6:
         return f"{value:.3g}"
     return f"{value:.0f}" if abs(value) >= 1000 else f"{value:.4g}"
 
 
-def duration(seconds: float) -> str:
+def format_duration(seconds: float) -> str:
     """A duration like `4.2 s`, `3 min 12 s` or `2 h 5 min`, without line breaks before units."""
     if seconds < 59.95:
         return f"{seconds:.1f}\N{NO-BREAK SPACE}s"
@@ -91,7 +91,7 @@ def duration(seconds: float) -> str:
     return " ".join(f"{count}\N{NO-BREAK SPACE}{unit}" for count, unit in parts)
 
 
-def size(count: int) -> str:
+def format_bytes(count: int) -> str:
     """A number of bytes with four significant digits: `13.3 KiB`."""
     value = float(count)
     for unit in ("B", "KiB", "MiB", "GiB"):
@@ -101,7 +101,7 @@ def size(count: int) -> str:
     return f"{value:.4g} TiB"
 
 
-def embedded(key: str, document: Any) -> str:
+def embed_json(key: str, document: Any) -> str:
     """A script element with JSON, escaped so that no text in the JSON can end the element."""
     text = json.dumps(document, ensure_ascii=True, allow_nan=False, separators=(",", ":"))
     for character in "<>&":
@@ -112,10 +112,10 @@ def embedded(key: str, document: Any) -> str:
 def _cells(row: Sequence[Cell], numeric: Sequence[bool]) -> str:
     assert len(row) == len(numeric), "a cell for each column"
     first, *others = (
-        f"{_kind(right)}>{cell(value)}" for value, right in zip(row, numeric, strict=True)
+        f"{_align_class(right)}>{cell(value)}" for value, right in zip(row, numeric, strict=True)
     )
     return f'<th scope="row"{first}</th>' + "".join(f"<td{other}</td>" for other in others)
 
 
-def _kind(right: bool) -> str:
+def _align_class(right: bool) -> str:
     return ' class="number"' if right else ""

@@ -6,18 +6,18 @@ import importlib.resources
 from collections.abc import Sequence
 from html import escape
 
-from fedoperator.api.round import Record
+from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import Training
-from fedoperator.report import figures, markup, sections, summary
+from fedoperator.report import markup, page_data, sections, summary
 from fedtrain import contract
 
 _SCRIPTS = ("draw.js", "curves.js", "gantt.js", "round.js", "page.js")
 
 
-def html(training: Training, records: Sequence[Record]) -> str:
+def render(training: Training, records: Sequence[FederatedRound]) -> str:
     """The report of a training as HTML. records: the training's known FederatedRounds, in any
     order. The same FederatedRounds always give the same HTML."""
-    found = figures.of(training, records)
+    found = page_data.collect(training, records)
     style = _asset("page.css")
     script = '"use strict";\n(() => {\n' + "\n".join(_asset(name) for name in _SCRIPTS) + "})();\n"
     # The Content-Security-Policy makes the browser use only the page's own script and style, even
@@ -41,8 +41,8 @@ def html(training: Training, records: Sequence[Record]) -> str:
 <header>
 <div class="bar"><span>fedtrain report</span>{_navigation(found)}
 <button type="button" id="theme" title="Light, dark, or as set in the system">Theme</button></div>
-{summary.html(found)}
-{sections.left_out(found)}
+{summary.render(found)}
+{sections.render_omissions(found)}
 </header>
 <main>
 <noscript><p class="note">The plots need JavaScript; the tables below do not.</p></noscript>
@@ -51,30 +51,30 @@ def html(training: Training, records: Sequence[Record]) -> str:
 <footer>{escape(training.namespace)}/{escape(training.name)}, uid {escape(training.uid)},
 generation {training.generation}. fedtrain {contract.VERSION}.</footer>
 <div id="tip" role="status" hidden></div>
-{markup.embedded("figures", figures.document(found))}
+{markup.embed_json("figures", page_data.to_json(found))}
 <script>{script}</script>
 </body>
 </html>
 """
 
 
-def _body(found: figures.Figures) -> str:
+def _body(found: page_data.ReportData) -> str:
     if not found.records:
         return markup.note("No round has begun.")
-    baselines, updates = sections.baselines(found), sections.updates(found)
+    baselines, updates = sections.render_baselines(found), sections.render_updates(found)
     parts = [
-        _section("good", "Metrics", sections.good(found)),
+        _section("good", "Metrics", sections.render_metrics(found)),
         _section("baselines", "Baselines", baselines) if baselines else "",
         _section("updates", "Updates", updates) if updates else "",
         _section(
             "time",
             "Time per phase",
-            _TIME + markup.folded("The same figures", sections.time(found)),
+            _TIME + markup.collapsible("The same figures", sections.render_timing(found)),
         ),
         _section("round", "Rounds", _ROUND),
-        _section("who", "Participants", sections.who(found)),
-        _section("dropped", "Lost participants", sections.dropped(found)),
-        _section("lineage", "Lineage", sections.lineage(found)),
+        _section("who", "Participants", sections.render_participants(found)),
+        _section("dropped", "Lost participants", sections.render_dropouts(found)),
+        _section("lineage", "Lineage", sections.render_lineage(found)),
     ]
     return "\n".join(filter(None, parts))
 
@@ -102,7 +102,7 @@ def _section(key: str, title: str, inside: str) -> str:
     return f'<section id="{key}"><h2>{escape(title)}</h2>\n{inside}\n</section>'
 
 
-def _navigation(found: figures.Figures) -> str:
+def _navigation(found: page_data.ReportData) -> str:
     if not found.records:
         return ""
     parts = {

@@ -4,11 +4,11 @@ import statistics
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from fedoperator.api.round import Assignment, Record, State
+from fedoperator.api.round import FederatedRound, TaskState, TaskStatus
 from fedoperator.api.training import TrainingSpec
 from fedoperator.rounds import quarantine
 
-LETTERS: Mapping[State, str] = {
+LETTERS: Mapping[TaskState, str] = {
     "Accepted": "A",
     "Reported": "P",
     "Failed": "F",
@@ -21,7 +21,7 @@ LETTERS: Mapping[State, str] = {
     "Suspended": "o",
 }
 QUARANTINED, NOT_INVITED = "Q", "."
-WORDS = {
+LEGEND = {
     "A": "accepted",
     "P": "reported",
     "F": "failed",
@@ -49,16 +49,16 @@ class Row:
     samples: int | None
     weight: float | None
     seconds: float | None
-    measured: float | None
+    score: float | None
     """The value of the metric `Figures.score` for the last global model that the participant
     evaluated."""
 
 
-def rows(spec: TrainingSpec, records: Sequence[Record], score: str) -> list[Row]:
+def build_rows(spec: TrainingSpec, records: Sequence[FederatedRound], score: str) -> list[Row]:
     """The rows of all participants in the order of the spec, then of removed participants."""
     trained = [record for record in records if record.spec.round]
     invited = [{p.name: p for p in record.status.participants} for record in trained]
-    out = [quarantine.left_out(record) for record in trained]
+    out = [quarantine.list_excluded(record) for record in trained]
     evaluated = [{e.name: e for e in record.status.evaluation} for record in trained]
     here = [p.name for p in spec.participants]
     gone = sorted({name for found in invited for name in found} - set(here))
@@ -67,9 +67,9 @@ def rows(spec: TrainingSpec, records: Sequence[Record], score: str) -> list[Row]
 
 def _row(
     name: str,
-    invited: Sequence[Mapping[str, Assignment]],
+    invited: Sequence[Mapping[str, TaskStatus]],
     out: Sequence[Mapping[str, int]],
-    evaluated: Sequence[Mapping[str, Assignment]],
+    evaluated: Sequence[Mapping[str, TaskStatus]],
     score: str,
 ) -> Row:
     mine = [found[name] for found in invited if name in found]
@@ -89,11 +89,11 @@ def _row(
         samples=accepted[-1].samples if accepted else None,
         weight=statistics.fmean(weights) if weights else None,
         seconds=statistics.fmean(seconds) if seconds else None,
-        measured=next((value for value in reversed(scores) if value is not None), None),
+        score=next((value for value in reversed(scores) if value is not None), None),
     )
 
 
-def _letter(assignment: Assignment | None, quarantined: bool) -> str:
-    if assignment is not None:
-        return LETTERS[assignment.state]
+def _letter(task: TaskStatus | None, quarantined: bool) -> str:
+    if task is not None:
+        return LETTERS[task.state]
     return QUARANTINED if quarantined else NOT_INVITED

@@ -6,31 +6,31 @@ from html import escape
 from fedoperator.api.privacy import Budget
 from fedoperator.api.training import Training
 from fedoperator.report import markup
-from fedoperator.report.figures import Figures
 from fedoperator.report.markup import Code, Exact
-from fedoperator.rounds import remarks
+from fedoperator.report.page_data import ReportData
+from fedoperator.rounds import anomalies
 
-_PARAMETERS = 12
+_MAX_PARAMETERS = 12
 """Maximum number of entries of spec.parameters that the report's page shows."""
 
 
-def html(figures: Figures) -> str:
+def render(figures: ReportData) -> str:
     """The top of the report's page as HTML: a heading, and a list with the training's progress,
     metrics, model and settings."""
     training = figures.training
     status = training.status
     terms = "".join(
-        f'<div id="{key}"><dt>{escape(term)}</dt><dd>{said}</dd></div>\n'
-        for key, term, said in _terms(figures)
+        f'<div id="{key}"><dt>{escape(term)}</dt><dd>{detail}</dd></div>\n'
+        for key, term, detail in _terms(figures)
     )
     return (
         f"<h1>{escape(training.name)}</h1>\n"
         f'<p class="lede"><strong class="phase {status.phase}">{status.phase}</strong> '
-        f"{escape(_lede(training))}</p>\n<dl>{terms}</dl>"
+        f"{escape(_headline(training))}</p>\n<dl>{terms}</dl>"
     )
 
 
-def _lede(training: Training) -> str:
+def _headline(training: Training) -> str:
     """The line below the heading: `10 of 10 rounds, accuracy 0.9333, 5 participants, FedAvg`."""
     status, spec = training.status, training.spec
     words = [f"{status.published_rounds} of {spec.rounds} rounds"]
@@ -38,40 +38,42 @@ def _lede(training: Training) -> str:
     words += [status.score.replace("=", " ")] if status.score else []
     words += [_count(len(spec.participants), "participant"), spec.strategy.name]
     if status.started_at and status.finished_at:
-        words.append(markup.duration((status.finished_at - status.started_at).total_seconds()))
+        words.append(
+            markup.format_duration((status.finished_at - status.started_at).total_seconds())
+        )
     return ", ".join(words)
 
 
-def _terms(figures: Figures) -> Iterator[tuple[str, str, str]]:
+def _terms(figures: ReportData) -> Iterator[tuple[str, str, str]]:
     training = figures.training
     status = training.status
-    yield "how-far", "Progress", _how_far(training)
+    yield "how-far", "Progress", _progress(training)
     of = status.evaluated_round
     term = "Metrics" if of is None else f"Metrics of the model of round {of}"
-    yield "how-good", term, _how_good(figures)
+    yield "how-good", term, _metrics(figures)
     if status.phase != "Succeeded" and (status.reason or status.message):
-        said = escape(f"{status.reason}: {status.message}" if status.reason else status.message)
-        yield "why-not", "Reason", said
-    if remarked := [f"<div>{escape(sentence)}</div>" for sentence in _list_remarks(figures)]:
+        detail = escape(f"{status.reason}: {status.message}" if status.reason else status.message)
+        yield "why-not", "Reason", detail
+    if remarked := [f"<div>{escape(message)}</div>" for message in _list_remarks(figures)]:
         yield "look-at", "Remarks", "".join(remarked)
     if training.spec.budget is not None:
         yield "privacy", "Privacy budget", _privacy(training, training.spec.budget)
     yield "model", "Model", _model(training)
-    yield "who-took-part", "Participants", _who(figures)
-    yield "how", "Settings", _how(training)
-    yield "when", "Time", _when(figures)
+    yield "who-took-part", "Participants", _participants(figures)
+    yield "how", "Settings", _settings(training)
+    yield "when", "Time", _timing(figures)
 
 
-def _list_remarks(figures: Figures) -> Iterator[str]:
+def _list_remarks(figures: ReportData) -> Iterator[str]:
     for record in figures.trained:
         if (cause := record.status.abandoned) is not None:
             yield f"round {record.spec.round} was abandoned: {cause.reason}: {cause.message}"
-    if (published := remarks.find_newest(figures.trained)) is not None:
-        for _, sentence in remarks.of(published.status):
-            yield f"round {published.spec.round}: {sentence}"
+    if (published := anomalies.find_newest(figures.trained)) is not None:
+        for _, message in anomalies.detect(published.status):
+            yield f"round {published.spec.round}: {message}"
 
 
-def _how_far(training: Training) -> str:
+def _progress(training: Training) -> str:
     status = training.status
     words = f"{status.phase}, round {status.round} of at most {training.spec.rounds}"
     if status.phase == "Succeeded" and status.message:
@@ -79,7 +81,7 @@ def _how_far(training: Training) -> str:
     return escape(words)
 
 
-def _how_good(figures: Figures) -> str:
+def _metrics(figures: ReportData) -> str:
     status = figures.training.status
     if not status.metrics:
         return "No global model has been measured yet."
@@ -95,8 +97,8 @@ def _how_good(figures: Figures) -> str:
     best_known = status.best
     if best_known is not None:
         value = markup.cell(Exact(best_known.value))
-        said = f"best so far: {escape(best_known.metric)} {value}, round {best_known.round}"
-        parts.append(f"<div><small>{said}</small></div>")
+        detail = f"best so far: {escape(best_known.metric)} {value}, round {best_known.round}"
+        parts.append(f"<div><small>{detail}</small></div>")
     return "".join(parts)
 
 
@@ -105,8 +107,10 @@ def _model(training: Training) -> str:
     if model is None:
         return "No global model has been published yet."
     parts = [("", model.digest), ("", model.path), ("on the base model ", model.base_model)]
-    told = "".join(f"<div>{words}{markup.cell(Code(text))}</div>" for words, text in parts if text)
-    return f"of round {model.round}{told}"
+    details = "".join(
+        f"<div>{words}{markup.cell(Code(text))}</div>" for words, text in parts if text
+    )
+    return f"of round {model.round}{details}"
 
 
 def _privacy(training: Training, budget: Budget) -> str:
@@ -115,7 +119,7 @@ def _privacy(training: Training, budget: Budget) -> str:
     return f"each patient has spent {escape(spent)} {of}"
 
 
-def _who(figures: Figures) -> str:
+def _participants(figures: ReportData) -> str:
     invited = sum(row.invited for row in figures.rows)
     accepted = sum(row.accepted for row in figures.rows)
     words = [
@@ -132,7 +136,7 @@ def _who(figures: Figures) -> str:
     return escape("; ".join(words))
 
 
-def _how(training: Training) -> str:
+def _settings(training: Training) -> str:
     spec = training.spec
     chosen = spec.strategy.to_dict()
     given = ", ".join(f"{key} {value}" for key, value in sorted(chosen.items()) if key != "name")
@@ -146,25 +150,25 @@ def _how(training: Training) -> str:
     if spec.stop is not None:
         words.append(f"stops by {spec.stop.metric}")
     parameters = [f"{name} {value}" for name, value in sorted(spec.script_parameters.items())]
-    words += [text[:80] for text in parameters[:_PARAMETERS]]
-    if len(parameters) > _PARAMETERS:
-        words.append(f"and {len(parameters) - _PARAMETERS} more parameters")
+    words += [text[:80] for text in parameters[:_MAX_PARAMETERS]]
+    if len(parameters) > _MAX_PARAMETERS:
+        words.append(f"and {len(parameters) - _MAX_PARAMETERS} more parameters")
     return escape("; ".join(words))
 
 
-def _when(figures: Figures) -> str:
+def _timing(figures: ReportData) -> str:
     status = figures.training.status
     if status.started_at is None:
         return "The training has not begun."
     words = [f"from {status.started_at:%Y-%m-%d %H:%M:%S} UTC"]
     if status.finished_at is not None:
-        took = markup.duration((status.finished_at - status.started_at).total_seconds())
+        took = markup.format_duration((status.finished_at - status.started_at).total_seconds())
         day = "" if status.finished_at.date() == status.started_at.date() else "%Y-%m-%d "
         begun = f"{status.started_at:%Y-%m-%d %H:%M:%S}"
         words = [f"{took}, from {begun} to {status.finished_at:{day}%H:%M:%S} UTC"]
     measured = [r.status.measured for r in figures.trained if r.status.measured is not None]
     if measured:
-        total = markup.size(sum(m.bytes for m in measured))
+        total = markup.format_bytes(sum(m.bytes for m in measured))
         words.append(f"{total} of updates were aggregated")
     return escape("; ".join(words))
 

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime
 
-from fedoperator.api.round import Assignment, Record
+from fedoperator.api.round import FederatedRound, TaskStatus
 from fedoperator.report import curves
 
 PHASES = (
@@ -31,7 +31,7 @@ class Span:
         return self.end - self.start
 
 
-def since(record: Record, moment: datetime | None) -> float | None:
+def seconds_since_start(record: FederatedRound, moment: datetime | None) -> float | None:
     """Seconds from the start of the round to `moment`, never negative, or None if one of the two
     times is unknown."""
     begun = record.status.started_at
@@ -40,7 +40,7 @@ def since(record: Record, moment: datetime | None) -> float | None:
     return max(0.0, round((moment - begun).total_seconds(), 3))
 
 
-def spans(record: Record) -> tuple[Span, ...]:
+def spans(record: FederatedRound) -> tuple[Span, ...]:
     """The phases of a round, one after the other, with their durations.
 
     The phase Starting is the part of Training or Initialising before the first pods were ready. The
@@ -50,20 +50,20 @@ def spans(record: Record) -> tuple[Span, ...]:
     lasts until the last known start or end of an attempt.
     """
     status = record.status
-    workers = list(status.participants) if record.spec.round else _some(status.init)
+    workers = list(status.participants) if record.spec.round else _as_list(status.init)
     durations = dict(status.durations)
-    since_when = since(record, status.phase_since)
+    since_when = seconds_since_start(record, status.phase_since)
     if not status.is_over and since_when is not None:
-        known = max(_moments(record, workers), default=0.0) - since_when
+        known = max(_last_known_times(record, workers), default=0.0) - since_when
         durations[status.phase] = durations.get(status.phase, 0.0) + max(0.0, known)
     found, at = [], 0.0
     for phase in PHASES:
         if phase == "Evaluating":
-            at = max(at, since(record, status.published_at) or 0.0)
+            at = max(at, seconds_since_start(record, status.published_at) or 0.0)
         seconds = curves.finite(durations.get(phase)) or 0.0
         if seconds > 0:
             end = round(at + seconds, 3)
-            found += _split(Span(phase, at, end), _first(record, workers))
+            found += _split(Span(phase, at, end), _first_ready(record, workers))
             at = end
     return tuple(found)
 
@@ -77,26 +77,24 @@ def _split(span: Span, first: float | None) -> list[Span]:
     return [part for part in parts if part.seconds > 0]
 
 
-def _first(record: Record, assignments: Iterable[Assignment]) -> float | None:
+def _first_ready(record: FederatedRound, tasks: Iterable[TaskStatus]) -> float | None:
     """Seconds from the round's start until a task's pods were first ready; only first attempts
     count."""
     moments = [
-        assignment.started_at
-        for assignment in assignments
-        if assignment.started_at is not None and assignment.attempt == 1
+        task.started_at for task in tasks if task.started_at is not None and task.attempt == 1
     ]
-    return since(record, min(moments, default=None))
+    return seconds_since_start(record, min(moments, default=None))
 
 
-def _moments(record: Record, assignments: Iterable[Assignment]) -> list[float]:
+def _last_known_times(record: FederatedRound, tasks: Iterable[TaskStatus]) -> list[float]:
     """The last known time of each task in seconds since the round's start: the task's end, or its
     start if it has not ended."""
     return [
         begin + (curves.finite(a.seconds) or 0.0)
-        for a in assignments
-        if (begin := since(record, a.started_at)) is not None
+        for a in tasks
+        if (begin := seconds_since_start(record, a.started_at)) is not None
     ]
 
 
-def _some(assignment: Assignment | None) -> list[Assignment]:
-    return [] if assignment is None else [assignment]
+def _as_list(task: TaskStatus | None) -> list[TaskStatus]:
+    return [] if task is None else [task]

@@ -4,35 +4,37 @@ that it trained alone, and for the global model."""
 from collections.abc import Mapping, Sequence
 
 from fedoperator.api.baselines import COLUMNS, Baselines, ParticipantScores, Scores
-from fedoperator.api.round import Assignment, Record
+from fedoperator.api.round import FederatedRound, TaskStatus
 from fedoperator.api.training import Training, TrainingSpec
-from fedoperator.rounds import bounds, evaluation, results
+from fedoperator.rounds import evaluation, result_parsing, size_limit
 from fedtrain import contract
 
 _TEXT_BUDGET = 120_000
 """Characters for the causes of all missing results together."""
 
 
-def compare(training: Training, rounds: Mapping[int, Record]) -> Baselines | None:
+def compare(training: Training, rounds: Mapping[int, FederatedRound]) -> Baselines | None:
     """The new status.baselines. What came from rounds that `rounds` lacks stays as it was."""
     spec, old = training.spec, training.status.baselines or Baselines()
     if not spec.baselines:
         return None
     rows = {row.name: row for row in old.participants}
-    table = [rows.get(name) or ParticipantScores(name=name) for name in evaluation.names(spec)]
+    table = [
+        rows.get(name) or ParticipantScores(name=name) for name in evaluation.list_evaluators(spec)
+    ]
     number, mean, model = old.round, old.mean, old.initial_model
     if (first := rounds.get(0)) is not None:
         model = first.status.global_model or model
         if first.status.evaluation:
-            table = _fill(spec, table, "initial", first.status.evaluation)
+            table = _fill_column(spec, table, "initial", first.status.evaluation)
             if not number:
                 mean = _average(spec, table, first.status.evaluation)
-    evaluated = [n for n, record in rounds.items() if n >= max(1, number) and _is_evaluated(record)]
+    evaluated = [n for n, rnd in rounds.items() if n >= max(1, number) and _is_evaluated(rnd)]
     if evaluated:
         number = max(evaluated)
         status = rounds[number].status
-        table = _fill(spec, table, "together", status.evaluation)
-        table = _fill(spec, table, "alone", status.alone)
+        table = _fill_column(spec, table, "together", status.evaluation)
+        table = _fill_column(spec, table, "alone", status.alone)
         mean = _average(spec, table, status.evaluation)
     return Baselines(
         round=number,
@@ -42,46 +44,51 @@ def compare(training: Training, rounds: Mapping[int, Record]) -> Baselines | Non
     )
 
 
-def _is_evaluated(record: Record) -> bool:
-    tasks = record.status.evaluation
+def _is_evaluated(rnd: FederatedRound) -> bool:
+    tasks = rnd.status.evaluation
     return bool(tasks) and not any(task.is_open for task in tasks)
 
 
-def _fill(
-    spec: TrainingSpec, table: Sequence[ParticipantScores], column: str, tasks: Sequence[Assignment]
+def _fill_column(
+    spec: TrainingSpec, table: Sequence[ParticipantScores], column: str, tasks: Sequence[TaskStatus]
 ) -> list[ParticipantScores]:
     """Replace one column of the table with the results of `tasks`."""
     by_name, cells = {task.name: task for task in tasks}, len(COLUMNS) * len(table)
-    most = max(1, min(contract.METRICS_LIMIT, bounds.METRICS_BUDGET // cells))
+    limit = max(1, min(contract.METRICS_LIMIT, size_limit.METRICS_BUDGET // cells))
     filled = []
     for row in table:
-        task = by_name.get(row.name, Assignment())
+        task = by_name.get(row.name, TaskStatus())
         missing = {name: why for name, why in row.missing.items() if name != column}
         if task.is_lost:
             why = f"{task.reason or task.state}: {task.message}"
             missing[column] = why[: min(300, _TEXT_BUDGET // cells)]
-        metrics = bounds.preferred(spec, task.metrics, most) if task.state == "Reported" else {}
+        metrics = (
+            size_limit.select_metrics(spec, task.metrics, limit) if task.state == "Reported" else {}
+        )
         filled.append(row.model_copy(update={column: metrics, "missing": missing}))
     return filled
 
 
 def _average(
-    spec: TrainingSpec, table: Sequence[ParticipantScores], evaluations: Sequence[Assignment]
+    spec: TrainingSpec, table: Sequence[ParticipantScores], evaluations: Sequence[TaskStatus]
 ) -> Scores:
     """The mean of each column. All columns of a metric have the same participants and weights,
     because a participant that is missing from only one would tilt the comparison."""
     samples = {task.name: task.samples for task in evaluations}
     measured = {c: {name for row in table for name in getattr(row, c)} for c in COLUMNS}
 
-    def keep_comparable(row: ParticipantScores, column: str) -> Assignment:
+    def keep_comparable(row: ParticipantScores, column: str) -> TaskStatus:
         lacking = {name for c in COLUMNS for name in measured[c] - getattr(row, c).keys()}
         metrics = {n: value for n, value in getattr(row, column).items() if n not in lacking}
         state = "Reported" if metrics else "Dropped"
         task = {"name": row.name, "samples": samples.get(row.name), "metrics": metrics}
-        return Assignment.model_validate({**task, "state": state})
+        return TaskStatus.model_validate({**task, "state": state})
 
     return Scores(
-        **{c: results.mean(spec, [keep_comparable(r, c) for r in table]) for c in COLUMNS}
+        **{
+            c: result_parsing.mean_metrics(spec, [keep_comparable(r, c) for r in table])
+            for c in COLUMNS
+        }
     )
 
 

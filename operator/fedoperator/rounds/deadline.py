@@ -6,23 +6,23 @@ folder on the exchange volume, or the hub of resident pods, is missing."""
 
 from datetime import datetime, timedelta
 
-from fedoperator.api.base import seconds
-from fedoperator.api.round import Assignment, RoundStatus
+from fedoperator.api.base import parse_duration
+from fedoperator.api.round import RoundStatus, TaskStatus
 from fedoperator.api.training import Quorum
 from fedoperator.rounds.context import Context
 from fedoperator.rounds.observed import Failure
 from fedtrain.contract import Role
 
-OPENING = timedelta(minutes=30)
+OPENING_TIMEOUT = timedelta(minutes=30)
 """Time limit for the task of a key holder if the training has no quorum.deadline."""
 
 _LONGEST = timedelta(days=36500)  # keeps the sum of many deadlines within the range of datetime
 
 
-def due(role: Role, task: Assignment, status: RoundStatus, quorum: Quorum) -> datetime | None:
+def due_at(role: Role, task: TaskStatus, status: RoundStatus, quorum: Quorum) -> datetime | None:
     """When an open task becomes late, or None if no deadline runs for the task."""
-    patience = _patience(role, quorum)
-    if patience is None or not task.is_open:
+    limit = _time_limit(role, quorum)
+    if limit is None or not task.is_open:
         return None
     clocks = {
         Role.TRAIN: status.quorum_at,
@@ -36,33 +36,33 @@ def due(role: Role, task: Assignment, status: RoundStatus, quorum: Quorum) -> da
     start = task.started_at if task.state == "Running" else clocks[role]
     if role is Role.ALONE and task.state == "Running" and status.global_model is not None:
         # The task trains all rounds, and then evaluates.
-        patience = min(patience * (status.global_model.round + 1), _LONGEST)
-    return None if start is None else start + patience
+        limit = min(limit * (status.global_model.round + 1), _LONGEST)
+    return None if start is None else start + limit
 
 
-def _patience(role: Role, quorum: Quorum) -> timedelta | None:
+def _time_limit(role: Role, quorum: Quorum) -> timedelta | None:
     """The time limit of a task. Key holders always have a time limit, so that the round asks a late
     one again, or asks the third key holder instead."""
     if quorum.deadline is not None:
-        return seconds(quorum.deadline)
-    return OPENING if role is Role.OPEN else None
+        return parse_duration(quorum.deadline)
+    return OPENING_TIMEOUT if role is Role.OPEN else None
 
 
-def applied(context: Context, status: RoundStatus) -> RoundStatus:
+def enforce(context: Context, status: RoundStatus) -> RoundStatus:
     """Mark the late tasks of a round, and record the time from which the waiting tasks' deadline is
     counted."""
 
-    def in_time(role: Role, task: Assignment) -> Assignment:
-        at = due(role, task, clocked, context.training.spec.quorum)
+    def in_time(role: Role, task: TaskStatus) -> TaskStatus:
+        at = due_at(role, task, clocked, context.training.spec.quorum)
         return task if at is None or context.now < at else _mark_late(context, role, task)
 
-    clocked = _clocked(context, status)
+    clocked = _update_clocks(context, status)
     if context.training.spec.suspend:
         return clocked
-    return _clocked(context, clocked.with_work(in_time))
+    return _update_clocks(context, clocked.map_tasks(in_time))
 
 
-def _clocked(context: Context, status: RoundStatus) -> RoundStatus:
+def _update_clocks(context: Context, status: RoundStatus) -> RoundStatus:
     spec = context.training.spec
     runs = context.prepared and not spec.suspend
     reported = sum(p.state == "Reported" for p in status.participants)
@@ -76,22 +76,22 @@ def _clocked(context: Context, status: RoundStatus) -> RoundStatus:
     if status.phase == "Opening":
         clocks["opening_since"] = any(task.is_open for task in status.openings)
     update = {
-        name: context.since(getattr(status, name)) if waits and runs else None
+        name: context.clamp(getattr(status, name)) if waits and runs else None
         for name, waits in clocks.items()
     }
     unchanged = all(getattr(status, name) == value for name, value in update.items())
     return status if unchanged else status.model_copy(update=update)
 
 
-def _mark_late(context: Context, role: Role, task: Assignment) -> Assignment:
-    ran, patience = task.state == "Running", context.training.spec.quorum.deadline
-    text = f"not reported within quorum.deadline ({patience})"
+def _mark_late(context: Context, role: Role, task: TaskStatus) -> TaskStatus:
+    ran, limit = task.state == "Running", context.training.spec.quorum.deadline
+    text = f"not reported within quorum.deadline ({limit})"
     if not ran:
-        text = f"not running within quorum.deadline ({patience}) after the quorum had reported"
+        text = f"not running within quorum.deadline ({limit}) after the quorum had reported"
     elif role is Role.ALONE:
         text += " for each round and the evaluation"
     if role is Role.OPEN:
-        text = f"not opened within {_patience(role, context.training.spec.quorum)}"
+        text = f"not opened within {_time_limit(role, context.training.spec.quorum)}"
     if task.reason:
         text += f": {task.reason}: {task.message}"
     # A late task that waits for its next attempt keeps the failure class of its last attempt.
@@ -99,4 +99,4 @@ def _mark_late(context: Context, role: Role, task: Assignment) -> Assignment:
     if task.state != "Retrying":
         # A participant is not at fault for time in a queue or on a lost node.
         failure = Failure.COUNTED if ran and not task.reason else Failure.FREE
-    return task.becomes("Late", "Late", text, not_before=None, failure=str(failure))
+    return task.with_state("Late", "Late", text, not_before=None, failure=str(failure))

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from fedoperator.api.round import Assignment, Record
+from fedoperator.api.round import FederatedRound, TaskStatus
 from fedoperator.api.training import Training, TrainingSpec
 
 BY_ALL = "Participants"
@@ -24,26 +24,26 @@ def is_due(training: Training, round_number: int, *, is_result: bool = False) ->
     return is_result or round_number % spec.evaluation.every == 0 or round_number >= last
 
 
-def outstanding(
-    training: Training, round_number: int, tasks: Sequence[Assignment], *, is_result: bool = False
+def is_pending(
+    training: Training, round_number: int, tasks: Sequence[TaskStatus], *, is_result: bool = False
 ) -> bool:
     """Whether the evaluation of a round's global model is due but not finished."""
     if any(task.is_open for task in tasks):
         return True
-    return _nobody_asked(tasks) and is_due(training, round_number, is_result=is_result)
+    return _has_no_evaluator(tasks) and is_due(training, round_number, is_result=is_result)
 
 
-def begun(training: Training, record: Record, *, is_result: bool = False) -> Record:
+def begin(training: Training, rnd: FederatedRound, *, is_result: bool = False) -> FederatedRound:
     """Add a task for each evaluator to the record of a published round, if the evaluation is
     due."""
-    due = is_due(training, record.spec.round, is_result=is_result)
-    due = due and _nobody_asked(record.status.evaluation)
+    due = is_due(training, rnd.spec.round, is_result=is_result)
+    due = due and _has_no_evaluator(rnd.status.evaluation)
     if not due or training.spec.suspend:
-        return record
-    return record.with_status(evaluation=[Assignment(name=n) for n in names(training.spec)])
+        return rnd
+    return rnd.with_status(evaluation=[TaskStatus(name=n) for n in list_evaluators(training.spec)])
 
 
-def names(spec: TrainingSpec) -> list[str]:
+def list_evaluators(spec: TrainingSpec) -> list[str]:
     """The names of the participants that evaluate, or the name of the separate evaluator."""
     if spec.evaluation is None:
         return []
@@ -54,6 +54,6 @@ def names(spec: TrainingSpec) -> list[str]:
     return [spec.evaluation.by]
 
 
-def _nobody_asked(tasks: Sequence[Assignment]) -> bool:
+def _has_no_evaluator(tasks: Sequence[TaskStatus]) -> bool:
     """Whether the round has no evaluators, except evaluators that were removed from the spec."""
     return all(task.state == "Dropped" for task in tasks)

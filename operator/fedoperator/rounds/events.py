@@ -3,35 +3,35 @@
 import difflib
 from collections.abc import Iterator, Mapping, Sequence
 
-from fedoperator.api.round import Assignment, Record, RoundStatus
+from fedoperator.api.round import FederatedRound, RoundStatus, TaskStatus
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import TrainingSpec
-from fedoperator.rounds import abandonment, budget, quarantine, remarks
+from fedoperator.rounds import abandonment, anomalies, privacy_budget, quarantine
 from fedoperator.rounds.plan import Event
 
-_BAD = frozenset({"Retrying", "Failed", "Late", "Rejected"})
+_WARNING_STATES = frozenset({"Retrying", "Failed", "Late", "Rejected"})
 
 
-def of(
+def build_events(
     spec: TrainingSpec,
     before: TrainingStatus,
     after: TrainingStatus,
-    records_before: Mapping[int, Record],
-    records_after: Mapping[int, Record],
+    rounds_before: Mapping[int, FederatedRound],
+    rounds_after: Mapping[int, FederatedRound],
 ) -> tuple[Event, ...]:
     found: list[Event] = []
-    for number, record in sorted(records_after.items()):
-        old = records_before.get(number)
+    for number, rnd in sorted(rounds_after.items()):
+        old = rounds_before.get(number)
         old_status = old.status if old else RoundStatus()
-        previous = records_after.get(number - 1)
+        previous = rounds_after.get(number - 1)
         earlier = previous.status if previous else RoundStatus()
-        found.extend(_of_round(number, old_status, record.status, earlier))
-        if _is_measured(record.status) and not _is_measured(old_status):
-            found.extend(_missing(spec, number, record.status))
-        found.extend(_of_quarantine(record, old, previous))
+        found.extend(_round_events(number, old_status, rnd.status, earlier))
+        if _is_evaluated(rnd.status) and not _is_evaluated(old_status):
+            found.extend(_missing_metric_events(spec, number, rnd.status))
+        found.extend(_quarantine_events(rnd, old, previous))
         if old is None and number > 0:
-            names = ", ".join(record.spec.invited[:10])
-            more = len(record.spec.invited) - 10
+            names = ", ".join(rnd.spec.invited[:10])
+            more = len(rnd.spec.invited) - 10
             text = f"round {number} begins with {names}" + (f" and {more} more" if more > 0 else "")
             found.append(Event(reason="RoundStarted", message=text))
     is_new = (after.phase, after.reason) != (before.phase, before.reason)
@@ -44,9 +44,11 @@ def of(
     return tuple(found)
 
 
-def _of_quarantine(record: Record, old: Record | None, before: Record | None) -> Iterator[Event]:
-    number, known = record.spec.round, set() if old is None else set(quarantine.released(old))
-    for name in quarantine.released(record):
+def _quarantine_events(
+    rnd: FederatedRound, old: FederatedRound | None, before: FederatedRound | None
+) -> Iterator[Event]:
+    number, known = rnd.spec.round, set() if old is None else set(quarantine.list_released(old))
+    for name in quarantine.list_released(rnd):
         if name not in known:
             text = (
                 f"round {number} needs {name} in spite of its quarantine: too few others are left"
@@ -54,30 +56,30 @@ def _of_quarantine(record: Record, old: Record | None, before: Record | None) ->
             yield Event(reason="Released", message=text)
     if old is not None or before is None:
         return
-    lost = {p.name: p for p in before.status.participants if quarantine.by_own_fault(p)}
-    for name, until in quarantine.left_out(record).items():
+    lost = {p.name: p for p in before.status.participants if quarantine.is_at_fault(p)}
+    for name, until in quarantine.list_excluded(rnd).items():
         if name in lost:
             text = f"{name} keeps losing its rounds ({lost[name].reason or lost[name].state}); left"
             text += f" out up to round {until}, unless too few others are left (spec.quarantine)"
             yield Event(reason="Quarantined", message=text, warning=True)
     for name, until in before.spec.quarantined.items():
-        if until == before.spec.round and name in record.spec.quarantined and name not in lost:
+        if until == before.spec.round and name in rnd.spec.quarantined and name not in lost:
             text = f"{name} may be invited again from round {number} on"
             yield Event(reason="Released", message=text)
 
 
-def _of_round(
+def _round_events(
     number: int, before: RoundStatus, after: RoundStatus, previous: RoundStatus
 ) -> Iterator[Event]:
     """The events of a round whose status changes from `before` to `after`. previous: the status of
     the round before it."""
     names = {p.name: p for p in before.participants}
     for p in after.participants:
-        old = names.get(p.name, Assignment(name=p.name))
-        if budget.is_spent(p) and not budget.is_spent(old):
+        old = names.get(p.name, TaskStatus(name=p.name))
+        if privacy_budget.is_spent(p) and not privacy_budget.is_spent(old):
             text = f"round {number} goes on without {p.name}: {p.message}"
             yield Event(reason=p.reason, message=text)
-        if p.state not in _BAD:
+        if p.state not in _WARNING_STATES:
             continue
         if (p.state, p.attempt) != (old.state, old.attempt):
             reason = p.reason or p.state
@@ -98,22 +100,26 @@ def _of_round(
         updates = "1 update" if accepted == 1 else f"{accepted} updates"
         text += f" from {updates}" if number > 0 else ", the initial model"
         yield Event(reason="RoundPublished", message=text)
-        repeated = remarks.ABOUT_THE_BOUND & {reason for reason, _ in remarks.of(previous)}
-        for reason, sentence in remarks.of(after):
+        repeated = anomalies.NORM_BOUND_REASONS & {
+            reason for reason, _ in anomalies.detect(previous)
+        }
+        for reason, message in anomalies.detect(after):
             if reason not in repeated:
-                yield Event(reason=reason, message=f"round {number}: {sentence}", warning=True)
+                yield Event(reason=reason, message=f"round {number}: {message}", warning=True)
     if after.metrics and not before.metrics:
         shown = ", ".join(f"{name}={value:.4g}" for name, value in sorted(after.metrics.items()))
         if number:
             yield Event(reason="Evaluated", message=f"global model of round {number}: {shown}")
         else:
             yield Event(reason="BaselineEvaluated", message=f"initial model: {shown}")
-    yield from _failed(f"round {number}, evaluation by", before.evaluation, after.evaluation)
-    yield from _failed("fine-tuning by", before.personalization, after.personalization)
+    yield from _failure_events(
+        f"round {number}, evaluation by", before.evaluation, after.evaluation
+    )
+    yield from _failure_events("fine-tuning by", before.personalization, after.personalization)
     if after.alone and not before.alone:
         text = f"each participant now repeats rounds 1 to {number} alone, as a baseline"
         yield Event(reason="BaselineStarted", message=text)
-    yield from _failed("baseline Alone of", before.alone, after.alone, ("Failed", "Late"))
+    yield from _failure_events("baseline Alone of", before.alone, after.alone, ("Failed", "Late"))
     if after.personalized and not before.personalized:
         shown = "; ".join(
             f"{name} {p.before:.4g} became {p.after:.4g} (worst {p.worst.name} "
@@ -123,12 +129,12 @@ def _of_round(
         yield Event(reason="Personalized", message=f"fine-tuned by its participants: {shown}"[:900])
 
 
-def _is_measured(status: RoundStatus) -> bool:
+def _is_evaluated(status: RoundStatus) -> bool:
     states = [e.state for e in status.evaluation]
     return "Reported" in states and not any(e.is_open for e in status.evaluation)
 
 
-def _missing(spec: TrainingSpec, number: int, status: RoundStatus) -> Iterator[Event]:
+def _missing_metric_events(spec: TrainingSpec, number: int, status: RoundStatus) -> Iterator[Event]:
     """Events for metrics that the spec names but no evaluator measured."""
     asked = {
         "spec.stop.metric": spec.stop.metric if spec.stop is not None else None,
@@ -146,10 +152,10 @@ def _missing(spec: TrainingSpec, number: int, status: RoundStatus) -> Iterator[E
         yield Event(reason="MetricMissing", message=text[:900], warning=True)
 
 
-def _failed(
+def _failure_events(
     what: str,
-    before: Sequence[Assignment],
-    after: Sequence[Assignment],
+    before: Sequence[TaskStatus],
+    after: Sequence[TaskStatus],
     states: Sequence[str] = ("Failed",),
 ) -> Iterator[Event]:
     olds = {x.name: x.state for x in before}

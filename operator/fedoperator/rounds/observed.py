@@ -9,15 +9,15 @@ from typing import Any
 
 from fedtrain.contract import Role
 
-OVERDUE = timedelta(seconds=30)
+STARTUP_GRACE = timedelta(seconds=30)
 """Time after which the operator reads the pods and events of a Job that is not ready. The status of
 a Job does not show that an image cannot be pulled or that a claim is missing."""
 
-SIDECAR = "SidecarRuns"
+SIDECAR_RUNS = "SidecarRuns"
 """The reason that a task shows if its pod's own container has ended while an injected sidecar still
 runs."""
 
-AWAY = "SiteAway"
+SITE_AWAY = "SiteAway"
 """The reason that a task shows if the agent of its site no longer answers; the site's pods may
 still run."""
 
@@ -32,7 +32,7 @@ class Failure(enum.StrEnum):
     VERDICTS = "Verdicts"  # After too many rejected updates, the round's participants train again.
 
 
-class ChildState(enum.StrEnum):
+class WorkloadState(enum.StrEnum):
     PENDING = "Pending"
     READY = "Ready"
     SUCCEEDED = "Succeeded"
@@ -40,7 +40,7 @@ class ChildState(enum.StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Identity:
+class AttemptKey:
     """Identifies one attempt at a task."""
 
     role: Role
@@ -50,7 +50,7 @@ class Identity:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Trouble:
+class Problem:
     """Why a task or training waits or failed: a CamelCase reason and a message with the remedy."""
 
     reason: str
@@ -58,46 +58,46 @@ class Trouble:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Child:
+class WorkloadStatus:
     """One workload of a training: a Job on a cluster, processes on a laptop. ended_at: when the
     workload ended, or None if it still runs or the time is unknown. trouble: why the workload
     failed or is not ready. result: what the pod reported, or None if the pod's termination message
     is lost. resident: whether the pods stay after their task and take further tasks. made_of: the
-    digest of the spec's fields from which the pods were made (`resident.made_of`); empty if the
+    digest of the spec's fields from which the pods were made (`resident_pods.hash_spec`); empty if the
     digest is unknown. queued: whether the Job waits in a queue, or a user has suspended it."""
 
-    identity: Identity
+    key: AttemptKey
     name: str
     uid: str = ""
-    state: ChildState = ChildState.PENDING
+    state: WorkloadState = WorkloadState.PENDING
     nodes: int = 1
     created_at: datetime
     ended_at: datetime | None = None
     deleting: bool = False
     failure: Failure | None = None
-    trouble: Trouble | None = None
+    problem: Problem | None = None
     result: Mapping[str, Any] | None = None
     resident: bool = False
-    made_of: str = ""
+    spec_hash: str = ""
     queued: bool = False
 
     @property
     def finished(self) -> bool:
-        return self.state in (ChildState.SUCCEEDED, ChildState.FAILED)
+        return self.state in (WorkloadState.SUCCEEDED, WorkloadState.FAILED)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Report:
+class HubReport:
     """A report of the hub on one task of a resident pod. carrier: the uid of the pod's Job. since:
     when the operator first read the report. expired: whether the hub told the idle pod to stop, and
     the pod still runs 60 s later."""
 
-    identity: Identity
-    carrier: str
-    state: ChildState
+    key: AttemptKey
+    job_uid: str
+    state: WorkloadState
     since: datetime
     failure: Failure | None = None
-    trouble: Trouble | None = None
+    problem: Problem | None = None
     result: Mapping[str, Any] | None = None
     expired: bool = False
 
@@ -108,7 +108,7 @@ class Observed:
     reports. troubles: why the API server refused a Job, by the workload's name. heard_since: since
     when the hub's reports on resident pods are complete, or None if they are incomplete."""
 
-    children: tuple[Child, ...] = ()
-    troubles: Mapping[str, Trouble] = field(default_factory=dict)
-    reports: tuple[Report, ...] = ()
-    heard_since: datetime | None = None
+    workloads: tuple[WorkloadStatus, ...] = ()
+    problems: Mapping[str, Problem] = field(default_factory=dict)
+    reports: tuple[HubReport, ...] = ()
+    reports_since: datetime | None = None

@@ -6,9 +6,9 @@ create and delete Jobs. A crash of the operator between any two writes is safe
 from dataclasses import dataclass
 from datetime import datetime
 
-from fedoperator.api.round import Record
+from fedoperator.api.round import FederatedRound
 from fedoperator.api.status import TrainingStatus
-from fedoperator.rounds.observed import Child
+from fedoperator.rounds.observed import WorkloadStatus
 from fedoperator.rounds.workloads import Workload
 
 
@@ -35,12 +35,12 @@ class Plan:
     over: whether the hub tells all resident pods to stop."""
 
     status: TrainingStatus
-    records: tuple[Record, ...] = ()
+    rounds: tuple[FederatedRound, ...] = ()
     create: tuple[Workload, ...] = ()
-    delete: tuple[Child, ...] = ()
-    handed: tuple[Workload, ...] = ()
+    delete: tuple[WorkloadStatus, ...] = ()
+    dispatch: tuple[Workload, ...] = ()
     idle_timeout: float | None = None
-    over: bool = False
-    forget_before: int | None = None
+    shutdown: bool = False
+    prune_before: int | None = None
     events: tuple[Event, ...] = ()
     wake_at: datetime | None = None

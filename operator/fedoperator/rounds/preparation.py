@@ -7,61 +7,67 @@ is added, all retries wait for the task `prepare`."""
 import hashlib
 from collections.abc import Collection, Iterable
 
-from fedoperator.api.base import timestamp
-from fedoperator.api.round import Assignment, Record
+from fedoperator.api.base import truncate_time
+from fedoperator.api.round import FederatedRound, TaskStatus
 from fedoperator.api.training import Training, TrainingSpec
-from fedoperator.rounds import fetching, resident, retry
+from fedoperator.rounds import model_fetch, resident_pods, retry
 from fedoperator.rounds.context import Context
 from fedtrain.contract import Role
 
 
-def folders(spec: TrainingSpec) -> str:
+def hash_participants(spec: TrainingSpec) -> str:
     """A digest of the names of all participants."""
     return hashlib.sha256("/".join(sorted(s.name for s in spec.parties)).encode()).hexdigest()[:16]
 
 
-def has_folders(training: Training, records: Iterable[Record]) -> bool:
+def has_folders(training: Training, rounds: Iterable[FederatedRound]) -> bool:
     """Whether every participant of the spec has its folder on the exchange volume."""
     status = training.status
     made = {status.prepared_generation}
-    for record in records:
-        prepare = record.status.prepare
+    for rnd in rounds:
+        prepare = rnd.status.prepare
         if prepare is not None and prepare.state == "Reported":
-            made.add(record.status.prepare_generation)
-    return status.folders == folders(training.spec) or training.generation in made
+            made.add(rnd.status.prepare_generation)
+    return status.folders == hash_participants(training.spec) or training.generation in made
 
 
-def is_done(context: Context, records: Collection[Record]) -> bool:
+def is_done(context: Context, rounds: Collection[FederatedRound]) -> bool:
     """Whether pods that run participants' scripts may start."""
-    return _is_ready(context, records) and not fetching.is_missing(context.training, records)
+    return _is_ready(context, rounds) and not model_fetch.is_missing(context.training, rounds)
 
 
-def _is_ready(context: Context, records: Iterable[Record]) -> bool:
-    return context.has_hub and has_folders(context.training, records)
+def _is_ready(context: Context, rounds: Iterable[FederatedRound]) -> bool:
+    return context.has_hub and has_folders(context.training, rounds)
 
 
-def asked_for(context: Context, record: Record, records: Collection[Record]) -> Record:
+def request(
+    context: Context, rnd: FederatedRound, rounds: Collection[FederatedRound]
+) -> FederatedRound:
     """Add a new task `prepare` to a round's record, unless such a task is unfinished or the
     training is suspended. If only the base model is missing, add the task `fetch` instead."""
-    if _is_ready(context, records) and not context.training.spec.suspend:
-        return fetching.request(record, forgotten(context, Role.FETCH, record.spec.round))
-    tasks = [r.status.prepare for r in records]
+    if _is_ready(context, rounds) and not context.training.spec.suspend:
+        return model_fetch.request(rnd, find_orphan(context, Role.FETCH, rnd.spec.round))
+    tasks = [r.status.prepare for r in rounds]
     if context.training.spec.suspend or any(task is not None and task.is_open for task in tasks):
-        return record
-    prepare = record.status.prepare
-    again = Assignment() if prepare is None else retry.invited_again(prepare)
+        return rnd
+    prepare = rnd.status.prepare
+    again = TaskStatus() if prepare is None else retry.reinvite(prepare)
     # If the hub of resident pods is gone, wait before the next `prepare`, unless the spec was
     # edited.
-    if prepare is not None and not context.has_hub and not context.edited:
-        wait = timestamp(context.now + retry.backoff(prepare.attempt))
-        again = prepare.becomes("Retrying", not_before=wait)
-    return record.with_status(prepare=again, prepare_generation=context.training.generation)
+    if prepare is not None and not context.has_hub and not context.spec_changed:
+        wait = truncate_time(context.now + retry.backoff(prepare.attempt))
+        again = prepare.with_state("Retrying", not_before=wait)
+    return rnd.with_status(prepare=again, prepare_generation=context.training.generation)
 
 
-def forgotten(context: Context, role: Role, number: int) -> Assignment | None:
+def find_orphan(context: Context, role: Role, number: int) -> TaskStatus | None:
     """The last preparation or aggregation of a round whose record was deleted by hand. The result
     of a task from a deleted record does not count, because only that record named the task's
     folders or updates."""
-    which = (role, number, resident.HUB)  # ignore participants that falsely report an aggregation
-    attempts = [i.attempt for i in context.children if (i.role, i.round, i.participant) == which]
-    return Assignment(state="Dropped", attempt=max(attempts)) if attempts else None
+    which = (
+        role,
+        number,
+        resident_pods.HUB,
+    )  # ignore participants that falsely report an aggregation
+    attempts = [i.attempt for i in context.workloads if (i.role, i.round, i.participant) == which]
+    return TaskStatus(state="Dropped", attempt=max(attempts)) if attempts else None

@@ -3,54 +3,54 @@
 from datetime import datetime, timedelta
 from typing import TypeVar
 
-from fedoperator.api.base import timestamp
-from fedoperator.api.round import Assignment
-from fedoperator.rounds.observed import Failure, Trouble
+from fedoperator.api.base import truncate_time
+from fedoperator.api.round import TaskStatus
+from fedoperator.rounds.observed import Failure, Problem
 from fedtrain.contract import Role
 
-A = TypeVar("A", bound=Assignment)
-_FIRST = timedelta(seconds=2)
-LONGEST = timedelta(minutes=5)
+A = TypeVar("A", bound=TaskStatus)
+_INITIAL_BACKOFF = timedelta(seconds=2)
+MAX_BACKOFF = timedelta(minutes=5)
 
-ENDLESS = frozenset({Role.PREPARE, Role.FETCH, Role.INIT, Role.GATHER, Role.AGGREGATE})
+UNLIMITED_ROLES = frozenset({Role.PREPARE, Role.FETCH, Role.INIT, Role.GATHER, Role.AGGREGATE})
 """Roles of the tasks that the whole round waits for; the operator retries these tasks without
 limit."""
 
 
 def backoff(times: int) -> timedelta:
     """The wait before a retry: 2 s at first, then twice as long each time, at most 5 minutes."""
-    return min(_FIRST * (1 << min(max(times, 1) - 1, 20)), LONGEST)
+    return min(_INITIAL_BACKOFF * (1 << min(max(times, 1) - 1, 20)), MAX_BACKOFF)
 
 
-def after_failure(
-    task: A, role: Role, failure: Failure, trouble: Trouble, retries: int, now: datetime
+def record_failure(
+    task: A, role: Role, failure: Failure, problem: Problem, retries: int, now: datetime
 ) -> A:
     """Put a task into the state Retrying or Failed after its current attempt failed."""
     counts = failure is Failure.COUNTED
     failures = task.failures + counts
-    if role in ENDLESS:
+    if role in UNLIMITED_ROLES:
         final = role in (Role.FETCH, Role.INIT) and failure is Failure.CONTRACT
     else:
         final = failure in (Failure.CONTRACT, Failure.DATA) or (counts and failures > retries)
     # After a failure that counts against spec.retries, only failures of this kind lengthen the
     # back-off, not suspensions or drained nodes.
     wait = backoff(failures if counts else task.attempt)
-    return task.becomes(
+    return task.with_state(
         "Failed" if final else "Retrying",
-        trouble.reason,
-        trouble.message,
+        problem.reason,
+        problem.message,
         failures=failures,
         failure=failure.value,
-        last_failure=f"{trouble.reason}: {trouble.message}"[:2048],
-        not_before=None if final else timestamp(now + wait),
+        last_failure=f"{problem.reason}: {problem.message}"[:2048],
+        not_before=None if final else truncate_time(now + wait),
     )
 
 
 def next_attempt(task: A) -> A:
     task = task.model_copy(update={"samples": None, "digest": None, "metrics": {}})
-    return task.becomes("Invited", attempt=task.attempt + 1, started_at=None, not_before=None)
+    return task.with_state("Invited", attempt=task.attempt + 1, started_at=None, not_before=None)
 
 
-def invited_again(task: A) -> A:
+def reinvite(task: A) -> A:
     """Begin the next attempt of a task, and allow the full number of retries again."""
     return next_attempt(task).model_copy(update={"failures": 0})

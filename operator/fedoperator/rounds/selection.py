@@ -23,14 +23,16 @@ def select(
     the others. at_least: the number of participants that the quorum needs. quarantined: by
     participant, the last round of the quarantine; participants in quarantine are invited only if
     there are too few other participants."""
-    ranked = quarantine.by_need(order(names, selection, round_number), quarantined, round_number)
+    ranked = quarantine.sort_quarantined_last(
+        shuffle(names, selection, round_number), quarantined, round_number
+    )
     least = max(selection.minimum, at_least)
     wanted = max(math.ceil(selection.fraction * len(ranked) - 1e-9), least)
-    free = sum(not quarantine.is_out(quarantined, name, round_number) for name in ranked)
+    free = sum(not quarantine.is_quarantined(quarantined, name, round_number) for name in ranked)
     return tuple(sorted(ranked[: min(wanted, max(free, least))]))
 
 
-def order(names: Iterable[str], selection: Selection, round_number: int) -> list[str]:
+def shuffle(names: Iterable[str], selection: Selection, round_number: int) -> list[str]:
     """The given names of participants, in the random order in which the round invites them."""
     return sorted(names, key=lambda name: _rank(selection.seed, round_number, name))
 

@@ -7,15 +7,15 @@ from datetime import timedelta
 from typing import Any, TypeVar
 
 from fedoperator.api.adapters import BaseCopy
-from fedoperator.api.base import seconds
-from fedoperator.api.round import Assignment, Opening, Record
+from fedoperator.api.base import parse_duration
+from fedoperator.api.round import FederatedRound, OpeningStatus, TaskStatus
 from fedoperator.api.status import FetchedModel
 from fedoperator.api.strategy import DEFAULTS
 from fedoperator.api.trainer import TrainerFields, processes_per_node
 from fedoperator.api.training import Data, Scratch, Training, TrainingSpec
-from fedoperator.rounds import alone
-from fedoperator.rounds.budget import of_task
-from fedoperator.rounds.observed import Identity
+from fedoperator.rounds import baseline_alone
+from fedoperator.rounds.observed import AttemptKey
+from fedoperator.rounds.privacy_budget import task_budget
 from fedtrain import contract
 from fedtrain.contract import ModelRef, Role, Task
 
@@ -23,7 +23,7 @@ NAME_LIMIT = 58
 """The limit for the length of a Job's name: its pods get the host names `<name>-<index>`, which
 have at most 63 characters."""
 
-BACKSTOP = timedelta(days=7)
+JOB_TIME_LIMIT = timedelta(days=7)
 """Time limit of every Job, so pods do not hold GPUs for ever if the operator is removed."""
 
 
@@ -37,22 +37,22 @@ class Workload:
     in this cluster."""
 
     training: Training
-    identity: Identity
+    key: AttemptKey
     task: Task
     trainer: TrainerFields | None = None
     data: Data | None = None
     scratch: Scratch | None = None
     base: BaseCopy | None = None
     secret: str | None = None
-    stays: bool = False
-    carrier: str | None = None
+    resident: bool = False
+    job_uid: str | None = None
     site: str | None = None
     ledger: str | None = None
     """At a cluster site: the participant's privacy ledger, as a folder of the exchange claim."""
 
     @property
     def name(self) -> str:
-        return workload_name(self.training.name, self.identity)
+        return workload_name(self.training.name, self.key)
 
     @property
     def nodes(self) -> int:
@@ -69,7 +69,7 @@ class Workload:
         """Whether the pods mount the participant's scratch volume: they do to train, evaluate or
         fine-tune a model, or to open sealed updates."""
         roles = Role.TRAIN, Role.OPEN, Role.EVALUATE, Role.PERSONALIZE, Role.ALONE
-        return self.identity.role in roles
+        return self.key.role in roles
 
     @property
     def folder(self) -> str:
@@ -79,7 +79,7 @@ class Workload:
     @property
     def fetched(self) -> FetchedModel | None:
         """The base model from the hub, if the training has one and the pods run its script."""
-        runs_script = self.trainer is not None and self.identity.role is not Role.OPEN
+        runs_script = self.trainer is not None and self.key.role is not Role.OPEN
         return self.training.status.base if runs_script else None
 
     @property
@@ -96,101 +96,103 @@ class Workload:
 W = TypeVar("W", bound=Workload)
 
 
-def workload_name(training: str, identity: Identity) -> str:
+def workload_name(training: str, key: AttemptKey) -> str:
     """A Job's name, such as `digits-train-3-north-1`; a long name is shortened and ends in a
     hash."""
-    parts = [training, identity.role, str(identity.round), identity.participant]
-    name = "-".join([part for part in parts if part] + [str(identity.attempt)])
+    parts = [training, key.role, str(key.round), key.participant]
+    name = "-".join([part for part in parts if part] + [str(key.attempt)])
     if len(name) <= NAME_LIMIT:
         return name
     digest = hashlib.sha256(name.encode()).hexdigest()[:10]
     return f"{name[: NAME_LIMIT - 11].rstrip('-')}-{digest}"
 
 
-def workload(
-    training: Training, record: Record, role: Role, assignment: Assignment
+def build_workload(
+    training: Training, rnd: FederatedRound, role: Role, status: TaskStatus
 ) -> Workload | None:
     """The workload of a task, or None if the task's participant was removed from the spec."""
-    number = record.spec.round
-    identity = Identity(role, number, assignment.name, assignment.attempt)
+    number = rnd.spec.round
+    key = AttemptKey(role, number, status.name, status.attempt)
     if role is Role.PREPARE:
-        task: Task = _prepare(training, record, assignment)
-        return Workload(training=training, identity=identity, task=task)
+        task: Task = _prepare_task(training, rnd, status)
+        return Workload(training=training, key=key, task=task)
     if role is Role.FETCH:
-        task = _fetch(training, record, assignment)
-        return Workload(training=training, identity=identity, task=task)
+        task = _fetch_task(training, rnd, status)
+        return Workload(training=training, key=key, task=task)
     if role in (Role.GATHER, Role.AGGREGATE):
-        task = _aggregate(training, record, role, assignment)
-        return Workload(training=training, identity=identity, task=task)
+        task = _aggregate_task(training, rnd, role, status)
+        return Workload(training=training, key=key, task=task)
     if role is Role.INIT and training.spec.model.claim_name is not None:
         task = contract.ImportTask(
             training=training.name,
             uid=training.uid,
             round=number,
-            attempt=assignment.attempt,
+            attempt=status.attempt,
             source=f"{contract.IMPORT_MOUNT}/{training.spec.model.path}",
-            output=contract.global_folder(number, assignment.attempt),
+            output=contract.global_folder(number, status.attempt),
             include=tuple(training.spec.exchange.include or ()),
             exclude=tuple(training.spec.exchange.exclude or ()),
         )
-        return Workload(training=training, identity=identity, task=task)
-    participant = training.spec.party(assignment.name)
+        return Workload(training=training, key=key, task=task)
+    participant = training.spec.party(status.name)
     if participant is None:
         return None
     found = Workload(
         training=training,
-        identity=identity,
-        task=_participant(training, record, role, assignment),
-        trainer=training.spec.trainer_of(participant),
+        key=key,
+        task=_participant_task(training, rnd, role, status),
+        trainer=training.spec.trainer_for(participant),
         data=participant.data,
         scratch=participant.scratch,
-        base=training.spec.base_of(participant),
+        base=training.spec.base_for(participant),
         secret=participant.identity.secret_name if participant.identity else None,
         site=participant.site,
     )
     # A site compares the script of every task with its owner's consent, so each task for a site
     # must name the script.
-    return without_script(found) if found.site is None else found
+    return strip_script(found) if found.site is None else found
 
 
-def without_script(workload: W) -> W:
+def strip_script(workload: W) -> W:
     """Remove the user's script and its GPUs from the workload if the task is that of a key
     holder."""
-    if workload.identity.role is not Role.OPEN:
+    if workload.key.role is not Role.OPEN:
         return workload
     assert workload.trainer is not None, "a key holder is a participant"
-    trainer = workload.trainer.model_copy(update=dict.fromkeys(_OF_THE_SCRIPT))
+    trainer = workload.trainer.model_copy(update=dict.fromkeys(_SCRIPT_FIELDS))
     return replace(workload, trainer=trainer, data=None, base=None)
 
 
-_OF_THE_SCRIPT = (
+_SCRIPT_FIELDS = (
     *("command", "args", "env", "resources", "nodes", "processes_per_node", "volumes"),
     *("hang_timeout", "shared_memory", "topology"),
 )
 """Fields of a trainer that only the user's script needs."""
 
 
-def _prepare(training: Training, record: Record, assignment: Assignment) -> contract.PrepareTask:
-    names = {party.name for party in training.spec.parties} | set(record.spec.invited)
+def _prepare_task(
+    training: Training, rnd: FederatedRound, status: TaskStatus
+) -> contract.PrepareTask:
+    names = {party.name for party in training.spec.parties} | set(rnd.spec.invited)
     return contract.PrepareTask(
         training=training.name,
         uid=training.uid,
-        round=record.spec.round,
-        attempt=assignment.attempt,
+        round=rnd.spec.round,
+        attempt=status.attempt,
         participants=tuple(sorted(names)),
         fetches=True if training.spec.model.hub and training.status.base is None else None,
     )
 
 
-def _fetch(training: Training, record: Record, assignment: Assignment) -> contract.FetchTask:
+def _fetch_task(training: Training, rnd: FederatedRound, status: TaskStatus) -> contract.FetchTask:
     base = training.spec.model.base
     assert base is not None
     assert base.hub is not None, "only a model with a name is fetched"
     return contract.FetchTask(
         training=training.name,
         uid=training.uid,
-        round=record.spec.round,
-        attempt=assignment.attempt,
+        round=rnd.spec.round,
+        attempt=status.attempt,
         hub=base.hub,
         revision=base.revision,
         digest=base.digest,
@@ -198,36 +200,36 @@ def _fetch(training: Training, record: Record, assignment: Assignment) -> contra
     )
 
 
-def _participant(
-    training: Training, record: Record, role: Role, assignment: Assignment
+def _participant_task(
+    training: Training, rnd: FederatedRound, role: Role, status: TaskStatus
 ) -> contract.ParticipantTask:
-    number, attempt, spec = record.spec.round, assignment.attempt, training.spec
+    number, attempt, spec = rnd.spec.round, status.attempt, training.spec
     # Training starts from the last global model; an evaluation reads the global model of the round
     # that it measures.
     after = role in (Role.EVALUATE, Role.PERSONALIZE)
-    model = record.status.global_model if after else training.status.global_model
+    model = rnd.status.global_model if after else training.status.global_model
     if role is Role.ALONE:
-        model = alone.find_initial_model(training)
+        model = baseline_alone.find_initial_model(training)
     output = {
         Role.INIT: contract.global_folder(number, attempt),
-        Role.TRAIN: contract.update_folder(assignment.name, number, attempt),
-        Role.OPEN: contract.opening_folder(assignment.name, number, attempt),
-        Role.EVALUATE: contract.evaluation_folder(assignment.name, number, attempt),
-        Role.PERSONALIZE: contract.personalization_folder(assignment.name, number, attempt),
-        Role.ALONE: contract.alone_folder(assignment.name, number, attempt),
+        Role.TRAIN: contract.update_folder(status.name, number, attempt),
+        Role.OPEN: contract.opening_folder(status.name, number, attempt),
+        Role.EVALUATE: contract.evaluation_folder(status.name, number, attempt),
+        Role.PERSONALIZE: contract.personalization_folder(status.name, number, attempt),
+        Role.ALONE: contract.alone_folder(status.name, number, attempt),
     }[role]
     trains = role is Role.TRAIN
-    quorum = (record.status.quorum if trains else None) or spec.quorum
+    quorum = (rnd.status.quorum if trains else None) or spec.quorum
     deadline = quorum.deadline if trains or role in (Role.PERSONALIZE, Role.ALONE) else None
     parameters = spec.script_parameters
     if role is Role.PERSONALIZE and spec.fine_tune is not None:
         parameters = {**parameters, **spec.fine_tune.parameters}
-    codec = spec.compression.document if spec.compression is not None and trains else None
+    codec = spec.compression.to_task if spec.compression is not None and trains else None
     adapters = None
     if spec.adapters is not None:
         # The initial adapter has the global adapter's rank, whichever participant makes it.
-        own = None if role is Role.INIT else _rank_of(spec, assignment.name)
-        adapters = spec.adapters.document(own)
+        own = None if role is Role.INIT else _adapter_rank(spec, status.name)
+        adapters = spec.adapters.to_task(own)
     base = training.status.base or spec.model.base
     pulled = trains and "mu" in DEFAULTS[spec.strategy.name]
     return contract.ParticipantTask(
@@ -235,13 +237,13 @@ def _participant(
         training=training.name,
         uid=training.uid,
         round=number,
-        participant=assignment.name,
+        participant=status.name,
         attempt=attempt,
         output=output,
         model=None if model is None else ModelRef(path=model.folder, digest=model.digest),
         seed=spec.seed,
         parameters=parameters,
-        deadline=None if deadline is None else seconds(deadline).total_seconds(),
+        deadline=None if deadline is None else parse_duration(deadline).total_seconds(),
         codec=codec,
         proximal=float(spec.strategy.parameter("mu") or 0) if pulled else 0.0,
         strategy=spec.strategy.name if trains else "FedAvg",
@@ -252,57 +254,62 @@ def _participant(
         include=tuple(spec.exchange.include or ()),
         exclude=tuple(spec.exchange.exclude or ()),
         pull=None if spec.ditto is None else spec.ditto.pull,
-        budget=None if of_task(spec, role, assignment.name) is None else budget(spec),
+        budget=None if task_budget(spec, role, status.name) is None else budget_settings(spec),
         # An evaluator needs no roster, because only participants sign and send updates.
-        roster=None if spec.participant(assignment.name) is None else spec.roster,
-        sealing=_sealed(spec, record, role, assignment),
+        roster=None if spec.participant(status.name) is None else spec.roster,
+        sealing=_sealing_settings(spec, rnd, role, status),
     )
 
 
-def budget(spec: TrainingSpec) -> dict[str, float] | None:
+def budget_settings(spec: TrainingSpec) -> dict[str, float] | None:
     """The privacy budget in the form that the tasks of participants contain."""
     return None if spec.budget is None else {**spec.budget.to_dict(), "rounds": spec.rounds}
 
 
-def _rank_of(spec: TrainingSpec, name: str) -> int | None:
+def _adapter_rank(spec: TrainingSpec, name: str) -> int | None:
     participant = spec.participant(name)
     return None if participant is None else participant.adapter_rank
 
 
-def _aggregate(
-    training: Training, record: Record, role: Role, assignment: Assignment
+def _aggregate_task(
+    training: Training, rnd: FederatedRound, role: Role, status: TaskStatus
 ) -> contract.AggregateTask:
     model, spec = training.status.global_model, training.spec
     assert model is not None, "a round is trained before it is aggregated"
-    candidates = record.status.candidates
+    candidates = rnd.status.candidates
     # If the user raises the quorum after the operator has chosen this round's updates, the new
     # quorum applies from the next round on.
     minimum = min(spec.quorum.minimum, len(candidates))
-    learned = {p.name for p in record.status.participants if p.digest is not None}
+    learned = {p.name for p in rnd.status.participants if p.digest is not None}
     # The aggregation's result has room for the samples and digests of few participants.
     # Participants whose termination message was lost come first.
     order = sorted((c.name for c in candidates), key=lambda name: (name in learned, name))
     adapters = None
     if spec.adapters is not None:
-        ranks = {c.name: rank for c in candidates if (rank := _rank_of(spec, c.name)) is not None}
+        ranks = {
+            c.name: rank for c in candidates if (rank := _adapter_rank(spec, c.name)) is not None
+        }
         adapters = {"aggregation": spec.adapters.aggregation, "ranks": ranks}
-    number = record.spec.round
-    kept = [*(best.model for best in training.status.kept), alone.find_initial_model(training)]
+    number = rnd.spec.round
+    kept = [
+        *(best.model for best in training.status.kept),
+        baseline_alone.find_initial_model(training),
+    ]
     folder = contract.gathered_folder if role is Role.GATHER else contract.global_folder
     return contract.AggregateTask(
         role=role,
         training=training.name,
         uid=training.uid,
         round=number,
-        attempt=assignment.attempt,
+        attempt=status.attempt,
         model=ModelRef(path=model.folder, digest=model.digest),
-        output=folder(number, assignment.attempt),
+        output=folder(number, status.attempt),
         candidates=tuple((c.name, c.attempt) for c in candidates),
         minimum=minimum,
         population=len(spec.participants),
-        strategy=spec.strategy.document,
+        strategy=spec.strategy.to_task,
         norm_bound=spec.strategy.norm_bound,
-        codec=None if spec.compression is None else spec.compression.document,
+        codec=None if spec.compression is None else spec.compression.to_task,
         precision=spec.aggregation.precision,
         shards=spec.aggregation.shards,
         weight=spec.weight.by,
@@ -312,36 +319,36 @@ def _aggregate(
         keep=tuple(one.folder for one in kept if one is not None),
         keep_updates=spec.keep.updates,
         adapters=adapters,
-        budget=budget(spec),
+        budget=budget_settings(spec),
         roster=spec.roster,
-        sealing=_sealed(spec, record, role, assignment),
+        sealing=_sealing_settings(spec, rnd, role, status),
     )
 
 
-def _sealed(
-    spec: TrainingSpec, record: Record, role: Role, assignment: Assignment
+def _sealing_settings(
+    spec: TrainingSpec, rnd: FederatedRound, role: Role, status: TaskStatus
 ) -> dict[str, Any] | None:
     """The settings for sealed updates in a task, or None if the task does not work with sealed
     updates."""
     if not spec.key_holders or role not in (Role.TRAIN, Role.GATHER, Role.OPEN, Role.AGGREGATE):
         return None
-    if isinstance(assignment, Opening):
-        return {"gathered": _gathered(record), "seeds": list(assignment.seeds)}
+    if isinstance(status, OpeningStatus):
+        return {"gathered": _gathered_folder(rnd), "seeds": list(status.seeds)}
     sealing: dict[str, Any] = {
         "bound": spec.strategy.norm_bound,
         "parties": len(spec.participants),
     }
     if role is Role.TRAIN:
-        quorum = record.status.quorum or spec.quorum
+        quorum = rnd.status.quorum or spec.quorum
         sealing |= {"holders": list(spec.key_holders), "minimum": quorum.minimum}
     if role is Role.AGGREGATE:
-        done = [task for task in record.status.openings if task.state == "Reported"]
-        sealing["gathered"] = _gathered(record)
+        done = [task for task in rnd.status.openings if task.state == "Reported"]
+        sealing["gathered"] = _gathered_folder(rnd)
         sealing["openings"] = [[task.name, task.attempt] for task in done]
     return sealing
 
 
-def _gathered(record: Record) -> str:
-    gathering = record.status.gathering
+def _gathered_folder(rnd: FederatedRound) -> str:
+    gathering = rnd.status.gathering
     assert gathering is not None, "a sum is gathered before it is opened"
-    return contract.gathered_folder(record.spec.round, gathering.attempt)
+    return contract.gathered_folder(rnd.spec.round, gathering.attempt)

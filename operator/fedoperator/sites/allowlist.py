@@ -23,7 +23,9 @@ def derive_entries(consents: Iterable[Object], now: datetime) -> list[Entry]:
     entries = []
     for document in consents:
         metadata = document["metadata"]
-        spec = consent.read(metadata["name"], document)[0].spec  # empty if it has a mistake
+        spec = consent.parse_consent(metadata["name"], document)[
+            0
+        ].spec  # empty if it has a mistake
         if spec.allow is None or spec.allow.image == "none" or "deletionTimestamp" in metadata:
             continue
         if spec.allow.until is None or now < spec.allow.until:
@@ -53,12 +55,12 @@ def is_listed(allowlist: Object | None, metadata: Object, spec: ConsentSpec) -> 
     return any(
         entry["name"] == wanted["name"]
         and ("uid" not in entry or (entry["uid"] == wanted["uid"] and entry["uid"] in owners))
-        and _has_all(entry, wanted)
+        and _covers(entry, wanted)
         for entry in allowlist["spec"]["consents"]
     )
 
 
-def _has_all(entry: Object, wanted: Object) -> bool:
+def _covers(entry: Object, wanted: Object) -> bool:
     listed = {name: set(entry[name]) for name in _LISTS}
     listed["readOnlyClaims"] |= listed["writableClaims"]
     return (

@@ -13,26 +13,28 @@ from typing import Any, Self, get_args
 
 import pydantic
 
-from fedoperator.api import API_VERSION, admission, crd, sentences
-from fedoperator.api.admission import Problem
+from fedoperator.api import API_VERSION
+from fedoperator.api.codegen import crd
 from fedoperator.api.consent import (
     KIND,
     REFUSALS_LIMIT,
-    Allowed,
     ConsentSpec,
     ConsentStatus,
-    Most,
-    NamedBase,
+    HubBaseModel,
+    Permissions,
     RoleName,
-    Sent,
+    SentCounters,
+    TaskLimits,
     TensorNames,
 )
 from fedoperator.api.privacy import Budget
 from fedoperator.api.trainer import Resources, TrainerFields, processes_per_node
-from fedoperator.forecast.forecast import quantity
-from fedoperator.objects.remote import Offer, Unfit
+from fedoperator.api.validation import messages, validate
+from fedoperator.api.validation.validate import FieldProblem
+from fedoperator.forecast.estimate import parse_quantity
+from fedoperator.resources.site_protocol import InvalidOffer, Offer
 
-CONSENTED = frozenset(
+CHECKED_FIELDS = frozenset(
     {"task.training", "task.participant", "task.uid", "task.role", "task.parameters"}
     | {"task.include", "task.exclude", "task.budget", "task.roster"}
     | {"trainer.image", "trainer.command", "trainer.args", "trainer.env"}
@@ -40,7 +42,7 @@ CONSENTED = frozenset(
 )
 """The fields of an offer that a consent must cover."""
 
-ANY_VALUE = frozenset(
+UNCHECKED_FIELDS = frozenset(
     {"task.round", "task.attempt", "task.model", "task.output", "task.seed", "task.deadline"}
     | {"task.base", "task.adapters", "task.strategy", "task.proximal", "task.pull"}
     | {"task.optimizer_state", "task.codec", "task.unit", "task.sealing"}
@@ -51,10 +53,10 @@ and time limits of a round, but neither the command nor the tensors that leave t
 participant itself compares task.sealing with its roster before it trains. If the offer names a base
 model, task.base is its digest, which the consent covers."""
 
-UNLIMITED = frozenset({"cpu", "memory", "ephemeral-storage"})
+UNLIMITED_BY_DEFAULT = frozenset({"cpu", "memory", "ephemeral-storage"})
 """Resources of which a pod without a limit may use any amount, as in Kubernetes."""
 
-_SHOWN = 300
+_MAX_VALUE_LENGTH = 300
 """Maximum length of a field's value in a refusal, in characters; a longer value is cut."""
 
 
@@ -76,16 +78,16 @@ class Consent:
         about = {"apiVersion": API_VERSION, "kind": KIND, "metadata": {"name": self.name}}
         return {**about, "spec": spec, "status": status}
 
-    def asked(self, offer: Offer, now: datetime, found: Sequence[str]) -> Self:
+    def with_request(self, offer: Offer, now: datetime, blockers: Sequence[str]) -> Self:
         """The consent with a status that describes the offer. found: why the work may not start.
         Raises Unfit."""
-        wanted = request(offer)
-        allow, state = self.spec.allow, "Asked" if found else "Allowed"
-        if self.spec.refuse == wanted.training:
+        requested = build_request(offer)
+        allow, state = self.spec.allow, "Asked" if blockers else "Allowed"
+        if self.spec.refuse == requested.training:
             state = "Refused"
-        elif allow is not None and allow.training == wanted.training and _is_over(allow, now):
+        elif allow is not None and allow.training == requested.training and _is_expired(allow, now):
             state = "Over"
-        changes = {"asked": wanted, "state": state, "refusals": list(found)}
+        changes = {"asked": requested, "state": state, "refusals": list(blockers)}
         return dataclasses.replace(self, status=self.status.model_copy(update=changes))
 
     def with_ledgers(self, ledgers: Mapping[str, str]) -> Self:
@@ -93,17 +95,17 @@ class Consent:
         status = self.status.model_copy(update={"ledgers": dict(ledgers)})
         return dataclasses.replace(self, status=status)
 
-    def counted(self, size: int, now: datetime) -> ConsentStatus:
+    def status_after_upload(self, size: int, now: datetime) -> ConsentStatus:
         """The status after another output, of `size` bytes, has left the site."""
         old = self.status.sent
-        sent = Sent(updates=old.updates + 1, bytes=old.bytes + size, last=now)
+        sent = SentCounters(updates=old.updates + 1, bytes=old.bytes + size, last=now)
         return self.status.model_copy(update={"sent": sent})
 
 
-def read(name: str, document: dict[str, Any]) -> tuple[Consent, list[Problem]]:
+def parse_consent(name: str, document: dict[str, Any]) -> tuple[Consent, list[FieldProblem]]:
     """The consent in a FederatedConsent, and the mistakes in this object. A consent with a mistake
     allows nothing."""
-    spec, problems = admission.consent_in(document)
+    spec, problems = validate.parse_consent(document)
     if spec is None or problems:
         return Consent(name=name), problems
     try:
@@ -113,20 +115,20 @@ def read(name: str, document: dict[str, Any]) -> tuple[Consent, list[Problem]]:
     return Consent(name=name, spec=spec, status=status), []
 
 
-def _read_sent(status: Any) -> Sent:
+def _read_sent(status: Any) -> SentCounters:
     """The counters of a status whose other fields cannot be read."""
     try:
-        return Sent.model_validate(status["sent"])
+        return SentCounters.model_validate(status["sent"])
     except (pydantic.ValidationError, KeyError, TypeError):
-        return Sent()
+        return SentCounters()
 
 
-def name_for(offer: Offer) -> str:
+def consent_name(offer: Offer) -> str:
     """Name of the consent that the offer needs; each participant of a training has its own."""
     return f"{offer.task.training}.{offer.task.participant}"
 
 
-def request(offer: Offer) -> Allowed:
+def build_request(offer: Offer) -> Permissions:
     """The spec.allow that covers exactly this offer, but in all roles (kinds of tasks), not only
     the role of the offer.
 
@@ -140,7 +142,7 @@ def request(offer: Offer) -> Allowed:
         "image": trainer.image,
         "command": trainer.command or [],
         "args": trainer.args or [],
-        "env": _variables(trainer),
+        "env": _env_values(trainer),
         "base": offer.base,
         "roles": [role for role in get_args(RoleName) if role != "Alone" or task.budget is None],
         "parameters": sorted(task.parameters),
@@ -154,15 +156,15 @@ def request(offer: Offer) -> Allowed:
         },
     }
     try:
-        return Allowed.model_validate(fields)
+        return Permissions.model_validate(fields)
     except pydantic.ValidationError as error:
         first = error.errors(include_url=False)[0]
         schema = crd.consent_schema()["properties"]["allow"]
-        sentence = f"{sentences.spelled(first['loc'])}: {sentences.of(first, schema)}"
-        raise Unfit("OfferInvalid", sentence[:2000]) from error
+        message = f"{messages.format_path(first['loc'])}: {messages.describe_error(first, schema)}"
+        raise InvalidOffer("OfferInvalid", message[:2000]) from error
 
 
-def refusals(consent: Consent, offer: Offer, now: datetime) -> list[str]:
+def find_violations(consent: Consent, offer: Offer, now: datetime) -> list[str]:
     """A sentence for each field of the offer that the consent does not cover. If the list of
     refusals is empty, the work may start."""
     allow = consent.spec.allow
@@ -171,76 +173,78 @@ def refusals(consent: Consent, offer: Offer, now: datetime) -> list[str]:
     if allow is None:
         return ["the owner of the data has not answered this request"]
     try:
-        wanted = request(offer)
-    except Unfit as unfit:
-        return [str(unfit)]
+        requested = build_request(offer)
+    except InvalidOffer as invalid:
+        return [str(invalid)]
     found = [
-        *_unknown(offer),
-        *_identity(consent, offer),
-        *_time(allow, now),
-        *_command(allow, wanted),
-        *_base(allow.base, wanted.base),
-        *_results(allow, offer),
-        *_budget(allow.budget, wanted.budget),
-        *(() if allow.roster is None else _different("roster", wanted.roster, allow.roster)),
-        *_resources(allow.most, wanted.most),
+        *_check_unknown_fields(offer),
+        *_check_identity(consent, offer),
+        *_check_expiry(allow, now),
+        *_check_command(allow, requested),
+        *_check_base_model(allow.base, requested.base),
+        *_check_outputs(allow, offer),
+        *_check_budget(allow.budget, requested.budget),
+        *(() if allow.roster is None else _check_equal("roster", requested.roster, allow.roster)),
+        *_check_resources(allow.most, requested.most),
     ]
     return found[:REFUSALS_LIMIT]
 
 
-def undecided(offer: Offer) -> list[str]:
+def unknown_fields(offer: Offer) -> list[str]:
     """The fields of the offer that this module does not know, so that no consent can cover them."""
     task = {f"task.{one.name}" for one in dataclasses.fields(offer.task)}
     trainer = {f"trainer.{name}" for name, value in offer.trainer if value is not None}
-    return sorted((task | trainer) - CONSENTED - ANY_VALUE)
+    return sorted((task | trainer) - CHECKED_FIELDS - UNCHECKED_FIELDS)
 
 
-def _unknown(offer: Offer) -> Iterator[str]:
-    for name in undecided(offer):
+def _check_unknown_fields(offer: Offer) -> Iterator[str]:
+    for name in unknown_fields(offer):
         yield f"{name}: a consent cannot allow this field"
 
 
-def _identity(consent: Consent, offer: Offer) -> Iterator[str]:
-    wanted = name_for(offer)
-    if consent.name != wanted:
-        yield f"participant: the request is for {wanted}, and the consent for {consent.name}"
+def _check_identity(consent: Consent, offer: Offer) -> Iterator[str]:
+    requested = consent_name(offer)
+    if consent.name != requested:
+        yield f"participant: the request is for {requested}, and the consent for {consent.name}"
     assert consent.spec.allow is not None
     if (allowed := consent.spec.allow.training) != offer.task.uid:
         yield f"training: the request has the uid {offer.task.uid}, and the consent {allowed}"
 
 
-def _time(allow: Allowed, now: datetime) -> Iterator[str]:
-    if _is_over(allow, now):
+def _check_expiry(allow: Permissions, now: datetime) -> Iterator[str]:
+    if _is_expired(allow, now):
         yield f"until: the consent ended at {allow.until:%Y-%m-%d %H:%M %Z}"
 
 
-def _is_over(allow: Allowed, now: datetime) -> bool:
+def _is_expired(allow: Permissions, now: datetime) -> bool:
     return allow.until is not None and now >= allow.until
 
 
-def _command(allow: Allowed, wanted: Allowed) -> Iterator[str]:
+def _check_command(allow: Permissions, requested: Permissions) -> Iterator[str]:
     for name in ("image", "command", "args"):
-        yield from _different(name, getattr(wanted, name), getattr(allow, name))
-    for name in sorted(wanted.env.keys() | allow.env.keys()):
-        yield from _different(f"env.{name}", wanted.env.get(name), allow.env.get(name))
+        yield from _check_equal(name, getattr(requested, name), getattr(allow, name))
+    for name in sorted(requested.env.keys() | allow.env.keys()):
+        yield from _check_equal(f"env.{name}", requested.env.get(name), allow.env.get(name))
 
 
-def _base(allowed: NamedBase | None, wanted: NamedBase | None) -> Iterator[str]:
-    if allowed is None or wanted is None:
-        yield from _different("base", wanted and wanted.hub, allowed and allowed.hub)
+def _check_base_model(
+    allowed: HubBaseModel | None, requested: HubBaseModel | None
+) -> Iterator[str]:
+    if allowed is None or requested is None:
+        yield from _check_equal("base", requested and requested.hub, allowed and allowed.hub)
         return
     for name in ("hub", "commit", "digest"):
-        yield from _different(f"base.{name}", getattr(wanted, name), getattr(allowed, name))
-    if wanted.size > allowed.size:
-        yield f"base.size: the request has {wanted.size}, and the consent allows {allowed.size}"
+        yield from _check_equal(f"base.{name}", getattr(requested, name), getattr(allowed, name))
+    if requested.size > allowed.size:
+        yield f"base.size: the request has {requested.size}, and the consent allows {allowed.size}"
 
 
-def _different(name: str, wanted: object, allowed: object) -> Iterator[str]:
-    if wanted != allowed:
-        yield f"{name}: the request has {_shown(wanted)}, and the consent has {_shown(allowed)}"
+def _check_equal(name: str, requested: object, allowed: object) -> Iterator[str]:
+    if requested != allowed:
+        yield f"{name}: the request has {_format_value(requested)}, and the consent has {_format_value(allowed)}"
 
 
-def _results(allow: Allowed, offer: Offer) -> Iterator[str]:
+def _check_outputs(allow: Permissions, offer: Offer) -> Iterator[str]:
     """A sentence for each role, parameter or tensor that the offer asks for and the consent does
     not allow."""
     role = offer.task.role.capitalize()
@@ -249,44 +253,48 @@ def _results(allow: Allowed, offer: Offer) -> Iterator[str]:
     elif role == "Alone" and (allow.budget is not None or offer.task.budget is not None):
         yield "roles: Alone sends metrics without noise, which no privacy budget covers"
     if more := sorted(set(offer.task.parameters) - set(allow.parameters)):
-        yield f"parameters: the consent does not name {_shown(more)}"
+        yield f"parameters: the consent does not name {_format_value(more)}"
     tensors = allow.tensors or TensorNames()
     if missing := sorted(set(tensors.exclude or ()) - set(offer.task.exclude)):
-        yield f"tensors.exclude: the request does not exclude {_shown(missing)}"
+        yield f"tensors.exclude: the request does not exclude {_format_value(missing)}"
     included = set(offer.task.include or ("*",))
     if tensors.include is not None and (more := sorted(included - set(tensors.include))):
-        yield f"tensors.include: the consent does not name {_shown(more)}"
+        yield f"tensors.include: the consent does not name {_format_value(more)}"
 
 
-def _budget(allowed: Budget | None, wanted: Budget | None) -> Iterator[str]:
+def _check_budget(allowed: Budget | None, requested: Budget | None) -> Iterator[str]:
     if allowed is None:
         return
-    if wanted is None:
-        yield f"budget: the request has none, and the consent allows {_shown(allowed.to_dict())}"
+    if requested is None:
+        yield f"budget: the request has none, and the consent allows {_format_value(allowed.to_dict())}"
         return
     for name in Budget.model_fields:
-        value, largest = getattr(wanted, name), getattr(allowed, name)
+        value, largest = getattr(requested, name), getattr(allowed, name)
         if value > largest:
             yield f"budget.{name}: the request has {value:g}, and the consent allows {largest:g}"
 
 
-def _resources(allowed: Most, wanted: Most) -> Iterator[str]:
-    if wanted.nodes > allowed.nodes:
-        yield f"nodes: the request has {wanted.nodes}, and the consent allows {allowed.nodes}"
-    ranks, most = (_ranks(one) for one in (wanted, allowed))
+def _check_resources(allowed: TaskLimits, requested: TaskLimits) -> Iterator[str]:
+    if requested.nodes > allowed.nodes:
+        yield f"nodes: the request has {requested.nodes}, and the consent allows {allowed.nodes}"
+    ranks, most = (_count_ranks(one) for one in (requested, allowed))
     if ranks > most:
         yield f"processesPerNode: the request has {ranks}, and the consent allows {most}"
-    for name in sorted(wanted.resources.keys() | allowed.resources.keys()):
-        limit, largest = wanted.resources.get(name), allowed.resources.get(name)
-        if limit is None and name in UNLIMITED:
+    for name in sorted(requested.resources.keys() | allowed.resources.keys()):
+        limit, largest = requested.resources.get(name), allowed.resources.get(name)
+        if limit is None and name in UNLIMITED_BY_DEFAULT:
             yield f"resources.{name}: the request has no limit, and the consent allows {largest}"
-        elif limit is not None and largest is None and name not in UNLIMITED:
+        elif limit is not None and largest is None and name not in UNLIMITED_BY_DEFAULT:
             yield f"resources.{name}: the request has {limit}, and the consent does not name it"
-        elif limit is not None and largest is not None and quantity(limit) > quantity(largest):
+        elif (
+            limit is not None
+            and largest is not None
+            and parse_quantity(limit) > parse_quantity(largest)
+        ):
             yield f"resources.{name}: the request has {limit}, and the consent allows {largest}"
 
 
-def _ranks(most: Most) -> int:
+def _count_ranks(most: TaskLimits) -> int:
     limits = Resources(limits=most.resources)
     return processes_per_node(
         TrainerFields(processes_per_node=most.processes_per_node, resources=limits)
@@ -297,14 +305,14 @@ def _limits(trainer: TrainerFields) -> dict[str, Any]:
     """The resource limits of a participant's pod. A pod gets an extended resource, such as a GPU,
     also by a request."""
     resources = trainer.resources or Resources()
-    asked = {n: v for n, v in (resources.requests or {}).items() if n not in UNLIMITED}
+    asked = {n: v for n, v in (resources.requests or {}).items() if n not in UNLIMITED_BY_DEFAULT}
     return {**asked, **(resources.limits or {})}
 
 
-def _variables(trainer: TrainerFields) -> Mapping[str, str]:
+def _env_values(trainer: TrainerFields) -> Mapping[str, str]:
     return {variable.name: variable.value or "" for variable in trainer.env or []}
 
 
-def _shown(value: object) -> str:
+def _format_value(value: object) -> str:
     text = "nothing" if value is None else json.dumps(value, ensure_ascii=False)
-    return text if len(text) <= _SHOWN else f"{text[: _SHOWN - 3]}..."
+    return text if len(text) <= _MAX_VALUE_LENGTH else f"{text[: _MAX_VALUE_LENGTH - 3]}..."

@@ -19,22 +19,22 @@ AGENT_HEADER = "Fedtrain-Agent-Id"
 """Header with a random id of the agent's start, which tells two agents with one key apart."""
 
 
-def new_key() -> str:
+def generate_key() -> str:
     """A new key with 256 random bits."""
     return secrets.token_hex(32)
 
 
-def digest_of(key: str) -> str:
+def hash_key(key: str) -> str:
     """The key's digest, as in `FederatedSite.spec.keys`."""
     return f"sha256:{hashlib.sha256(key.encode()).hexdigest()}"
 
 
-def header_of(site: str, key: str) -> str:
+def authorization_header(site: str, key: str) -> str:
     """The value of the header `Authorization` in a request of the site."""
     return f"Bearer {site}.{key}"
 
 
-def site_of(header: str, known: Mapping[str, Collection[str]]) -> str | None:
+def authenticate(header: str, known: Mapping[str, Collection[str]]) -> str | None:
     """The site that sent the header `Authorization`, or None if the site or its key is unknown.
 
     known: site → digests of its keys.
@@ -45,6 +45,6 @@ def site_of(header: str, known: Mapping[str, Collection[str]]) -> str | None:
         return None
     if not re.fullmatch(NAME_PATTERN, site) or not re.fullmatch(KEY_PATTERN, key):
         return None
-    sent = digest_of(key)
+    sent = hash_key(key)
     matches = [hmac.compare_digest(sent, digest) for digest in known.get(site, ())]
     return site if any(matches) else None

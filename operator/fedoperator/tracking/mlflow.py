@@ -13,15 +13,15 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any
 
-from fedoperator.tracking import figures
-from fedoperator.tracking.figures import Step, TrackedRun
-from fedoperator.tracking.sending import TrackerRefuses, TrackerUnavailable
+from fedoperator.tracking import run_data
+from fedoperator.tracking.run_data import Step, TrackedRun
+from fedoperator.tracking.sync import TrackerRejected, TrackerUnavailable
 
-UID = "fedtrain.uid"
-BATCH = 900
+UID_TAG = "fedtrain.uid"
+METRICS_PER_BATCH = 900
 """Maximum number of metrics that `MlflowTracker` puts into a request. MLflow accepts 1,000 metrics,
 100 parameters or 100 tags in a request."""
-PARAMS = 100
+PARAMS_PER_BATCH = 100
 _STATUS = {
     "Running": "RUNNING",
     "Succeeded": "FINISHED",
@@ -40,7 +40,7 @@ _ENVIRONMENT = {
 
 
 @dataclass(slots=True)
-class _Known:
+class _RunState:
     """The state of a run on the MLflow server, as far as this process has read or sent it."""
 
     id: str
@@ -56,11 +56,11 @@ class MlflowTracker:
     training's namespace. experiment: one experiment for all trainings, instead of the experiments
     in spec.tracking."""
 
-    def __init__(self, uri: str, *, below: bool, experiment: str | None = None) -> None:
+    def __init__(self, uri: str, *, per_namespace: bool, experiment: str | None = None) -> None:
         """Raises TrackerRefuses if `uri` is not the address of a server."""
         if not re.match(r"https?://[^/]", uri):
-            raise TrackerRefuses(
-                f"{shown(uri)} is not the address of an MLflow server; use http(s)"
+            raise TrackerRejected(
+                f"{redact(uri)} is not the address of an MLflow server; use http(s)"
             )
         for name, value in _ENVIRONMENT.items():
             os.environ.setdefault(name, value)
@@ -68,17 +68,21 @@ class MlflowTracker:
             from mlflow.tracking import MlflowClient
         except ImportError as error:
             missing = "mlflow is not installed; pip install 'fedtrain[tracking]'"
-            raise TrackerRefuses(missing) from error
-        self._uri, self._below, self._experiment_of_all = uri.rstrip("/"), below, experiment
+            raise TrackerRejected(missing) from error
+        self._uri, self._per_namespace, self._experiment_override = (
+            uri.rstrip("/"),
+            per_namespace,
+            experiment,
+        )
         self._client: Any = MlflowClient(tracking_uri=self._uri)
-        self._known: dict[tuple[str, str], _Known] = {}
+        self._known: dict[tuple[str, str], _RunState] = {}
 
     def begin(self, run: TrackedRun) -> int:
-        with self._asking(run):
+        with self._translating_errors(run):
             known = self._known.get(self._key(run))
             if known is None:
-                known = self._known[self._key(run)] = self._found(run) or self._made(run)
-            return known.latest.get(figures.STEP, -1) + 1
+                known = self._known[self._key(run)] = self._find_run(run) or self._create_run(run)
+            return known.latest.get(run_data.STEP_MARKER, -1) + 1
 
     def send(self, run: TrackedRun, step: Step) -> None:
         """Send the step, in batches if it is large. The last batch holds the metric STEP, which
@@ -92,43 +96,43 @@ class MlflowTracker:
             for name, value in step.values.items()
             if known.latest.get(name, -1) < step.number
         ]
-        new.sort(key=lambda metric: metric.key == figures.STEP)
-        with self._asking(run):
-            for start in range(0, len(new), BATCH):
-                self._client.log_batch(known.id, metrics=new[start : start + BATCH])
+        new.sort(key=lambda metric: metric.key == run_data.STEP_MARKER)
+        with self._translating_errors(run):
+            for start in range(0, len(new), METRICS_PER_BATCH):
+                self._client.log_batch(known.id, metrics=new[start : start + METRICS_PER_BATCH])
             known.latest.update({metric.key: step.number for metric in new})
-            self._tag(known, step.tags)
+            self._set_tags(known, step.tags)
 
-    def settle(self, run: TrackedRun) -> str:
+    def update_run(self, run: TrackedRun) -> str:
         from mlflow.entities import Param
 
         known = self._known[self._key(run)]
-        with self._asking(run):
+        with self._translating_errors(run):
             params = [Param(k, v) for k, v in run.params.items() if k not in known.params]
-            for start in range(0, len(params), PARAMS):
-                self._client.log_batch(known.id, params=params[start : start + PARAMS])
+            for start in range(0, len(params), PARAMS_PER_BATCH):
+                self._client.log_batch(known.id, params=params[start : start + PARAMS_PER_BATCH])
             known.params.update(run.params)
-            self._tag(known, run.tags)
-            self._end(known, run, _STATUS[run.state])
+            self._set_tags(known, run.tags)
+            self._set_status(known, run, _STATUS[run.state])
         if run.state != "Running":
             self._known.pop(self._key(run), None)
-        return f"{shown(self._uri)}/#/experiments/{known.experiment}/runs/{known.id}"
+        return f"{redact(self._uri)}/#/experiments/{known.experiment}/runs/{known.id}"
 
     def abandon(self, run: TrackedRun) -> None:
-        with self._asking(run):
-            known = self._known.get(self._key(run)) or self._found(run)
+        with self._translating_errors(run):
+            known = self._known.get(self._key(run)) or self._find_run(run)
             if known is not None:
-                self._end(known, run, "KILLED")
+                self._set_status(known, run, "KILLED")
         self._known.pop(self._key(run), None)
 
     def _key(self, run: TrackedRun) -> tuple[str, str]:
         return run.uid, self._experiment(run)
 
     def _experiment(self, run: TrackedRun) -> str:
-        asked = f"{run.namespace}/{run.experiment}" if self._below else run.experiment
-        return self._experiment_of_all or asked
+        asked = f"{run.namespace}/{run.experiment}" if self._per_namespace else run.experiment
+        return self._experiment_override or asked
 
-    def _found(self, run: TrackedRun) -> _Known | None:
+    def _find_run(self, run: TrackedRun) -> _RunState | None:
         """Find the MLflow run of a training, or return None if there is none. Raises TrackerRefuses
         if the run or its experiment was deleted."""
         name = self._experiment(run)
@@ -137,28 +141,28 @@ class MlflowTracker:
             return None
         if experiment.lifecycle_stage != "active":
             remedy = "restore it in MLflow, or name another in spec.tracking.mlflow.experiment"
-            raise TrackerRefuses(f"the experiment {name} was deleted; {remedy}")
+            raise TrackerRejected(f"the experiment {name} was deleted; {remedy}")
         found = self._client.search_runs(
             [experiment.experiment_id],
-            f"tags.`{UID}` = '{run.uid}'",
+            f"tags.`{UID_TAG}` = '{run.uid}'",
             run_view_type=3,
             max_results=1,
         )
         if not found:
             return None
-        there = self._client.get_run(found[0].info.run_id)
-        if there.info.lifecycle_stage != "active":
-            raise TrackerRefuses(f"its run in {name} was deleted; restore it in MLflow")
-        return _Known(
-            id=there.info.run_id,
-            experiment=there.info.experiment_id,
-            status=there.info.status,
-            latest={metric.key: metric.step for metric in there.data.to_proto().metrics},
-            params=set(there.data.params),
-            tags=dict(there.data.tags),
+        existing = self._client.get_run(found[0].info.run_id)
+        if existing.info.lifecycle_stage != "active":
+            raise TrackerRejected(f"its run in {name} was deleted; restore it in MLflow")
+        return _RunState(
+            id=existing.info.run_id,
+            experiment=existing.info.experiment_id,
+            status=existing.info.status,
+            latest={metric.key: metric.step for metric in existing.data.to_proto().metrics},
+            params=set(existing.data.params),
+            tags=dict(existing.data.tags),
         )
 
-    def _made(self, run: TrackedRun) -> _Known:
+    def _create_run(self, run: TrackedRun) -> _RunState:
         name = self._experiment(run)
         experiment = self._client.get_experiment_by_name(name)
         number = (
@@ -167,11 +171,16 @@ class MlflowTracker:
             else self._client.create_experiment(name)
         )
         made = self._client.create_run(
-            number, start_time=_milliseconds(run.started_at), tags={UID: run.uid}, run_name=run.name
+            number,
+            start_time=_milliseconds(run.started_at),
+            tags={UID_TAG: run.uid},
+            run_name=run.name,
         )
-        return _Known(made.info.run_id, number, made.info.status, {}, set(), dict(made.data.tags))
+        return _RunState(
+            made.info.run_id, number, made.info.status, {}, set(), dict(made.data.tags)
+        )
 
-    def _tag(self, known: _Known, tags: Mapping[str, str]) -> None:
+    def _set_tags(self, known: _RunState, tags: Mapping[str, str]) -> None:
         from mlflow.entities import RunTag
 
         new = {name: value for name, value in tags.items() if known.tags.get(name, "") != value}
@@ -179,7 +188,7 @@ class MlflowTracker:
             self._client.log_batch(known.id, tags=[RunTag(k, v) for k, v in new.items()])
             known.tags.update(new)
 
-    def _end(self, known: _Known, run: TrackedRun, status: str) -> None:
+    def _set_status(self, known: _RunState, run: TrackedRun, status: str) -> None:
         if known.status == status:
             return
         if status == "RUNNING":
@@ -189,24 +198,24 @@ class MlflowTracker:
         known.status = status
 
     @contextlib.contextmanager
-    def _asking(self, run: TrackedRun) -> Iterator[None]:
+    def _translating_errors(self, run: TrackedRun) -> Iterator[None]:
         """Turn errors of MLflow's client into TrackerRefuses or TrackerUnavailable, and forget the
         run's state, so that the next call reads this state again."""
         try:
             yield
-        except (TrackerRefuses, TrackerUnavailable):
+        except (TrackerRejected, TrackerUnavailable):
             self._known.pop(self._key(run), None)
             raise
         except Exception as error:  # a server that is not MLflow can cause any error
             self._known.pop(self._key(run), None)
-            raise self._told(error) from error
+            raise self._translate_error(error) from error
 
-    def _told(self, error: Exception) -> TrackerRefuses | TrackerUnavailable:
+    def _translate_error(self, error: Exception) -> TrackerRejected | TrackerUnavailable:
         """Turn an error of MLflow's client into TrackerUnavailable if a later try may succeed,
         otherwise into TrackerRefuses."""
         from mlflow.exceptions import MlflowException, RestException
 
-        where = f"MLflow at {shown(self._uri)}"
+        where = f"MLflow at {redact(self._uri)}"
         if not isinstance(error, MlflowException | OSError):
             return TrackerUnavailable(
                 f"{where} gives an answer that is not MLflow's ({type(error).__name__})"
@@ -216,13 +225,13 @@ class MlflowTracker:
             return TrackerUnavailable(
                 f"{where} does not answer" + (f" ({why[1] or why[2]})" if why else "")
             )
-        said = " ".join(str(error.message).split())[:300].replace(self._uri, shown(self._uri))
+        detail = " ".join(str(error.message).split())[:300].replace(self._uri, redact(self._uri))
         if error.get_http_status_code() in (400, 404, 409):
-            return TrackerRefuses(f"{where} refuses the run: {said}")
-        return TrackerUnavailable(f"{where}: {said}")
+            return TrackerRejected(f"{where} refuses the run: {detail}")
+        return TrackerUnavailable(f"{where}: {detail}")
 
 
-def shown(uri: str) -> str:
+def redact(uri: str) -> str:
     """The address of a server without its user name and password."""
     return re.sub(r"//[^/@]*@", "//", uri)
 

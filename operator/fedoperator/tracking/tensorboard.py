@@ -13,13 +13,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, BinaryIO
 
-from fedoperator.tracking.figures import Step, TrackedRun
-from fedoperator.tracking.sending import TrackerRefuses, TrackerUnavailable
+from fedoperator.tracking.run_data import Step, TrackedRun
+from fedoperator.tracking.sync import TrackerRejected, TrackerUnavailable
 
 FILE = "events.out.tfevents.0000000000.fedtrain"
 """TensorBoard recognises event files by the part `tfevents` of their name."""
 VERSION = "brain.Event:2"
-OPEN = 128
+MAX_OPEN_FILES = 128
 """Maximum number of event files that are open at a time. A tracker may write trainings for months,
 and a process can open only 1,024 files."""
 _FRAME = 16
@@ -39,21 +39,21 @@ class TensorBoardTracker:
     """Writes event files for TensorBoard. logdir: the folder for `tensorboard --logdir`. below:
     whether to make a folder in logdir for each namespace."""
 
-    def __init__(self, logdir: Path, *, below: bool) -> None:
+    def __init__(self, logdir: Path, *, per_namespace: bool) -> None:
         try:
             import tensorboard.compat.proto.event_pb2
             import tensorboard.summary.writer.record_writer  # noqa: F401
         except ImportError as error:
             missing = "tensorboard is not installed; pip install 'fedtrain[tracking]'"
-            raise TrackerRefuses(missing) from error
-        self._logdir, self._below = logdir, below
+            raise TrackerRejected(missing) from error
+        self._logdir, self._per_namespace = logdir, per_namespace
         self._files: dict[str, _OpenFile] = {}
 
     def begin(self, run: TrackedRun) -> int:
         with self._writing(run):
-            opened = self._files.pop(run.uid, None) or self._opened(self._folder(run))
+            opened = self._files.pop(run.uid, None) or self._open(self._folder(run))
             self._files[run.uid] = opened  # keep the dictionary sorted by the files' last use
-            while len(self._files) > OPEN:
+            while len(self._files) > MAX_OPEN_FILES:
                 self._close(next(iter(self._files)))
             return opened.steps
 
@@ -70,7 +70,7 @@ class TensorBoardTracker:
             _append(self._files[run.uid].file, event)
             self._files[run.uid].steps = step.number + 1
 
-    def settle(self, run: TrackedRun) -> str:
+    def update_run(self, run: TrackedRun) -> str:
         if run.state != "Running":
             self._close(run.uid)
         return str(self._folder(run))
@@ -79,10 +79,10 @@ class TensorBoardTracker:
         self._close(run.uid)
 
     def _folder(self, run: TrackedRun) -> Path:
-        below = self._logdir / run.namespace if self._below else self._logdir
-        return below / f"{run.name}-{run.uid[:8]}"
+        parent = self._logdir / run.namespace if self._per_namespace else self._logdir
+        return parent / f"{run.name}-{run.uid[:8]}"
 
-    def _opened(self, folder: Path) -> _OpenFile:
+    def _open(self, folder: Path) -> _OpenFile:
         from google.protobuf.message import DecodeError
         from tensorboard.compat.proto import event_pb2
 
@@ -93,7 +93,7 @@ class TensorBoardTracker:
         except OSError as error:
             file.close()
             raise TrackerUnavailable(f"another tracker writes to {folder}") from error
-        end, last = _whole(file)
+        end, last = _last_complete_record(file)
         file.truncate(end)
         if last is None:
             _append(file, event_pb2.Event(file_version=VERSION))
@@ -103,7 +103,7 @@ class TensorBoardTracker:
         except DecodeError as error:
             file.close()
             remedy = "move it away; all rounds that still have a record are then written again"
-            raise TrackerRefuses(f"{folder / FILE} is damaged; {remedy}") from error
+            raise TrackerRejected(f"{folder / FILE} is damaged; {remedy}") from error
         return _OpenFile(file, 0 if event.file_version else event.step + 1)
 
     def _close(self, uid: str) -> None:
@@ -117,8 +117,8 @@ class TensorBoardTracker:
             yield
         except OSError as error:
             self._close(run.uid)
-            said = error.strerror or error
-            raise TrackerUnavailable(f"cannot write to {self._folder(run)}: {said}") from error
+            detail = error.strerror or error
+            raise TrackerUnavailable(f"cannot write to {self._folder(run)}: {detail}") from error
 
 
 def _append(file: BinaryIO, event: Any) -> None:
@@ -129,7 +129,7 @@ def _append(file: BinaryIO, event: Any) -> None:
     writer.flush()
 
 
-def _whole(file: BinaryIO) -> tuple[int, bytes | None]:
+def _last_complete_record(file: BinaryIO) -> tuple[int, bytes | None]:
     """The end of the last complete record in an event file, and the content of this record."""
     file.seek(0, 2)
     size, end, last = file.tell(), 0, None

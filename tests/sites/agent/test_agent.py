@@ -126,7 +126,7 @@ def test_the_first_start_makes_a_key_and_prints_its_site(agent: Agent) -> None:
     document = yaml.safe_load(agent.said.partition("---\n")[2].partition("\n\n")[0])
     assert document["kind"] == "FederatedSite"
     assert document["metadata"] == {"name": "north"}
-    assert document["spec"]["keys"] == [keys.digest_of(key.read_text().strip())]
+    assert document["spec"]["keys"] == [keys.hash_key(key.read_text().strip())]
     agent.coordinator.keys["north"] = key.read_text().strip()
     agent.coordinator.know()
     until(lambda: "connected to the gateway as north" in agent.said)

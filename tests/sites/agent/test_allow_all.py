@@ -3,17 +3,17 @@
 from datetime import UTC, datetime
 from pathlib import Path
 
-from fedoperator.sites.agent import question
-from fedoperator.sites.agent.consentfolder import ConsentFolder
-from fedoperator.sites.consent import name_for
+from fedoperator.sites.agent.consent import prompt
+from fedoperator.sites.agent.consent.file_store import FileConsentStore
+from fedoperator.sites.consent import consent_name
 from tests.support.sites.offers import an_offer
 
 
 def test_an_expired_consent_is_renewed_and_a_refusal_holds(tmp_path: Path) -> None:
-    consents = ConsentFolder(tmp_path / "consents", allows_all=True)
-    offer, name, now = an_offer(), name_for(an_offer()), datetime.now(UTC)
-    assert not consents.answer(offer, now).refusals
-    consents.save(name, question.allowing(consents.read(name), datetime(2020, 1, 1, tzinfo=UTC)))
-    assert not consents.answer(offer, now).refusals
-    consents.save(name, question.refusing(consents.read(name)))
-    assert consents.answer(offer, now).is_final
+    consents = FileConsentStore(tmp_path / "consents", allow_all=True)
+    offer, name, now = an_offer(), consent_name(an_offer()), datetime.now(UTC)
+    assert not consents.check(offer, now).violations
+    consents.save(name, prompt.allow_spec(consents.read(name), datetime(2020, 1, 1, tzinfo=UTC)))
+    assert not consents.check(offer, now).violations
+    consents.save(name, prompt.refuse_spec(consents.read(name)))
+    assert consents.check(offer, now).is_final

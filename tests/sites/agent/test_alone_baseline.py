@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 import yaml
 
-from fedoperator.objects.remote import Offer
-from fedoperator.sites.agent import question
-from fedoperator.sites.consent import refusals
+from fedoperator.resources.site_protocol import Offer
+from fedoperator.sites.agent.consent import prompt
+from fedoperator.sites.consent import find_violations
 from fedtrain.contract import Role, alone_folder
 from tests.support.sites.example import Example
 from tests.support.sites.offers import NOW, a_consent, an_offer
@@ -21,14 +21,14 @@ def test_a_consent_for_all_other_roles_does_not_cover_it() -> None:
     task = replace(made.task, role=Role.ALONE, output=alone_folder("hospital-a", 3, 1))
     offer = Offer.from_document(replace(made, task=task).to_document())
     earlier = a_consent(roles=EARLIER_ROLES)
-    (refusal,) = refusals(earlier, offer, NOW)
+    (refusal,) = find_violations(earlier, offer, NOW)
     assert refusal.startswith("roles: the request is for Alone")
-    asked = earlier.asked(offer, NOW, [refusal])
-    answer = question.allowing(asked, NOW + question.TERM)
-    text = "\n".join(question.shown(asked, answer, "hospital-a"))
+    asked = earlier.with_request(offer, NOW, [refusal])
+    answer = prompt.allow_spec(asked, NOW + prompt.DEFAULT_VALIDITY)
+    text = "\n".join(prompt.format_request(asked, answer, "hospital-a"))
     assert "Alone: the site may repeat all rounds" in text
     assert refusal in text
-    assert refusals(replace(asked, spec=answer), offer, NOW) == []
+    assert find_violations(replace(asked, spec=answer), offer, NOW) == []
 
 
 def test_no_consent_with_a_privacy_budget_covers_it() -> None:
@@ -36,7 +36,7 @@ def test_no_consent_with_a_privacy_budget_covers_it() -> None:
     assert a_consent(private).spec.allow.roles == EARLIER_ROLES
     edited = a_consent(private, roles=[*EARLIER_ROLES, "Alone"])
     for budget in (private.task.budget, None):
-        found = refusals(edited, an_offer({"role": Role.ALONE, "budget": budget}), NOW)
+        found = find_violations(edited, an_offer({"role": Role.ALONE, "budget": budget}), NOW)
         assert found[0].startswith("roles: Alone sends metrics without noise")
 
 

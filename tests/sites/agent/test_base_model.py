@@ -12,12 +12,13 @@ from pathlib import Path
 import pytest
 
 from fedoperator.cli import main
-from fedoperator.local.folder import Folder
-from fedoperator.objects.remote import Offer, Unfit
-from fedoperator.sites.agent import basemodels, offered
-from fedoperator.sites.agent.client import Client
-from fedoperator.sites.agent.consentfolder import ConsentFolder
-from fedoperator.sites.agent.offered import OfferedWork
+from fedoperator.resources.site_protocol import InvalidOffer, Offer
+from fedoperator.runtime.run_directory import RunDir
+from fedoperator.sites.agent import offer_list
+from fedoperator.sites.agent.consent.file_store import FileConsentStore
+from fedoperator.sites.agent.offer_list import OfferedTask
+from fedoperator.sites.agent.transport import base_models
+from fedoperator.sites.agent.transport.client import GatewayClient
 from fedtrain.contract import Role
 from tests.support.sites.agent import SCRIPT, Agent, agent, over, reason
 from tests.support.sites.base_model_files import FILES, MIB, read_files
@@ -35,29 +36,31 @@ print(os.environ["FEDTRAIN_BASE_NAME"], os.environ["FEDTRAIN_BASE_REVISION"], *n
 """
 
 
-def offer_base(coordinator: Coordinator, site: str, files: Mapping[str, bytes]) -> OfferedWork:
+def offer_base(coordinator: Coordinator, site: str, files: Mapping[str, bytes]) -> OfferedTask:
     """Offer the site work with this base model, and return the work as its agent reads it."""
     offer = coordinator.offer(site, None, role=Role.INIT, number=0, base=coordinator.base(files))
 
-    def listed() -> dict[str, OfferedWork]:
-        return offered.read(coordinator.ask(site, "GET", "offers").json)[1]
+    def listed() -> dict[str, OfferedTask]:
+        return offer_list.parse(coordinator.ask(site, "GET", "offers").json)[1]
 
     until(lambda: offer.id in listed())
     return listed()[offer.id]
 
 
-def fetch(coordinator: Coordinator, work: OfferedWork, out: Path, url: str = "") -> Path:
+def fetch(coordinator: Coordinator, work: OfferedTask, out: Path, url: str = "") -> Path:
     """Download the work's base model as its agent does, and return where it is kept."""
     offer = work.offer
     assert offer is not None
     assert offer.base is not None
     site = offer.task.participant
-    client = Client(url or coordinator.url, site, coordinator.keys[site])
-    client.run(lambda: basemodels.fetch(client, offer, work.base_files, Folder(out))).result(60)
-    return out / basemodels.subpath(offer.base.digest)
+    client = GatewayClient(url or coordinator.url, site, coordinator.keys[site])
+    client.run_in_thread(
+        lambda: base_models.fetch(client, offer, work.base_files, RunDir(out))
+    ).result(60)
+    return out / base_models.subpath(offer.base.digest)
 
 
-def arriving(work: OfferedWork, out: Path) -> Path:
+def arriving(work: OfferedTask, out: Path) -> Path:
     """Make the folder of an unfinished download."""
     assert work.offer is not None
     assert work.offer.base is not None
@@ -110,7 +113,7 @@ def test_files_with_another_digest_are_not_kept(
 ) -> None:
     work = offer_base(coordinator, north, FILES)
     coordinator.base({**FILES, "model.safetensors": bytes(MIB)})
-    with pytest.raises(basemodels.BaseModelDamaged):
+    with pytest.raises(base_models.BaseModelDamaged):
         fetch(coordinator, work, tmp_path)
     assert list((tmp_path / "base").iterdir()) == []
 
@@ -125,9 +128,9 @@ def test_an_index_may_lead_only_to_the_models_safetensors(
     if shard in files:
         assert fetch(coordinator, work, tmp_path).is_dir()
         return
-    with pytest.raises(Unfit, match="not a shard"):
+    with pytest.raises(InvalidOffer, match="not a shard"):
         fetch(coordinator, work, tmp_path)
-    assert list(basemodels.list_kept(Folder(tmp_path))) == []
+    assert list(base_models.list_cached(RunDir(tmp_path))) == []
 
 
 def test_an_unfinished_download_is_deleted_after_a_day_without_its_offer(
@@ -136,11 +139,11 @@ def test_an_unfinished_download_is_deleted_after_a_day_without_its_offer(
     work = offer_base(coordinator, north, FILES)
     assert work.offer is not None
     left = arriving(work, tmp_path)
-    basemodels.remove_abandoned(Folder(tmp_path), [])
+    base_models.remove_abandoned(RunDir(tmp_path), [])
     os.utime(left, (0, time.time() - 25 * 3600))
-    basemodels.remove_abandoned(Folder(tmp_path), [work.offer])
+    base_models.remove_abandoned(RunDir(tmp_path), [work.offer])
     assert left.exists()
-    basemodels.remove_abandoned(Folder(tmp_path), [])
+    base_models.remove_abandoned(RunDir(tmp_path), [])
     assert not left.exists()
 
 
@@ -163,14 +166,14 @@ def test_work_waits_until_the_consent_names_a_copy_of_a_model_that_does_not_trav
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     offer = replace(an_offer(), needs_copy=True)
-    consents = ConsentFolder(tmp_path / "consents", allows_all=True)
-    (lack,) = consents.answer(offer, NOW).lacks
+    consents = FileConsentStore(tmp_path / "consents", allow_all=True)
+    (lack,) = consents.check(offer, NOW).unmet
     assert "--base" in lack
     monkeypatch.setattr("sys.stdin", io.StringIO("y\n"))
     assert (
         main.main(["consent", "digits.hospital-a", f"--out={tmp_path}", f"--base={tmp_path}"]) == 0
     )
-    assert not consents.answer(offer, NOW).lacks
+    assert not consents.check(offer, NOW).unmet
 
 
 @pytest.fixture
@@ -190,7 +193,7 @@ def read_log(agent: Agent, offer: Offer) -> str:
 def test_a_damaged_copy_costs_one_download_and_no_attempt(agent: Agent, relay: Relay) -> None:
     coordinator = agent.coordinator
     base, model = coordinator.base(FILES), coordinator.model()
-    weights = agent.out / basemodels.subpath(base.digest) / "model.safetensors"
+    weights = agent.out / base_models.subpath(base.digest) / "model.safetensors"
 
     def train(number: int) -> int:
         """Let the site train, and return how often it has downloaded the base model so far."""

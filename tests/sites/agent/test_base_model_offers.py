@@ -5,10 +5,11 @@ from typing import Any
 
 import pytest
 
-from fedoperator.objects.remote import Offer, Unfit
-from fedoperator.sites.agent import offered, question
-from fedoperator.sites.agent.workplace import ask_for_copy
-from fedoperator.sites.consent import Consent, refusals, request
+from fedoperator.resources.site_protocol import InvalidOffer, Offer
+from fedoperator.sites.agent import offer_list
+from fedoperator.sites.agent.consent import prompt
+from fedoperator.sites.agent.runner.base import check_base_copy
+from fedoperator.sites.consent import Consent, build_request, find_violations
 from tests.support.sites.offers import BASE, NOW, a_consent, an_offer
 
 
@@ -17,10 +18,10 @@ def with_base(**changes: Any) -> Offer:
     return replace(an_offer({"base": base.digest}), base=base)
 
 
-def read_work(files: dict[str, Any]) -> offered.OfferedWork:
+def read_work(files: dict[str, Any]) -> offer_list.OfferedTask:
     offer = with_base()
     entry = {"offer": offer.to_document(), "files": {}, "baseFiles": files, "state": "Pending"}
-    return offered.read({"mark": "1", "work": {offer.id: entry}})[1][offer.id]
+    return offer_list.parse({"mark": "1", "work": {offer.id: entry}})[1][offer.id]
 
 
 def test_only_an_offer_with_a_base_model_has_a_version_that_older_agents_refuse() -> None:
@@ -31,7 +32,7 @@ def test_only_an_offer_with_a_base_model_has_a_version_that_older_agents_refuse(
 
 
 def test_the_task_must_have_the_digest_that_the_consent_covers() -> None:
-    with pytest.raises(Unfit, match="another digest"):
+    with pytest.raises(InvalidOffer, match="another digest"):
         Offer.from_document(replace(an_offer(), base=BASE).to_document())
 
 
@@ -41,22 +42,24 @@ def test_the_task_must_have_the_digest_that_the_consent_covers() -> None:
 )
 def test_another_or_a_larger_base_model_needs_new_consent(change: dict[str, Any]) -> None:
     consent = a_consent(with_base())
-    assert refusals(consent, with_base(), NOW) == []
-    (refusal,) = refusals(consent, with_base(**change), NOW)
+    assert find_violations(consent, with_base(), NOW) == []
+    (refusal,) = find_violations(consent, with_base(**change), NOW)
     assert refusal.startswith(f"base.{next(iter(change))}: ")
 
 
 def test_a_consent_without_a_base_model_covers_none_and_stays_as_it_was() -> None:
-    assert "base" not in request(an_offer()).to_dict()
+    assert "base" not in build_request(an_offer()).to_dict()
     for allowed, wanted in ((an_offer(), with_base()), (with_base(), an_offer())):
-        (refusal,) = refusals(a_consent(allowed), wanted, NOW)
+        (refusal,) = find_violations(a_consent(allowed), wanted, NOW)
         assert refusal.startswith("base: ")
 
 
 def test_the_question_shows_name_commit_and_size() -> None:
     def shown(offer: Offer) -> str:
-        consent = Consent(name="digits.hospital-a").asked(offer, NOW, [])
-        return "\n".join(question.shown(consent, question.allowing(consent, NOW), "hospital-a"))
+        consent = Consent(name="digits.hospital-a").with_request(offer, NOW, [])
+        return "\n".join(
+            prompt.format_request(consent, prompt.allow_spec(consent, NOW), "hospital-a")
+        )
 
     assert all(word in shown(with_base()) for word in (BASE.hub, BASE.commit, "2 KiB"))
     assert "base" not in shown(an_offer())
@@ -64,7 +67,7 @@ def test_the_question_shows_name_commit_and_size() -> None:
 
 def test_a_base_model_that_does_not_travel_needs_the_sites_copy() -> None:
     def lacks(offer: Offer) -> bool:
-        return bool(list(ask_for_copy(Offer.from_document(offer.to_document()))))
+        return bool(list(check_base_copy(Offer.from_document(offer.to_document()))))
 
     assert lacks(replace(an_offer(), needs_copy=True))
     assert lacks(an_offer({"base": BASE.digest})), "an older coordinator names only the digest"
@@ -87,16 +90,16 @@ def test_the_files_of_a_model_are_accepted() -> None:
 )
 def test_code_pickles_and_paths_outside_the_folder_are_refused(name: str) -> None:
     work = read_work({name: BASE.size})
-    assert (work.offer, work.unfit and work.unfit.reason) == (None, "OfferInvalid")
+    assert (work.offer, work.invalid and work.invalid.reason) == (None, "OfferInvalid")
 
 
 @pytest.mark.parametrize("sizes", [(2048, 1), (10**12, 2048 - 10**12), (2048, "0")])
 def test_files_beyond_the_announced_size_are_refused(sizes: tuple[Any, Any]) -> None:
     work = read_work(dict(zip(("model.safetensors", "config.json"), sizes, strict=True)))
-    assert (work.offer, work.unfit and work.unfit.reason) == (None, "OfferInvalid")
+    assert (work.offer, work.invalid and work.invalid.reason) == (None, "OfferInvalid")
 
 
 def test_a_gateway_that_has_lost_the_files_is_told_so() -> None:
-    unfit = read_work({}).unfit
+    unfit = read_work({}).invalid
     assert unfit is not None
     assert unfit.reason == "BaseModelMissing"

@@ -12,20 +12,20 @@ from pathlib import Path
 import pytest
 import urllib3
 
-from fedoperator.local.folder import Refused
+from fedoperator.runtime.run_directory import UsageError
 from fedoperator.sites import keys
-from fedoperator.sites.agent import connection
-from fedoperator.sites.agent.client import Client
-from fedoperator.sites.agent.errors import (
-    AgentStops,
+from fedoperator.sites.agent.transport import connection
+from fedoperator.sites.agent.transport.client import GatewayClient
+from fedoperator.sites.agent.transport.errors import (
     CertificateExpired,
     GatewayAway,
     GatewayError,
-    GatewayRefuses,
+    GatewayRejected,
     GatewayUntrusted,
     KeyRefused,
+    RequestCancelled,
 )
-from fedoperator.sites.agent.pace import Pace
+from fedoperator.sites.agent.transport.pacing import Pacer
 from tests.support.sites.certificates import CA, a_certificate
 from tests.support.sites.coordinator import Coordinator, coordinating
 from tests.support.sites.relay import Proxy, Tunnel
@@ -45,8 +45,10 @@ def port_of(coordinator: Coordinator) -> int:
     return int(coordinator.listening.getsockname()[1])
 
 
-def a_client(coordinator: Coordinator, url: str | None = None, ca: Path | None = None) -> Client:
-    return Client(url or coordinator.url, "north", coordinator.keys["north"], ca)
+def a_client(
+    coordinator: Coordinator, url: str | None = None, ca: Path | None = None
+) -> GatewayClient:
+    return GatewayClient(url or coordinator.url, "north", coordinator.keys["north"], ca)
 
 
 def test_the_gateway_answers_with_the_work_of_the_site(coordinator: Coordinator) -> None:
@@ -54,7 +56,7 @@ def test_the_gateway_answers_with_the_work_of_the_site(coordinator: Coordinator)
 
 
 def test_a_key_that_the_gateway_does_not_know_is_refused(coordinator: Coordinator) -> None:
-    client = Client(coordinator.url, "north", keys.new_key())
+    client = GatewayClient(coordinator.url, "north", keys.generate_key())
     with pytest.raises(KeyRefused, match=r"refuses the site's key: .* add it to"):
         client.request("GET", "offers")
 
@@ -62,33 +64,35 @@ def test_a_key_that_the_gateway_does_not_know_is_refused(coordinator: Coordinato
 def test_stop_ends_a_request_that_waits_for_work(coordinator: Coordinator) -> None:
     client = a_client(coordinator)
     mark = client.request("GET", "offers")["mark"]
-    waiting = client.start("GET", "offers", query={"after": mark})
+    waiting = client.start_request("GET", "offers", query={"after": mark})
     with pytest.raises(TimeoutError):
         waiting.result(0.5)
     client.stop()
-    with pytest.raises(AgentStops):
+    with pytest.raises(RequestCancelled):
         waiting.result(PATIENCE)
-    with pytest.raises(AgentStops):
+    with pytest.raises(RequestCancelled):
         client.request("GET", "offers")
 
 
 def test_nothing_more_is_sent_after_an_upload_was_given_up(coordinator: Coordinator) -> None:
     """The owner of the data may withdraw consent in the middle of an upload."""
-    client = a_client(coordinator).branch()
+    client = a_client(coordinator).fork()
     sent, ended = [], threading.Event()
 
     def body() -> Iterator[memoryview]:
         try:
             yield memoryview(b"first")
-            client.give_up()
+            client.cancel()
             yield memoryview(b"second")
             sent.append("second")
         finally:
             ended.set()
 
     path = "offers", "old", "output", "update.safetensors"
-    with pytest.raises(AgentStops):
-        client.start("PUT", *path, body=body(), headers={"Content-Length": "11"}).result(PATIENCE)
+    with pytest.raises(RequestCancelled):
+        client.start_request("PUT", *path, body=body(), headers={"Content-Length": "11"}).result(
+            PATIENCE
+        )
     assert ended.wait(PATIENCE)
     assert not sent
 
@@ -98,7 +102,7 @@ def test_an_absent_gateway_is_named_with_the_time_of_its_last_answer(
 ) -> None:
     with Proxy(port_of(coordinator)) as proxy:
         client = a_client(coordinator, f"http://127.0.0.1:{proxy.port}")
-        with pytest.raises(GatewayRefuses, match="not wanted"):
+        with pytest.raises(GatewayRejected, match="not wanted"):
             client.request("POST", "offers", "old", "output")
     with pytest.raises(GatewayAway, match=r"Connection refused; it was last heard on \d{4}-"):
         client.request("GET", "offers")
@@ -111,7 +115,7 @@ def test_an_absent_gateway_is_named_with_the_time_of_its_last_answer(
         (b"HTTP/1.1 404 Not Found", GatewayAway, "answers 404 Not Found"),
         (b"HTTP/1.1 200 OK", GatewayAway, "does not answer as a gateway of fedtrain"),
         (b"HTTP/1.1 302 Found\r\nLocation: /login", GatewayAway, "answers 302 Found"),
-        (b"HTTP/1.1 403 Forbidden", GatewayRefuses, "a proxy before .* answers 403 Forbidden"),
+        (b"HTTP/1.1 403 Forbidden", GatewayRejected, "a proxy before .* answers 403 Forbidden"),
         (b"\x15\x03\x01", GatewayAway, "does not answer: "),
     ],
 )
@@ -130,7 +134,7 @@ def test_one_thread_at_a_time_asks_a_gateway_that_is_away(coordinator: Coordinat
         client = a_client(coordinator, f"http://127.0.0.1:{proxy.port}")
         with pytest.raises(GatewayAway):
             client.request("GET", "offers")
-        others = [client.start("GET", "offers") for _ in range(20)]
+        others = [client.start_request("GET", "offers") for _ in range(20)]
         failed = wait(others, PATIENCE, return_when=FIRST_COMPLETED).done
         assert proxy.connections == 2
         assert len(failed) == 1
@@ -140,10 +144,10 @@ def test_one_thread_at_a_time_asks_a_gateway_that_is_away(coordinator: Coordinat
 
 def test_sites_without_a_gateway_ask_once_a_minute_at_most_and_at_different_times() -> None:
     def pause(failures: int) -> float:
-        pace = Pace()
+        pace = Pacer()
         for _ in range(failures):
-            pace.failed(time.monotonic())
-        return pace.left
+            pace.record_failure(time.monotonic())
+        return pace.remaining
 
     assert 0 < pause(1) <= 2
     pauses = [pause(100) for _ in range(100)]
@@ -155,16 +159,16 @@ def test_sites_without_a_gateway_ask_once_a_minute_at_most_and_at_different_time
     "url", ["http://fed.example.org", "http://10.0.0.1:80", "http://localhost.example.org"]
 )
 def test_a_key_travels_to_other_machines_only_with_tls(url: str) -> None:
-    with pytest.raises(Refused, match="would send the key without encryption; use https"):
-        Client(url, "north", keys.new_key())
+    with pytest.raises(UsageError, match="would send the key without encryption; use https"):
+        GatewayClient(url, "north", keys.generate_key())
 
 
 @pytest.mark.parametrize(
     "url", ["", "fed.example.org", "ftp://fed.example.org", "https://", "https://user:word@[::1]"]
 )
 def test_an_odd_address_is_refused(url: str) -> None:
-    with pytest.raises(Refused, match="use an address like https://fed"):
-        Client(url, "north", keys.new_key())
+    with pytest.raises(UsageError, match="use an address like https://fed"):
+        GatewayClient(url, "north", keys.generate_key())
 
 
 @pytest.mark.parametrize("text", [None, "no certificate"])
@@ -172,8 +176,8 @@ def test_a_ca_without_a_certificate_is_refused(tmp_path: Path, text: str | None)
     ca = tmp_path / "ca.pem"
     if text is not None:
         ca.write_text(text)
-    with pytest.raises(Refused, match=r"ca\.pem: .*; name a PEM file"):
-        Client("https://127.0.0.1", "north", keys.new_key(), ca)
+    with pytest.raises(UsageError, match=r"ca\.pem: .*; name a PEM file"):
+        GatewayClient("https://127.0.0.1", "north", keys.generate_key(), ca)
 
 
 @contextlib.contextmanager
@@ -198,7 +202,7 @@ def test_tls_needs_a_certificate_of_a_known_ca(tmp_path: Path) -> None:
 def test_an_expired_certificate_says_since_when(tmp_path: Path) -> None:
     certificate, key = a_certificate(tmp_path, "127.0.0.1", days=-1)
     with coordinating(tmp_path / "run", tls=(certificate, key)) as coordinator:
-        client = Client(coordinator.url, "north", keys.new_key(), certificate)
+        client = GatewayClient(coordinator.url, "north", keys.generate_key(), certificate)
         with pytest.raises(CertificateExpired, match=r"expired on \d{4}-\d\d-\d\d at \d\d:\d\d"):
             client.request("GET", "offers")
 
@@ -211,8 +215,8 @@ def test_a_request_goes_through_the_proxy_of_a_company(
             proxy = f"127.0.0.1:{tunnel.port}"
             monkeypatch.setenv("https_proxy", f"anna:p%40ss@{proxy}")
             monkeypatch.setenv("no_proxy", "intern.test")
-            address = connection.address_of("https://fed.test")
-            assert connection.proxy_of(address) == f"http://anna:p%40ss@{proxy}"
+            address = connection.parse_address("https://fed.test")
+            assert connection.find_proxy(address) == f"http://anna:p%40ss@{proxy}"
             client = a_client(coordinator, address.url, certificate)
             assert client.request("GET", "offers")["work"] == {}
             with pytest.raises(GatewayUntrusted, match=f"issued by '{CA}'"):
@@ -221,7 +225,9 @@ def test_a_request_goes_through_the_proxy_of_a_company(
                 a_client(coordinator, "https://other.test", certificate).request("GET", "offers")
         assert tunnel.heads[0].startswith("CONNECT fed.test:443 HTTP/1.")
         assert "Basic YW5uYTpwQHNz" in tunnel.heads[0]  # anna:p@ss
-        assert keys.header_of("north", coordinator.keys["north"]) not in "".join(tunnel.heads)
+        assert keys.authorization_header("north", coordinator.keys["north"]) not in "".join(
+            tunnel.heads
+        )
 
 
 @pytest.mark.parametrize("url", ["https://fed.intern.test", "https://localhost", "https://[::1]"])
@@ -230,13 +236,13 @@ def test_addresses_of_no_proxy_and_of_this_machine_need_no_proxy(
 ) -> None:
     monkeypatch.setenv("https_proxy", "http://127.0.0.1:1")
     monkeypatch.setenv("no_proxy", "intern.test")
-    assert connection.proxy_of(connection.address_of(url)) is None
+    assert connection.find_proxy(connection.parse_address(url)) is None
 
 
 def test_the_agents_transfers_load_neither_numpy_nor_aiohttp() -> None:
     """An agent and a script that imports numpy must fit into 120 MiB."""
     program = (
-        "import sys, fedoperator.sites.agent.upload, fedoperator.sites.agent.download\n"
+        "import sys, fedoperator.sites.agent.transport.upload, fedoperator.sites.agent.transport.download\n"
         "print({'numpy', 'aiohttp', 'kubernetes'} & set(sys.modules))"
     )
     loaded = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)

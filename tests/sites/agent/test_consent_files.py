@@ -10,9 +10,9 @@ import pytest
 import yaml
 
 from fedoperator.cli import main
-from fedoperator.local.folder import Refused
-from fedoperator.sites.agent import consentfile, consentfolder
-from fedoperator.sites.agent.consentfolder import ConsentFolder
+from fedoperator.runtime.run_directory import UsageError
+from fedoperator.sites.agent.consent import file_store, yaml_file
+from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from tests.support.sites.consent_answers import NAME, answers
 from tests.support.sites.offers import NOW, an_offer
 
@@ -20,32 +20,32 @@ LATER = NOW + timedelta(days=400)
 
 
 @pytest.fixture
-def consents(tmp_path: Path) -> ConsentFolder:
-    return ConsentFolder(tmp_path / "consents", "hospital-a")
+def consents(tmp_path: Path) -> FileConsentStore:
+    return FileConsentStore(tmp_path / "consents", "hospital-a")
 
 
-def file_of(consents: ConsentFolder) -> Path:
+def file_of(consents: FileConsentStore) -> Path:
     return consents.folder / f"{NAME}.yaml"
 
 
-def document_of(consents: ConsentFolder) -> dict[str, Any]:
+def document_of(consents: FileConsentStore) -> dict[str, Any]:
     return yaml.safe_load(file_of(consents).read_text())
 
 
-def edit(consents: ConsentFolder, old: str, new: str) -> None:
+def edit(consents: FileConsentStore, old: str, new: str) -> None:
     """Change the consent file in place, as some editors do."""
     text = file_of(consents).read_text()
     assert old in text
     file_of(consents).write_text(text.replace(old, new, 1))
 
 
-def consent(consents: ConsentFolder, *options: str) -> int:
+def consent(consents: FileConsentStore, *options: str) -> int:
     return main.main(["consent", NAME, "--out", str(consents.folder.parent), *options])
 
 
-def test_a_first_request_waits_in_a_file(consents: ConsentFolder) -> None:
-    answer = consents.answer(an_offer(), NOW)
-    assert answer.refusals == ["the owner of the data has not answered this request"]
+def test_a_first_request_waits_in_a_file(consents: FileConsentStore) -> None:
+    answer = consents.check(an_offer(), NOW)
+    assert answer.violations == ["the owner of the data has not answered this request"]
     document = document_of(consents)
     assert document["metadata"] == {"name": NAME}
     assert document["status"]["state"] == "Asked"
@@ -53,45 +53,47 @@ def test_a_first_request_waits_in_a_file(consents: ConsentFolder) -> None:
     assert consents.folder.stat().st_mode & 0o077 == 0
 
 
-def test_the_request_can_be_copied_to_allow_it(consents: ConsentFolder) -> None:
-    consents.answer(an_offer(), NOW)
+def test_the_request_can_be_copied_to_allow_it(consents: FileConsentStore) -> None:
+    consents.check(an_offer(), NOW)
     document = document_of(consents)
     document["spec"] = {"allow": document["status"]["asked"]}
     file_of(consents).write_text(yaml.safe_dump(document))
-    answer = consents.answer(an_offer(), NOW)
-    assert answer.refusals == []
+    answer = consents.check(an_offer(), NOW)
+    assert answer.violations == []
     assert document_of(consents)["status"]["state"] == "Allowed"
 
 
-def test_a_file_is_written_only_if_something_changes(consents: ConsentFolder) -> None:
-    consents.answer(an_offer(), NOW)
+def test_a_file_is_written_only_if_something_changes(consents: FileConsentStore) -> None:
+    consents.check(an_offer(), NOW)
     consents.allow(an_offer())
-    consents.answer(an_offer(), NOW)
-    before = consentfile.load(file_of(consents)).version
+    consents.check(an_offer(), NOW)
+    before = yaml_file.load(file_of(consents)).version
     for number in range(4, 7):
         task = {"round": number, "output": f"updates/hospital-a/{number}/1"}
-        assert consents.answer(an_offer(task), NOW).refusals == []
-        assert ConsentFolder(consents.folder).answer(an_offer(task), NOW).refusals == []
-    assert consentfile.load(file_of(consents)).version == before
+        assert consents.check(an_offer(task), NOW).violations == []
+        assert FileConsentStore(consents.folder).check(an_offer(task), NOW).violations == []
+    assert yaml_file.load(file_of(consents)).version == before
 
 
 @pytest.mark.thorough
-def test_a_request_that_differs_in_many_variables_is_written_once(consents: ConsentFolder) -> None:
-    consents.answer(an_offer(), NOW)
+def test_a_request_that_differs_in_many_variables_is_written_once(
+    consents: FileConsentStore,
+) -> None:
+    consents.check(an_offer(), NOW)
     consents.allow(an_offer())
     many = an_offer(env=[{"name": f"V{n}", "value": "x" * 8192} for n in range(128)])
-    assert len(consents.answer(many, NOW).refusals) == 64
-    before = consentfile.load(file_of(consents)).version
-    assert len(consents.answer(many, NOW).refusals) == 64
-    assert consentfile.load(file_of(consents)).version == before
+    assert len(consents.check(many, NOW).violations) == 64
+    before = yaml_file.load(file_of(consents)).version
+    assert len(consents.check(many, NOW).violations) == 64
+    assert yaml_file.load(file_of(consents)).version == before
 
 
-def test_comments_of_the_owner_stay(consents: ConsentFolder) -> None:
-    consents.answer(an_offer(), NOW)
+def test_comments_of_the_owner_stay(consents: FileConsentStore) -> None:
+    consents.check(an_offer(), NOW)
     edit(
         consents, "spec: {}", "# Approved by the board.\nspec:\n  give: {env: {PART: '3'}}  # ours"
     )
-    consents.answer(an_offer({"uid": "5f0c1d2e-0000"}), NOW)
+    consents.check(an_offer({"uid": "5f0c1d2e-0000"}), NOW)
     text = file_of(consents).read_text()
     assert "# Approved by the board.\nspec:\n  give: {env: {PART: '3'}}  # ours\nstatus:" in text
     assert "training: 5f0c1d2e-0000" in text
@@ -108,130 +110,130 @@ def test_comments_of_the_owner_stay(consents: ConsentFolder) -> None:
     ],
 )
 def test_a_mistake_is_named_with_its_line(
-    consents: ConsentFolder, old: str, new: str, expected: str
+    consents: FileConsentStore, old: str, new: str, expected: str
 ) -> None:
-    consents.answer(an_offer(), NOW)
+    consents.check(an_offer(), NOW)
     edit(consents, old, new)
     text = file_of(consents).read_text()
-    answer = ConsentFolder(consents.folder).answer(an_offer(), NOW)
-    assert answer.refusals[0] == "the file with the owner's consent has a mistake"
-    assert expected in answer.refusals[1]
-    assert answer.refusals[1].startswith(f"{NAME}.yaml")
+    answer = FileConsentStore(consents.folder).check(an_offer(), NOW)
+    assert answer.violations[0] == "the file with the owner's consent has a mistake"
+    assert expected in answer.violations[1]
+    assert answer.violations[1].startswith(f"{NAME}.yaml")
     assert file_of(consents).read_text() == text
-    with pytest.raises(Refused, match="line"):
+    with pytest.raises(UsageError, match="line"):
         consents.read(NAME)
 
 
 @pytest.mark.parametrize(
     "content", [b"", b"[]", b"\xff\xfe\x00", b"a: 1\n---\nb: 1", b"x" * 2**22 + b"x"]
 )
-def test_a_file_without_a_consent_is_refused(consents: ConsentFolder, content: bytes) -> None:
-    consents.answer(an_offer(), NOW)
+def test_a_file_without_a_consent_is_refused(consents: FileConsentStore, content: bytes) -> None:
+    consents.check(an_offer(), NOW)
     file_of(consents).write_bytes(content)
-    assert len(ConsentFolder(consents.folder).answer(an_offer(), NOW).refusals) == 2
+    assert len(FileConsentStore(consents.folder).check(an_offer(), NOW).violations) == 2
     assert file_of(consents).read_bytes() == content
 
 
 def test_a_deleted_file_withdraws_the_consent(
-    consents: ConsentFolder, monkeypatch: pytest.MonkeyPatch
+    consents: FileConsentStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    consents.answer(an_offer(), NOW)
+    consents.check(an_offer(), NOW)
     consents.allow(an_offer())
-    assert consents.answer(an_offer(), NOW).refusals == []
+    assert consents.check(an_offer(), NOW).violations == []
     file_of(consents).unlink()
     # The consent stays valid for a moment, because an editor may be replacing the consent file.
-    assert consents.answer(an_offer(), NOW).refusals == []
+    assert consents.check(an_offer(), NOW).violations == []
     assert not file_of(consents).exists()
-    monkeypatch.setattr(consentfolder, "SETTLING", 0.0)
-    assert len(consents.answer(an_offer(), NOW).refusals) == 1
+    monkeypatch.setattr(file_store, "EDIT_GRACE", 0.0)
+    assert len(consents.check(an_offer(), NOW).violations) == 1
     assert document_of(consents)["status"]["state"] == "Asked"
 
 
-def test_a_consent_is_over_after_its_time(consents: ConsentFolder) -> None:
-    consents.answer(an_offer(), NOW)
+def test_a_consent_is_over_after_its_time(consents: FileConsentStore) -> None:
+    consents.check(an_offer(), NOW)
     consents.allow(an_offer())
-    consents.answer(an_offer(), NOW)
-    (sentence,) = consents.answer(an_offer(), datetime.now(UTC) + timedelta(days=366)).refusals
+    consents.check(an_offer(), NOW)
+    (sentence,) = consents.check(an_offer(), datetime.now(UTC) + timedelta(days=366)).violations
     assert sentence.startswith("until: the consent ended at ")
     assert document_of(consents)["status"]["state"] == "Over"
 
 
 def test_a_changed_request_is_asked_again_and_says_what_changed(
-    consents: ConsentFolder, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    consents: FileConsentStore, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    consents.answer(an_offer(), NOW)
+    consents.check(an_offer(), NOW)
     consents.allow(an_offer())
     changed = an_offer(args=["--all"])
-    consents.answer(changed, NOW)
+    consents.check(changed, NOW)
     answers(monkeypatch, "y\n")
-    consents.ask(changed)
+    consents.prompt(changed)
     said = capsys.readouterr().out
     assert 'args: the request has ["--all"], and the consent has ["--part", "0"]' in said
-    assert consents.answer(changed, NOW).refusals == []
-    assert len(consents.answer(an_offer(), NOW).refusals) == 1
+    assert consents.check(changed, NOW).violations == []
+    assert len(consents.check(an_offer(), NOW).violations) == 1
 
 
 def test_a_refused_training_is_not_asked_for_again(
-    consents: ConsentFolder, monkeypatch: pytest.MonkeyPatch
+    consents: FileConsentStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    consents.answer(an_offer(), NOW)
+    consents.check(an_offer(), NOW)
     answers(monkeypatch, "\n")
-    consents.ask(an_offer())
+    consents.prompt(an_offer())
     for offer in (an_offer(), an_offer(args=["--all"])):
-        answer = consents.answer(offer, NOW)
-        assert answer.refusals == ["the owner of the data refuses this training"]
+        answer = consents.check(offer, NOW)
+        assert answer.violations == ["the owner of the data refuses this training"]
         assert answer.consent is not None
         assert answer.consent.status.state == "Refused"
-    answer = consents.answer(an_offer({"uid": "5f0c1d2e-0000"}), NOW)
+    answer = consents.check(an_offer({"uid": "5f0c1d2e-0000"}), NOW)
     assert answer.consent is not None
     assert answer.consent.status.state == "Asked"
 
 
 def test_a_changed_request_stays_in_the_file_while_older_work_goes_on(
-    consents: ConsentFolder,
+    consents: FileConsentStore,
 ) -> None:
-    consents.answer(an_offer(), NOW)
+    consents.check(an_offer(), NOW)
     consents.allow(an_offer())
-    consents.answer(an_offer(), NOW)
+    consents.check(an_offer(), NOW)
     changed = an_offer(args=["--all"])
     for _ in range(2):
-        assert len(consents.answer(changed, NOW).refusals) == 1
-        assert consents.answer(an_offer(), NOW, is_newest=False).refusals == []
+        assert len(consents.check(changed, NOW).violations) == 1
+        assert consents.check(an_offer(), NOW, is_newest=False).violations == []
         assert document_of(consents)["status"]["asked"]["args"] == ["--all"]
 
 
 def test_a_declined_change_keeps_the_earlier_consent(
-    consents: ConsentFolder, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    consents: FileConsentStore, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    consents.answer(an_offer(), NOW)
+    consents.check(an_offer(), NOW)
     consents.allow(an_offer())
     changed = an_offer(args=["--all"])
-    consents.answer(changed, NOW)
+    consents.check(changed, NOW)
     answers(monkeypatch, "n\ny\n")
-    consents.ask(changed)
-    consents.ask(changed)  # the second `ask` asks nothing, so the answer y stays unread
-    assert len(consents.answer(changed, NOW).refusals) == 1
-    assert consents.answer(an_offer(), NOW).refusals == []
+    consents.prompt(changed)
+    consents.prompt(changed)  # the second `ask` asks nothing, so the answer y stays unread
+    assert len(consents.check(changed, NOW).violations) == 1
+    assert consents.check(an_offer(), NOW).violations == []
     answers(monkeypatch, "\n")
     assert consent(consents) == 0
     assert "keeps its present consent" in capsys.readouterr().out
-    assert consents.answer(an_offer(), NOW).refusals == []
+    assert consents.check(an_offer(), NOW).violations == []
 
 
 def test_a_closed_terminal_answers_nothing(
-    consents: ConsentFolder, monkeypatch: pytest.MonkeyPatch
+    consents: FileConsentStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    consents.answer(an_offer(), NOW)
+    consents.check(an_offer(), NOW)
     before = file_of(consents).read_text()
     answers(monkeypatch, "")
-    consents.ask(an_offer())
+    consents.prompt(an_offer())
     answers(monkeypatch, "y\n")
-    consents.ask(an_offer())
+    consents.prompt(an_offer())
     assert file_of(consents).read_text() == before
 
 
 def test_texts_of_the_coordinator_stay_texts(
-    consents: ConsentFolder, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    consents: FileConsentStore, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     hostile = "\x1b[2J\u202ex\n  image       none\r\x9b1m"
     offer = an_offer(
@@ -239,9 +241,9 @@ def test_texts_of_the_coordinator_stay_texts(
         args=[hostile],
         env=[{"name": "A", "value": hostile}],
     )
-    consents.answer(offer, NOW)
+    consents.check(offer, NOW)
     answers(monkeypatch, "n\n")
-    consents.ask(offer)
+    consents.prompt(offer)
     said = capsys.readouterr().out
     assert all(line.isprintable() for line in said.split("\n"))
     (args,) = (line for line in said.split("\n") if line.startswith("  args"))
@@ -250,73 +252,73 @@ def test_texts_of_the_coordinator_stay_texts(
 
 
 def test_the_command_allows_with_data_and_date(
-    consents: ConsentFolder,
+    consents: FileConsentStore,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    consents.answer(an_offer(), NOW)
+    consents.check(an_offer(), NOW)
     answers(monkeypatch, "y\n")
     assert consent(consents, "--data", str(tmp_path), "--until", "2999-06-30") == 0
     said = capsys.readouterr().out
     assert "Allow? [y/N] " in said
     assert said.endswith(f"{NAME} is allowed until 2999-06-30\n")
-    answer = consents.answer(an_offer(), NOW)
-    assert answer.refusals == []
+    answer = consents.check(an_offer(), NOW)
+    assert answer.violations == []
     assert answer.consent is not None
     assert answer.consent.spec.give.env == {"DATA": str(tmp_path)}
 
 
 def test_the_command_refuses_without_a_question(
-    consents: ConsentFolder, capsys: pytest.CaptureFixture[str]
+    consents: FileConsentStore, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    consents.answer(an_offer(), NOW)
+    consents.check(an_offer(), NOW)
     consents.allow(an_offer())
     assert consent(consents, "--refuse") == 0
     assert capsys.readouterr().out == f"{NAME} is refused\n"
-    assert consents.answer(an_offer(), NOW).refusals == [
+    assert consents.check(an_offer(), NOW).violations == [
         "the owner of the data refuses this training"
     ]
 
 
 def test_the_command_names_the_requests_that_exist(
-    consents: ConsentFolder, capsys: pytest.CaptureFixture[str]
+    consents: FileConsentStore, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert consent(consents) == 1
     assert "has no request 'digits.hospital-a'; its requests: none" in capsys.readouterr().err
-    consents.answer(an_offer({"participant": "bank-b"}), NOW)
+    consents.check(an_offer({"participant": "bank-b"}), NOW)
     assert consent(consents, "--refuse") == 1
     assert "its requests: digits.bank-b" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("until", ["2020-01-01", "soon"])
-def test_the_command_refuses_a_wrong_date(consents: ConsentFolder, until: str) -> None:
+def test_the_command_refuses_a_wrong_date(consents: FileConsentStore, until: str) -> None:
     with pytest.raises(SystemExit) as ended:
         consent(consents, "--until", until)
     assert ended.value.code == 2
 
 
 def test_the_command_refuses_a_missing_folder(
-    consents: ConsentFolder, capsys: pytest.CaptureFixture[str]
+    consents: FileConsentStore, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    consents.answer(an_offer(), NOW)
+    consents.check(an_offer(), NOW)
     assert consent(consents, "--data", "no") == 1
     assert "--data 'no' is not a folder; name an existing one" in capsys.readouterr().err
 
 
-def test_outputs_that_left_are_counted(consents: ConsentFolder) -> None:
-    consents.answer(an_offer(), NOW)
+def test_outputs_that_left_are_counted(consents: FileConsentStore) -> None:
+    consents.check(an_offer(), NOW)
     consents.allow(an_offer())
-    consents.count(an_offer(), 100, NOW)
-    consents.answer(an_offer(), NOW)
-    consents.count(an_offer(), 50, LATER)
+    consents.count_upload(an_offer(), 100, NOW)
+    consents.check(an_offer(), NOW)
+    consents.count_upload(an_offer(), 50, LATER)
     sent = document_of(consents)["status"]["sent"]
     assert sent == {"updates": 2, "bytes": 150, "last": "2028-01-24T00:00:00Z"}
-    assert consents.answer(an_offer(), NOW).refusals == []
+    assert consents.check(an_offer(), NOW).violations == []
 
 
 def test_an_answer_on_the_terminal_does_not_replace_a_newer_answer(consents, monkeypatch, capsys):
-    consents.answer(an_offer(), NOW)
+    consents.check(an_offer(), NOW)
 
     def late(_prompt: str) -> str:
         """Answer as `fedtrain consent --data` does, while the agent's question waits."""
@@ -328,7 +330,7 @@ def test_an_answer_on_the_terminal_does_not_replace_a_newer_answer(consents, mon
         return "y"
 
     monkeypatch.setattr("builtins.input", late)
-    consents.ask(an_offer())
+    consents.prompt(an_offer())
     assert document_of(consents)["spec"]["give"] == {"env": {"DATA": "/data"}}
     assert f"the consent {NAME} has a newer answer" in capsys.readouterr().out
 
@@ -346,10 +348,10 @@ def test_a_site_signs_for_the_roster_that_it_has_accepted(tmp_path) -> None:
         ("9" * 32, signed, None),
         (None, plain, None),
     ):
-        consents = ConsentFolder(tmp_path / f"{own}{says}"[:50], allows_all=True, roster=own)
-        answer = consents.answer(offer, NOW)
-        assert answer.refusals == []
-        assert len(answer.lacks) == (says is not None)
-        assert all(one.startswith(says) for one in answer.lacks)
+        consents = FileConsentStore(tmp_path / f"{own}{says}"[:50], allow_all=True, roster=own)
+        answer = consents.check(offer, NOW)
+        assert answer.violations == []
+        assert len(answer.unmet) == (says is not None)
+        assert all(one.startswith(says) for one in answer.unmet)
         state = document_of(consents)["status"]["state"]
         assert state == ("Allowed" if says is None else "Asked")

@@ -1,8 +1,8 @@
 """The lines of `fedtrain site run` say what happens to a piece of work now."""
 
-from fedoperator.sites.agent import lines
-from fedoperator.sites.agent.offered import OfferedWork
-from fedoperator.sites.agent.steps import WorkState, next_step
+from fedoperator.sites.agent import status_lines
+from fedoperator.sites.agent.offer_list import OfferedTask
+from fedoperator.sites.agent.steps import TaskState, next_step
 from tests.support.sites.offers import an_offer
 
 REFUSALS = ("the owner of the data refuses this training",)
@@ -10,8 +10,8 @@ REFUSALS = ("the owner of the data refuses this training",)
 
 def shown(state: str) -> str:
     """The line that the agent prints about refused work whose state at the gateway is `state`."""
-    work = WorkState(offered=OfferedWork(offer=an_offer(), state=state), refusals=REFUSALS)
-    return lines.line("id", work, next_step(work), "fedtrain consent digits.north")
+    work = TaskState(offered=OfferedTask(offer=an_offer(), state=state), violations=REFUSALS)
+    return status_lines.format_status("id", work, next_step(work), "fedtrain consent digits.north")
 
 
 def test_only_work_that_is_not_over_waits_for_consent() -> None:

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from fedoperator.objects.remote import Offer, Unfit
-from fedoperator.sites.agent import download
-from fedoperator.sites.agent.client import Client
-from fedoperator.sites.agent.download import ModelDamaged
+from fedoperator.resources.site_protocol import InvalidOffer, Offer
+from fedoperator.sites.agent.transport import download
+from fedoperator.sites.agent.transport.client import GatewayClient
+from fedoperator.sites.agent.transport.download import ModelDamaged
 from tests.support.sites.coordinator import Coordinator, until
 from tests.support.sites.relay import Relay
 
@@ -44,14 +44,14 @@ class Model:
 
     def fetch(self, port: int | None = None, **changes: Any) -> None:
         """Fetch the global model as the site's agent does. port: the port of a relay to the
-        gateway, or None. changes: arguments of `download.fetched` that differ from the offer.
+        gateway, or None. changes: arguments of `download.fetch_model` that differ from the offer.
         """
         assert self.offer.task.model is not None
         url = self.coordinator.url if port is None else f"http://127.0.0.1:{port}"
-        client = Client(url, "north", self.coordinator.keys["north"])
+        client = GatewayClient(url, "north", self.coordinator.keys["north"])
         told = {"files": self.files, "digest": self.offer.task.model.digest, **changes}
-        fetched = client.run(
-            lambda: download.fetched(client, self.offer.id, folder=self.folder, **told)
+        fetched = client.run_in_thread(
+            lambda: download.fetch_model(client, self.offer.id, folder=self.folder, **told)
         )
         fetched.result(PATIENCE)
 
@@ -135,6 +135,6 @@ def test_a_file_with_an_odd_name_is_refused(
     coordinator: Coordinator, tmp_path: Path, name: str
 ) -> None:
     model = a_model(coordinator, tmp_path)
-    with pytest.raises(Unfit, match="no name of a model's file"):
+    with pytest.raises(InvalidOffer, match="no name of a model's file"):
         model.fetch(files={**model.files, name: 1})
     assert not list(tmp_path.iterdir())

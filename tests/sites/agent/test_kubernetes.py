@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 
 from devcluster import played
-from fedoperator.cli import allowlist
-from fedoperator.cli.server import Server
-from fedoperator.cluster.api import Api, configuration
-from fedoperator.objects.remote import Offer
+from fedoperator.cli.commands import allowlist
+from fedoperator.client.kube import KubeClient
+from fedoperator.kube.api_session import ApiSession, load_config
+from fedoperator.resources.site_protocol import Offer
 from fedoperator.sites.agent import steps
 from tests.support.controller.stage import Stage
 from tests.support.kubectl import installed
@@ -89,7 +89,7 @@ async def test_a_deleted_consent_ends_its_jobs_although_the_agent_is_dead(coordi
     audit = {"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": [{"level": "None"}]}
     with played.control_plane([], audit, tmp_path) as cluster:
         installed(cluster.kubeconfig)
-        session = Api(await configuration(cluster.kubeconfig))
+        session = ApiSession(await load_config(cluster.kubeconfig))
         stage = Stage(session)
         await stage.open()
         async with working(stage, coordinator, cluster.kubeconfig, tmp_path) as agent:
@@ -154,9 +154,9 @@ async def test_work_waits_for_the_allowlist_but_does_not_end_without_it(agent):
     await agent.stage.delete("federatedallowlists", "fedtrain-allowed")
     await until(lambda: agent.is_in("Asked"))
     second = agent.coordinator.offer("north", model, number=2, image=IMAGE)
-    assert "fedtrain allowlist" in (await agent.told(second, steps.NOT_READY)).message
+    assert "fedtrain allowlist" in (await agent.told(second, steps.SITE_NOT_READY)).message
     assert list(await agent.stage.jobs()) == [TRAIN]
-    allowlist.update(Server(agent.stage.namespace, agent.admin))
+    allowlist.update(KubeClient(agent.stage.namespace, agent.admin))
     await until(lambda: agent.job(second.workload_name))
 
 

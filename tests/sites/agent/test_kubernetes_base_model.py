@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from fedoperator.sites.agent import basemodels
+from fedoperator.sites.agent.transport import base_models
 from fedtrain import contract
 from tests.support.controller.stage import with_sites
 from tests.support.nightly import nightly
@@ -43,7 +43,7 @@ async def test_the_agent_downloads_the_model_and_its_job_mounts_only_that(agent)
     variables = {one["name"]: one.get("value") for one in container["env"]}
     mounts = {mount["mountPath"]: mount for mount in container["volumeMounts"]}
     mount = mounts[variables[contract.BASE_ENV]]
-    assert (mount["subPath"], mount["readOnly"]) == (basemodels.subpath(base.digest), True)
+    assert (mount["subPath"], mount["readOnly"]) == (base_models.subpath(base.digest), True)
     assert read_files(Path(agent.claim, mount["subPath"])) == FILES
     assert variables[contract.BASE_REVISION_ENV] == base.commit
     assert (await agent.consent())["spec"]["allow"]["base"] == base.to_dict()

@@ -5,11 +5,11 @@ from datetime import UTC, datetime
 
 import pytest
 
-from fedoperator.api.consent import Given
+from fedoperator.api.consent import SiteSettings
 from fedoperator.cli import main
-from fedoperator.cli.consents import OwnersConsents
-from fedoperator.cli.server import Server
-from fedoperator.sites.agent import question
+from fedoperator.cli.commands.consent.cluster_store import ClusterConsentStore
+from fedoperator.client.kube import KubeClient
+from fedoperator.sites.agent.consent import prompt
 from fedtrain.contract import ParticipantTask
 from tests.support.sites.cluster_agent import IMAGE, NAME, TRAIN, agent, coordinator
 from tests.support.sites.cluster_gateway import until
@@ -29,9 +29,9 @@ async def test_work_needs_a_budget_and_an_update_needs_its_line_in_the_sites_led
     await agent.told(unbounded, "SiteNotReady")
     assert "0.00 of 5" in (await agent.consent())["status"]["ledgers"]["default"]
 
-    owned = OwnersConsents(Server(agent.stage.namespace, agent.admin))
-    spec = question.allowing(owned.read(NAME), datetime(2999, 1, 1, tzinfo=UTC))
-    give = Given.model_validate({"scratch": {"claimName": "ours"}})
+    owned = ClusterConsentStore(KubeClient(agent.stage.namespace, agent.admin))
+    spec = prompt.allow_spec(owned.read(NAME), datetime(2999, 1, 1, tzinfo=UTC))
+    give = SiteSettings.model_validate({"scratch": {"claimName": "ours"}})
     owned.save(NAME, spec.model_copy(update={"give": give}))
     budgeted = functools.partial(ParticipantTask, budget={"epsilon": 3, "delta": 1e-5, "rounds": 1})
     monkeypatch.setattr("tests.support.sites.coordinator.ParticipantTask", budgeted)

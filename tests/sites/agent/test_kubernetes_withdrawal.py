@@ -6,9 +6,9 @@ from datetime import UTC, datetime
 import pytest
 
 from fedoperator.api.consent import ConsentSpec
-from fedoperator.cli.consents import OwnersConsents
-from fedoperator.cli.server import Server
-from fedoperator.objects.labels import OFFER
+from fedoperator.cli.commands.consent.cluster_store import ClusterConsentStore
+from fedoperator.client.kube import KubeClient
+from fedoperator.resources.labels import OFFER_ANNOTATION
 from tests.support.nightly import nightly
 from tests.support.sites.cluster_agent import (
     IMAGE,
@@ -26,7 +26,7 @@ pytestmark = pytest.mark.apiserver
 
 
 async def change_consent(agent: ClusterAgent, how: str) -> None:
-    owned = OwnersConsents(Server(agent.stage.namespace, agent.admin))
+    owned = ClusterConsentStore(KubeClient(agent.stage.namespace, agent.admin))
     consent = owned.read(NAME)
     if how == "delete":
         await withdraw(agent)
@@ -42,7 +42,7 @@ async def change_consent(agent: ClusterAgent, how: str) -> None:
 async def remove_offer(agent: ClusterAgent) -> None:
     """Make the Job look like one of version 0.1.0, which did not store the offer."""
     job = await agent.job()
-    assert json.loads(job["metadata"]["annotations"].pop(OFFER))["version"] == 1
+    assert json.loads(job["metadata"]["annotations"].pop(OFFER_ANNOTATION))["version"] == 1
     await agent.stage.api.request("PUT", agent.stage.path("jobs", TRAIN), job)
 
 

@@ -11,14 +11,15 @@ from pathlib import Path
 
 import pytest
 
-from fedoperator.api.consent import ConsentSpec, Given
+from fedoperator.api.consent import ConsentSpec, SiteSettings
 from fedoperator.api.training import Security
 from fedoperator.cli import main
-from fedoperator.local.folder import Folder
-from fedoperator.objects import jobs
-from fedoperator.sites.agent import ledgers, question
-from fedoperator.sites.agent.consentfolder import ConsentFolder
-from fedoperator.sites.agent.workloads import pod_workload
+from fedoperator.resources import jobs
+from fedoperator.runtime.run_directory import RunDir
+from fedoperator.sites.agent import privacy_ledgers
+from fedoperator.sites.agent.consent import prompt
+from fedoperator.sites.agent.consent.file_store import FileConsentStore
+from fedoperator.sites.agent.runner.workloads import build_pod_workload
 from fedoperator.sites.consent import Consent
 from fedtrain import contract
 from fedtrain.contract import Role
@@ -35,7 +36,7 @@ UID = an_offer().task.uid
 
 @pytest.mark.parametrize("role", [Role.TRAIN, Role.EVALUATE, Role.PERSONALIZE, Role.ALONE])
 def test_a_limit_stops_work_without_a_budget_until_the_owner_allows_it(
-    folder: Folder, role: Role
+    folder: RunDir, role: Role
 ) -> None:
     work = offer(role=role)
     assert (lacks(folder, work), withheld(folder, work)) == ([], None)
@@ -49,17 +50,17 @@ def test_a_limit_stops_work_without_a_budget_until_the_owner_allows_it(
 
 
 @pytest.mark.parametrize("role", [Role.INIT, Role.OPEN])
-def test_a_limit_does_not_stop_work_that_needs_no_patients(folder: Folder, role: Role) -> None:
+def test_a_limit_does_not_stop_work_that_needs_no_patients(folder: RunDir, role: Role) -> None:
     privacy("limit", 1, "--folder", folder.root / "scratch")
     assert (lacks(folder, offer(role=role)), withheld(folder, offer(role=role))) == ([], None)
 
 
-def test_a_limit_of_the_last_release_counts_under_any_name(folder: Folder) -> None:
+def test_a_limit_of_the_last_release_counts_under_any_name(folder: RunDir) -> None:
     shutil.copytree(RELEASED, folder.scratch("north") / "privacy")
     assert lacks(folder, offer(participant="south"))
 
 
-def test_an_update_leaves_only_if_the_sites_ledger_has_it_within_the_limit(folder: Folder) -> None:
+def test_an_update_leaves_only_if_the_sites_ledger_has_it_within_the_limit(folder: RunDir) -> None:
     work = offer(budget=BUDGET)
     assert lacks(folder, work) == []
     assert withheld(folder, work) is None, "without a limit, an old image may keep its own ledger"
@@ -73,7 +74,7 @@ def test_an_update_leaves_only_if_the_sites_ledger_has_it_within_the_limit(folde
     assert withheld(folder, work) == "BudgetSpent"
 
 
-def test_a_ledger_that_cannot_be_read_stops_the_work_but_not_the_agent(folder: Folder) -> None:
+def test_a_ledger_that_cannot_be_read_stops_the_work_but_not_the_agent(folder: RunDir) -> None:
     (folder.scratch("north") / "privacy").mkdir(parents=True)
     os.mkfifo(folder.scratch("north") / "privacy" / "ledger.json")
     assert lacks(folder, offer(budget=BUDGET))
@@ -81,7 +82,7 @@ def test_a_ledger_that_cannot_be_read_stops_the_work_but_not_the_agent(folder: F
 
 
 def test_named_ledgers_count_apart_and_a_new_name_cannot_avoid_them(
-    folder: Folder, monkeypatch: pytest.MonkeyPatch
+    folder: RunDir, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     work = offer(budget=BUDGET)
     privacy("limit", 5, "--folder", folder.root / "ledgers" / "children")
@@ -90,15 +91,17 @@ def test_named_ledgers_count_apart_and_a_new_name_cannot_avoid_them(
         answers(monkeypatch, "y\n")
         assert main.main(["consent", NAME, "--out", str(folder.root), "--ledger", name]) == 0
         assert (lacks(folder, work) == []) == exists
-    ledger.record(folder.root / ledgers.participant_path(work, Given(ledger="children")), LINE)
+    ledger.record(
+        folder.root / privacy_ledgers.participant_path(work, SiteSettings(ledger="children")), LINE
+    )
     assert ledger.read(folder.root / "ledgers" / "children").epsilon(1e-5) > 0
     assert ledger.read(folder.root / "scratch").is_new
 
 
 @pytest.mark.parametrize(("name", "path"), [(None, "scratch"), ("children", "ledgers/children")])
 def test_pods_mount_the_ledger_from_the_sites_own_claim(name: str | None, path: str) -> None:
-    given = Given.model_validate({"scratch": {"claimName": "mine"}, "ledger": name})
-    job = jobs.job(pod_workload(offer(), given, "hospital", Security()), "")
+    given = SiteSettings.model_validate({"scratch": {"claimName": "mine"}, "ledger": name})
+    job = jobs.build_job(build_pod_workload(offer(), given, "hospital", Security()), "")
     container = job["spec"]["template"]["spec"]["containers"][0]
     mount = {"name": "exchange", "mountPath": contract.LEDGER_MOUNT, "subPath": path}
     assert mount in container["volumeMounts"]
@@ -106,28 +109,30 @@ def test_pods_mount_the_ledger_from_the_sites_own_claim(name: str | None, path: 
 
 
 def test_a_limit_waits_for_the_ledgers_that_earlier_trainings_left_on_other_claims(
-    folder: Folder,
+    folder: RunDir,
 ) -> None:
-    def give(claim: str) -> Given:
-        return Given.model_validate({"scratch": {"claimName": claim}})
+    def give(claim: str) -> SiteSettings:
+        return SiteSettings.model_validate({"scratch": {"claimName": claim}})
 
     before = offer(budget=BUDGET, uid="0a0a0a0a-old")
-    old = Consent(name="old.north", spec=ConsentSpec(give=give("old"))).asked(before, NOW, [])
-    old = replace(old, status=old.counted(1, NOW))
+    old = Consent(name="old.north", spec=ConsentSpec(give=give("old"))).with_request(
+        before, NOW, []
+    )
+    old = replace(old, status=old.status_after_upload(1, NOW))
     work = offer(budget=BUDGET)
     privacy("limit", 20, "--folder", folder.root / "scratch")
-    assert ledgers.obstacles(folder, work, give("new"), [old])
-    assert not ledgers.obstacles(folder, work, give("old"), [old])
-    assert not ledgers.obstacles(folder, before, give("new"), [old])
+    assert privacy_ledgers.check_start(folder, work, give("new"), [old])
+    assert not privacy_ledgers.check_start(folder, work, give("old"), [old])
+    assert not privacy_ledgers.check_start(folder, before, give("new"), [old])
     shutil.copytree(RELEASED, folder.root / "scratch" / "old" / "privacy")
-    assert not ledgers.obstacles(folder, work, give("new"), [old])
+    assert not privacy_ledgers.check_start(folder, work, give("new"), [old])
 
 
 def test_the_question_shows_what_is_spent(
-    folder: Folder, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    folder: RunDir, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def asked() -> str:
-        ConsentFolder(folder.root / "consents").answer(offer(budget=BUDGET), NOW)
+        FileConsentStore(folder.root / "consents").check(offer(budget=BUDGET), NOW)
         answers(monkeypatch, "y\n")
         assert main.main(["consent", NAME, "--out", str(folder.root)]) == 0
         return capsys.readouterr().out
@@ -152,20 +157,20 @@ def test_keys_that_were_pressed_before_the_question_do_not_answer_it(
         os.write(keyboard, answer)
         return sys.stdin.readline()
 
-    consent = Consent(name=NAME).asked(offer(), NOW, [])
+    consent = Consent(name=NAME).with_request(offer(), NOW, [])
     with open(terminal) as stdin:
         monkeypatch.setattr("sys.stdin", stdin)
         monkeypatch.setattr("builtins.input", answered)
-        agreed = question.ask(consent, question.allowing(consent, NOW), "hospital-a")
+        agreed = prompt.ask(consent, prompt.allow_spec(consent, NOW), "hospital-a")
     os.close(keyboard)
     assert agreed == (answer == b"y\n")
 
 
 def test_an_open_question_ends_when_it_is_answered_elsewhere(
-    folder: Folder, monkeypatch: pytest.MonkeyPatch
+    folder: RunDir, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    consents = ConsentFolder(folder.root / "consents")
-    consents.answer(offer(), NOW)
+    consents = FileConsentStore(folder.root / "consents")
+    consents.check(offer(), NOW)
     keyboard, terminal = pty.openpty()
 
     def shows(text: bytes) -> bool:
@@ -177,15 +182,15 @@ def test_an_open_question_ends_when_it_is_answered_elsewhere(
     with open(terminal) as stdin, open(os.dup(terminal), "w") as stdout:
         monkeypatch.setattr("sys.stdin", stdin)
         monkeypatch.setattr("sys.stdout", stdout)
-        asking = threading.Thread(target=consents.ask, args=[offer()], daemon=True)
+        asking = threading.Thread(target=consents.prompt, args=[offer()], daemon=True)
         asking.start()
         try:
             assert shows(b"Allow?")
-            ConsentFolder(consents.folder).allow(offer())
+            FileConsentStore(consents.folder).allow(offer())
             assert shows(b"answered elsewhere")
         finally:
             os.write(keyboard, b"\n")  # ends a question that is still open
             asking.join(20)
             monkeypatch.undo()
     os.close(keyboard)
-    assert not consents.answer(offer(), NOW).refusals
+    assert not consents.check(offer(), NOW).violations

@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
-from fedoperator.objects.remote import Offer
-from fedoperator.rounds.observed import Trouble
-from fedoperator.sites.agent import offered, output
+from fedoperator.resources.site_protocol import Offer
+from fedoperator.rounds.observed import Problem
+from fedoperator.sites.agent import offer_list, output
 from fedtrain.contract import Receipt
 from tests.support.sites.agent_storage import training
 
@@ -19,19 +19,19 @@ def answer(offer: Offer, id: str = "") -> Any:
 
 def test_an_answer_has_the_work_by_its_id() -> None:
     offer = training(3)
-    mark, work = offered.read(answer(offer))
+    mark, work = offer_list.parse(answer(offer))
     assert mark == "m"
     assert work[offer.id].offer == offer
     assert work[offer.id].files == {"model.safetensors": 5}
-    assert not work[offer.id].is_over
+    assert not work[offer.id].is_finished
 
 
 def test_an_offer_that_names_another_folder_is_unfit() -> None:
     offer = training(3)
     outside = replace(offer, task=replace(offer.task, output="../../home"))
-    _, work = offered.read(answer(outside))
+    _, work = offer_list.parse(answer(outside))
     sentence = "output: '../../home' is not updates/north/3/1"
-    assert work[offer.id].unfit == Trouble(reason="OfferInvalid", message=sentence)
+    assert work[offer.id].invalid == Problem(reason="OfferInvalid", message=sentence)
     assert work[offer.id].offer is None
 
 
@@ -41,37 +41,37 @@ def test_an_offer_that_would_read_a_secret_of_the_site_is_unfit() -> None:
     source = {"secretKeyRef": {"name": "hub", "key": "token"}}
     trainer = wanted["work"][offer.id]["offer"]["trainer"]
     trainer["env"] = [{"name": "TOKEN", "valueFrom": source}]
-    _, work = offered.read(wanted)
+    _, work = offer_list.parse(wanted)
     sentence = "env: TOKEN would read a Secret or ConfigMap of the site"
-    assert work[offer.id].unfit == Trouble(reason="OfferInvalid", message=sentence)
+    assert work[offer.id].invalid == Problem(reason="OfferInvalid", message=sentence)
 
 
 def test_an_offer_with_a_privacy_budget_is_read_and_a_wrong_budget_is_unfit() -> None:
     offer, budget = training(3), {"epsilon": 3.0, "delta": 1e-5, "rounds": 50}
     private = replace(offer, task=replace(offer.task, budget=budget))
-    assert offered.read(answer(private))[1][offer.id].offer == private
+    assert offer_list.parse(answer(private))[1][offer.id].offer == private
     for wrong, beginning in (
         ({"epsilon": float("inf")}, "budget.epsilon: "),
         ({"rounds": "all"}, "budget.rounds: 'all' is not a number of rounds"),
         ({"noise": 0}, "budget.noise: "),
     ):
         changed = replace(offer, task=replace(offer.task, budget=budget | wrong))
-        unfit = offered.read(answer(changed))[1][offer.id].unfit
+        unfit = offer_list.parse(answer(changed))[1][offer.id].invalid
         assert unfit is not None
         assert unfit.reason == "OfferInvalid"
         assert unfit.message.startswith(beginning)
 
 
 def test_an_offer_under_the_id_of_other_work_is_unfit() -> None:
-    _, work = offered.read(answer(training(3), "../key"))
+    _, work = offer_list.parse(answer(training(3), "../key"))
     assert work["../key"].offer is None
-    assert work["../key"].unfit is not None
+    assert work["../key"].invalid is not None
 
 
 @pytest.mark.parametrize("wrong", [None, [], {"mark": "m"}, {"mark": "m", "work": []}])
 def test_an_answer_without_a_list_of_work_is_an_error(wrong: Any) -> None:
     with pytest.raises(ValueError, match="does not list the work"):
-        offered.read(wrong)
+        offer_list.parse(wrong)
 
 
 def test_metrics_that_the_owner_does_not_name_are_removed_from_a_receipt() -> None:

@@ -2,10 +2,10 @@
 
 from typing import Any
 
-from fedoperator.api.consent import Given
+from fedoperator.api.consent import SiteSettings
 from fedoperator.api.training import Security
-from fedoperator.objects import jobs
-from fedoperator.sites.agent.workloads import pod_workload
+from fedoperator.resources import jobs
+from fedoperator.sites.agent.runner.workloads import build_pod_workload
 from fedtrain.contract import Role
 from tests.support.sites.offers import an_offer
 
@@ -20,9 +20,9 @@ FOLDER = "exchange/digits-4f0c1d2e"
 
 def pod(security: Security | None = None, **trainer: Any) -> Any:
     """The pod template of the Job for an offer. trainer: fields that the coordinator requests."""
-    given = Given.model_validate(GIVEN)
-    work = pod_workload(an_offer(**trainer), given, "hospital", security or Security())
-    return jobs.job(work, "")["spec"]["template"]["spec"]
+    given = SiteSettings.model_validate(GIVEN)
+    work = build_pod_workload(an_offer(**trainer), given, "hospital", security or Security())
+    return jobs.build_job(work, "")["spec"]["template"]["spec"]
 
 
 def test_pods_mount_the_owners_claims_and_their_own_folders_of_the_agents_claim() -> None:
@@ -70,10 +70,10 @@ def test_the_cluster_may_choose_all_users() -> None:
 
 
 def test_a_key_holder_has_its_secret_and_scratch_but_no_script_and_no_data() -> None:
-    given = Given.model_validate({**GIVEN, "identity": {"secretName": "hospital-a"}})
+    given = SiteSettings.model_validate({**GIVEN, "identity": {"secretName": "hospital-a"}})
     sealing = {"gathered": "global/3/gathered-1", "seeds": ["bank-b"]}
     offer = an_offer({"role": Role.OPEN, "roster": "9" * 32, "sealing": sealing})
-    made = jobs.job(pod_workload(offer, given, "hospital", Security()), "")
+    made = jobs.build_job(build_pod_workload(offer, given, "hospital", Security()), "")
     spec = made["spec"]["template"]["spec"]
     (container,) = spec["containers"]
     assert (container["command"], "args" in container) == (

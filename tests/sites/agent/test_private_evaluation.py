@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from fedoperator.local.folder import Folder
+from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent.output import Output
 from fedtrain.contract import Receipt, Role
 from fedtrain.privacy import ledger
@@ -12,7 +12,7 @@ from tests.support.sites.privacy_limits import BUDGET, folder, lacks, offer, pri
 __all__ = ["folder"]  # fixtures
 
 
-def test_it_needs_no_permission_and_no_line_although_the_limit_is_used_up(folder: Folder) -> None:
+def test_it_needs_no_permission_and_no_line_although_the_limit_is_used_up(folder: RunDir) -> None:
     ledger.record(folder.scratch("hospital-a"), LINE)
     privacy("limit", 0.01, "--folder", folder.root / "scratch")
     work = offer(role=Role.EVALUATE, budget=BUDGET)
@@ -20,7 +20,7 @@ def test_it_needs_no_permission_and_no_line_although_the_limit_is_used_up(folder
     assert withheld(folder, offer(role=Role.PERSONALIZE, budget=BUDGET)) == "BudgetRequired"
 
 
-def test_its_receipt_leaves_without_numbers_whatever_the_image_wrote(folder: Folder) -> None:
+def test_its_receipt_leaves_without_numbers_whatever_the_image_wrote(folder: RunDir) -> None:
     work = offer(role=Role.EVALUATE, budget=BUDGET)
     task = work.task
     assert task.model is not None

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 import yaml
 
-from fedoperator.api.consent import ConsentSpec, Given, Leaving
-from fedoperator.sites.agent.consentfolder import ConsentFolder
+from fedoperator.api.consent import ConsentSpec, MetricsFilter, SiteSettings
+from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from tests.support.sites.agent import SCRIPT, Agent, over, reason
 from tests.support.sites.coordinator import Coordinator, coordinating, until
 from tests.support.sites.relay import Recorder
@@ -94,8 +94,10 @@ def test_no_path_error_text_or_linked_file_leaves_the_site(agent: Agent) -> None
         (update.parent / "receipt.json").write_text("secret-receipt")
 """
     (agent.home / "scripts/train.py").write_text(script.replace('"ada"', '"secret-metric"'))
-    spec = ConsentSpec(give=Given(env={"WARD": "secret-given"}), leaves=Leaving(metrics=["loss"]))
-    ConsentFolder(agent.out / "consents").save("digits.north", spec)
+    spec = ConsentSpec(
+        give=SiteSettings(env={"WARD": "secret-given"}), leaves=MetricsFilter(metrics=["loss"])
+    )
+    FileConsentStore(agent.out / "consents").save("digits.north", spec)
     gateway = agent.coordinator
     model, damaged = gateway.model(), gateway.model(7)
     file = gateway.root / damaged.path / "model.safetensors"

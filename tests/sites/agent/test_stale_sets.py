@@ -8,15 +8,15 @@ from unittest.mock import Mock
 
 import pytest
 
-from fedoperator.local.folder import Folder
-from fedoperator.objects.remote import Offer
-from fedoperator.rounds.observed import ChildState
+from fedoperator.resources.site_protocol import Offer
+from fedoperator.rounds.observed import WorkloadState
+from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent import storage
 from fedoperator.sites.agent.loop import Agent
-from fedoperator.sites.agent.offered import OfferedWork
-from fedoperator.sites.agent.requests import Requests
-from fedoperator.sites.agent.steps import SENT
-from fedoperator.sites.agent.workplace import Answer
+from fedoperator.sites.agent.offer_list import OfferedTask
+from fedoperator.sites.agent.pending_requests import PendingRequests
+from fedoperator.sites.agent.runner.base import ConsentDecision
+from fedoperator.sites.agent.steps import UPLOADED
 from fedtrain import contract
 from fedtrain.contract import SET_FILE, Role
 from tests.support.sites.agent_storage import training
@@ -45,7 +45,7 @@ class Site:
     """
 
     def __init__(self, root: Path) -> None:
-        self.folder, self.served, self.fetches = Folder(root), "old", 0
+        self.folder, self.served, self.fetches = RunDir(root), "old", 0
         self.opened: list[str] = []
         self.children: dict[str, Mock] = {}
         self.folder.exchange.mkdir()
@@ -55,16 +55,18 @@ class Site:
     def restart(self) -> None:
         self.agent = Agent(
             folder=self.folder,
-            workplace=Mock(
+            runner=Mock(
                 look=lambda: False,
                 children=lambda: dict(self.children),
                 start=self.start,
                 end=lambda child: self.children.pop(child.id),
             ),
             client=Mock(start=lambda *_, **__: Future()),
-            consents=Mock(answer=lambda *_, **__: Answer(consent=Mock()), command=lambda _: ""),
+            consents=Mock(
+                answer=lambda *_, **__: ConsentDecision(consent=Mock()), command=lambda _: ""
+            ),
             terminal=Mock(),
-            requests=Requests(lambda: None),
+            requests=PendingRequests(lambda: None),
             transfers=Mock(fetch=self.fetch),
         )
 
@@ -86,16 +88,16 @@ class Site:
             receipt.write_text(self.set_file(offer).read_text())
         self.opened.append(receipt.read_text())
         self.children[offer.id] = Mock(
-            id=offer.id, state=ChildState.READY, finished=False, deleting=False
+            id=offer.id, state=WorkloadState.READY, finished=False, deleting=False
         )
 
     def offer(self, *offers: Offer) -> None:
         """Offer work besides the round's finished training, which keeps the round's folders."""
-        work = {offer.id: OfferedWork(offer=offer) for offer in offers}
-        work[TRAINING.id] = OfferedWork(offer=TRAINING, state="Succeeded")
-        self.agent._learn(("mark", work, ""))
+        work = {offer.id: OfferedTask(offer=offer) for offer in offers}
+        work[TRAINING.id] = OfferedTask(offer=TRAINING, state="Succeeded")
+        self.agent._handle_offers(("mark", work, ""))
         for _ in range(3):
-            self.agent.look()
+            self.agent.poll()
 
 
 @pytest.mark.parametrize("restarts", [False, True])
@@ -119,10 +121,10 @@ def test_two_key_holders_at_one_site_share_a_download(tmp_path):
 
 def test_an_output_is_sent_again_only_if_the_coordinator_has_forgotten_it(tmp_path):
     agent = Site(tmp_path).agent
-    agent.reported[TRAINING.id] = SENT
+    agent.reported[TRAINING.id] = UPLOADED
     seen = []
     # The first answer left the gateway before the output arrived, and the last one after a restore.
     for state in ("Ready", "Succeeded", "Ready"):
-        agent._learn(("mark", {TRAINING.id: OfferedWork(offer=TRAINING, state=state)}, ""))
-        seen.append(agent.reported[TRAINING.id] == SENT)
+        agent._handle_offers(("mark", {TRAINING.id: OfferedTask(offer=TRAINING, state=state)}, ""))
+        seen.append(agent.reported[TRAINING.id] == UPLOADED)
     assert seen == [True, True, False]

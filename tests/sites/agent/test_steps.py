@@ -10,11 +10,11 @@ import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from fedoperator.objects.remote import Progress
-from fedoperator.rounds.observed import Child, ChildState, Failure, Identity, Trouble
+from fedoperator.resources.site_protocol import Progress
+from fedoperator.rounds.observed import AttemptKey, Failure, Problem, WorkloadState, WorkloadStatus
 from fedoperator.sites.agent import steps
-from fedoperator.sites.agent.offered import OfferedWork
-from fedoperator.sites.agent.steps import Action, NextStep, WorkState, next_step
+from fedoperator.sites.agent.offer_list import OfferedTask
+from fedoperator.sites.agent.steps import Action, NextStep, TaskState, next_step
 from fedtrain.contract import Exit, Role
 from tests.support.sites.workload_status import CHILD
 
@@ -29,12 +29,12 @@ class Site:
     allows: bool = True
     refuses: bool = False
     has_model: bool = False
-    ended: Child | None = None
+    ended: WorkloadStatus | None = None
     known: Progress = field(default_factory=Progress)
     """The work's progress that the gateway knows."""
-    running: Child | None = None
+    running: WorkloadStatus | None = None
     reported: Progress | None = None
-    trouble: Trouble | None = None
+    trouble: Problem | None = None
     steps: list[Action] = field(default_factory=list)
 
     @property
@@ -43,14 +43,14 @@ class Site:
 
     def next(self) -> NextStep:
         return next_step(
-            WorkState(
-                offered=OfferedWork(state=self.known.state) if self.is_wanted else None,
-                refusals=() if self.allows else ("nobody has allowed this",),
+            TaskState(
+                offered=OfferedTask(state=self.known.state) if self.is_wanted else None,
+                violations=() if self.allows else ("nobody has allowed this",),
                 is_refused=self.refuses,
                 has_model=self.has_model,
-                child=self.running or self.ended,
+                workload=self.running or self.ended,
                 reported=self.reported,
-                trouble=self.trouble,
+                problem=self.trouble,
             )
         )
 
@@ -79,12 +79,12 @@ class Site:
             assert self.has_model
             assert self.running is None
             assert self.ended is None
-            self.running = replace(CHILD, state=ChildState.READY)
+            self.running = replace(CHILD, state=WorkloadState.READY)
         elif action is Action.SEND:
             assert self.allows
             assert self.ended is not None
-            assert self.ended.state is ChildState.SUCCEEDED
-            self.reported = self.known = steps.SENT
+            assert self.ended.state is WorkloadState.SUCCEEDED
+            self.reported = self.known = steps.UPLOADED
         elif action is Action.END:
             self.running = self.ended = None
 
@@ -94,11 +94,11 @@ class Site:
     def ends(self, failure: Failure | None = None) -> None:
         """Let the running processes of the work end."""
         assert self.running is not None
-        self.running, self.ended = None, replace(self.running, state=ChildState.SUCCEEDED)
+        self.running, self.ended = None, replace(self.running, state=WorkloadState.SUCCEEDED)
         if failure is not None:
-            trouble = Trouble(reason="ValueError", message="patient Ada is missing")
+            trouble = Problem(reason="ValueError", message="patient Ada is missing")
             self.ended = replace(
-                self.ended, state=ChildState.FAILED, failure=failure, trouble=trouble
+                self.ended, state=WorkloadState.FAILED, failure=failure, trouble=trouble
             )
 
     def to_the_end(self) -> "Site":
@@ -206,29 +206,29 @@ def test_the_text_of_an_exception_stays_at_the_site(failure: Failure, code: Exit
 
 
 def test_an_output_that_the_gateway_refuses_fails_the_attempt() -> None:
-    site = Site(ended=replace(CHILD, state=ChildState.SUCCEEDED))
-    site.trouble = Trouble(reason="OutputTooLarge", message="update.safetensors is too large")
+    site = Site(ended=replace(CHILD, state=WorkloadState.SUCCEEDED))
+    site.trouble = Problem(reason="OutputTooLarge", message="update.safetensors is too large")
     site.to_the_end()
     assert (site.known.state, site.known.reason) == ("Failed", "OutputTooLarge")
     assert site.known.exit == Exit.TRY_AGAIN
 
 
 def test_a_model_that_cannot_be_fetched_is_tried_again_and_the_gateway_hears_why() -> None:
-    site = Site(trouble=Trouble(reason="SiteFull", message="no space is left"))
+    site = Site(trouble=Problem(reason="SiteFull", message="no space is left"))
     assert site.next() == NextStep(
-        action=Action.FETCH, progress=Progress(reason="SiteFull", message=steps.DETAILS)
+        action=Action.FETCH, progress=Progress(reason="SiteFull", message=steps.REDACTED_MESSAGE)
     )
 
 
 @pytest.mark.parametrize("reason", ["ModelDamaged", "SiteDiskFailed", "ProxyRefuses", "Other"])
-@pytest.mark.parametrize("state", [None, *ChildState])
+@pytest.mark.parametrize("state", [None, *WorkloadState])
 @pytest.mark.parametrize("has_model", [False, True])
 def test_no_report_has_the_text_of_an_error(
-    reason: str, state: ChildState | None, has_model: bool
+    reason: str, state: WorkloadState | None, has_model: bool
 ) -> None:
-    trouble = Trouble(reason=reason, message="/srv/patients/ada")
-    child = None if state is None else replace(CHILD, state=state, trouble=trouble)
-    work = WorkState(offered=OfferedWork(), has_model=has_model, child=child, trouble=trouble)
+    trouble = Problem(reason=reason, message="/srv/patients/ada")
+    child = None if state is None else replace(CHILD, state=state, problem=trouble)
+    work = TaskState(offered=OfferedTask(), has_model=has_model, workload=child, problem=trouble)
     assert "patients" not in repr(next_step(work).progress)
 
 
@@ -238,29 +238,29 @@ def test_no_report_has_the_text_of_an_error(
 def test_only_a_key_holder_reports_names_when_it_fails(role: Role, result: object) -> None:
     child = replace(
         CHILD,
-        identity=Identity(role, 3, "north", 1),
-        state=ChildState.FAILED,
+        key=AttemptKey(role, 3, "north", 1),
+        state=WorkloadState.FAILED,
         failure=Failure.VERDICTS,
         result={"unsigned": ["ada"], "more": "text"},
     )
-    progress = next_step(WorkState(offered=OfferedWork(), child=child)).progress
+    progress = next_step(TaskState(offered=OfferedTask(), workload=child)).progress
     assert progress is not None
     assert progress.result == result
 
 
 def test_an_unfit_offer_waits_with_the_reason() -> None:
-    trouble = Trouble(reason="AgentTooOld", message="update the agent")
-    step = next_step(WorkState(offered=OfferedWork(unfit=trouble)))
+    trouble = Problem(reason="AgentTooOld", message="update the agent")
+    step = next_step(TaskState(offered=OfferedTask(invalid=trouble)))
     assert step.action is Action.WAIT
     assert step.progress == Progress(reason="AgentTooOld", message="update the agent")
 
 
 def test_an_output_is_sent_once_even_if_the_gateway_answers_late() -> None:
     """The gateway may answer late that the work runs, although it already has the work's output."""
-    sent = WorkState(
-        offered=OfferedWork(state="Ready"),
-        child=replace(CHILD, state=ChildState.SUCCEEDED),
-        reported=steps.SENT,
+    sent = TaskState(
+        offered=OfferedTask(state="Ready"),
+        workload=replace(CHILD, state=WorkloadState.SUCCEEDED),
+        reported=steps.UPLOADED,
     )
     assert next_step(sent) == NextStep(action=Action.WAIT)
 
@@ -310,6 +310,6 @@ TestHostileSite = HostileSite.TestCase
 
 
 def test_work_waits_while_the_site_lacks_something() -> None:
-    step = next_step(WorkState(offered=OfferedWork(), has_model=True, lacks=("no scratch",)))
+    step = next_step(TaskState(offered=OfferedTask(), has_model=True, unmet=("no scratch",)))
     assert step.action is Action.WAIT
     assert step.progress == Progress(reason="SiteNotReady", message="no scratch")

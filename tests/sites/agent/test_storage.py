@@ -6,20 +6,20 @@ from pathlib import Path
 
 import pytest
 
-from fedoperator.local.folder import Folder
+from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent import storage
 from fedtrain import contract
 from tests.support.sites.agent_storage import DIGEST, UID, done, training
 
 
 @pytest.fixture
-def folder(tmp_path: Path) -> Folder:
+def folder(tmp_path: Path) -> RunDir:
     for name in ("sent", "exchange", "logs"):
         (tmp_path / name).mkdir()
-    return Folder(tmp_path)
+    return RunDir(tmp_path)
 
 
-def left(folder: Folder) -> set[str]:
+def left(folder: RunDir) -> set[str]:
     """The global models and outputs that are left in the site's folder, such as `model 2/1`."""
     root = folder.exchange / contract.training_folder("digits", UID)
     kinds = {"model": "global/*/*", "output": "updates/north/*/*"}
@@ -28,7 +28,7 @@ def left(folder: Folder) -> set[str]:
     }
 
 
-def test_only_the_files_of_present_work_and_the_latest_model_stay(folder: Folder) -> None:
+def test_only_the_files_of_present_work_and_the_latest_model_stay(folder: RunDir) -> None:
     offers = [training(number) for number in (1, 2, 3, 4)]
     for offer in offers:
         done(folder, offer)
@@ -37,7 +37,7 @@ def test_only_the_files_of_present_work_and_the_latest_model_stay(folder: Folder
     assert [path.name for path in (folder.root / "sent").iterdir()] == [offers[1].id]
 
 
-def test_a_training_without_work_goes_after_a_day(folder: Folder) -> None:
+def test_a_training_without_work_goes_after_a_day(folder: RunDir) -> None:
     old, new = training(1), training(1, uid="2a2b3c4d-0000")
     for offer in (old, new):
         done(folder, offer)
@@ -48,7 +48,7 @@ def test_a_training_without_work_goes_after_a_day(folder: Folder) -> None:
 
 
 def test_participants_keep_what_they_saved_when_the_files_of_their_training_go(
-    folder: Folder,
+    folder: RunDir,
 ) -> None:
     old, new = training(1), training(1, uid="2a2b3c4d-0000")
     kept, deleted = ("personal", "scratch", "state"), ("midround",)
@@ -70,7 +70,7 @@ def test_participants_keep_what_they_saved_when_the_files_of_their_training_go(
     }
 
 
-def test_a_model_with_another_digest_is_not_the_model_of_the_work(folder: Folder) -> None:
+def test_a_model_with_another_digest_is_not_the_model_of_the_work(folder: RunDir) -> None:
     done(folder, training(1))
     assert storage.has_model(folder, training(1))
     assert storage.has_model(folder, training(1, digest=f"{DIGEST}+sha256:{'1' * 64}"))

@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from fedoperator.local import evidence
-from fedoperator.local.folder import Folder
-from fedoperator.objects.remote import Offer
+from fedoperator.resources.site_protocol import Offer
+from fedoperator.runtime import status_file
+from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent import nofollow, storage
 from fedoperator.sites.agent.output import Output
 from fedtrain.contract import Role
@@ -24,9 +24,9 @@ OFFER = training(1)
 
 
 @pytest.fixture
-def folder(tmp_path: Path) -> Folder:
+def folder(tmp_path: Path) -> RunDir:
     """The folder of a site whose script has published an update."""
-    made = Folder(tmp_path / "site")
+    made = RunDir(tmp_path / "site")
     for name in ("sent", "exchange", "logs"):
         (made.root / name).mkdir(parents=True)
     done(made, OFFER)
@@ -35,7 +35,7 @@ def folder(tmp_path: Path) -> Folder:
     return made
 
 
-def read(folder: Folder, offer: Offer = OFFER) -> Output:
+def read(folder: RunDir, offer: Offer = OFFER) -> Output:
     return Output.read(folder.exchange, storage.output_folder(folder, OFFER), offer, None)
 
 
@@ -59,7 +59,7 @@ SWAPS = [
     ("name", "make"), [*SWAPS, *(("receipt.json", m) for m in (os.symlink, os.link, make_fifo))]
 )
 def test_an_output_with_a_link_or_a_fifo_is_refused(
-    folder: Folder, tmp_path: Path, name: str, make: Callable[[Path, Path], None]
+    folder: RunDir, tmp_path: Path, name: str, make: Callable[[Path, Path], None]
 ) -> None:
     swap((storage.output_folder(folder, OFFER) / name).resolve(), tmp_path / "outside", make)
     with pytest.raises(nofollow.NotRegular):
@@ -68,7 +68,7 @@ def test_an_output_with_a_link_or_a_fifo_is_refused(
 
 @pytest.mark.parametrize(("name", "make"), SWAPS)
 def test_what_is_swapped_after_the_check_is_not_read(
-    folder: Folder, tmp_path: Path, name: str, make: Callable[[Path, Path], None]
+    folder: RunDir, tmp_path: Path, name: str, make: Callable[[Path, Path], None]
 ) -> None:
     output = read(folder)
     swap((output.folder / name).resolve(), tmp_path / "outside", make)
@@ -77,7 +77,7 @@ def test_what_is_swapped_after_the_check_is_not_read(
 
 
 def test_a_hard_link_that_exists_only_while_it_is_opened_is_not_read(
-    folder: Folder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    folder: RunDir, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path, real_open = storage.output_folder(folder, OFFER) / "update.safetensors", os.open
     swap(path, tmp_path / "outside", os.link)
@@ -94,14 +94,14 @@ def test_a_hard_link_that_exists_only_while_it_is_opened_is_not_read(
         read(folder)
 
 
-def test_a_file_that_grows_after_it_was_counted_is_not_read(folder: Folder) -> None:
+def test_a_file_that_grows_after_it_was_counted_is_not_read(folder: RunDir) -> None:
     output = read(folder)
     (output.folder / "update.safetensors").write_text("a longer update")
     with pytest.raises(ValueError, match="changed"), output.open("update.safetensors"):
         pass
 
 
-def test_only_the_files_of_the_role_leave(folder: Folder) -> None:
+def test_only_the_files_of_the_role_leave(folder: RunDir) -> None:
     place = storage.output_folder(folder, OFFER)
     for name in ("patients.txt", "model.safetensors", "schema.json", "config.json"):
         (place / name).write_text("text")
@@ -117,7 +117,7 @@ def test_only_the_files_of_the_role_leave(folder: Folder) -> None:
 
 
 @pytest.mark.parametrize("manifest", ['{"files": {"../../key.txt": ""}}', "[]", '{"files": 1}'])
-def test_a_manifest_cannot_name_other_files(folder: Folder, manifest: str) -> None:
+def test_a_manifest_cannot_name_other_files(folder: RunDir, manifest: str) -> None:
     (storage.output_folder(folder, OFFER) / "manifest.json").write_text(manifest)
     with pytest.raises(ValueError, match="not a manifest"):
         read(folder, replace(OFFER, task=replace(OFFER.task, role=Role.INIT)))
@@ -127,7 +127,7 @@ def test_a_manifest_cannot_name_other_files(folder: Folder, manifest: str) -> No
     "changes", [{"metrics": {"loss": "no record for Ada"}}, {"before": "Ada"}, {"error": "Ada"}]
 )
 def test_a_receipt_with_text_for_metrics_or_an_unknown_field_is_refused(
-    folder: Folder, changes: dict[str, object]
+    folder: RunDir, changes: dict[str, object]
 ) -> None:
     receipt = json.dumps(json.loads(receipt_of(OFFER, 6)) | changes)
     (storage.output_folder(folder, OFFER) / "receipt.json").write_text(receipt)
@@ -137,7 +137,7 @@ def test_a_receipt_with_text_for_metrics_or_an_unknown_field_is_refused(
 
 @pytest.mark.parametrize("make", [os.symlink, make_fifo])
 def test_a_manifest_that_is_a_link_or_a_fifo_is_not_the_model(
-    folder: Folder, tmp_path: Path, make: Callable[[Path, Path], None]
+    folder: RunDir, tmp_path: Path, make: Callable[[Path, Path], None]
 ) -> None:
     model = storage.training_folder(folder, OFFER) / "global/0/1"
     swap(model / "manifest.json", tmp_path / "outside", make)
@@ -147,7 +147,7 @@ def test_a_manifest_that_is_a_link_or_a_fifo_is_not_the_model(
 @pytest.mark.parametrize(
     "name", [".", "global", "global/0", "global/0/1", "updates", "updates/north", "updates/north/1"]
 )
-def test_nothing_is_deleted_behind_a_link(folder: Folder, tmp_path: Path, name: str) -> None:
+def test_nothing_is_deleted_behind_a_link(folder: RunDir, tmp_path: Path, name: str) -> None:
     done(folder, training(2))
     outside = tmp_path / "outside"
     swap(storage.training_folder(folder, OFFER) / name, outside)
@@ -158,18 +158,18 @@ def test_nothing_is_deleted_behind_a_link(folder: Folder, tmp_path: Path, name: 
 
 
 @pytest.mark.parametrize("up", [".", "..", "../.."])
-def test_no_snapshot_is_deleted_behind_a_link(folder: Folder, tmp_path: Path, up: str) -> None:
+def test_no_snapshot_is_deleted_behind_a_link(folder: RunDir, tmp_path: Path, up: str) -> None:
     old = storage.training_folder(folder, OFFER)
     home = folder.scratch("north") / old.name / "north"
     (home / "midround").mkdir(parents=True)
     swap((home / up).resolve(), tmp_path / "outside")
-    os.utime(old, (0, time.time() - 2 * storage.UNUSED))
+    os.utime(old, (0, time.time() - 2 * storage.UNUSED_RETENTION))
     storage.remove_unneeded(folder, [])
     assert not old.exists()
     assert list((tmp_path / "outside").rglob("midround"))
 
 
-def test_nothing_is_written_behind_a_link(folder: Folder, tmp_path: Path) -> None:
+def test_nothing_is_written_behind_a_link(folder: RunDir, tmp_path: Path) -> None:
     root, outside = storage.training_folder(folder, OFFER), tmp_path / "outside"
     outside.mkdir()
     swap(root / "global", tmp_path / "models", lambda _, path: path.symlink_to(outside))
@@ -181,14 +181,14 @@ def test_nothing_is_written_behind_a_link(folder: Folder, tmp_path: Path) -> Non
     assert not list(outside.iterdir())
 
 
-def test_a_stray_file_among_the_models_does_not_stop_the_agent(folder: Folder) -> None:
+def test_a_stray_file_among_the_models_does_not_stop_the_agent(folder: RunDir) -> None:
     stray = storage.training_folder(folder, OFFER) / "global" / "notes.txt"
     stray.touch()
     storage.remove_unneeded(folder, [])
     assert [path.name for path in stray.parent.iterdir()] == ["0"]
 
 
-def test_downloads_that_no_work_needs_are_deleted(folder: Folder) -> None:
+def test_downloads_that_no_work_needs_are_deleted(folder: RunDir) -> None:
     staged = [storage.staging_folder(folder, training(number)) for number in (1, 2)]
     needed, unneeded = (path.with_name(f".tmp-{path.name}") for path in staged)
     for path in (needed, unneeded):
@@ -199,4 +199,4 @@ def test_downloads_that_no_work_needs_are_deleted(folder: Folder) -> None:
 
 def test_a_fifo_as_termination_message_does_not_block_the_agent(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "message")
-    assert evidence.over(CHILD, 1, tmp_path / "message", "log").finished
+    assert status_file.finished_status(CHILD, 1, tmp_path / "message", "log").finished

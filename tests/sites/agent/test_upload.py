@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from fedoperator.sites.agent import upload
-from fedoperator.sites.agent.client import Client
-from fedoperator.sites.agent.errors import AgentStops, GatewayRefuses, KeyRefused
 from fedoperator.sites.agent.output import Output
-from fedoperator.sites.pieces import PIECE_BYTES
+from fedoperator.sites.agent.transport import upload
+from fedoperator.sites.agent.transport.client import GatewayClient
+from fedoperator.sites.agent.transport.errors import GatewayRejected, KeyRefused, RequestCancelled
+from fedoperator.sites.chunks import MAX_CHUNK_BYTES
 from tests.support.sites.coordinator import Coordinator, receipt_of, until
 from tests.support.sites.relay import Noise, Proxy, Relay
 
@@ -46,22 +46,24 @@ class Update:
         (self.folder / "receipt.json").write_text(self.receipt)
         until(lambda: self.offer.id in coordinator.ask(self.site, "GET", "offers").json["work"])
 
-    def client(self, port: int | None = None) -> Client:
+    def client(self, port: int | None = None) -> GatewayClient:
         """The client of the site's agent. port: the port of a relay to the gateway, or None."""
         url = self.coordinator.url if port is None else f"http://127.0.0.1:{port}"
-        return Client(url, self.site, self.coordinator.keys[self.site])
+        return GatewayClient(url, self.site, self.coordinator.keys[self.site])
 
-    def begin(self, client: Client) -> Future[str]:
+    def begin(self, client: GatewayClient) -> Future[str]:
         """Begin to send the update as the agent does; the future has the gateway's receipt."""
         output = Output.read(self.folder.parent, self.folder, self.offer, None)
         output = replace(output, receipt=self.receipt)
-        return client.run(lambda: upload.sent(client, self.offer.id, output, self.memory))
+        return client.run_in_thread(
+            lambda: upload.upload_output(client, self.offer.id, output, self.memory)
+        )
 
-    def send(self, client: Client) -> str:
+    def send(self, client: GatewayClient) -> str:
         """Send the update, and return the receipt that the gateway keeps."""
         return self.begin(client).result(PATIENCE)
 
-    def arrives(self, client: Client) -> None:
+    def arrives(self, client: GatewayClient) -> None:
         """Send the update, and check that the coordinator gets the same bytes."""
         self.arrived(self.begin(client))
 
@@ -74,7 +76,7 @@ class Update:
 
 
 def test_an_update_of_several_pieces_arrives(coordinator: Coordinator, tmp_path: Path) -> None:
-    update = Update(coordinator, tmp_path, PIECE_BYTES + 1)
+    update = Update(coordinator, tmp_path, MAX_CHUNK_BYTES + 1)
     update.arrives(update.client())
 
 
@@ -88,11 +90,11 @@ def test_a_second_upload_gets_the_receipt_that_counts(
 
 
 def test_a_broken_upload_continues_where_it_was(coordinator: Coordinator, tmp_path: Path) -> None:
-    size = 2 * PIECE_BYTES + MIB
+    size = 2 * MAX_CHUNK_BYTES + MIB
     update = Update(coordinator, tmp_path, size)
-    with Relay(port_of(coordinator), cuts=(PIECE_BYTES * 9 // 10,)) as relay:
+    with Relay(port_of(coordinator), cuts=(MAX_CHUNK_BYTES * 9 // 10,)) as relay:
         update.arrives(update.client(relay.port))
-        assert size < relay.passed < size + PIECE_BYTES
+        assert size < relay.passed < size + MAX_CHUNK_BYTES
 
 
 def test_a_piece_that_was_changed_on_the_way_is_sent_again(
@@ -124,7 +126,7 @@ def test_a_proxy_that_accepts_1_mib_gets_pieces_of_1_mib(
 
 
 def test_an_upload_survives_a_killed_gateway(coordinator: Coordinator, tmp_path: Path) -> None:
-    size = 3 * PIECE_BYTES
+    size = 3 * MAX_CHUNK_BYTES
     update = Update(coordinator, tmp_path, size)
     with Relay(port_of(coordinator)) as relay:
 
@@ -137,11 +139,11 @@ def test_an_upload_survives_a_killed_gateway(coordinator: Coordinator, tmp_path:
         killer.start()
         update.arrives(update.client(relay.port))
         killer.join()
-        assert relay.passed < size + 2 * PIECE_BYTES
+        assert relay.passed < size + 2 * MAX_CHUNK_BYTES
 
 
 def test_an_upload_stops_while_its_key_is_unknown(coordinator: Coordinator, tmp_path: Path) -> None:
-    update = Update(coordinator, tmp_path, 3 * PIECE_BYTES)
+    update = Update(coordinator, tmp_path, 3 * MAX_CHUNK_BYTES)
     client = update.client()
     sending = update.begin(client)
     until(update.memory.exists)
@@ -158,7 +160,7 @@ def test_an_upload_stops_while_its_key_is_unknown(coordinator: Coordinator, tmp_
 def test_the_next_agent_continues_the_upload_of_a_stopped_agent(
     coordinator: Coordinator, tmp_path: Path
 ) -> None:
-    size = 3 * PIECE_BYTES
+    size = 3 * MAX_CHUNK_BYTES
     update = Update(coordinator, tmp_path, size)
     client = update.client()
 
@@ -167,7 +169,7 @@ def test_the_next_agent_continues_the_upload_of_a_stopped_agent(
         client.stop()
 
     threading.Thread(target=stop).start()
-    with pytest.raises(AgentStops):
+    with pytest.raises(RequestCancelled):
         update.send(client)
     with Relay(port_of(coordinator)) as relay:
         update.arrives(update.client(relay.port))
@@ -199,6 +201,6 @@ def test_an_upload_waits_while_the_exchange_is_full(
 def test_the_update_of_withdrawn_work_is_refused(coordinator: Coordinator, tmp_path: Path) -> None:
     update = Update(coordinator, tmp_path, MIB)
     coordinator.withdraw(update.offer)
-    with pytest.raises(GatewayRefuses, match="not wanted") as refusal:
+    with pytest.raises(GatewayRejected, match="not wanted") as refusal:
         update.send(update.client())
     assert refusal.value.status == 410

@@ -8,22 +8,22 @@ from pathlib import Path
 
 import pytest
 
-from fedoperator.sites.gateway import twins
-from fedoperator.sites.gateway.twins import Seat
+from fedoperator.sites.gateway import duplicate_agents
+from fedoperator.sites.gateway.duplicate_agents import AgentSlot
 from fedoperator.sites.keys import AGENT_HEADER
 from tests.support.sites.agent import Agent, over
 from tests.support.sites.coordinator import Coordinator, coordinating, until
 
 
-async def challenged(seat: Seat, agent: str) -> asyncio.Task[bool]:
+async def challenged(seat: AgentSlot, agent: str) -> asyncio.Task[bool]:
     """Let a new agent connect, and wait until the gateway challenges the admitted one."""
-    news, admitting = seat.news, asyncio.create_task(seat.admit(agent))
+    news, admitting = seat.changed, asyncio.create_task(seat.admit(agent))
     await asyncio.wait_for(news.wait(), 30)
     return admitting
 
 
 async def test_a_newcomer_is_refused_if_the_first_agent_returns_the_nonce() -> None:
-    seat = Seat(agent="first")
+    seat = AgentSlot(agent="first")
     admitting = await challenged(seat, "second")
     seat.confirm(seat.nonce)
     assert not await admitting
@@ -33,8 +33,8 @@ async def test_a_newcomer_is_refused_if_the_first_agent_returns_the_nonce() -> N
 async def test_a_late_request_of_a_dead_agent_does_not_keep_its_successor_out(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(twins, "PATIENCE", 0.05)
-    seat = Seat(agent="dead")
+    monkeypatch.setattr(duplicate_agents, "CHALLENGE_TIMEOUT", 0.05)
+    seat = AgentSlot(agent="dead")
     admitting = await challenged(seat, "restarted")
     assert await seat.admit("dead")
     seat.confirm("")
@@ -46,12 +46,12 @@ async def test_a_late_request_of_a_dead_agent_does_not_keep_its_successor_out(
 async def test_a_closed_connection_frees_the_seat_unless_the_agent_has_asked_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(twins, "PATIENCE", 3600.0)
-    seat = Seat(agent="first", polls=2)
+    monkeypatch.setattr(duplicate_agents, "CHALLENGE_TIMEOUT", 3600.0)
+    seat = AgentSlot(agent="first", polls=2)
     admitting = await challenged(seat, "restarted")
-    seat.leave("first", 1)
+    seat.release("first", 1)
     assert seat.agent == "first"
-    seat.leave("first", 2)
+    seat.release("first", 2)
     assert await asyncio.wait_for(admitting, 30)
 
 

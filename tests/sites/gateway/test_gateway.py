@@ -15,10 +15,10 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from fedoperator.local.signals import Signals
-from fedoperator.objects.remote import Offer, Progress
+from fedoperator.resources.site_protocol import Offer, Progress
+from fedoperator.runtime.signals import Signals
 from fedoperator.sites import keys
-from fedoperator.sites.gateway.folder import FolderWorks
+from fedoperator.sites.gateway.file_store import FileTaskStore
 from fedoperator.sites.gateway.server import Gateway
 from tests.support.sites.coordinator import PATHS, Coordinator, until
 
@@ -197,7 +197,7 @@ async def test_500_sites_wait_at_once(coordinator: Coordinator) -> None:
     async with aiohttp.ClientSession(timeout=timeout, connector=connector) as session:
 
         async def ask(site: str, mark: str = "") -> Any:
-            headers = {"Authorization": keys.header_of(site, coordinator.keys[site])}
+            headers = {"Authorization": keys.authorization_header(site, coordinator.keys[site])}
             url = f"{coordinator.url}/v1/offers?after={mark}"
             async with session.get(url, headers=headers) as answer:
                 assert answer.status == 200
@@ -216,14 +216,14 @@ async def test_a_silent_site_is_away_until_it_asks_again(tmp_path: Path) -> None
     coordinator = Coordinator(tmp_path / "run")
     coordinator.know("north")
     offer = coordinator.offer("north", coordinator.model())
-    works = FolderWorks(coordinator.out, lambda: None)
-    await works.look()
+    works = FileTaskStore(coordinator.out, lambda: None)
+    await works.refresh()
     gateway = Gateway(works, coordinator.out / "exchange", timedelta(seconds=0.5))
-    runner = web.AppRunner(gateway.application())
+    runner = web.AppRunner(gateway.build_app())
     await runner.setup()
     await web.TCPSite(runner, "127.0.0.1", 0).start()
-    watching = asyncio.create_task(gateway.watch())
-    headers = {"Authorization": keys.header_of("north", coordinator.keys["north"])}
+    watching = asyncio.create_task(gateway.monitor_liveness())
+    headers = {"Authorization": keys.authorization_header("north", coordinator.keys["north"])}
     url = f"http://127.0.0.1:{runner.addresses[0][1]}/v1/offers"
 
     async def seen(reason: str, state: str) -> str:

@@ -12,11 +12,11 @@ from typing import Any
 import pytest
 import urllib3
 
-from fedoperator.objects.labels import ATTEMPT_LABEL, MANAGER, OFFER
-from fedoperator.objects.remote import Offer, Progress
-from fedoperator.objects.reported import progress_of
+from fedoperator.resources.labels import ATTEMPT_LABEL, OFFER_ANNOTATION, REMOTE_MANAGED_BY
+from fedoperator.resources.remote_job_status import read_progress
+from fedoperator.resources.site_protocol import Offer, Progress
 from fedoperator.sites import keys
-from fedoperator.sites.pieces import Piece, missing
+from fedoperator.sites.chunks import Chunk, missing_chunks
 from generate import metrics
 from tests.support.controller.stage import Stage, told, with_sites
 from tests.support.sites.cluster_gateway import (
@@ -51,20 +51,20 @@ async def make_model(gateway: ClusterGateway, folder: Path) -> None:
     for file in made.iterdir():
         if file.name != "manifest.json":
             data = file.read_bytes()
-            piece = Piece(0, len(data), len(data))
+            piece = Chunk(0, len(data), len(data))
             assert gateway.send(offer, place, file.name, data, piece).status == 204
     assert gateway.publish(offer, place, (made / "manifest.json").read_text()).status == 200
     await stage.settle()
 
 
-def send(gateway: ClusterGateway, offer: Offer, place: str, piece: Piece) -> int:
+def send(gateway: ClusterGateway, offer: Offer, place: str, piece: Chunk) -> int:
     """Send the gateway a piece of the update `UPDATE`, and return the HTTP status of the answer."""
     data = UPDATE[piece.start : piece.stop]
     return gateway.send(offer, place, "update.safetensors", data, piece).status
 
 
 async def progress(stage: Stage, name: str) -> Progress:
-    return progress_of((await stage.jobs())[name])
+    return read_progress((await stage.jobs())[name])
 
 
 async def test_the_update_of_a_site_is_accepted_although_the_gateway_was_killed(
@@ -84,7 +84,7 @@ async def test_the_update_of_a_site_is_accepted_although_the_gateway_was_killed(
     assert manifest["digest"] == offer.task.model.digest
 
     place = gateway.begin(offer)
-    first, *others = missing(len(UPDATE), [], 400)
+    first, *others = missing_chunks(len(UPDATE), [], 400)
     assert send(gateway, offer, place, first) == 204
     gateway.kill()
     gateway.start()
@@ -163,13 +163,13 @@ async def test_an_offer_of_another_version_fails(stage, gateway):
     await stage.settle()
     job = (await stage.jobs())["digits-init-0-north-1"]
     made = job["metadata"]
-    offer = json.loads(made["annotations"][OFFER]) | {"version": 99}
+    offer = json.loads(made["annotations"][OFFER_ANNOTATION]) | {"version": 99}
     metadata = {
         "name": "digits-init-0-north-2",
         "labels": made["labels"] | {ATTEMPT_LABEL: "2"},
-        "annotations": {OFFER: json.dumps(offer)},
+        "annotations": {OFFER_ANNOTATION: json.dumps(offer)},
     }
-    spec = {"managedBy": MANAGER, "template": {"spec": job["spec"]["template"]["spec"]}}
+    spec = {"managedBy": REMOTE_MANAGED_BY, "template": {"spec": job["spec"]["template"]["spec"]}}
     await stage.api.request("POST", stage.path("jobs"), {"metadata": metadata, "spec": spec})
 
     async def has_failed() -> bool:

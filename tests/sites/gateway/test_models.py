@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import urllib3
 
-from fedoperator.objects.remote import Offer
+from fedoperator.resources.site_protocol import Offer
 from fedtrain import contract, verify
 from fedtrain.contract import ModelRef
 from tests.support.sites.coordinator import Coordinator, coordinating, until
@@ -48,8 +48,8 @@ def test_only_participants_of_scaffold_get_the_state_of_the_strategy(
     model = coordinator.model(2 + has_state, strategy=strategy, state=500)
     files = fetched(coordinator, coordinator.offer(north, model), tmp_path / "model")
     assert (contract.SERVER_FILE in files) == has_state
-    whole, tensors = model.digest, contract.parted_digest(model.digest)[0]
-    assert verify.verified(tmp_path / "model") == (whole if has_state else tensors)
+    whole, tensors = model.digest, contract.split_digest(model.digest)[0]
+    assert verify.verify_model(tmp_path / "model") == (whole if has_state else tensors)
 
 
 def test_a_download_continues_where_it_broke(coordinator: Coordinator, north: str) -> None:

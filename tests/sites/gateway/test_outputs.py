@@ -14,8 +14,15 @@ from typing import Any
 
 import pytest
 
-from fedoperator.objects.remote import Offer, Progress
-from fedoperator.sites.pieces import CRC_HEADER, PIECE_BYTES, Piece, crc32, crc_text, missing
+from fedoperator.resources.site_protocol import Offer, Progress
+from fedoperator.sites.chunks import (
+    CRC_HEADER,
+    MAX_CHUNK_BYTES,
+    Chunk,
+    crc32,
+    format_crc,
+    missing_chunks,
+)
 from fedtrain import contract
 from fedtrain.contract import Role
 from tests.support.sites.coordinator import Coordinator, receipt_of, until
@@ -38,7 +45,7 @@ def offered(coordinator: Coordinator, site: str, **task: Any) -> Offer:
     return offer
 
 
-def send(coordinator: Coordinator, offer: Offer, place: str, piece: Piece, **headers: str) -> int:
+def send(coordinator: Coordinator, offer: Offer, place: str, piece: Chunk, **headers: str) -> int:
     """Send the gateway a piece of the update `UPDATE`, and return the HTTP status of the answer."""
     data = UPDATE[piece.start : piece.stop]
     return coordinator.send(offer, place, "update.safetensors", data, piece, **headers).status
@@ -46,7 +53,7 @@ def send(coordinator: Coordinator, offer: Offer, place: str, piece: Piece, **hea
 
 def test_pieces_arrive_twice_and_in_any_order(coordinator: Coordinator, offer: Offer) -> None:
     place = coordinator.begin(offer)
-    pieces = 2 * list(missing(len(UPDATE), [], 99))
+    pieces = 2 * list(missing_chunks(len(UPDATE), [], 99))
     random.Random(2).shuffle(pieces)
     with ThreadPoolExecutor(4) as threads:
         statuses = threads.map(lambda piece: send(coordinator, offer, place, piece), pieces)
@@ -68,7 +75,7 @@ def test_a_killed_gateway_has_kept_all_confirmed_pieces(
     coordinator: Coordinator, offer: Offer
 ) -> None:
     place = coordinator.begin(offer)
-    first, *others = missing(len(UPDATE), [], 400)
+    first, *others = missing_chunks(len(UPDATE), [], 400)
     assert send(coordinator, offer, place, first) == 204
     coordinator.kill()
     coordinator.start()
@@ -91,7 +98,7 @@ def test_a_gateway_that_ends_takes_the_rest_of_a_piece(
         time.sleep(1)
         yield UPDATE[500:]
 
-    headers = {"Content-Range": "bytes 0-999/1000", CRC_HEADER: crc_text(crc32(UPDATE))}
+    headers = {"Content-Range": "bytes 0-999/1000", CRC_HEADER: format_crc(crc32(UPDATE))}
     path = f"offers/{offer.id}/output/update.safetensors?folder={place}"
     answer = coordinator.ask(site, "PUT", path, body=body(), headers=headers)
     assert (answer.status, answer.headers["Connection"]) == (204, "close")
@@ -102,7 +109,7 @@ def test_a_gateway_that_ends_takes_the_rest_of_a_piece(
 
 def test_a_damaged_piece_is_sent_again(coordinator: Coordinator, offer: Offer) -> None:
     place = coordinator.begin(offer)
-    piece = Piece(0, 500, 1000)
+    piece = Chunk(0, 500, 1000)
     for body, headers in (
         (UPDATE[:500], {CRC_HEADER: "00000000"}),
         (UPDATE[:501], {}),
@@ -118,7 +125,11 @@ def test_a_damaged_piece_is_sent_again(coordinator: Coordinator, offer: Offer) -
     [
         ({"Content-Range": "bytes 0-9/*"}, 400, "PieceInvalid"),
         ({CRC_HEADER: "123"}, 400, "PieceInvalid"),
-        ({"Content-Range": f"bytes 0-{PIECE_BYTES}/{PIECE_BYTES + 1}"}, 413, "PieceTooLarge"),
+        (
+            {"Content-Range": f"bytes 0-{MAX_CHUNK_BYTES}/{MAX_CHUNK_BYTES + 1}"},
+            413,
+            "PieceTooLarge",
+        ),
         ({"Content-Range": f"bytes 0-9/{2**40}"}, 400, "FileTooLarge"),
     ],
 )
@@ -127,7 +138,7 @@ def test_a_piece_with_wrong_headers_is_refused(
 ) -> None:
     place = coordinator.begin(offer)
     answer = coordinator.send(
-        offer, place, "update.safetensors", b"0123456789", Piece(0, 10, 10), **headers
+        offer, place, "update.safetensors", b"0123456789", Chunk(0, 10, 10), **headers
     )
     assert (answer.status, answer.json["reason"]) == (status, reason)
 
@@ -140,7 +151,7 @@ def test_a_site_sends_only_the_files_of_its_output(
     coordinator: Coordinator, offer: Offer, name: str
 ) -> None:
     place = coordinator.begin(offer)
-    answer = coordinator.send(offer, place, name, b"{}", Piece(0, 2, 2))
+    answer = coordinator.send(offer, place, name, b"{}", Chunk(0, 2, 2))
     assert answer.status in (400, 404)
     assert not list((coordinator.root / offer.task.output).parent.glob("*/*"))
 
@@ -152,11 +163,11 @@ def test_an_output_with_a_missing_byte_is_not_published(
     receipt = receipt_of(offer, len(UPDATE))
     answer = coordinator.publish(offer, place, receipt)
     assert (answer.status, answer.json["missing"]) == (409, ["update.safetensors"])
-    assert send(coordinator, offer, place, Piece(0, 999, 1000)) == 204
+    assert send(coordinator, offer, place, Chunk(0, 999, 1000)) == 204
     answer = coordinator.publish(offer, place, receipt)
     assert (answer.status, answer.json["missing"]) == (409, ["update.safetensors"])
     assert not (coordinator.root / offer.task.output).exists()
-    assert send(coordinator, offer, place, Piece(999, 1000, 1000)) == 204
+    assert send(coordinator, offer, place, Chunk(999, 1000, 1000)) == 204
     assert coordinator.publish(offer, place, receipt).status == 200
 
 
@@ -168,7 +179,7 @@ def test_a_receipt_of_other_work_is_refused(
     coordinator: Coordinator, offer: Offer, changes: dict[str, Any]
 ) -> None:
     place = coordinator.begin(offer)
-    assert send(coordinator, offer, place, Piece(0, 1000, 1000)) == 204
+    assert send(coordinator, offer, place, Chunk(0, 1000, 1000)) == 204
     answer = coordinator.publish(offer, place, receipt_of(offer, len(UPDATE), **changes))
     assert (answer.status, answer.json["reason"]) == (400, "ReceiptInvalid")
     assert not (coordinator.root / offer.task.output).exists()
@@ -178,7 +189,7 @@ def test_the_first_of_two_agents_publishes(coordinator: Coordinator, offer: Offe
     places = [coordinator.begin(offer) for _ in range(2)]
     first, second = (receipt_of(offer, len(UPDATE), samples=samples) for samples in (1, 2))
     for place in places:
-        assert send(coordinator, offer, place, Piece(0, 1000, 1000)) == 204
+        assert send(coordinator, offer, place, Chunk(0, 1000, 1000)) == 204
     assert coordinator.publish(offer, places[0], first).json["receipt"] == first
     assert coordinator.publish(offer, places[1], second).json["receipt"] == first
     again = coordinator.ask(offer.task.participant, "POST", "offers", offer.id, "output")
@@ -191,7 +202,7 @@ def test_a_new_training_with_an_old_name_has_its_own_outputs(
     def published(offer: Offer) -> Path:
         """Send an output for the offered work, and return the file of the published receipt."""
         place, text = coordinator.begin(offer), receipt_of(offer, len(UPDATE))
-        assert send(coordinator, offer, place, Piece(0, 1000, 1000)) == 204
+        assert send(coordinator, offer, place, Chunk(0, 1000, 1000)) == 204
         assert coordinator.publish(offer, place, text).status == 200
         return coordinator.root / offer.task.output / "receipt.json"
 
@@ -209,7 +220,7 @@ def test_only_the_latest_unfinished_folders_of_an_output_stay(
     coordinator: Coordinator, offer: Offer
 ) -> None:
     places = [coordinator.begin(offer) for _ in range(6)]
-    statuses = [send(coordinator, offer, place, Piece(0, 1000, 1000)) for place in places]
+    statuses = [send(coordinator, offer, place, Chunk(0, 1000, 1000)) for place in places]
     assert statuses == [404, 404, 204, 204, 204, 204]
 
 
@@ -217,13 +228,13 @@ def test_a_folder_belongs_to_one_work(coordinator: Coordinator, north: str) -> N
     one = offered(coordinator, north)
     other = offered(coordinator, north, attempt=2)
     place = coordinator.begin(one)
-    assert send(coordinator, other, place, Piece(0, 1000, 1000)) == 404
-    assert send(coordinator, one, "../../../../x", Piece(0, 1000, 1000)) == 404
+    assert send(coordinator, other, place, Chunk(0, 1000, 1000)) == 404
+    assert send(coordinator, one, "../../../../x", Chunk(0, 1000, 1000)) == 404
 
 
 def test_an_output_of_withdrawn_work_is_refused(coordinator: Coordinator, offer: Offer) -> None:
     place = coordinator.begin(offer)
-    assert send(coordinator, offer, place, Piece(0, 1000, 1000)) == 204
+    assert send(coordinator, offer, place, Chunk(0, 1000, 1000)) == 204
     coordinator.withdraw(offer)
     assert coordinator.publish(offer, place, receipt_of(offer, len(UPDATE))).status == 410
 
@@ -239,7 +250,7 @@ def test_a_piece_of_work_that_is_withdrawn_meanwhile_is_refused(
         until(lambda: not coordinator.ask(site, "GET", "offers").json["work"])
         yield UPDATE[500:]
 
-    headers = {"Content-Range": "bytes 0-999/1000", CRC_HEADER: crc_text(crc32(UPDATE))}
+    headers = {"Content-Range": "bytes 0-999/1000", CRC_HEADER: format_crc(crc32(UPDATE))}
     path = f"offers/{offer.id}/output/update.safetensors?folder={place}"
     assert coordinator.ask(site, "PUT", path, body=body(), headers=headers).status == 410
 
@@ -254,14 +265,14 @@ def test_work_waits_while_the_exchange_is_full(coordinator: Coordinator, offer: 
     # disk.
     resource.prlimit(coordinator.process.pid, resource.RLIMIT_FSIZE, (900, limits[1]))
     try:
-        answer = coordinator.send(offer, place, "update.safetensors", UPDATE, Piece(0, 1000, 1000))
+        answer = coordinator.send(offer, place, "update.safetensors", UPDATE, Chunk(0, 1000, 1000))
     finally:
         resource.prlimit(coordinator.process.pid, resource.RLIMIT_FSIZE, limits)
     assert (answer.status, answer.json["reason"]) == (507, "ExchangeFull")
     progress = coordinator.progress(offer)
     assert progress is not None
     assert (progress.state, progress.reason) == ("Pending", "ExchangeFull")
-    assert send(coordinator, offer, place, Piece(0, 1000, 1000)) == 204
+    assert send(coordinator, offer, place, Chunk(0, 1000, 1000)) == 204
     assert coordinator.progress(offer) == Progress(state="Ready")
 
 
@@ -272,12 +283,12 @@ def test_a_site_makes_the_initial_model(coordinator: Coordinator, north: str) ->
     place = coordinator.begin(offer)
     for name in ("model.safetensors", "schema.json"):
         data = (source / name).read_bytes()
-        piece = Piece(0, len(data), len(data))
+        piece = Chunk(0, len(data), len(data))
         assert coordinator.send(offer, place, name, data, piece).status == 204
     answer = coordinator.publish(offer, place, json.dumps(manifest))
     assert (answer.status, answer.json["missing"]) == (409, ["config.json"])
     data = (source / "config.json").read_bytes()
-    piece = Piece(0, len(data), len(data))
+    piece = Chunk(0, len(data), len(data))
     assert coordinator.send(offer, place, "config.json", data, piece).status == 204
     trained = json.dumps({**manifest, "accepted": [{"participant": "north"}]})
     assert coordinator.publish(offer, place, trained).status == 400
@@ -296,5 +307,5 @@ def test_an_evaluation_arrives_under_the_label_that_the_aggregator_keeps(
     place = coordinator.begin(offer)
     folders = [path.name for path in (coordinator.root / offer.task.output).parent.iterdir()]
     assert folders == [f"{contract.TEMPORARY_PREFIX}{contract.EVALUATION_LABEL}{place}"]
-    assert send(coordinator, offer, place, Piece(0, 1000, 1000)) == 400
+    assert send(coordinator, offer, place, Chunk(0, 1000, 1000)) == 400
     assert coordinator.publish(offer, place, receipt_of(offer, 0, digest=None)).status == 200

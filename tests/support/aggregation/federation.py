@@ -96,7 +96,7 @@ class Federation:
             manifest = Manifest(
                 training=UID, round=0, n=1, base=None, digest=self.digest, size=size
             )
-            schema = Schema.of(specs).to_json()
+            schema = Schema.from_specs(specs).to_json()
             publication.commit(manifest.to_json(), {SCHEMA_FILE: schema})
 
     def folder_of(self, participant: str, attempt: int = 1, round_number: int = 1) -> Path:
@@ -175,7 +175,9 @@ class Federation:
         """Run the Python statements `before`, the aggregation and `after` in a process of their
         own.
         """
-        program = f"{before}\nfrom fedtrain.aggregation.process import main\ncode = main()\n{after}"
+        program = (
+            f"{before}\nfrom fedtrain.aggregation.entrypoint import main\ncode = main()\n{after}"
+        )
         return run(
             self.task(**said), self.root, threads, ("-c", f"{program}\nraise SystemExit(code)")
         )

@@ -26,7 +26,7 @@ from typing import Any
 
 from benchmarks.operated.world import NAMESPACE, World, a_training, claim, world
 from devcluster.replica import Replica
-from fedoperator.api import admission
+from fedoperator.api.validation import validate
 from tests.support.api.random_trainings import Document, Generator
 
 PATIENCE = 120.0
@@ -58,7 +58,7 @@ def accepted(seed: str) -> Iterator[Document]:
             spec["exchange"] = {"claimName": "exchange"}
             rounds = spec.get("rounds")
             spec["rounds"] = min(rounds, ROUNDS) if isinstance(rounds, int) else rounds
-        if not admission.problems(None, document) and spec.get("pods") != "Resident":
+        if not validate.check_training(None, document) and spec.get("pods") != "Resident":
             yield document
 
 

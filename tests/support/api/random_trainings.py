@@ -10,7 +10,8 @@ import string
 from collections.abc import Iterator
 from typing import Any
 
-from fedoperator.api import admission, crd
+from fedoperator.api.codegen import crd
+from fedoperator.api.validation import validate
 
 Document = dict[str, Any]
 Schema = dict[str, Any]
@@ -86,7 +87,7 @@ class Generator:
             self._set(spec, SCHEMA, absurd=0.0)
             # Undo most changes that make the training's fields contradict each other, so that most
             # trainings stay valid.
-            if self.random.random() < 0.8 and admission.problems(None, document):
+            if self.random.random() < 0.8 and validate.check_training(None, document):
                 document["spec"] = spec = before
         if self.random.random() < 0.4:
             self._spoil(document)

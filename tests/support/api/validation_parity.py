@@ -2,7 +2,7 @@
 
     python -m tests.support.api.validation_parity [--count 10000] [--seed 0]
 
-`fedtrain validate` and the operator judge trainings by `fedoperator.api.admission`. The API server
+`fedtrain validate` and the operator judge trainings by `fedoperator.api.validation.validate`. The API server
 judges trainings by the schema and the CEL rules of the CRD. If fedtrain and the API server disagree
 on a training, the program prints the seed and the smallest document with this disagreement.
 """
@@ -17,9 +17,10 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
-from fedoperator import errors
-from fedoperator.api import API_VERSION, admission
-from fedoperator.cluster.api import Api, configuration
+from fedoperator.api import API_VERSION
+from fedoperator.api.validation import validate
+from fedoperator.kube import errors
+from fedoperator.kube.api_session import ApiSession, load_config
 from tests.support.api.random_trainings import Document, Generator, Path, parts, without
 
 AT_ONCE = 8
@@ -77,8 +78,8 @@ class Case:
     judge: Judge
     old: Document | None = None
 
-    def problems(self, document: Document) -> list[admission.Problem]:
-        return admission.problems(self.old, document)
+    def problems(self, document: Document) -> list[validate.FieldProblem]:
+        return validate.check_training(self.old, document)
 
 
 async def differs(case: Case, document: Document) -> str | None:
@@ -87,7 +88,7 @@ async def differs(case: Case, document: Document) -> str | None:
     """
     said = await case.judge(document)
     ours = case.problems(document)
-    if (said is None) == all(problem.beyond for problem in ours):
+    if (said is None) == all(problem.operator_only for problem in ours):
         return None
     text = "; ".join(map(str, ours)) or "no problem"
     return f"the rules: {text}\n    the API server: {said or 'accepts it'}"
@@ -97,8 +98,10 @@ async def judge(case: Case, tally: Tally) -> None:
     difference = await differs(case, case.document)
     if difference is None:
         ours = case.problems(case.document)
-        tally.beyond.update({p.field for p in ours} if ours and all(p.beyond for p in ours) else ())
-        if any(not problem.beyond for problem in ours):
+        tally.beyond.update(
+            {p.field for p in ours} if ours and all(p.operator_only for p in ours) else ()
+        )
+        if any(not problem.operator_only for problem in ours):
             tally.refused += 1
         else:
             tally.accepted += 1
@@ -128,7 +131,7 @@ async def _least(case: Case, difference: str) -> tuple[Document, str]:
     return least, difference
 
 
-def new_one(api: Api, namespace: str) -> Judge:
+def new_one(api: ApiSession, namespace: str) -> Judge:
     async def ask(document: Document) -> str | None:
         path = COLLECTION.format(namespace)
         return await _said(api, "POST", path, document)
@@ -136,7 +139,7 @@ def new_one(api: Api, namespace: str) -> Judge:
     return ask
 
 
-def change_of(api: Api, old: Document) -> Judge:
+def change_of(api: ApiSession, old: Document) -> Judge:
     meta = old["metadata"]
     path = f"{COLLECTION.format(meta['namespace'])}/{meta['name']}"
 
@@ -149,7 +152,7 @@ def change_of(api: Api, old: Document) -> Judge:
     return ask
 
 
-async def _said(api: Api, method: str, path: str, document: Document) -> str | None:
+async def _said(api: ApiSession, method: str, path: str, document: Document) -> str | None:
     try:
         await api.request(method, path, document, STRICT)
     except errors.Refused as error:
@@ -159,14 +162,14 @@ async def _said(api: Api, method: str, path: str, document: Document) -> str | N
     return None
 
 
-def created(api: Api, namespace: str, count: int, seed: str) -> Iterator[Case]:
+def created(api: ApiSession, namespace: str, count: int, seed: str) -> Iterator[Case]:
     ask = new_one(api, namespace)
     for number in range(count):
         name = f"{seed}-new-{number}"
         yield Case(name, Generator(name).training(), ask)
 
 
-async def stored(api: Api, namespace: str, count: int, seed: str) -> AsyncIterator[Document]:
+async def stored(api: ApiSession, namespace: str, count: int, seed: str) -> AsyncIterator[Document]:
     """Create random valid trainings in the cluster, and yield them; every second training has
     started.
     """
@@ -176,7 +179,7 @@ async def stored(api: Api, namespace: str, count: int, seed: str) -> AsyncIterat
         number += 1
         document = Generator(f"{seed}-old-{number}").training()
         document = {**document, "metadata": {"name": f"old-{number}"}}
-        if admission.problems(None, document):
+        if validate.check_training(None, document):
             continue
         there = await api.request("POST", path, document)
         if made % 2:
@@ -186,7 +189,7 @@ async def stored(api: Api, namespace: str, count: int, seed: str) -> AsyncIterat
         yield there
 
 
-def updated(api: Api, olds: list[Document], count: int, seed: str) -> Iterator[Case]:
+def updated(api: ApiSession, olds: list[Document], count: int, seed: str) -> Iterator[Case]:
     judges = [change_of(api, old) for old in olds]
     for number in range(count):
         name, old = f"{seed}-change-{number}", olds[number % len(olds)]
@@ -209,7 +212,7 @@ async def all_of(cases: Iterator[Case]) -> Tally:
     return tally
 
 
-async def compared(api: Api, namespace: str, count: int, seed: str) -> dict[str, Tally]:
+async def compared(api: ApiSession, namespace: str, count: int, seed: str) -> dict[str, Tally]:
     """Two thirds of the documents are new trainings, one third are changes of existing
     trainings.
     """
@@ -226,7 +229,7 @@ async def _main(count: int, seed: str) -> int:
     from tests.support.kubectl import serving
 
     with serving() as kubectl:
-        api = Api(await configuration(kubectl.kubeconfig))
+        api = ApiSession(await load_config(kubectl.kubeconfig))
         try:
             tallies = await compared(api, "admitted", count, seed)
         finally:

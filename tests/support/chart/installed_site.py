@@ -15,10 +15,10 @@ from fedoperator.api import API_VERSION
 from fedoperator.api.consent import KIND, PLURAL
 from fedoperator.api.training import Security
 from fedoperator.cli import main
-from fedoperator.cli.server import Server, Unserved
-from fedoperator.objects.remote import Offer
+from fedoperator.client.kube import ApiError, KubeClient
+from fedoperator.resources.site_protocol import Offer
 from fedoperator.sites import allowlist, consent
-from fedoperator.sites.agent.sitejobs import SiteJobs
+from fedoperator.sites.agent.runner.kube_jobs import JobRunner
 from tests.support.chart.documents import CHART, Document
 from tests.support.kubectl import Kubectl
 from tests.support.sites.offers import an_offer
@@ -52,11 +52,11 @@ def wait_for(holds: Callable[[], object]) -> None:
         time.sleep(0.1)
 
 
-def try_job(server: Server, job: Document) -> str:
+def try_job(server: KubeClient, job: Document) -> str:
     """Why the API server refuses the Job, or "" if it accepts it. The Job is not stored."""
     try:
         server.post(f"/apis/batch/v1/namespaces/{server.namespace}/jobs?dryRun=All", job)
-    except Unserved as refusal:
+    except ApiError as refusal:
         return str(refusal)
     return ""
 
@@ -75,8 +75,8 @@ class Hospital:
     helm: Callable[..., str]
     namespace: str
     folder: Path
-    owner: Server = field(init=False)
-    agent: Server = field(init=False)
+    owner: KubeClient = field(init=False)
+    agent: KubeClient = field(init=False)
 
     def run_helm(self, verb: str, *words: str | Path) -> str:
         where = (f"--kubeconfig={self.kubectl.kubeconfig}", f"--namespace={self.namespace}")
@@ -90,32 +90,32 @@ class Hospital:
         kubeconfig = yaml.safe_load(self.kubectl.kubeconfig.read_text())
         kubeconfig["users"][0]["user"] = {"token": token.strip()}
         (self.folder / "kubeconfig").write_text(json.dumps(kubeconfig))
-        self.owner = Server(self.namespace, self.kubectl.kubeconfig)
-        self.agent = Server(self.namespace, self.folder / "kubeconfig")
+        self.owner = KubeClient(self.namespace, self.kubectl.kubeconfig)
+        self.agent = KubeClient(self.namespace, self.folder / "kubeconfig")
 
     def upgrade(self, *options: str) -> None:
         self.run_helm("upgrade", CHART, "--reset-then-reuse-values", *options)
 
     def write_consent(self, name: str = NAME, give: Any = GIVE, **allow: Any) -> None:
         """Write a consent as an owner does with kubectl, without updating the allowlist."""
-        spec = {"allow": consent.request(an_offer()).to_dict() | allow, "give": give}
+        spec = {"allow": consent.build_request(an_offer()).to_dict() | allow, "give": give}
         document = {"apiVersion": API_VERSION, "kind": KIND, "metadata": {"name": name}}
-        self.owner.post(self.owner.ours(PLURAL), {**document, "spec": spec})
+        self.owner.post(self.owner.resource_path(PLURAL), {**document, "spec": spec})
 
     def update_allowlist(self) -> None:
         where = [f"--kubeconfig={self.kubectl.kubeconfig}", f"--namespace={self.namespace}"]
         assert main.main(["allowlist", *where]) == 0
 
     def read_allowlist(self) -> Document | None:
-        return self.owner.read(self.owner.ours("federatedallowlists", "fedtrain-allowed"))
+        return self.owner.read(self.owner.resource_path("federatedallowlists", "fedtrain-allowed"))
 
     def derive_allowlist(self) -> Document:
-        consents = self.owner.list(self.owner.ours(PLURAL))
+        consents = self.owner.list(self.owner.resource_path(PLURAL))
         return allowlist.make_allowlist(allowlist.derive_entries(consents, datetime.now(UTC)))
 
     def make_job(self, offer: Offer | None = None, name: str = NAME) -> Document:
         """The Job that the agent's own code creates for an offer."""
-        document = self.owner.read(self.owner.ours(PLURAL, name))
+        document = self.owner.read(self.owner.resource_path(PLURAL, name))
         assert document is not None
         made: list[Document] = []
         namespace: Any = SimpleNamespace(
@@ -124,8 +124,8 @@ class Hospital:
             cluster=SimpleNamespace(create=lambda job, _: made.append(job)),
             answer_to=lambda *_, **__: None,
         )
-        jobs = SiteJobs(namespace, "hospital-a", Security(fs_group=65532))
-        jobs.start(offer or an_offer(), consent.read(name, document)[0])
+        jobs = JobRunner(namespace, "hospital-a", Security(fs_group=65532))
+        jobs.start(offer or an_offer(), consent.parse_consent(name, document)[0])
         return json.loads(json.dumps(made[0]))
 
     def wait_for_policies(self, job: Document) -> None:

@@ -10,7 +10,12 @@ from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Any
 
-from fedoperator.objects.labels import INDEX_ANNOTATION, JOB_UID_LABEL, OFFER, is_remote
+from fedoperator.resources.labels import (
+    INDEX_ANNOTATION,
+    JOB_UID_LABEL,
+    OFFER_ANNOTATION,
+    is_remote,
+)
 from fedtrain.contract import TASK_ENV, Message
 
 Object = dict[str, Any]
@@ -26,7 +31,7 @@ def digest(text: str) -> str:
 def task(job: Mapping[str, Any]) -> Object:
     """Read the task from a Job: from the container's environment, or from the offer to a site."""
     if is_remote(job):
-        offer: Object = json.loads(job["metadata"]["annotations"][OFFER])
+        offer: Object = json.loads(job["metadata"]["annotations"][OFFER_ANNOTATION])
         return dict(json.loads(offer["task"]))
     env = job["spec"]["template"]["spec"]["containers"][0]["env"]
     told: Object = json.loads(next(e["value"] for e in env if e["name"] == TASK_ENV))

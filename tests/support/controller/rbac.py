@@ -4,12 +4,12 @@ import json
 
 import yaml
 
-from fedoperator.cluster import rights
+from fedoperator.controller import rbac_check
 from tests.support.controller.stage import Stage
 
-NAMESPACED = list(rights.NEEDED)
-GANGS = list(rights.GANGS)
-LEASES = list(rights.LEASE)
+NAMESPACED = list(rbac_check.REQUIRED)
+GANGS = list(rbac_check.GANG_PERMISSIONS)
+LEASES = list(rbac_check.LEASE_PERMISSIONS)
 GATEWAY = [
     ("fedtrain.dev", "federatedsites", "list watch"),
     ("fedtrain.dev", "federatedsites/status", "update"),

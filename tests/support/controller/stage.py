@@ -13,19 +13,18 @@ from typing import Any
 
 import pytest
 
-from fedoperator import errors
 from fedoperator.api import API_VERSION, GROUP, VERSION
-from fedoperator.cluster import api
-from fedoperator.cluster.api import Api
-from fedoperator.cluster.client import Kubernetes
-from fedoperator.cluster.commit import Committer
-from fedoperator.cluster.hubs import Hubs
-from fedoperator.cluster.reconcile import Reconciler
-from fedoperator.cluster.telemetry import Telemetry
-from fedoperator.cluster.workqueue import Next
-from fedoperator.objects.labels import ROLE_LABEL, is_remote
-from fedoperator.objects.remote import Progress
-from fedoperator.objects.reported import job_status
+from fedoperator.controller.commit import Committer
+from fedoperator.controller.hub_connections import HubConnections
+from fedoperator.controller.metrics.registry import OperatorMetrics
+from fedoperator.controller.reconcile import Reconciler
+from fedoperator.controller.work_queue import ReconcileResult
+from fedoperator.kube import api_session, errors
+from fedoperator.kube.api_session import ApiSession
+from fedoperator.kube.async_client import AsyncKubeClient
+from fedoperator.resources.labels import ROLE_LABEL, is_remote
+from fedoperator.resources.remote_job_status import build_status
+from fedoperator.resources.site_protocol import Progress
 from fedtrain.contract import Message
 from tests.support.controller import job_statuses
 
@@ -75,7 +74,7 @@ class Died(BaseException):
 class Stage:
     """One namespace with an operator; the method `later` moves the operator's clock forward."""
 
-    api: Api
+    api: ApiSession
     namespace: str = field(default_factory=lambda: f"t-{uuid.uuid4().hex[:10]}")
     late: timedelta = timedelta()
     leads: bool = True
@@ -90,18 +89,18 @@ class Stage:
     """
 
     def __post_init__(self) -> None:
-        self.telemetry = Telemetry()
+        self.telemetry = OperatorMetrics()
         self.restart()
 
     def restart(self) -> None:
         """Restart the operator: it loses everything that it had in memory."""
-        self.telemetry = Telemetry()
-        cluster = Kubernetes(_Counted(self))  # type: ignore[arg-type]
+        self.telemetry = OperatorMetrics()
+        cluster = AsyncKubeClient(_Counted(self))  # type: ignore[arg-type]
         committer = Committer(
             cluster, lambda: self.leads, self.telemetry, "ctl:1", "fedtrain", (), self.clock
         )
         self.reconciler = Reconciler(
-            cluster, committer, self.telemetry, Hubs(lambda key: None), self.clock
+            cluster, committer, self.telemetry, HubConnections(lambda key: None), self.clock
         )
 
     def clock(self) -> datetime:
@@ -155,8 +154,8 @@ class Stage:
 
     # Operator --------------------------------------------------------------------------------
 
-    async def look(self) -> Next:
-        return await self.reconciler.look((self.namespace, NAME))
+    async def look(self) -> ReconcileResult:
+        return await self.reconciler.reconcile((self.namespace, NAME))
 
     async def settle(self) -> None:
         """Reconcile until nothing is left to write, also after a conflict, as the operator's queue
@@ -181,7 +180,7 @@ class Stage:
     async def report(self, name: str, progress: Progress) -> None:
         """Write the status of a remote Job, as the gateway does after a report of the site."""
         job = (await self.jobs())[name]
-        document = {**job, "status": job_status(job, progress, datetime.now(UTC))}
+        document = {**job, "status": build_status(job, progress, datetime.now(UTC))}
         await self.api.request("PUT", self.path("jobs", name, "status"), document)
 
     # Actions of the Job controller and the kubelet --------------------------------------------
@@ -291,7 +290,7 @@ async def told(stage: Stage, name: str) -> tuple[str, str]:
 
 
 @pytest.fixture
-async def stage(transport: api.Api) -> Stage:
+async def stage(transport: api_session.ApiSession) -> Stage:
     """A simulated cluster in a new namespace, with an operator that has neither a queue nor a
     watch.
     """

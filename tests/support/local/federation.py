@@ -12,7 +12,7 @@ from typing import Any
 
 import yaml
 
-from fedoperator.local import processes
+from fedoperator.runtime import processes
 
 ROOT = Path(__file__).parents[3]
 PATHS = os.pathsep.join(str(ROOT / name) for name in ("operator", "trainer"))
@@ -171,7 +171,7 @@ class Federation:
 
     @property
     def processes(self) -> list[int]:
-        return processes.marked(str(self.out / "children"))
+        return processes.find_marked(str(self.out / "children"))
 
     def close(self) -> None:
         for process in self.started:

@@ -31,10 +31,10 @@ def an_encoder(kind="BertModel"):
 def texts_of(model, tokenizer, tmp_path):
     from transformers import Trainer, TrainingArguments
 
-    from fedtrain.hf.texts import collect_texts
+    from fedtrain.hf.config_files import collect_files
 
     arguments = TrainingArguments(str(tmp_path / "trainer"), use_cpu=True, report_to=[])
-    return collect_texts(Trainer(model=model, args=arguments, processing_class=tokenizer))
+    return collect_files(Trainer(model=model, args=arguments, processing_class=tokenizer))
 
 
 def train(training, model, tmp_path, tokenizer=None) -> Path:

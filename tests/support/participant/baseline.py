@@ -5,7 +5,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
-from fedtrain.aggregation.process import perform
+from fedtrain.aggregation.entrypoint import run_task
 from fedtrain.contract import (
     ROOT_ENV,
     TASK_ENV,
@@ -41,7 +41,7 @@ def federate(exchange: Any, run: Run, **fields: Any) -> dict[str, float]:
             adapters=adapters
             and {"aggregation": adapters["aggregation"], "ranks": {"north": adapters["rank"]}},
         )
-        done = perform({TASK_ENV: encode_task(aggregation), ROOT_ENV: str(exchange.root)})
+        done = run_task({TASK_ENV: encode_task(aggregation), ROOT_ENV: str(exchange.root)})
         model = ModelRef(path=aggregation.output, digest=done.result["digest"])
     task = exchange.evaluate(round=ROUNDS, model=model, **fields)
     run(task)

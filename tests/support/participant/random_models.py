@@ -33,11 +33,11 @@ from fedtrain.contract import (
     Role,
     encode_task,
 )
+from fedtrain.distributed import sharded_digest
 from fedtrain.files import digest, tensorfile
 from fedtrain.files.tensorfile import TensorFile
 from fedtrain.models import weights
-from fedtrain.participant import globalmodel
-from fedtrain.ranks import pieces
+from fedtrain.participant import global_model
 from tests.support.digests import digest_file
 
 DTYPES = (torch.float32, torch.bfloat16, torch.float16, torch.float64)
@@ -213,9 +213,9 @@ def small_tiles(nbytes: int, replace: Callable[[Any, str, Any], None] = setattr)
     """Hash tensors in such small tiles that one rank's rows end within a tile, as they do in large
     models.
     """
-    for where in (digest, pieces, globalmodel, tensorfile):
+    for where in (digest, sharded_digest, global_model, tensorfile):
         replace(where, "TILE_BYTES", nbytes)
-    for where in (globalmodel, weights):
+    for where in (global_model, weights):
         replace(where, "TILE", 5)
 
 

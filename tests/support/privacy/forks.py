@@ -8,8 +8,8 @@ from collections.abc import Callable
 import torch
 
 from fedtrain.privacy import accounting
-from fedtrain.privacy.private import PrivateRound
-from fedtrain.privacy.samples import SampleGradients
+from fedtrain.privacy.per_sample_grads import SampleGradients
+from fedtrain.privacy.private_round import PrivateRound
 from tests.support.privacy.hospital import BUDGET, PATIENTS
 
 PREPARED = (

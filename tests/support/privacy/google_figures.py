@@ -10,7 +10,7 @@ import itertools
 import dp_accounting
 from dp_accounting import pld, rdp
 
-from fedtrain.privacy.accounting import ORDERS, noise_for
+from fedtrain.privacy.accounting import ORDERS, calibrate_noise
 
 SETTINGS = [
     *itertools.product((0.6, 0.924, 1.3, 2.1, 5.0), (0.001, 0.032, 1 / 3), (10, 3000), (1e-5,)),
@@ -38,7 +38,7 @@ def compare_with_pld(limit: float, patients: int, batch: int, steps: int) -> str
         accountant = pld.PLDAccountant(value_discretization_interval=1e-3)
         return accountant.compose(step, steps).get_epsilon(delta)
 
-    noise = noise_for(limit, delta, rate, steps)
+    noise = calibrate_noise(limit, delta, rate, steps)
     saved = next(percent for percent in range(50) if tight(noise * (0.99 - percent / 100)) > limit)
     return f"| {patients:,} | {batch} | {steps:,} | {limit} | {tight(noise):.1f} | {saved} % |"
 

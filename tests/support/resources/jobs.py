@@ -1,6 +1,6 @@
 """Renders the Jobs of a simulated training."""
 
-from fedoperator.objects import jobs
+from fedoperator.resources import jobs
 from fedoperator.rounds.workloads import Workload
 from fedtrain.contract import Role
 
@@ -9,9 +9,9 @@ def workloads_of(world) -> dict[Role, Workload]:
     """The first workload of each role in a training that runs to its end."""
     found: dict[Role, Workload] = {}
     for workload in world.to_the_end().made.values():
-        found.setdefault(workload.identity.role, workload)
+        found.setdefault(workload.key.role, workload)
     return found
 
 
 def rendered(workload: Workload) -> dict:
-    return jobs.job(workload, "controller")
+    return jobs.build_job(workload, "controller")

@@ -6,11 +6,18 @@ from dataclasses import replace
 from typing import Any
 
 from fedoperator.api.base import GlobalModel
-from fedoperator.api.round import Assignment, Candidate, Opening, Record, RoundSpec, RoundStatus
+from fedoperator.api.round import (
+    Candidate,
+    FederatedRound,
+    OpeningStatus,
+    RoundSpec,
+    RoundStatus,
+    TaskStatus,
+)
 from fedoperator.api.training import Training
-from fedoperator.objects import jobs
-from fedoperator.rounds import resident
-from fedoperator.rounds.workloads import Workload, workload
+from fedoperator.resources import jobs
+from fedoperator.rounds import resident_pods
+from fedoperator.rounds.workloads import Workload, build_workload
 from fedtrain.contract import Role
 
 Object = dict[str, Any]
@@ -36,10 +43,10 @@ def workloads(training: Training, parties: int | None = None) -> Iterator[Worklo
     status = RoundStatus(
         global_model=MODEL,
         candidates=[Candidate(name=names[0], attempt=1)],
-        gathering=Assignment(),
+        gathering=TaskStatus(),
     )
     spec = RoundSpec(training=training.name, round=3, generation=1, invited=names)
-    record = Record(name=f"{training.name}-00003", spec=spec, status=status)
+    record = FederatedRound(name=f"{training.name}-00003", spec=spec, status=status)
     for role in Role:
         if role is Role.FETCH and training.spec.model.hub is None:
             continue
@@ -47,16 +54,18 @@ def workloads(training: Training, parties: int | None = None) -> Iterator[Worklo
         for name in [""] if own else names[:parties]:
             if role is Role.OPEN and training.spec.participant(name) is None:
                 continue  # an evaluator holds no keys to open sealed updates
-            task = Opening(name=name) if role is Role.OPEN else Assignment(name=name)
-            made = workload(training, record, role, task)
+            task = OpeningStatus(name=name) if role is Role.OPEN else TaskStatus(name=name)
+            made = build_workload(training, record, role, task)
             assert made is not None
             yield (
-                replace(made, stays=True) if resident.stays(training.spec, made.identity) else made
+                replace(made, resident=True)
+                if resident_pods.is_resident(training.spec, made.key)
+                else made
             )
 
 
 def job_of(made: Workload) -> Object:
-    return jobs.job(made, "controller:1")
+    return jobs.build_job(made, "controller:1")
 
 
 def pod_of(job: Object) -> Object:

@@ -5,18 +5,18 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from fedoperator.rounds.observed import (
-    Child,
-    ChildState,
+    AttemptKey,
     Failure,
-    Identity,
+    HubReport,
     Observed,
-    Report,
-    Trouble,
+    Problem,
+    WorkloadState,
+    WorkloadStatus,
 )
 from fedoperator.rounds.plan import Plan
 from fedoperator.rounds.workloads import Workload
-from fedtrain.contract import BUDGET_SPENT, Role, work_id
-from fedtrain.hub.idle import Idle
+from fedtrain.contract import BUDGET_SPENT, Role, format_task_id
+from fedtrain.hub.idle_pods import IdlePods
 from tests.support.rounds.world import World, a_training
 
 
@@ -28,32 +28,32 @@ class ResidentWorld(World):
     is_cut: whether the operator cannot reach the hub although the hub runs.
     """
 
-    handed: dict[Identity, Workload] = field(default_factory=dict)
-    reports: dict[Identity, Report] = field(default_factory=dict)
-    idle: Idle = field(default_factory=Idle)
+    handed: dict[AttemptKey, Workload] = field(default_factory=dict)
+    reports: dict[AttemptKey, HubReport] = field(default_factory=dict)
+    idle: IdlePods = field(default_factory=IdlePods)
     """The hub's own list of resident pods without a task."""
     is_cut: bool = False
 
     @property
-    def hub(self) -> Identity | None:
+    def hub(self) -> AttemptKey | None:
         alive = [
             i
             for i, job in self.jobs.items()
-            if job.resident and i.role is Role.PREPARE and job.state is ChildState.READY
+            if job.resident and i.role is Role.PREPARE and job.state is WorkloadState.READY
         ]
         return alive[-1] if alive else None
 
-    def observed(self, children: tuple[Child, ...] | None = None) -> Observed:
+    def observed(self, children: tuple[WorkloadStatus, ...] | None = None) -> Observed:
         children = tuple(self.jobs.values()) if children is None else children
         known = self.hub is not None and not self.is_cut
         if not known:
             self.reports.clear()
         self._beat()
         return Observed(
-            children=children,
-            troubles=self.troubles,
+            workloads=children,
+            problems=self.troubles,
             reports=tuple(self.reports.values()),
-            heard_since=self.now if known else None,
+            reports_since=self.now if known else None,
         )
 
     def look(self, *, crash_after: int | None = None, seeing: Any = None) -> Plan:
@@ -67,7 +67,7 @@ class ResidentWorld(World):
             write()
         if crash_after is None and self.hub is not None:
             before = self.handed
-            self.handed = {w.identity: w for w in plan.handed}
+            self.handed = {w.key: w for w in plan.dispatch}
             self.writes += before.keys() != self.handed.keys()
         if crash_after is None and seeing is None:
             self._is_at_rest_after(plan)
@@ -76,31 +76,31 @@ class ResidentWorld(World):
     @property
     def released(self) -> set[str]:
         """Uids of the Jobs whose pods the hub has told to stop."""
-        return {uid for _, uid in self.idle.told}
+        return {uid for _, uid in self.idle.stopping}
 
     def _beat(self) -> None:
         """Do what the hub does every few seconds: tell idle pods to stop, and later report these
         pods as expired.
         """
         if self.hub is None:
-            self.idle = Idle()
+            self.idle = IdlePods()
             return
-        named = {work_id(i.role, i.round, i.participant, i.attempt): i for i in self.reports}
+        named = {format_task_id(i.role, i.round, i.participant, i.attempt): i for i in self.reports}
         reports = {
-            name: {"carrier": self.reports[i].carrier, "state": self.reports[i].state.value}
+            name: {"carrier": self.reports[i].job_uid, "state": self.reports[i].state.value}
             for name, i in named.items()
         }
         tasks = {
-            work_id(i.role, i.round, i.participant, i.attempt): {"carrier": w.carrier}
+            format_task_id(i.role, i.round, i.participant, i.attempt): {"carrier": w.job_uid}
             for i, w in self.handed.items()
         }
         timeout = self.last_plan.idle_timeout if self.last_plan is not None else None
-        for name in self.idle.look(reports, tasks, timeout, self.now.timestamp()):
+        for name in self.idle.expire(reports, tasks, timeout, self.now.timestamp()):
             self.reports[named[name]] = replace(self.reports[named[name]], expired=True)
 
     # Tasks of resident pods -------------------------------------------------------------------
 
-    def carrier(self, identity: Identity) -> Identity | None:
+    def carrier(self, identity: AttemptKey) -> AttemptKey | None:
         """The Job whose pods do a task; None if no pod does the task."""
         if identity in self.jobs:
             return None if self.jobs[identity].finished else identity
@@ -108,31 +108,33 @@ class ResidentWorld(World):
         begun = self.reports.get(identity)
         if workload is None and begun is not None and identity.role is Role.AGGREGATE:
             return self.hub  # the hub finishes an aggregation even if aggregation.shards is edited
-        told = workload is not None and (identity.participant, workload.carrier) in self.idle.told
+        told = (
+            workload is not None and (identity.participant, workload.job_uid) in self.idle.stopping
+        )
         if told and begun is None:
             return None  # the pod's script has left its loop over rounds
-        found = [i for i, job in self.jobs.items() if workload and job.uid == workload.carrier]
+        found = [i for i, job in self.jobs.items() if workload and job.uid == workload.job_uid]
         return found[0] if found and not self.jobs[found[0]].finished else None
 
-    def live(self, role: Role | None = None) -> list[Identity]:
+    def live(self, role: Role | None = None) -> list[AttemptKey]:
         if self.hub is None:
             self.reports.clear()  # the reports were only in the dead hub's memory
-        over = {i for i, r in self.reports.items() if r.state is not ChildState.READY}
+        over = {i for i, r in self.reports.items() if r.state is not WorkloadState.READY}
         jobs = [i for i, job in self.jobs.items() if not job.finished and i not in over]
         known = {*self.handed, *self.reports}
         handed = [i for i in known if i not in over and self.carrier(i) is not None]
         found = sorted({*jobs, *handed}, key=str)
         return [i for i in found if role is None or i.role is role]
 
-    def becomes_ready(self, identity: Identity) -> None:
+    def becomes_ready(self, identity: AttemptKey) -> None:
         carrier = self.carrier(identity)
         if carrier is None:
             return
         super().becomes_ready(carrier)
         if self.jobs[carrier].resident and identity not in self.reports:
-            self._report(identity, carrier, ChildState.READY)
+            self._report(identity, carrier, WorkloadState.READY)
 
-    def succeeds(self, identity: Identity, *, silent: bool = False, **result: Any) -> None:
+    def succeeds(self, identity: AttemptKey, *, silent: bool = False, **result: Any) -> None:
         carrier = self.carrier(identity)
         if carrier is None or not self.jobs[carrier].resident:
             if carrier is not None:
@@ -149,17 +151,17 @@ class ResidentWorld(World):
                 task = task or self.handed[identity].task
                 self.folders |= set(task.participants)
             told = None if silent else {**self._result(identity), **result}
-            state = ChildState.SUCCEEDED
+            state = WorkloadState.SUCCEEDED
             self.finished[identity] = replace(self.jobs[carrier], state=state, result=told)
         before = self.finished[identity]
         if before.failure is None:
-            self._report(identity, carrier, ChildState.SUCCEEDED, result=before.result)
+            self._report(identity, carrier, WorkloadState.SUCCEEDED, result=before.result)
         else:
             self._ends_badly(identity, carrier)
 
     def fails(
         self,
-        identity: Identity,
+        identity: AttemptKey,
         failure: Failure = Failure.COUNTED,
         reason: str = "ScriptFailed",
         **result: Any,
@@ -173,45 +175,45 @@ class ResidentWorld(World):
             self.succeeds(identity)
             return
         self.becomes_ready(identity)
-        trouble = Trouble(reason=reason, message=self.message(identity, reason))
+        trouble = Problem(reason=reason, message=self.message(identity, reason))
         self.finished[identity] = replace(
             self.jobs[carrier],
-            state=ChildState.FAILED,
+            state=WorkloadState.FAILED,
             failure=failure,
-            trouble=trouble,
+            problem=trouble,
             result=result or None,
         )
         self._ends_badly(identity, carrier)
 
-    def _ends_badly(self, identity: Identity, carrier: Identity) -> None:
+    def _ends_badly(self, identity: AttemptKey, carrier: AttemptKey) -> None:
         """Fail a task. A failed aggregation does not end the hub; any other failed task ends its
         pod.
         """
         done = self.finished[identity]
         assert done.failure is not None, "asked only of what failed"
         if carrier.role is Role.PREPARE and identity != carrier:
-            told = {"failure": done.failure, "trouble": done.trouble, "result": done.result}
-            self._report(identity, carrier, ChildState.FAILED, **told)
+            told = {"failure": done.failure, "trouble": done.problem, "result": done.result}
+            self._report(identity, carrier, WorkloadState.FAILED, **told)
         else:
-            self._dies(carrier, done.failure, done.trouble)
+            self._dies(carrier, done.failure, done.problem)
 
-    def _dies(self, carrier: Identity, failure: Failure, trouble: Trouble | None) -> None:
-        self._replace(carrier, state=ChildState.FAILED, failure=failure, trouble=trouble)
+    def _dies(self, carrier: AttemptKey, failure: Failure, trouble: Problem | None) -> None:
+        self._replace(carrier, state=WorkloadState.FAILED, failure=failure, trouble=trouble)
         if carrier.role is Role.PREPARE:
             self.reports.clear()
 
     def _report(
-        self, identity: Identity, carrier: Identity, state: ChildState, **more: Any
+        self, identity: AttemptKey, carrier: AttemptKey, state: WorkloadState, **more: Any
     ) -> None:
         uid = self.jobs[carrier].uid
-        self.reports[identity] = Report(
-            identity=identity, carrier=uid, state=state, since=self.now, **more
+        self.reports[identity] = HubReport(
+            key=identity, job_uid=uid, state=state, since=self.now, **more
         )
 
     def _create(self, workload: Workload) -> None:
         super()._create(workload)
-        identity = workload.identity
-        if workload.stays and not self.jobs[identity].resident:
+        identity = workload.key
+        if workload.resident and not self.jobs[identity].resident:
             self.jobs[identity] = replace(self.jobs[identity], resident=True)
 
     def settle(self, looks: int = 50) -> "ResidentWorld":
@@ -223,7 +225,7 @@ class ResidentWorld(World):
         assert len(names) == len(set(names)), "two that stay for one participant"
         return self
 
-    def carriers(self) -> Iterator[Identity]:
+    def carriers(self) -> Iterator[AttemptKey]:
         """The unfinished Jobs of resident pods, except the hub."""
         for identity, job in self.jobs.items():
             if job.resident and not job.finished and identity.role is not Role.PREPARE:

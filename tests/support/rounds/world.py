@@ -13,11 +13,18 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from typing import Any, TypeVar
 
-from fedoperator.api.round import Record
+from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import Training, TrainingSpec
-from fedoperator.rounds import resident
+from fedoperator.rounds import resident_pods
 from fedoperator.rounds.decide import decide
-from fedoperator.rounds.observed import Child, ChildState, Failure, Identity, Observed, Trouble
+from fedoperator.rounds.observed import (
+    AttemptKey,
+    Failure,
+    Observed,
+    Problem,
+    WorkloadState,
+    WorkloadStatus,
+)
 from fedoperator.rounds.plan import Event, Plan
 from fedoperator.rounds.workloads import Workload
 from fedtrain.contract import BUDGET_SPENT, PrepareTask, Role
@@ -81,16 +88,16 @@ class World:
 
     training: Training = field(default_factory=a_training)
     now: datetime = START
-    records: dict[str, Record] = field(default_factory=dict)
-    jobs: dict[Identity, Child] = field(default_factory=dict)
-    finished: dict[Identity, Child] = field(default_factory=dict)
+    records: dict[str, FederatedRound] = field(default_factory=dict)
+    jobs: dict[AttemptKey, WorkloadStatus] = field(default_factory=dict)
+    finished: dict[AttemptKey, WorkloadStatus] = field(default_factory=dict)
     """The outcome of every attempt that has ended, also of deleted Jobs."""
-    ready_since: dict[Identity, datetime] = field(default_factory=dict)
-    troubles: dict[str, Trouble] = field(default_factory=dict)
-    created: list[Identity] = field(default_factory=list)
-    made: dict[Identity, Workload] = field(default_factory=dict)
+    ready_since: dict[AttemptKey, datetime] = field(default_factory=dict)
+    troubles: dict[str, Problem] = field(default_factory=dict)
+    created: list[AttemptKey] = field(default_factory=list)
+    made: dict[AttemptKey, Workload] = field(default_factory=dict)
     """Every workload that the operator has ever created."""
-    asked: dict[Identity, set[str]] = field(default_factory=dict)
+    asked: dict[AttemptKey, set[str]] = field(default_factory=dict)
     folders: set[str] = field(default_factory=set)
     """Participants whose folder on the exchange a prepare task has made."""
     events: list[Event] = field(default_factory=list)
@@ -105,7 +112,7 @@ class World:
     # Operator --------------------------------------------------------------------------------
 
     def look(
-        self, *, crash_after: int | None = None, seeing: tuple[Child, ...] | None = None
+        self, *, crash_after: int | None = None, seeing: tuple[WorkloadStatus, ...] | None = None
     ) -> Plan:
         """Reconcile once: list, read, decide, write. crash_after: number of writes after which the
         operator crashes.
@@ -127,21 +134,21 @@ class World:
         if plan.create or plan.delete:
             return
         again = self._decided(tuple(self.jobs.values()))
-        assert not again.records, "a look that only learned leaves something to the next"
+        assert not again.rounds, "a look that only learned leaves something to the next"
         assert again.status == self.training.status
         assert not again.create
         assert not again.delete
         assert again.wake_at == plan.wake_at
 
-    def _decided(self, children: tuple[Child, ...]) -> Plan:
+    def _decided(self, children: tuple[WorkloadStatus, ...]) -> Plan:
         number = self.training.status.round
         wanted = (number - 1, number, number + 1)
         records = tuple(r for r in self.records.values() if r.spec.round in wanted)
         return decide(self.training, records, self.observed(children), self.now)
 
-    def observed(self, children: tuple[Child, ...] | None = None) -> Observed:
+    def observed(self, children: tuple[WorkloadStatus, ...] | None = None) -> Observed:
         children = tuple(self.jobs.values()) if children is None else children
-        return Observed(children=children, troubles=self.troubles)
+        return Observed(workloads=children, problems=self.troubles)
 
     def settle(self, looks: int = 50) -> "World":
         """Reconcile until nothing is left to write."""
@@ -153,7 +160,7 @@ class World:
         raise AssertionError("the operator never comes to rest")
 
     def _writes(self, plan: Plan) -> Iterator[Any]:
-        for record in plan.records:
+        for record in plan.rounds:
             if not record.resource_version:
                 yield lambda r=record: self._create_record(r)
             yield lambda r=record: self._update_record(r)
@@ -163,18 +170,20 @@ class World:
             yield lambda w=workload: self._create(w)
         for child in plan.delete:
             yield lambda c=child: self._delete(c)
-        if plan.forget_before is not None:
+        if plan.prune_before is not None:
             for name, record in list(self.records.items()):
-                if record.spec.round < plan.forget_before:
+                if record.spec.round < plan.prune_before:
                     yield lambda n=name: self.records.pop(n, None)
 
-    def _create_record(self, record: Record) -> None:
+    def _create_record(self, record: FederatedRound) -> None:
         if record.name in self.records:
             raise Conflict(record.name)
-        empty = Record(name=record.name, uid=record.name, resource_version="1", spec=record.spec)
+        empty = FederatedRound(
+            name=record.name, uid=record.name, resource_version="1", spec=record.spec
+        )
         self.records[record.name] = empty
 
-    def _update_record(self, record: Record) -> None:
+    def _update_record(self, record: FederatedRound) -> None:
         stored = self.records[record.name]
         if record.resource_version not in ("", stored.resource_version):
             raise Conflict(record.name)
@@ -188,7 +197,7 @@ class World:
         self.events.extend(plan.events)
 
     def _create(self, workload: Workload) -> None:
-        identity, name = workload.identity, workload.name
+        identity, name = workload.key, workload.name
         if identity in self.jobs:
             return  # the API server answers 409, as the training already has this Job
         self.created.append(identity)
@@ -197,40 +206,40 @@ class World:
             assert identity.participant in self.folders, f"{name} before its folder was made"
         if isinstance(workload.task, PrepareTask):
             self.asked[identity] = set(workload.task.participants)
-        self.jobs[identity] = Child(
-            identity=identity,
+        self.jobs[identity] = WorkloadStatus(
+            key=identity,
             name=name,
             uid=str(next(self._uids)),
             nodes=workload.nodes,
             created_at=self.now,
-            made_of=resident.made_of(workload.training.spec, identity),
+            spec_hash=resident_pods.hash_spec(workload.training.spec, identity),
         )
 
-    def _delete(self, child: Child) -> None:
-        stored = self.jobs.get(child.identity)
+    def _delete(self, child: WorkloadStatus) -> None:
+        stored = self.jobs.get(child.key)
         if stored is not None and stored.uid == child.uid:
-            del self.jobs[child.identity]
+            del self.jobs[child.key]
 
     # Actions of the Job controller, the kubelet and the queue --------------------------------
 
-    def live(self, role: Role | None = None) -> list[Identity]:
+    def live(self, role: Role | None = None) -> list[AttemptKey]:
         found = [i for i, job in self.jobs.items() if not job.finished]
         return sorted((i for i in found if role is None or i.role is role), key=str)
 
-    def becomes_ready(self, identity: Identity) -> None:
-        if self.jobs[identity].state is ChildState.PENDING:
-            self._replace(identity, state=ChildState.READY, trouble=None, queued=False)
+    def becomes_ready(self, identity: AttemptKey) -> None:
+        if self.jobs[identity].state is WorkloadState.PENDING:
+            self._replace(identity, state=WorkloadState.READY, trouble=None, queued=False)
 
-    def is_queued(self, identity: Identity) -> None:
+    def is_queued(self, identity: AttemptKey) -> None:
         """Let a Job wait in a queue: the queue has not admitted the Job yet, or has evicted it."""
-        trouble = Trouble(reason="Queued", message="waits in the queue 'team-a'")
-        self._replace(identity, state=ChildState.PENDING, queued=True, trouble=trouble)
+        trouble = Problem(reason="Queued", message="waits in the queue 'team-a'")
+        self._replace(identity, state=WorkloadState.PENDING, queued=True, trouble=trouble)
 
-    def cannot_start(self, identity: Identity, reason: str = "ImagePullFailed") -> None:
-        if self.jobs[identity].state is ChildState.PENDING:
-            self._replace(identity, trouble=Trouble(reason=reason, message="it cannot start"))
+    def cannot_start(self, identity: AttemptKey, reason: str = "ImagePullFailed") -> None:
+        if self.jobs[identity].state is WorkloadState.PENDING:
+            self._replace(identity, trouble=Problem(reason=reason, message="it cannot start"))
 
-    def succeeds(self, identity: Identity, *, silent: bool = False, **result: Any) -> None:
+    def succeeds(self, identity: AttemptKey, *, silent: bool = False, **result: Any) -> None:
         """Let a task succeed. If the attempt has ended before, it gets its earlier result again."""
         if identity in self.finished:
             before = self.finished[identity]
@@ -243,12 +252,12 @@ class World:
             return
         self.folders |= self.asked.get(identity, set())
         told = None if silent else {**self._result(identity), **result}
-        self._replace(identity, state=ChildState.SUCCEEDED, result=told, ended_at=self.now)
+        self._replace(identity, state=WorkloadState.SUCCEEDED, result=told, ended_at=self.now)
         self.finished[identity] = self.jobs[identity]
 
     def fails(
         self,
-        identity: Identity,
+        identity: AttemptKey,
         failure: Failure = Failure.COUNTED,
         reason: str = "ScriptFailed",
         **result: Any,
@@ -256,10 +265,10 @@ class World:
         if identity in self.finished:
             self.succeeds(identity)
             return
-        trouble = Trouble(reason=reason, message=self.message(identity, reason))
+        trouble = Problem(reason=reason, message=self.message(identity, reason))
         self._replace(
             identity,
-            state=ChildState.FAILED,
+            state=WorkloadState.FAILED,
             failure=failure,
             trouble=trouble,
             result=result or None,
@@ -267,11 +276,11 @@ class World:
         )
         self.finished[identity] = self.jobs[identity]
 
-    def has_no_budget(self, identity: Identity) -> bool:
+    def has_no_budget(self, identity: AttemptKey) -> bool:
         private = identity.role is Role.TRAIN and self.training.spec.budget is not None
         return private and self.ledger[identity.participant] >= self.affords
 
-    def message(self, identity: Identity, reason: str) -> str:
+    def message(self, identity: AttemptKey, reason: str) -> str:
         if reason != BUDGET_SPENT:
             return "it went wrong"
         return f"one more round would take {identity.participant} to epsilon 3.04 of 3"
@@ -279,12 +288,12 @@ class World:
     def passes(self, **amount: float) -> None:
         self.now += timedelta(**amount)
 
-    def _replace(self, identity: Identity, **changes: Any) -> None:
+    def _replace(self, identity: AttemptKey, **changes: Any) -> None:
         if self.jobs[identity].finished:
             raise AssertionError("a Job that is over never changes")
         self.jobs[identity] = replace(self.jobs[identity], **changes)
 
-    def _result(self, identity: Identity) -> dict[str, Any]:
+    def _result(self, identity: AttemptKey) -> dict[str, Any]:
         if identity.role is Role.EVALUATE:
             return {"metrics": {"accuracy": identity.round / 10}, "samples": 10}
         if identity.role is Role.ALONE:
@@ -314,14 +323,14 @@ class World:
 
     # Helpers for tests -----------------------------------------------------------------------
 
-    def record(self, number: int | None = None) -> Record:
+    def record(self, number: int | None = None) -> FederatedRound:
         number = self.training.status.round if number is None else number
         return self.records[f"digits-{number:05d}"]
 
     def participant(self, name: str, number: int | None = None) -> Any:
         return next(p for p in self.record(number).status.participants if p.name == name)
 
-    def identity(self, name: str, role: Role = Role.TRAIN) -> Identity:
+    def identity(self, name: str, role: Role = Role.TRAIN) -> AttemptKey:
         found = [i for i in self.live(role) if i.participant == name]
         assert len(found) == 1, f"{name} has {len(found)} live children"
         return found[0]

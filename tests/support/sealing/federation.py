@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from fedtrain.aggregation import engine, gathering
+from fedtrain.aggregation import engine, masked_sum
 from fedtrain.contract import (
     IDENTITY_ENV,
     MESSAGE_ENV,
@@ -27,13 +27,13 @@ from fedtrain.contract import (
     update_folder,
 )
 from fedtrain.files.modelfiles import open_model
-from fedtrain.identity.folder import ParticipantIdentity, written
+from fedtrain.identity.credentials import ParticipantIdentity, write_identity
 from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.roster import Roster
-from fedtrain.models.choice import weights_of
-from fedtrain.participant.store import Store, Submission
+from fedtrain.models.factory import create_weights
+from fedtrain.participant.exchange_store import Store, Submission
 from fedtrain.sealing import __main__ as key_holder
-from fedtrain.sealing import openings
+from fedtrain.sealing import key_holder as openings
 
 UID = "0123-4567"
 BOUND = 1.0
@@ -64,16 +64,16 @@ class SealedFederation:
     identities: dict[str, ParticipantIdentity] = field(init=False)
 
     def __post_init__(self) -> None:
-        keys = {name: SecretKey.make(name) for name in self.names}
+        keys = {name: SecretKey.generate(name) for name in self.names}
         holders = self.names[: self.holders] if self.sealed else ()
-        self.roster = Roster.of([key.public for key in keys.values()], holders, self.minimum)
+        self.roster = Roster.from_keys([key.public for key in keys.values()], holders, self.minimum)
         self.identities = {
             name: ParticipantIdentity(key, self.roster) for name, key in keys.items()
         }
         for name, identity in self.identities.items():
-            written(identity, self.folder / "identities" / name)
+            write_identity(identity, self.folder / "identities" / name)
         task = self.task(Role.INIT, self.names[0], 0, 1, global_folder(0, 1))
-        text = Store(root=self.root, task=task).publish_untrained(weights_of(self.arrays()))
+        text = Store(root=self.root, task=task).publish_untrained(create_weights(self.arrays()))
         digest = engine.Manifest.from_json(text).digest
         self.model = ModelRef(path=task.output, digest=digest)
 
@@ -126,7 +126,7 @@ class SealedFederation:
         )
         task = replace(task, **changes)
         self.patch.setenv(IDENTITY_ENV, str(self.folder / "identities" / name))
-        weights = weights_of(self.arrays())
+        weights = create_weights(self.arrays())
         store = Store(root=self.root, task=task)
         weights = store.load(weights)
         for tensor in weights.schema.tensors:
@@ -163,7 +163,7 @@ class SealedFederation:
         task = self.aggregate_task(
             Role.GATHER, output, number, candidates=candidates, minimum=minimum
         )
-        return gathering.gather(task, self.root, threads=2)
+        return masked_sum.sum_masked_updates(task, self.root, threads=2)
 
     def open_task(
         self,

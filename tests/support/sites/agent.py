@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from fedoperator.local import processes
-from fedoperator.objects.remote import Offer, Progress
+from fedoperator.resources.site_protocol import Offer, Progress
+from fedoperator.runtime import processes
 from tests.support.sites.coordinator import PATHS, Coordinator, until
 
 SCRIPT = '''
@@ -95,7 +95,7 @@ class Agent:
 
     @property
     def processes(self) -> list[int]:
-        return processes.marked(str(self.out / "children"))
+        return processes.find_marked(str(self.out / "children"))
 
     def close(self) -> None:
         for process in self.started:
@@ -125,7 +125,7 @@ def agent(
 
 def is_over(agent: Agent, offer: Offer) -> bool:
     progress = agent.coordinator.progress(offer)
-    return progress is not None and progress.over
+    return progress is not None and progress.is_finished
 
 
 def over(agent: Agent, offer: Offer) -> Progress:

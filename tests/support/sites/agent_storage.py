@@ -1,8 +1,8 @@
 """Creates a training's files in the agent's work folder."""
 
 from fedoperator.api.trainer import TrainerFields
-from fedoperator.local.folder import Folder
-from fedoperator.objects.remote import Offer
+from fedoperator.resources.site_protocol import Offer
+from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent import storage
 from fedtrain import contract
 from fedtrain.contract import ModelRef, ParticipantTask, Role
@@ -26,7 +26,7 @@ def training(number: int, uid: str = UID, digest: str = DIGEST) -> Offer:
     return Offer(task=task, trainer=TrainerFields(image="none", command=["python", "train.py"]))
 
 
-def done(folder: Folder, offer: Offer) -> None:
+def done(folder: RunDir, offer: Offer) -> None:
     """Write the files that the offered work leaves at the site."""
     storage.make_folders(folder, offer)
     model = storage.model_folder(folder, offer)
@@ -34,4 +34,4 @@ def done(folder: Folder, offer: Offer) -> None:
     for path in (model, storage.output_folder(folder, offer)):
         path.mkdir(parents=True)
     (model / "manifest.json").write_text(f'{{"digest": "{DIGEST}"}}')
-    storage.memory_file(folder, offer).touch()
+    storage.upload_state_file(folder, offer).touch()

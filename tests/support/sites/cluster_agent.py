@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from fedoperator import errors
-from fedoperator.cli.consents import OwnersConsents
-from fedoperator.cli.server import Server
-from fedoperator.objects.remote import Offer, Progress
+from fedoperator.cli.commands.consent.cluster_store import ClusterConsentStore
+from fedoperator.client.kube import KubeClient
+from fedoperator.kube import errors
+from fedoperator.resources.site_protocol import Offer, Progress
 from fedoperator.sites import consent
-from fedoperator.sites.agent import question
+from fedoperator.sites.agent.consent import prompt
 from tests.support.controller import rbac
 from tests.support.controller.stage import Object, Stage
 from tests.support.sites.cluster_gateway import until
@@ -87,14 +87,14 @@ class ClusterAgent:
 
     async def allow(self, offer: Offer) -> None:
         """Give consent to what an offer requests, as `fedtrain consent` does."""
-        wanted = consent.request(offer).to_dict()
+        wanted = consent.build_request(offer).to_dict()
 
         async def is_asked() -> bool:
             return bool((await self.consent()).get("status", {}).get("asked") == wanted)
 
         await until(is_asked)
-        owned = OwnersConsents(Server(self.stage.namespace, self.admin))
-        owned.save(NAME, question.allowing(owned.read(NAME), datetime(2999, 1, 1, tzinfo=UTC)))
+        owned = ClusterConsentStore(KubeClient(self.stage.namespace, self.admin))
+        owned.save(NAME, prompt.allow_spec(owned.read(NAME), datetime(2999, 1, 1, tzinfo=UTC)))
 
     async def is_in(self, state: str) -> bool:
         return ((await self.consent()).get("status") or {}).get("state") == state

@@ -12,7 +12,7 @@ import pytest
 import urllib3
 
 from devcluster.ports import free_ports
-from fedoperator.objects.remote import Offer
+from fedoperator.resources.site_protocol import Offer
 from fedoperator.sites import keys
 from tests.support.controller import rbac
 from tests.support.controller.stage import Object, Stage
@@ -65,12 +65,12 @@ class ClusterGateway(GatewayProcess):
 
     async def know(self, site: str) -> None:
         """Create the FederatedSite of the site `site`."""
-        self.keys[site] = keys.new_key()
+        self.keys[site] = keys.generate_key()
         document = {
             "apiVersion": "fedtrain.dev/v1alpha1",
             "kind": "FederatedSite",
             "metadata": {"name": site},
-            "spec": {"keys": [keys.digest_of(self.keys[site])]},
+            "spec": {"keys": [keys.hash_key(self.keys[site])]},
         }
         await self.stage.api.request("POST", self.stage.path("federatedsites"), document)
 

@@ -21,14 +21,14 @@ from typing import Any
 import numpy as np
 import urllib3
 
-from fedoperator.api.consent import NamedBase
+from fedoperator.api.consent import HubBaseModel
 from fedoperator.api.trainer import TrainerFields
-from fedoperator.local import folder
-from fedoperator.objects.remote import Offer, Progress
+from fedoperator.resources.site_protocol import Offer, Progress
+from fedoperator.runtime import run_directory
 from fedoperator.sites import keys
 from fedtrain import contract
 from fedtrain.contract import ModelRef, ParticipantTask, Role
-from fedtrain.files import modeltexts
+from fedtrain.files import text_files
 from fedtrain.files.manifest import Accepted, Manifest, Rejected
 from fedtrain.files.publication import Publication
 from fedtrain.files.schema import Schema, TensorSpec
@@ -65,10 +65,10 @@ class Coordinator(GatewayProcess):
 
     def know(self, *sites: str, forget: str = "") -> None:
         """Let the gateway accept the new `sites`, and refuse the site `forget`."""
-        self.keys |= {site: keys.new_key() for site in sites}
+        self.keys |= {site: keys.generate_key() for site in sites}
         known = {site: key for site, key in self.keys.items() if site != forget}
-        digests = {site: [keys.digest_of(key)] for site, key in known.items()}
-        folder.write(self.out / "sites.json", json.dumps(digests))
+        digests = {site: [keys.hash_key(key)] for site, key in known.items()}
+        run_directory.write_atomic(self.out / "sites.json", json.dumps(digests))
         if sites and self.process is not None:
             until(lambda: self.ask(sites[-1], "GET", "offers").status == 200)
 
@@ -81,9 +81,9 @@ class Coordinator(GatewayProcess):
         """Publish a global model; see `global_model`."""
         return global_model(self.root, self.uid, number, size, **options)
 
-    def base(self, files: Mapping[str, bytes]) -> NamedBase:
+    def base(self, files: Mapping[str, bytes]) -> HubBaseModel:
         """Replace the run's base model by these files, as if it had fetched them from the hub."""
-        return base_model(folder.Folder(self.out).base(), files)
+        return base_model(run_directory.RunDir(self.out).base(), files)
 
     def offer(
         self,
@@ -94,7 +94,7 @@ class Coordinator(GatewayProcess):
         number: int = 1,
         attempt: int = 1,
         strategy: str = "FedAvg",
-        base: NamedBase | None = None,
+        base: HubBaseModel | None = None,
         **trainer: Any,
     ) -> Offer:
         """Offer a task to a site, whose participant has the site's name. trainer: additional fields
@@ -128,11 +128,11 @@ class Coordinator(GatewayProcess):
             "createdAt": "2026-12-20T14:03:11+00:00",
             "offer": offer.to_document(),
         }
-        folder.write(home / "offer.json", json.dumps(document))
+        run_directory.write_atomic(home / "offer.json", json.dumps(document))
         return offer
 
     def withdraw(self, offer: Offer) -> None:
-        folder.Folder(self.out).remove_child(offer.workload_name)
+        run_directory.RunDir(self.out).remove_workload(offer.workload_name)
 
     def home(self, offer: Offer) -> Path:
         return self.out / "children" / offer.workload_name
@@ -180,7 +180,7 @@ def coordinating(out: Path, **options: Any) -> Iterator[Coordinator]:
         print((out / "gateway.log").read_text())
 
 
-def base_model(path: Path, files: Mapping[str, bytes]) -> NamedBase:
+def base_model(path: Path, files: Mapping[str, bytes]) -> HubBaseModel:
     """Make `path` a folder with exactly these files, and return it as the model org/tiny."""
     shutil.rmtree(path, ignore_errors=True)
     for name, content in files.items():
@@ -188,7 +188,7 @@ def base_model(path: Path, files: Mapping[str, bytes]) -> NamedBase:
         (path / name).write_bytes(content)
     hashes = {name: hashlib.sha256(content).hexdigest() for name, content in files.items()}
     size = sum(map(len, files.values()))
-    return NamedBase(
+    return HubBaseModel(
         hub="org/tiny", commit="a" * 40, digest=contract.base_digest(hashes), size=size
     )
 
@@ -209,7 +209,7 @@ def global_model(
         digest, written = _write(new.path / contract.MODEL_FILE, "w", size)
         if state:
             of_state, _ = _write(new.path / contract.SERVER_FILE, "control/w", state)
-            digest = contract.joined_digest(digest, of_state)
+            digest = contract.join_digest(digest, of_state)
         texts = {"config.json": '{"model_type": "digits"}\n'}
         accepted = Accepted(
             participant="south", attempt=1, weight=1.0, samples=4711, digest=digest, norm=0.5
@@ -227,10 +227,12 @@ def global_model(
             rejected=(rejected,) if strategy else (),
             counters={"samples": 4711} if strategy else {},
             last_accepted={"south": (number, 1)} if strategy else {},
-            files=modeltexts.digests(texts),
+            files=text_files.compute_digests(texts),
         )
         spec = TensorSpec(name="w", dtype="F32", shape=(size,))
-        new.commit(manifest.to_json(), {contract.SCHEMA_FILE: Schema.of([spec]).to_json(), **texts})
+        new.commit(
+            manifest.to_json(), {contract.SCHEMA_FILE: Schema.from_specs([spec]).to_json(), **texts}
+        )
     return ModelRef(path=path, digest=digest)
 
 

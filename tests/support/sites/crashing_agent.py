@@ -11,12 +11,12 @@ from typing import Any
 
 import urllib3
 
-from fedoperator.cluster.api import Api
+from fedoperator.kube.api_session import ApiSession
 from fedoperator.sites.agent import __main__ as agent
 
 LAST = int(sys.argv.pop(1))
 _writes = itertools.count(1)
-_api, _gateway = Api.request, urllib3.HTTPConnectionPool.urlopen
+_api, _gateway = ApiSession.request, urllib3.HTTPConnectionPool.urlopen
 
 
 def _count(method: str) -> None:
@@ -24,7 +24,7 @@ def _count(method: str) -> None:
         os.kill(os.getpid(), signal.SIGKILL)
 
 
-async def _request(self: Api, method: str, *rest: Any, **options: Any) -> Any:
+async def _request(self: ApiSession, method: str, *rest: Any, **options: Any) -> Any:
     answer = await _api(self, method, *rest, **options)
     _count(method)
     return answer
@@ -37,6 +37,6 @@ def _urlopen(self: urllib3.HTTPConnectionPool, method: str, *rest: Any, **option
 
 
 if __name__ == "__main__":
-    Api.request = _request  # type: ignore[method-assign]
+    ApiSession.request = _request  # type: ignore[method-assign]
     urllib3.HTTPConnectionPool.urlopen = _urlopen  # type: ignore[assignment,method-assign]
     sys.exit(agent.main())

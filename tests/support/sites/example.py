@@ -9,7 +9,7 @@ from pathlib import Path
 import yaml
 
 from devcluster.ports import free_ports
-from fedoperator.local import processes
+from fedoperator.runtime import processes
 from tests.support.docs import DOCS, ROOT, commands
 from tests.support.sites.terminals import PATIENCE, Terminal
 
@@ -87,4 +87,4 @@ class Example:
     @property
     def processes(self) -> list[int]:
         """All processes that the coordinator and the agents have started."""
-        return [pid for out in OUTS for pid in processes.marked(str(self.folder / out))]
+        return [pid for out in OUTS for pid in processes.find_marked(str(self.folder / out))]

@@ -10,9 +10,9 @@ from typing import Any
 
 import urllib3
 
-from fedoperator.objects.remote import Offer
+from fedoperator.resources.site_protocol import Offer
 from fedoperator.sites import keys
-from fedoperator.sites.pieces import CRC_HEADER, Piece, crc32, crc_text
+from fedoperator.sites.chunks import CRC_HEADER, Chunk, crc32, format_crc
 from fedtrain.contract import Receipt, Role
 
 
@@ -60,7 +60,7 @@ class GatewayProcess:
 
     def ask(self, site: str, method: str, *path: str, **options: Any) -> Answer:
         """Send the gateway one request with the site's key."""
-        headers = {"Authorization": keys.header_of(site, self.keys[site])}
+        headers = {"Authorization": keys.authorization_header(site, self.keys[site])}
         headers |= options.pop("headers", {})
         url = "/".join([self.url, "v1", *path])
         answer = self.pool.request(method, url, headers=headers, **options)
@@ -73,12 +73,12 @@ class GatewayProcess:
         return str(answer.json["folder"])
 
     def send(
-        self, offer: Offer, place: str, file: str, data: bytes, piece: Piece, **headers: str
+        self, offer: Offer, place: str, file: str, data: bytes, piece: Chunk, **headers: str
     ) -> Answer:
         """Send the gateway one piece of a file. place: name of the output's folder. headers: HTTP
         headers that replace the correct headers.
         """
-        said = {"Content-Range": piece.content_range, CRC_HEADER: crc_text(crc32(data))}
+        said = {"Content-Range": piece.content_range, CRC_HEADER: format_crc(crc32(data))}
         return self.ask(
             *(offer.task.participant, "PUT", "offers", offer.id, f"output/{file}?folder={place}"),
             body=data,

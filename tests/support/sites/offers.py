@@ -4,10 +4,10 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any
 
-from fedoperator.api.consent import ConsentSpec, NamedBase
+from fedoperator.api.consent import ConsentSpec, HubBaseModel
 from fedoperator.api.trainer import TrainerFields
-from fedoperator.objects.remote import Offer
-from fedoperator.sites.consent import Consent, request
+from fedoperator.resources.site_protocol import Offer
+from fedoperator.sites.consent import Consent, build_request
 from fedtrain.contract import ModelRef, ParticipantTask, Role
 
 NOW = datetime(2026, 12, 20, tzinfo=UTC)
@@ -44,9 +44,9 @@ def an_offer(task: dict[str, Any] | None = None, **trainer: Any) -> Offer:
 
 def a_consent(offer: Offer | None = None, **allow: Any) -> Consent:
     """A consent that covers exactly the offer, except for the given changes in spec.allow."""
-    document = request(offer or an_offer()).to_dict() | allow
+    document = build_request(offer or an_offer()).to_dict() | allow
     kept = {name: value for name, value in document.items() if value is not None}
     return Consent(name="digits.hospital-a", spec=ConsentSpec.model_validate({"allow": kept}))
 
 
-BASE = NamedBase(hub="org/tiny", commit="a" * 40, digest=f"sha256:{'d' * 64}", size=2048)
+BASE = HubBaseModel(hub="org/tiny", commit="a" * 40, digest=f"sha256:{'d' * 64}", size=2048)

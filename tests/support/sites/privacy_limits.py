@@ -5,21 +5,21 @@ from pathlib import Path
 
 import pytest
 
-from fedoperator.api.consent import Given
+from fedoperator.api.consent import SiteSettings
 from fedoperator.cli import main
-from fedoperator.local.folder import Folder
-from fedoperator.objects.remote import Offer
-from fedoperator.sites.agent import ledgers, storage
-from fedoperator.sites.agent.consentfolder import ConsentFolder
+from fedoperator.resources.site_protocol import Offer
+from fedoperator.runtime.run_directory import RunDir
+from fedoperator.sites.agent import privacy_ledgers, storage
+from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from tests.support.sites.offers import NOW, an_offer
 
 BUDGET = {"epsilon": 3, "delta": 1e-5, "rounds": 5}
 
 
 @pytest.fixture
-def folder(tmp_path: Path) -> Folder:
-    made = Folder(tmp_path)
-    with made.held():
+def folder(tmp_path: Path) -> RunDir:
+    made = RunDir(tmp_path)
+    with made.lock():
         storage.prepare(made)
     return made
 
@@ -33,13 +33,13 @@ def privacy(*words: object) -> None:
     assert main.main(["privacy", *map(str, words)]) == 0
 
 
-def lacks(folder: Folder, work: Offer) -> list[str]:
+def lacks(folder: RunDir, work: Offer) -> list[str]:
     """What keeps the work from starting at an agent that was started with --yes."""
-    answer = ConsentFolder(folder.root / "consents", allows_all=True).answer(work, NOW)
-    assert not answer.refusals
-    return list(answer.lacks)
+    answer = FileConsentStore(folder.root / "consents", allow_all=True).check(work, NOW)
+    assert not answer.violations
+    return list(answer.unmet)
 
 
-def withheld(folder: Folder, work: Offer) -> str | None:
-    trouble = ledgers.withholding(folder, work, Given())
+def withheld(folder: RunDir, work: Offer) -> str | None:
+    trouble = privacy_ledgers.check_upload(folder, work, SiteSettings())
     return None if trouble is None else trouble.reason

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 
 import numpy as np
 
-from fedtrain.strategies import STRATEGIES, Array, Facts, Strategy, strategy
+from fedtrain.strategies import STRATEGIES, Array, Strategy, UpdateStats, create_strategy
 from fedtrain.strategies.mean import weighted_mean
 
 SETTINGS: Mapping[str, tuple[Mapping[str, object], ...]] = {
@@ -43,7 +43,7 @@ def facts_of(
     samples: Sequence[float] | None = None,
     slots: Mapping[str, Array] | None = None,
     lengths: Sequence[float] | None = None,
-) -> Facts:
+) -> UpdateStats:
     """The `Facts` about a round's updates, which the aggregator measures.
 
     samples, lengths: equal for all participants by default. slots: the tensors that the strategy
@@ -55,7 +55,7 @@ def facts_of(
         slots = initial(rule, deltas.shape[1]) if slots is None else slots
         rows = np.vstack([rows, slots[rule.center]])
     products = np.array([[np.sum(a * b) for b in rows] for a in rows])
-    return Facts(
+    return UpdateStats(
         weights=weights / weights.sum(),
         products=products,
         lengths=np.ones(len(deltas)) if lengths is None else np.array(lengths, np.float64),
@@ -82,7 +82,7 @@ def reduced(
 
 
 def reduce_by(document: Mapping[str, object], deltas: Array, **more: object) -> Array:
-    return reduced(strategy(document), deltas, **more)  # type: ignore[arg-type]
+    return reduced(create_strategy(document), deltas, **more)  # type: ignore[arg-type]
 
 
 def updates(seed: int, participants: int, size: int = 33, scale: float = 1.0) -> Array:

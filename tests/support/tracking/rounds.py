@@ -2,9 +2,9 @@
 
 from typing import Any
 
-from fedoperator.api.round import Record
+from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import Training
-from fedoperator.tracking import figures
+from fedoperator.tracking import run_data
 
 BEGAN, ENDED = "2026-01-01T12:00:00Z", "2026-01-01T12:01:30Z"
 
@@ -23,12 +23,12 @@ def a_training(participants: int = 3, **fields: Any) -> Training:
     return Training.from_object({"metadata": meta, "spec": spec, "status": status})
 
 
-def a_round(number: int, *participants: dict[str, Any], **status: Any) -> Record:
+def a_round(number: int, *participants: dict[str, Any], **status: Any) -> FederatedRound:
     meta = {"name": f"digits-{number:05d}", "uid": f"r-{number}", "resourceVersion": "1"}
     spec = {"training": "digits", "round": number, "invited": ["p0"]}
     whole = {"phase": "Published", "startedAt": BEGAN, "publishedAt": ENDED, **status}
     whole["participants"] = list(participants)
-    return Record.from_object({"metadata": meta, "spec": spec, "status": whole})
+    return FederatedRound.from_object({"metadata": meta, "spec": spec, "status": whole})
 
 
 def at(phase: str, number: int) -> dict[str, Any]:
@@ -42,14 +42,14 @@ class Heard:
         self.first = first
         self.numbers: list[int] = []
 
-    def begin(self, run: figures.TrackedRun) -> int:
+    def begin(self, run: run_data.TrackedRun) -> int:
         return self.first
 
-    def send(self, run: figures.TrackedRun, step: figures.Step) -> None:
+    def send(self, run: run_data.TrackedRun, step: run_data.Step) -> None:
         self.numbers.append(step.number)
 
-    def settle(self, run: figures.TrackedRun) -> str:
+    def update_run(self, run: run_data.TrackedRun) -> str:
         return "here"
 
-    def abandon(self, run: figures.TrackedRun) -> None:
+    def abandon(self, run: run_data.TrackedRun) -> None:
         raise AssertionError("nobody asked for it")

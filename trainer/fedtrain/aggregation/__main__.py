@@ -13,6 +13,6 @@ if __name__ == "__main__":
     # thread.
     for variable in ("OPENBLAS_NUM_THREADS", "OMP_NUM_THREADS", "MKL_NUM_THREADS"):
         os.environ[variable] = "1"
-    from fedtrain.aggregation.process import main
+    from fedtrain.aggregation.entrypoint import main
 
     sys.exit(main())

@@ -21,7 +21,7 @@ LIBRARY = Path(__file__).with_name("libkernel.so")
 FLAGS = ("-std=c11", "-O3", "-ffp-contract=off", "-fPIC", "-shared")
 
 
-def write(library: Path = LIBRARY, check: Callable[[Path], object] | None = None) -> None:
+def compile_library(library: Path = LIBRARY, check: Callable[[Path], object] | None = None) -> None:
     """Compile kernel.c, pass the new file's path to `check`, and move the new file to `library`.
 
     The same source and compiler always give a library with the same bytes. Raises OSError if the
@@ -40,4 +40,4 @@ def write(library: Path = LIBRARY, check: Callable[[Path], object] | None = None
 
 
 if __name__ == "__main__":
-    write()
+    compile_library()

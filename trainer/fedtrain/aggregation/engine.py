@@ -14,30 +14,24 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from fedtrain import strategies
-from fedtrain.aggregation import prune
-from fedtrain.aggregation.acceptance import CandidateStates, weighed
-from fedtrain.aggregation.current import open_base
-from fedtrain.aggregation.inspection import Intake, inspect_all
-from fedtrain.aggregation.log import Stopwatch, peak_memory, say
-from fedtrain.aggregation.manifests import manifest_of
-from fedtrain.aggregation.peers import Over, Peers, SingleShard
-from fedtrain.aggregation.report import Claim, PassReport, Refusal, merged
+from fedtrain.aggregation.manifest_builder import build_manifest
+from fedtrain.aggregation.pass_report import Claim, PassReport, Rejection, merge_reports
+from fedtrain.aggregation.reduce.update_reader import Update, open_updates
 from fedtrain.aggregation.round import AggregationRound
-from fedtrain.aggregation.server import ServerState
-from fedtrain.aggregation.units import carried
-from fedtrain.aggregation.updates import Update, open_updates
-from fedtrain.aggregation.verdicts import Verdicts
-from fedtrain.contract import (
-    MANIFEST_FILE,
-    SCHEMA_FILE,
-    AggregateTask,
-    Message,
-    parted_digest,
-)
+from fedtrain.aggregation.sharding.peers import AlreadyPublished, Peers, SingleShard
+from fedtrain.aggregation.storage import prune
+from fedtrain.aggregation.storage.reader import open_global_model
+from fedtrain.aggregation.storage.strategy_state import StrategyState
+from fedtrain.aggregation.validate.acceptance import Candidates, compute_weights
+from fedtrain.aggregation.validate.headers import Requirements, inspect_all
+from fedtrain.aggregation.validate.verdicts import Verdicts
+from fedtrain.aggregation.work_units import plan_encoding
+from fedtrain.common.job_log import Stopwatch, log, peak_memory
+from fedtrain.contract import MANIFEST_FILE, SCHEMA_FILE, AggregateTask, Message, split_digest
 from fedtrain.errors import ContractError
-from fedtrain.files import codecs, pairs
+from fedtrain.files import codecs, lora_pairs
 from fedtrain.files.manifest import Manifest
-from fedtrain.files.publication import published
+from fedtrain.files.publication import read_receipt
 from fedtrain.strategies import Strategy
 
 
@@ -48,41 +42,41 @@ def aggregate(task: AggregateTask, root: Path, threads: int, peers: Peers | None
     the others return an empty message. Raises VerdictsError if too few updates are valid, OSError
     if the exchange volume fails, and another FedtrainError for other faults.
     """
-    watch = Stopwatch()
+    stopwatch = Stopwatch()
     peers = peers or SingleShard(task, root)
     folder = root / task.output
-    text = published(folder, MANIFEST_FILE)
+    text = read_receipt(folder, MANIFEST_FILE)
     if text is not None:
-        say(f"{task.output} is already published; nothing to do")
+        log(f"{task.output} is already published; nothing to do")
     else:
         if peers.index == 0:
-            prune.leftovers_before(folder)
+            prune.remove_leftovers(folder)
         try:
             text = _publish(task, root, threads, peers)
-        except Over:
-            text = published(folder, MANIFEST_FILE)
+        except AlreadyPublished:
+            text = read_receipt(folder, MANIFEST_FILE)
     if peers.index > 0 or text is None:
         return Message()
     manifest = Manifest.from_json(text)
-    prune.after(task, root)
+    prune.remove_old_rounds(task, root)
     measured = {
         "digest": manifest.digest,
         "bytes": manifest.counters.get("bytes", 0),
-        "seconds": round(watch.seconds, 3),
+        "seconds": round(stopwatch.seconds, 3),
         "peakMemory": peak_memory(),
         **manifest.measured,
-        **_space(root),
+        **_volume_usage(root),
     }
     if task.sealing is not None:  # the operator estimates the rounding error from the model's size
         measured["elements"] = manifest.counters["elements"]
     verdicts = Verdicts(
         candidates=task.candidates, accepted=manifest.accepted, rejected=manifest.rejected
     )
-    sentence = f"{len(manifest.accepted)} of {len(task.candidates)} updates became {task.output}"
-    return Message(message=sentence, result=verdicts.result(measured, task.missing))
+    message = f"{len(manifest.accepted)} of {len(task.candidates)} updates became {task.output}"
+    return Message(message=message, result=verdicts.to_result(measured, task.missing))
 
 
-def _space(root: Path) -> dict[str, int]:
+def _volume_usage(root: Path) -> dict[str, int]:
     """Free and total bytes of the exchange's volume after this aggregation."""
     volume = os.statvfs(root)
     free, size = volume.f_bavail * volume.f_frsize, volume.f_blocks * volume.f_frsize
@@ -92,19 +86,19 @@ def _space(root: Path) -> dict[str, int]:
 def _publish(task: AggregateTask, root: Path, threads: int, peers: Peers) -> str | None:
     """Publish the next global model; return its manifest, or None in all but the first shard."""
     if task.sealing is not None:
-        from fedtrain.aggregation import unsealing
+        from fedtrain.aggregation import unmasking
 
-        return unsealing.publish(task, root, threads)
-    strategy, codec = strategy_of(task), _codec(task)
+        return unmasking.publish(task, root, threads)
+    strategy, codec = load_strategy(task), _load_codec(task)
     _check_adapters(task)
     with ExitStack() as opened:
-        base = open_base(task, root, opened)
-        model_digest, state_digest = parted_digest(task.model.digest)
+        base = open_global_model(task, root, opened)
+        model_digest, state_digest = split_digest(task.model.digest)
         folder = root / task.model.path
-        state = opened.enter_context(ServerState(folder, strategy.slots, state_digest))
+        state = opened.enter_context(StrategyState(folder, strategy.slots, state_digest))
         state.check(base.schema.tensors)
-        tensors = carried(base.schema, codec)
-        intake = Intake(
+        tensors = plan_encoding(base.schema, codec)
+        required = Requirements(
             root=root,
             training=task.uid,
             round=task.round,
@@ -116,8 +110,8 @@ def _publish(task: AggregateTask, root: Path, threads: int, peers: Peers) -> str
             has_budget=task.budget is not None,
             roster=task.roster,
         )
-        standing, updates = taken_in(task, intake, threads, peers, opened)
-        this = AggregationRound(
+        candidates, updates = validate_updates(task, required, threads, peers, opened)
+        aggregation = AggregationRound(
             task=task,
             strategy=strategy,
             codec=codec,
@@ -130,32 +124,32 @@ def _publish(task: AggregateTask, root: Path, threads: int, peers: Peers) -> str
             threads=threads,
             peers=peers,
         )
-        this.enough(weighed(task, standing)[0])
+        aggregation.check_quorum(compute_weights(task, candidates)[0])
         with peers.publication() as new:
-            folded = this.run(standing, new.path)
+            result = aggregation.run(candidates, new.path)
             if peers.index > 0:
                 return None
-            manifest = manifest_of(task, base, folded)
-            files = {SCHEMA_FILE: base.schema_text, **folded.indexes, **base.files}
+            manifest = build_manifest(task, base, result)
+            files = {SCHEMA_FILE: base.schema_text, **result.indexes, **base.files}
             return new.commit(manifest.to_json(), files)
 
 
-def taken_in(
-    task: AggregateTask, intake: Intake, threads: int, peers: Peers, opened: ExitStack
-) -> tuple[CandidateStates, dict[int, Update]]:
+def validate_updates(
+    task: AggregateTask, required: Requirements, threads: int, peers: Peers, opened: ExitStack
+) -> tuple[Candidates, dict[int, Update]]:
     """Check the updates' receipts and headers, and share the results with the other shards.
 
     Returns which updates are accepted or refused, and the open files of the valid updates.
     """
-    candidates = tuple(sorted(task.candidates))
-    inspected = dict(enumerate(inspect_all(intake, candidates, threads)))
-    refusals = [
-        Refusal(candidate=number, reason=one.reason, sentence=one.sentence)
+    attempts = tuple(sorted(task.candidates))
+    inspected = dict(enumerate(inspect_all(required, attempts, threads)))
+    rejections = [
+        Rejection(candidate=number, reason=one.reason, sentence=one.message)
         for number, one in inspected.items()
         if one.reason is not None
     ]
     passed = {number: one for number, one in inspected.items() if one.reason is None}
-    updates, gone = open_updates(opened, intake, passed)
+    updates, gone = open_updates(opened, required, passed)
     claims = tuple(
         Claim(
             candidate=number,
@@ -165,34 +159,36 @@ def taken_in(
             length=one.length,
             epsilon=one.epsilon,
             signed=one.signed,
-            boxes=one.boxes,
+            boxes=one.encrypted_seeds,
         )
         for number, one in passed.items()
         if number in updates
     )
-    report = merged(peers.share(0, PassReport(refusals=(*refusals, *gone), claims=claims)))
-    standing = CandidateStates(
-        candidates=candidates,
-        claims={claim.candidate: claim for claim in report.claims},
-        refusals={refusal.candidate: refusal for refusal in report.refusals},
+    report = merge_reports(
+        peers.all_gather(0, PassReport(refusals=(*rejections, *gone), claims=claims))
     )
-    for (participant, attempt), refusal in (
-        (candidates[refusal.candidate], refusal) for refusal in report.refusals
+    candidates = Candidates(
+        attempts=attempts,
+        claims={claim.candidate: claim for claim in report.claims},
+        rejections={rejection.candidate: rejection for rejection in report.refusals},
+    )
+    for (participant, attempt), rejection in (
+        (attempts[rejection.candidate], rejection) for rejection in report.refusals
     ):
-        say(f"refused {participant}, attempt {attempt}: {refusal.reason}: {refusal.sentence}")
-    return standing, updates
+        log(f"refused {participant}, attempt {attempt}: {rejection.reason}: {rejection.sentence}")
+    return candidates, updates
 
 
-def strategy_of(task: AggregateTask) -> Strategy:
+def load_strategy(task: AggregateTask) -> Strategy:
     try:
-        return strategies.strategy(task.strategy)
+        return strategies.create_strategy(task.strategy)
     except ValueError as error:
         raise ContractError("StrategyUnknown", str(error)) from error
 
 
-def _codec(task: AggregateTask) -> codecs.Codec | None:
+def _load_codec(task: AggregateTask) -> codecs.Codec | None:
     try:
-        return codecs.codec(task.codec)
+        return codecs.create_codec(task.codec)
     except ValueError as error:
         raise ContractError("CodecUnknown", str(error)) from error
 
@@ -200,17 +196,17 @@ def _codec(task: AggregateTask) -> codecs.Codec | None:
 def _check_adapters(task: AggregateTask) -> None:
     """Repeat the API's checks of `spec.adapters`; raise ContractError (BadTask) if one fails."""
     aggregation = (task.adapters or {}).get("aggregation", "Factors")
-    if aggregation not in pairs.AGGREGATIONS:
+    if aggregation not in lora_pairs.AGGREGATIONS:
         raise ContractError("BadTask", f"adapters.aggregation: {aggregation!r} is unknown")
     if aggregation != "Product":
         return
     codec = None if task.codec is None else task.codec.get("name")
     for wrong, what in (
-        (task.strategy.get("name") not in pairs.AVERAGING, task.strategy.get("name")),
+        (task.strategy.get("name") not in lora_pairs.AVERAGING, task.strategy.get("name")),
         (task.norm_bound is not None, "normBound"),
         (codec not in (None, "BFloat16"), codec),
         (task.precision == "Exact", "Exact"),
     ):
         if wrong:
-            sentence = f"the adapter aggregation Product does not work with {what}; use Factors"
-            raise ContractError("BadTask", sentence)
+            message = f"the adapter aggregation Product does not work with {what}; use Factors"
+            raise ContractError("BadTask", message)

@@ -19,7 +19,7 @@ import numpy as np
 
 from fedtrain.aggregation import compiling
 from fedtrain.aggregation.compiling import LIBRARY
-from fedtrain.aggregation.log import say
+from fedtrain.common.job_log import log
 from fedtrain.files.layout import Array
 
 VERSION = 2
@@ -45,7 +45,7 @@ class Kernel:
         for function in (self._fp32, self._bf16):
             function.argtypes = [pointer, pointer, pointer, size, size, ctypes.c_int]
             function.restype = None
-        self._try_out()
+        self._self_test()
 
     def add(
         self, partial: Array, values: Sequence[Array], weights: Sequence[float], first: bool
@@ -72,7 +72,7 @@ class Kernel:
         function = self._bf16 if dtype == np.uint16 else self._fp32
         function(partial.ctypes.data, addresses, factors, number, partial.size, first)
 
-    def _try_out(self) -> None:
+    def _self_test(self) -> None:
         """Compare the kernel's sums with numpy's: a fused multiply-add, or subnormals flushed to
         zero, would change bits.
         """
@@ -93,7 +93,7 @@ class Kernel:
 
 
 @functools.cache
-def kernel() -> Kernel | None:
+def load_kernel() -> Kernel | None:
     """Load the compiled C library at the first call; return None if numpy must compute the sums."""
     named = os.environ.get("FEDTRAIN_KERNEL")
     if named == "" or (named is None and not LIBRARY.exists()):
@@ -102,7 +102,7 @@ def kernel() -> Kernel | None:
     try:
         return Kernel(path)
     except (OSError, ValueError) as error:
-        say(f"cannot use the compiled kernel {path}, numpy sums instead: {error}")
+        log(f"cannot use the compiled kernel {path}, numpy sums instead: {error}")
         return None
 
 
@@ -112,7 +112,7 @@ def build(library: Path = LIBRARY) -> None:
     Raises OSError or CalledProcessError if the compilation fails, and ValueError if the new
     library's sums are wrong. After an error, the old library stays in place.
     """
-    compiling.write(library, check=Kernel)
+    compiling.compile_library(library, check=Kernel)
 
 
 def main() -> None:

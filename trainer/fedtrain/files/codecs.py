@@ -42,7 +42,7 @@ class Codec(Protocol):
 
     @property
     def document(self) -> Mapping[str, Any]:
-        """The codec's name and settings; `codec(document)` returns an equal codec."""
+        """The codec's name and settings; `create_codec(document)` returns an equal codec."""
 
     @property
     def unit(self) -> int | None:
@@ -96,7 +96,7 @@ class BFloat16:
 
     def decode(self, parts: tuple[Array, ...], count: int) -> Array:
         (bits,) = parts
-        _sized(bits, count, "values")
+        _check_size(bits, count, "values")
         return bits
 
     def part_range(self, part: int, start: int, stop: int) -> tuple[int, int]:
@@ -130,7 +130,7 @@ class Int8:
         return Part("", "I8", shape), Part(":scales", "F32", (blocks,))
 
     def encode(self, values: Array) -> tuple[Array, ...]:
-        rows = _rows(np.asarray(values, np.float32), self.block)
+        rows = _to_blocks(np.asarray(values, np.float32), self.block)
         # If a block's scale is subnormal, a value divided by the scale may round beyond 127, so
         # clip the result.
         scales = (np.abs(rows).max(axis=1, initial=0) / np.float32(127)).astype(np.float32)
@@ -141,13 +141,13 @@ class Int8:
 
     def decode(self, parts: tuple[Array, ...], count: int) -> Array:
         whole, scales = parts
-        _sized(whole, count, "values")
-        _sized(scales, -(-count // self.block), "scales")
+        _check_size(whole, count, "values")
+        _check_size(scales, -(-count // self.block), "scales")
         if not (np.isfinite(scales).all() and not np.signbit(scales).any()):
             raise ValueError("a scale is negative or not finite")
         if count and int(whole.min()) < -127:
             raise ValueError("-128 is not a value of Int8, which is symmetrical")
-        rows = _rows(whole.astype(np.float32), self.block)
+        rows = _to_blocks(whole.astype(np.float32), self.block)
         with np.errstate(over="ignore"):  # the aggregator refuses infinite values
             rows *= scales[:, None]
         return rows.reshape(-1)[:count]
@@ -187,22 +187,22 @@ class TopK:
 
     def encode(self, values: Array) -> tuple[Array, ...]:
         flat = np.ascontiguousarray(values, np.float32)
-        indices = [self._chosen(rows) for rows in self._blocks(flat)]
+        indices = [self._select_indices(rows) for rows in self._split_blocks(flat)]
         kept = [
             np.take_along_axis(rows, chosen, axis=1).reshape(-1)
-            for rows, chosen in zip(self._blocks(flat), indices, strict=True)
+            for rows, chosen in zip(self._split_blocks(flat), indices, strict=True)
         ]
         places = [chosen.astype(np.uint16).view(np.int16).reshape(-1) for chosen in indices]
-        return _joined(kept, np.float32), _joined(places, np.int16)
+        return _concatenate(kept, np.float32), _concatenate(places, np.int16)
 
     def decode(self, parts: tuple[Array, ...], count: int) -> Array:
         values, indices = parts
-        _sized(values, self._kept(count), "values")
-        _sized(indices, self._kept(count), "indices")
+        _check_size(values, self._kept(count), "values")
+        _check_size(indices, self._kept(count), "indices")
         out = np.zeros(count, np.float32)
         at = 0
-        for rows in self._blocks(out):  # `rows` is a view, so changing it fills `out`
-            k = self._most(rows.shape[1])
+        for rows in self._split_blocks(out):  # `rows` is a view, so changing it fills `out`
+            k = self._kept_in_block(rows.shape[1])
             places = indices[at : at + len(rows) * k].view(np.uint16).reshape(len(rows), k)
             if (places[:, 1:] <= places[:, :-1]).any():
                 raise ValueError("indices within a block are not sorted, or one comes twice")
@@ -216,22 +216,22 @@ class TopK:
     def part_range(self, part: int, start: int, stop: int) -> tuple[int, int]:
         return self._kept(start), self._kept(stop)
 
-    def _most(self, length: int) -> int:
+    def _kept_in_block(self, length: int) -> int:
         return min(length, math.ceil(self.fraction * length))
 
     def _kept(self, count: int) -> int:
         """The number of values that TopK keeps of the first `count` elements."""
         whole, rest = divmod(count, self.block)
-        return whole * self._most(self.block) + self._most(rest)
+        return whole * self._kept_in_block(self.block) + self._kept_in_block(rest)
 
-    def _blocks(self, flat: Array) -> list[Array]:
+    def _split_blocks(self, flat: Array) -> list[Array]:
         """`flat` as one or two arrays: the full blocks as rows, then the shorter last block."""
         whole = flat.size - flat.size % self.block
         both = flat[:whole].reshape(-1, self.block), flat[whole:].reshape(1, -1)
         return [rows for rows in both if rows.size]
 
-    def _chosen(self, rows: Array) -> Array:
-        k = self._most(rows.shape[1])
+    def _select_indices(self, rows: Array) -> Array:
+        k = self._kept_in_block(rows.shape[1])
         size = np.abs(rows)
         least = np.partition(size, rows.shape[1] - k, axis=1)[:, rows.shape[1] - k, None]
         chosen = size > least
@@ -241,7 +241,7 @@ class TopK:
         return np.nonzero(chosen)[1].reshape(len(rows), k)
 
 
-def codec(document: Mapping[str, Any] | None) -> Codec | None:
+def create_codec(document: Mapping[str, Any] | None) -> Codec | None:
     """The codec in a task or receipt, or None for fp32. Raises ValueError for an unknown codec."""
     if document is None:
         return None
@@ -250,7 +250,7 @@ def codec(document: Mapping[str, Any] | None) -> Codec | None:
     if name == "BFloat16":
         made: Codec = BFloat16()
     elif name == "Int8":
-        block = _whole(name, given.pop("block", 256), INT8_BLOCKS)
+        block = _check_block(name, given.pop("block", 256), INT8_BLOCKS)
         if block & (block - 1):
             raise ValueError(f"codec Int8: block {block} is not a power of two")
         made = Int8(block)
@@ -258,7 +258,7 @@ def codec(document: Mapping[str, Any] | None) -> Codec | None:
         fraction = given.pop("fraction", 0.01)
         if type(fraction) not in (int, float) or not 0 < fraction <= 1:
             raise ValueError(f"codec TopK: fraction {fraction!r} is not above 0 and at most 1")
-        made = TopK(float(fraction), _whole(name, given.pop("block", 65536), TOPK_BLOCKS))
+        made = TopK(float(fraction), _check_block(name, given.pop("block", 65536), TOPK_BLOCKS))
     else:
         raise ValueError(f"{name!r} is not a codec; use BFloat16, Int8 or TopK")
     if given:
@@ -266,22 +266,22 @@ def codec(document: Mapping[str, Any] | None) -> Codec | None:
     return made
 
 
-def update_schema(schema: Schema, own: Codec | None) -> Schema:
+def update_schema(schema: Schema, codec: Codec | None) -> Schema:
     """The schema of an update file: the parts of encoded parameters, unchanged buffers and
     integers, and no frozen tensors."""
     moving = (spec for spec in schema.tensors if spec.kind != "frozen")
-    return Schema.of(one for spec in moving for one in _carriers(spec, own))
+    return Schema.from_specs(one for spec in moving for one in _encoded_specs(spec, codec))
 
 
-def widened(values: Array) -> Array:
+def to_fp32(values: Array) -> Array:
     """Convert the result of `decode` to fp32."""
     if values.dtype == np.uint16:
         return (values.astype(np.uint32) << 16).view(np.float32)
     return values
 
 
-def _carriers(spec: TensorSpec, own: Codec | None) -> list[TensorSpec]:
-    if own is None or spec.kind != "parameter":
+def _encoded_specs(spec: TensorSpec, codec: Codec | None) -> list[TensorSpec]:
+    if codec is None or spec.kind != "parameter":
         return [TensorSpec(name=spec.name, dtype=spec.dtype, shape=spec.shape, kind=spec.kind)]
     return [
         TensorSpec(
@@ -290,22 +290,22 @@ def _carriers(spec: TensorSpec, own: Codec | None) -> list[TensorSpec]:
             shape=part.shape,
             kind="parameter" if part.dtype in FLOATING else "integer",
         )
-        for part in own.parts(spec.shape)
+        for part in codec.parts(spec.shape)
     ]
 
 
-def _whole(name: str, block: Any, bounds: tuple[int, int]) -> int:
+def _check_block(name: str, block: Any, bounds: tuple[int, int]) -> int:
     if type(block) is not int or not bounds[0] <= block <= bounds[1]:
         raise ValueError(f"codec {name}: block {block!r} is not from {bounds[0]} to {bounds[1]}")
     return block
 
 
-def _sized(part: Array, count: int, what: str) -> None:
+def _check_size(part: Array, count: int, what: str) -> None:
     if part.size != count:
         raise ValueError(f"{part.size} {what}, not {count}")
 
 
-def _rows(flat: Array, block: int) -> Array:
+def _to_blocks(flat: Array, block: int) -> Array:
     """Reshape `flat` to (blocks, block), padded with zeros; a view if no padding is needed."""
     missing = -flat.size % block
     if missing:
@@ -313,5 +313,5 @@ def _rows(flat: Array, block: int) -> Array:
     return flat.reshape(-1, block)
 
 
-def _joined(arrays: list[Array], dtype: type) -> Array:
+def _concatenate(arrays: list[Array], dtype: type) -> Array:
     return np.concatenate(arrays) if arrays else np.zeros(0, dtype)

@@ -43,8 +43,8 @@ class TensorFileError(ValueError):
     programs.
     """
 
-    def __init__(self, reason: str, sentence: str) -> None:
-        super().__init__(sentence[:300])
+    def __init__(self, reason: str, message: str) -> None:
+        super().__init__(message[:300])
         self.reason = reason
 
 
@@ -132,35 +132,35 @@ def parse_header(text: bytes, data_size: int) -> tuple[dict[str, TensorInfo], di
     try:
         # Decode the header as UTF-8 first: json would accept UTF-16 and UTF-32, which other readers
         # of safetensors files refuse.
-        document = json.loads(text.decode(), object_pairs_hook=_unique)
+        document = json.loads(text.decode(), object_pairs_hook=_reject_duplicates)
     except TensorFileError:
         raise
     except (ValueError, RecursionError) as error:
-        sentence = f"the header is not JSON: {str(error)[:100]}"
-        raise TensorFileError("HeaderInvalid", sentence) from None
+        message = f"the header is not JSON: {str(error)[:100]}"
+        raise TensorFileError("HeaderInvalid", message) from None
     metadata = document.pop("__metadata__", {})
     if not isinstance(metadata, dict) or not all(isinstance(v, str) for v in metadata.values()):
         raise TensorFileError("HeaderInvalid", "__metadata__ must hold strings")
-    tensors = {name: _tensor(name, entry) for name, entry in sorted(document.items())}
-    _check_cover(tensors, data_size)
+    tensors = {name: _parse_tensor(name, entry) for name, entry in sorted(document.items())}
+    _check_coverage(tensors, data_size)
     return tensors, metadata
 
 
-def _unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+def _reject_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     document = dict(pairs)
     if len(document) != len(pairs):
         raise TensorFileError("DuplicateName", "the header has the same name twice")
     return document
 
 
-def _tensor(name: str, entry: Any) -> TensorInfo:
+def _parse_tensor(name: str, entry: Any) -> TensorInfo:
     shown = ascii(name[:80])
     if not isinstance(entry, dict) or entry.keys() != {"dtype", "shape", "data_offsets"}:
         raise TensorFileError("HeaderInvalid", f"the header entry of {shown} is malformed")
     dtype, shape, offsets = entry["dtype"], entry["shape"], entry["data_offsets"]
     if not isinstance(dtype, str) or dtype not in _ITEM_DTYPES:
         raise TensorFileError("DtypeUnsupported", f"{shown} has the unsupported dtype {dtype!r}")
-    if not _is_whole(shape) or not _is_whole(offsets) or len(offsets) != 2:
+    if not _is_index_list(shape) or not _is_index_list(offsets) or len(offsets) != 2:
         raise TensorFileError("HeaderInvalid", f"{shown} has an impossible shape or offset")
     if not name.isprintable() and any("\ud800" <= letter <= "\udfff" for letter in name):
         raise TensorFileError("HeaderInvalid", f"the name {shown} is not text")
@@ -170,7 +170,7 @@ def _tensor(name: str, entry: Any) -> TensorInfo:
     return info
 
 
-def _is_whole(numbers: Any) -> bool:
+def _is_index_list(numbers: Any) -> bool:
     return (
         isinstance(numbers, list)
         and len(numbers) <= 64
@@ -178,7 +178,7 @@ def _is_whole(numbers: Any) -> bool:
     )
 
 
-def _check_cover(tensors: Mapping[str, TensorInfo], data_size: int) -> None:
+def _check_coverage(tensors: Mapping[str, TensorInfo], data_size: int) -> None:
     reached = 0
     for info in sorted(tensors.values(), key=lambda info: (info.begin, info.end)):
         if info.begin != reached:
@@ -186,5 +186,5 @@ def _check_cover(tensors: Mapping[str, TensorInfo], data_size: int) -> None:
             raise TensorFileError("LayoutInvalid", f"{shown} overlaps another or leaves a hole")
         reached = info.end
     if reached != data_size:
-        sentence = f"the header promises {reached} bytes of tensors, the file holds {data_size}"
-        raise TensorFileError("SizeMismatch", sentence)
+        message = f"the header promises {reached} bytes of tensors, the file holds {data_size}"
+        raise TensorFileError("SizeMismatch", message)

@@ -48,8 +48,8 @@ class Accepted:
     @property
     def receipt(self) -> dict[str, Any]:
         """The values from the participant's receipt that the operator shows."""
-        told = {"samples": self.samples, "digest": self.digest}
-        return told if self.epsilon is None else {**told, "epsilon": self.epsilon}
+        values = {"samples": self.samples, "digest": self.digest}
+        return values if self.epsilon is None else {**values, "epsilon": self.epsilon}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -101,8 +101,8 @@ class Manifest:
         return VERSIONS[algorithm_of(self.digest)]
 
     def to_json(self) -> str:
-        document = _without_newer({**asdict(self), "version": self.version})
-        document["accepted"] = [_without_newer(entry) for entry in document["accepted"]]
+        document = _omit_none({**asdict(self), "version": self.version})
+        document["accepted"] = [_omit_none(entry) for entry in document["accepted"]]
         if self.roster is not None:
             document["checksum"] = _checksum(document)
         return json.dumps(document, indent=1, sort_keys=True) + "\n"
@@ -113,7 +113,7 @@ class Manifest:
 
         Raises ValueError with a one-sentence message if `text` is not a manifest.
         """
-        unfit = ValueError, TypeError, KeyError, AttributeError, RecursionError, OverflowError
+        malformed = ValueError, TypeError, KeyError, AttributeError, RecursionError, OverflowError
         try:
             document: dict[str, Any] = json.loads(text)
             checksum = document.pop("checksum", None)
@@ -128,21 +128,23 @@ class Manifest:
             version = document.pop("version", 1)
             manifest = cls(**document)
             known = manifest.version
-        except unfit as error:
+        except malformed as error:
             raise ValueError(f"not a manifest: {error}") from error
         if version != known:
             raise ValueError(f"manifest version {version} is not {known}")
         return manifest
 
 
-_NEWER = frozenset({"epsilon", "seeds", "bound", "signature", "task", "roster", "previous"})
+_OMITTED_IF_NONE = frozenset(
+    {"epsilon", "seeds", "bound", "signature", "task", "roster", "previous"}
+)
 """Fields of a manifest that the first release does not know and would refuse; `to_json` leaves them
 out if they are None.
 """
 
 
-def _without_newer(document: Mapping[str, Any]) -> dict[str, Any]:
-    return {k: v for k, v in document.items() if v is not None or k not in _NEWER}
+def _omit_none(document: Mapping[str, Any]) -> dict[str, Any]:
+    return {k: v for k, v in document.items() if v is not None or k not in _OMITTED_IF_NONE}
 
 
 def _checksum(document: Mapping[str, Any]) -> str:

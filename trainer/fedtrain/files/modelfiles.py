@@ -17,7 +17,7 @@ from types import MappingProxyType
 from typing import Any, Self
 
 from fedtrain.contract import MODEL_FILE, MODEL_INDEX_FILE
-from fedtrain.files import lfs
+from fedtrain.files import git_lfs
 from fedtrain.files.layout import Array, TensorFileError, TensorInfo
 from fedtrain.files.tensorfile import TensorFile, read_text
 
@@ -26,7 +26,7 @@ INDEX_SUFFIX = ".index.json"
 INDEX_LIMIT = 64 * 1024 * 1024
 """Largest index in bytes, enough for half a million tensors with long names."""
 
-MOST_SHARDS = 512
+MAX_SHARDS = 512
 """Limit for a model's number of files, all open at once; the largest checkpoints have about 200."""
 
 
@@ -80,16 +80,16 @@ def open_model(path: str | os.PathLike[str], *, links: bool = False) -> ModelFil
         whole = place / MODEL_FILE
         place = whole if os.path.lexists(whole) else place / MODEL_INDEX_FILE
         if not os.path.lexists(place):
-            sentence = f"{MODEL_FILE} and {MODEL_INDEX_FILE} do not exist"
-            raise TensorFileError("FileMissing", sentence)
+            message = f"{MODEL_FILE} and {MODEL_INDEX_FILE} do not exist"
+            raise TensorFileError("FileMissing", message)
     if not place.name.endswith(INDEX_SUFFIX):
         return ModelFiles([_open_file(place, links)])
-    weight_map = _weight_map(place, links)
+    weight_map = _read_weight_map(place, links)
     with ExitStack() as opened:
         files: dict[str, TensorFile] = {}
         for name in sorted(set(weight_map.values())):
             files[name] = opened.enter_context(_open_file(place.parent / name, links))
-        _agree(weight_map, files)
+        _check_index(weight_map, files)
         opened.pop_all()
     return ModelFiles(files.values())
 
@@ -118,47 +118,47 @@ def index_text(files: Mapping[str, Iterable[TensorInfo]]) -> str:
     return json.dumps(document, indent=2, sort_keys=True) + "\n"
 
 
-def _followed(path: Path, links: bool) -> Path:
+def _resolve(path: Path, links: bool) -> Path:
     return Path(os.path.realpath(path)) if links else path
 
 
 def _open_file(path: Path, links: bool) -> TensorFile:
     """Open one file of a model. Raises TensorFileError with the file's name."""
     try:
-        return TensorFile.open(_followed(path, links), one_name=not links)
+        return TensorFile.open(_resolve(path, links), one_name=not links)
     except TensorFileError as error:
         if error.reason in ("NotARegularFile", "HardLinked"):
             raise
         named = str(error) if str(error).startswith(path.name) else f"{path.name}: {error}"
-        raise TensorFileError(error.reason, lfs.explain_pointer(path) or named) from None
+        raise TensorFileError(error.reason, git_lfs.explain_pointer(path) or named) from None
 
 
-def _weight_map(path: Path, links: bool) -> dict[str, str]:
+def _read_weight_map(path: Path, links: bool) -> dict[str, str]:
     """Read the file name of each tensor from an index. Raises TensorFileError."""
     try:
-        text = read_text(_followed(path, links), INDEX_LIMIT)
-        document = json.loads(text, object_pairs_hook=_once)
+        text = read_text(_resolve(path, links), INDEX_LIMIT)
+        document = json.loads(text, object_pairs_hook=_reject_duplicates)
     except TensorFileError:
         raise
     except (ValueError, RecursionError) as error:
-        sentence = lfs.explain_pointer(path) or f"{path.name} is not JSON: {error}"
-        raise TensorFileError("IndexInvalid", sentence) from None
+        message = git_lfs.explain_pointer(path) or f"{path.name} is not JSON: {error}"
+        raise TensorFileError("IndexInvalid", message) from None
     weight_map = document.get("weight_map") if isinstance(document, dict) else None
     if not isinstance(weight_map, dict) or not weight_map:
         raise TensorFileError("IndexInvalid", f"{path.name} has no weight_map")
     for name, file in weight_map.items():
-        if not isinstance(file, str) or not _is_plain(file):
+        if not isinstance(file, str) or not _is_plain_name(file):
             shown = ascii(file)[:80]
-            sentence = f"{path.name} puts {name[:80]!a} into {shown}, not a file beside it"
-            raise TensorFileError("IndexInvalid", sentence)
+            message = f"{path.name} puts {name[:80]!a} into {shown}, not a file beside it"
+            raise TensorFileError("IndexInvalid", message)
     count = len(set(weight_map.values()))
-    if count > MOST_SHARDS:
-        sentence = f"{path.name} names {count} files, more than {MOST_SHARDS}"
-        raise TensorFileError("IndexInvalid", sentence)
+    if count > MAX_SHARDS:
+        message = f"{path.name} names {count} files, more than {MAX_SHARDS}"
+        raise TensorFileError("IndexInvalid", message)
     return weight_map
 
 
-def _is_plain(name: str) -> bool:
+def _is_plain_name(name: str) -> bool:
     return (
         name.endswith(SUFFIX)
         and name.isprintable()
@@ -167,21 +167,21 @@ def _is_plain(name: str) -> bool:
     )
 
 
-def _once(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+def _reject_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     document = dict(pairs)
     if len(document) != len(pairs):
         raise TensorFileError("DuplicateName", "the index has the same name twice")
     return document
 
 
-def _agree(weight_map: Mapping[str, str], files: Mapping[str, TensorFile]) -> None:
+def _check_index(weight_map: Mapping[str, str], files: Mapping[str, TensorFile]) -> None:
     """Raises TensorFileError unless each file holds exactly the tensors that the index names."""
     for name, file in weight_map.items():
         if name not in files[file].tensors:
-            sentence = f"{file} does not hold {name[:80]!a}, which the index puts there"
-            raise TensorFileError("IndexMismatch", sentence)
+            message = f"{file} does not hold {name[:80]!a}, which the index puts there"
+            raise TensorFileError("IndexMismatch", message)
     for file, opened in files.items():
         for name in opened.tensors:
             if weight_map.get(name) != file:
-                sentence = f"{file} holds {name[:80]!a}, which the index does not put there"
-                raise TensorFileError("IndexMismatch", sentence)
+                message = f"{file} holds {name[:80]!a}, which the index does not put there"
+                raise TensorFileError("IndexMismatch", message)

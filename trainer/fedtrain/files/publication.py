@@ -33,7 +33,7 @@ _NOT_SUPPORTED = frozenset({errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP, errno.
 _OCCUPIED = frozenset({errno.EEXIST, errno.ENOTEMPTY})
 
 
-def published(folder: Path, receipt: str = RECEIPT_FILE) -> str | None:
+def read_receipt(folder: Path, receipt: str = RECEIPT_FILE) -> str | None:
     """The text of the folder's receipt, or None if the folder was not published."""
     try:
         with open(folder / receipt, encoding="utf-8") as file:
@@ -42,18 +42,18 @@ def published(folder: Path, receipt: str = RECEIPT_FILE) -> str | None:
         return None
 
 
-def readable(folder: Path, receipt: str = RECEIPT_FILE) -> str | None:
+def read_receipt_checked(folder: Path, receipt: str = RECEIPT_FILE) -> str | None:
     """The text of the folder's receipt, or None if the folder was not published.
 
     Raises ExchangeError (ExchangeUnreadable) if the exchange volume fails: only a missing receipt
     proves that nothing was published.
     """
     try:
-        return published(folder, receipt)
+        return read_receipt(folder, receipt)
     except OSError as error:
         why = error.strerror or error
-        sentence = f"{folder / receipt} cannot be read: {why}"
-        raise ExchangeError("ExchangeUnreadable", sentence) from error
+        message = f"{folder / receipt} cannot be read: {why}"
+        raise ExchangeError("ExchangeUnreadable", message) from error
 
 
 class Publication:
@@ -85,12 +85,12 @@ class Publication:
         try:
             rename_without_replacing(self.path, self._folder)
         except OSError as error:
-            first = published(self._folder, self._receipt)
+            first = read_receipt(self._folder, self._receipt)
             if first is not None:
                 return first
             if error.errno in _OCCUPIED:
-                sentence = f"{self._folder} exists without a {self._receipt}: remove it"
-                raise FileExistsError(errno.EEXIST, sentence) from error
+                message = f"{self._folder} exists without a {self._receipt}: remove it"
+                raise FileExistsError(errno.EEXIST, message) from error
             raise
         sync_folder(self._folder.parent)
         return text

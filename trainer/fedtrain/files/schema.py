@@ -4,7 +4,7 @@
 participants' values. The strategy decides how to combine parameters; floating-point buffers take
 the weighted mean, integers and bools the maximum. Frozen tensors are never in an update, and stay
 the same in every round. An alias is another name of a tied tensor, which a file stores once.
-For an adapter, the file also holds a `fedtrain.files.fingerprint`, which is not part of `Schema`.
+For an adapter, the file also holds a `fedtrain.files.base_fingerprint`, which is not part of `Schema`.
 """
 
 import json
@@ -41,14 +41,14 @@ class Schema:
     tensors: tuple[TensorSpec, ...]
 
     @classmethod
-    def of(cls, tensors: Iterable[TensorSpec]) -> Self:
+    def from_specs(cls, tensors: Iterable[TensorSpec]) -> Self:
         return cls(tuple(sorted(tensors, key=lambda tensor: tensor.name)))
 
     def layout(self) -> tuple[TensorInfo, ...]:
         """The position of each tensor in a safetensors file that fedtrain writes."""
         return plan((tensor.name, tensor.dtype, tensor.shape) for tensor in self.tensors)
 
-    def difference(self, tensors: Iterable[TensorInfo]) -> str | None:
+    def find_difference(self, tensors: Iterable[TensorInfo]) -> str | None:
         """The first difference between a file's tensors and this schema, as a sentence, or None."""
         found = {info.name: info for info in tensors}
         for spec in self.tensors:
@@ -88,12 +88,12 @@ class Schema:
             document = json.loads(text)
             if document["version"] != VERSION:
                 raise ValueError(f"version {document['version']!r} is not {VERSION}")
-            return cls.of(_spec(entry) for entry in document["tensors"])
+            return cls.from_specs(_parse_spec(entry) for entry in document["tensors"])
         except (ValueError, TypeError, KeyError, RecursionError) as error:
             raise ValueError(f"not a schema: {error}") from error
 
 
-def _spec(entry: dict[str, Any]) -> TensorSpec:
+def _parse_spec(entry: dict[str, Any]) -> TensorSpec:
     return TensorSpec(
         name=str(entry["name"]),
         dtype=entry["dtype"],

@@ -23,7 +23,7 @@ import numpy as np
 
 from fedtrain.contract import TILE_BYTES
 from fedtrain.errors import is_disk_full
-from fedtrain.files import pagecache
+from fedtrain.files import page_cache
 from fedtrain.files.digest import Digest, Hash, new_hash, tensor_tiles, tile_count
 from fedtrain.files.layout import (
     HEADER_LIMIT,
@@ -128,7 +128,7 @@ def bytes_of(array: Array) -> memoryview:
     return array.reshape(-1).view(np.uint8).data if array.size else memoryview(b"")
 
 
-def pieces_of(info: TensorInfo, start: int, array: Array) -> Iterator[tuple[int, memoryview]]:
+def split_pieces(info: TensorInfo, start: int, array: Array) -> Iterator[tuple[int, memoryview]]:
     """Split `array`, which begins at a tensor's element `start`, into pieces (element, bytes).
 
     Each piece of a tensor lies within one tile. Raises ValueError if the array does not fit the
@@ -158,8 +158,8 @@ class TensorFile:
         read_exactly(fd, 0, memoryview(prefix))
         (length,) = struct.unpack("<Q", prefix)
         if length > min(header_limit, HEADER_LIMIT):
-            sentence = f"a header of {length} bytes is more than {min(header_limit, HEADER_LIMIT)}"
-            raise TensorFileError("HeaderTooLarge", sentence)
+            message = f"a header of {length} bytes is more than {min(header_limit, HEADER_LIMIT)}"
+            raise TensorFileError("HeaderTooLarge", message)
         if 8 + length > self.size:
             raise TensorFileError("SizeMismatch", "the file ends inside its header")
         text = bytearray(length)
@@ -249,14 +249,14 @@ class TensorWriter:
             _preallocate(self._fd, self.size)
             write_fully(self._fd, 0, memoryview(header))
         except BaseException:
-            self._abandon()
+            self._discard()
             raise
 
     def write(self, name: str, start: int, array: Array) -> None:
         """Put `array` at element `start` of the flattened tensor `name`."""
         info = self._infos[name]
         item = numpy_dtype(info.dtype).itemsize
-        for at, data in pieces_of(info, start, array):
+        for at, data in split_pieces(info, start, array):
             if self._algorithm is not None:
                 self._hash(info, at, data)
             write_fully(self._fd, self._data_begin + info.begin + at * item, data)
@@ -292,12 +292,12 @@ class TensorWriter:
             raise ValueError(f"{name}: {out.size} {out.dtype} are not {info}")
         read_exactly(self._fd, self._data_begin + info.begin, bytes_of(out))
 
-    def write_out(self, name: str, start: int, stop: int) -> None:
+    def start_writeback(self, name: str, start: int, stop: int) -> None:
         """Begin to flush a tensor's elements [start, stop) to the disk; `close` waits for that."""
         info = self._infos[name]
         item = numpy_dtype(info.dtype).itemsize
         begin = self._data_begin + info.begin + start * item
-        pagecache.write_out(self._fd, begin, (stop - start) * item)
+        page_cache.start_writeback(self._fd, begin, (stop - start) * item)
 
     def digest(self) -> str:
         """The digest of the whole file. Raises ValueError if a tile was never written."""
@@ -324,10 +324,10 @@ class TensorWriter:
                 raise ValueError(f"{info.name}: no elements were written from {start} on")
             tile = self._hashes.get((info.name, index))
             if tile is None:
-                tile = self._read_back(info.begin + start * item, (stop - start) * item)
+                tile = self._hash_from_disk(info.begin + start * item, (stop - start) * item)
             yield tile
 
-    def _read_back(self, offset: int, length: int) -> bytes:
+    def _hash_from_disk(self, offset: int, length: int) -> bytes:
         tile = self._new_hash()
         buffer = memoryview(bytearray(min(length, PIECE_BYTES)))
         for at in range(0, length, PIECE_BYTES):
@@ -342,12 +342,12 @@ class TensorWriter:
             try:
                 os.fsync(self._fd)
             except OSError:
-                self._abandon()
+                self._discard()
                 raise
             os.close(self._fd)
             self._fd = -1
 
-    def _abandon(self) -> None:
+    def _discard(self) -> None:
         os.close(self._fd)
         self._fd = -1
         with contextlib.suppress(OSError):
@@ -362,7 +362,7 @@ class TensorWriter:
         if kind is None:
             self.close()
         elif self._fd >= 0:
-            self._abandon()
+            self._discard()
 
 
 def write_fully(fd: int, offset: int, data: memoryview) -> None:

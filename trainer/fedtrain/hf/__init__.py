@@ -12,7 +12,7 @@ the next `every` steps of one schedule over `max_steps`; round n begins after st
 `train_each_round` and `train_across_rounds` give the same result in one process for all rounds as
 in a new process for each round. `spec.optimizerState` decides whether the optimizer's state is
 kept, as for any script that passes its optimizer to `rounds`. With a privacy budget, both need
-`patients=`, and train with DP-SGD (`fedtrain.hf.private`).
+`patients=`, and train with DP-SGD (`fedtrain.hf.private_training`).
 """
 
 from fedtrain.hf.trainer import measured, train_across_rounds, train_each_round

@@ -23,14 +23,14 @@ from peft.utils.integrations import dequantize_module_weight
 
 from fedtrain import export
 from fedtrain.contract import MANIFEST_FILE, SCHEMA_FILE
-from fedtrain.files import basemodel, fingerprint, hubmodel, lfs
-from fedtrain.files.adapterbase import BASE_CONFIG_FILE
+from fedtrain.distributed.collective import SingleRank
+from fedtrain.files import base_fingerprint, base_model, git_lfs, hf_hub
+from fedtrain.files.adapter_config import BASE_CONFIG_FILE
+from fedtrain.files.lora_pairs import CONFIG_FILE
 from fedtrain.files.manifest import Manifest
 from fedtrain.files.modelfiles import open_model
-from fedtrain.files.pairs import CONFIG_FILE
 from fedtrain.files.tensorfile import read_text
-from fedtrain.models.frozen import find_base_parameters, take_fingerprint
-from fedtrain.ranks.collective import SingleRank
+from fedtrain.models.frozen_parameters import find_base_parameters, take_fingerprint
 
 _PREFIX = "base_model.model."
 _TOLERANCE = 1e-3
@@ -69,7 +69,7 @@ def _load(adapter: Path, manifest: Manifest, base: str | None) -> Any:
         raise ValueError("the adapter names no base model; add --base FOLDER or --base NAME")
     if config.is_prompt_learning:
         raise ValueError(f"an adapter of type {config.peft_type.value} cannot be merged")
-    if (pointer := lfs.find_pointer(Path(name))) is not None:
+    if (pointer := git_lfs.find_pointer(Path(name))) is not None:
         raise ValueError(f"{name}: {pointer}")
     model, random = _load_base(adapter, config)
     with open_model(adapter / export.ADAPTER_FILE) as file:
@@ -140,18 +140,18 @@ def _check_base(name: str, manifest: Manifest) -> None:
     if manifest.base_model is None or not os.path.isdir(name):
         print(f"{name} was not compared with the base model of the training", file=sys.stderr)
         return
-    found = basemodel.digest(Path(name))
+    found = base_model.compute_digest(Path(name))
     if found != manifest.base_model and _hash_fetched_files(Path(name)) != manifest.base_model:
         raise ValueError(f"{name} has the digest {found}, not {manifest.base_model} as in training")
 
 
 def _hash_fetched_files(folder: Path) -> str | None:
     """The digest that `folder` has as a copy of `model.base.hub`, if it has other files too."""
-    if not hubmodel.has_other_files(folder):
+    if not hf_hub.has_other_files(folder):
         return None
     with tempfile.TemporaryDirectory(prefix="fedtrain-base-") as links:
-        hubmodel.link_files(folder.absolute(), Path(links))
-        return basemodel.digest(Path(links))
+        hf_hub.link_files(folder.absolute(), Path(links))
+        return base_model.compute_digest(Path(links))
 
 
 def _compare_frozen(adapted: Any, folder: Path) -> None:
@@ -159,7 +159,7 @@ def _compare_frozen(adapted: Any, folder: Path) -> None:
 
     The files' digest cannot show that, because a script may change the model after loading it.
     """
-    expected = fingerprint.read_from_schema(read_text(folder / SCHEMA_FILE)) or {}
+    expected = base_fingerprint.read_from_schema(read_text(folder / SCHEMA_FILE)) or {}
     found = take_fingerprint(find_base_parameters(adapted, ()), SingleRank())
     for name in sorted(found.keys() & expected.keys()):
         if not found[name].matches(expected[name]):

@@ -17,16 +17,16 @@ from transformers import (
 from transformers.trainer_utils import align_special_tokens, has_length
 
 from fedtrain.contract import ParticipantTask
+from fedtrain.distributed.collective import get_rank
 from fedtrain.errors import ContractError, DataError
-from fedtrain.hf.private import Patients, train_round
-from fedtrain.hf.privatelog import find_private_task, redirect_log
-from fedtrain.hf.privaterules import check_trainer
-from fedtrain.hf.schedule import seek
-from fedtrain.hf.texts import collect_texts
+from fedtrain.hf.config_files import collect_files
+from fedtrain.hf.lr_schedule import seek
+from fedtrain.hf.private_checks import check_trainer
+from fedtrain.hf.private_log import find_private_task, redirect_log
+from fedtrain.hf.private_training import Patients, train_round
 from fedtrain.participant.loop import rounds
 from fedtrain.participant.round import Round
 from fedtrain.participant.session import Evaluate
-from fedtrain.ranks.collective import rank_of_this_process
 from fedtrain.supervisor import outcome
 
 _TOO_SHORT = (
@@ -62,22 +62,24 @@ def train_each_round(
     if (task := find_private_task()) is not None:
         _train_privately(trainer, task, patients, evaluate, before_round, every=None)
         return
-    given = trainer.lr_scheduler
-    for rnd in _rounds(trainer, evaluate):
+    scheduler = trainer.lr_scheduler
+    for rnd in _trainer_rounds(trainer, evaluate):
         _unwrap_model(trainer)
-        _begin(trainer, rnd, before_round)
-        if given is not None:  # train() makes a new scheduler unless the user passed one
-            seek(given, 0)
+        _begin_round(trainer, rnd, before_round)
+        if scheduler is not None:  # train() makes a new scheduler unless the user passed one
+            seek(scheduler, 0)
         # Give train() the bare model, so that it makes a new DDP in each round.
         trainer.model_wrapped = trainer.model  # type: ignore[assignment]
-        steps = _Steps(rnd)
-        trainer.add_callback(steps)
+        progress = _ProgressCallback(rnd)
+        trainer.add_callback(progress)
         try:
             result = trainer.train()
         finally:
-            trainer.remove_callback(steps)
+            trainer.remove_callback(progress)
         rnd.submit(
-            samples=_samples(trainer, rnd, result.global_step, trainer.state.num_input_tokens_seen),
+            samples=_count_samples(
+                trainer, rnd, result.global_step, trainer.state.num_input_tokens_seen
+            ),
             steps=result.global_step,
             metrics={"loss": result.training_loss},
         )
@@ -106,19 +108,19 @@ def train_across_rounds(
     if (task := find_private_task()) is not None:
         _train_privately(trainer, task, patients, evaluate, before_round, every=every)
         return
-    yielded = _rounds(trainer, evaluate)
-    first = next(yielded, None)
+    iterator = _trainer_rounds(trainer, evaluate)
+    first = next(iterator, None)
     if first is None:  # this process has no round to train
         return
     _unwrap_model(trainer)
-    exchange = _Exchange(trainer, first, yielded, every, before_round)
-    own = trainer.get_train_dataloader
+    exchange = _ExchangeCallback(trainer, first, iterator, every, before_round)
+    get_loader = trainer.get_train_dataloader
     trainer.add_callback(exchange)
-    trainer.get_train_dataloader = lambda: _Passes(trainer, own)  # type: ignore
+    trainer.get_train_dataloader = lambda: _RepeatingLoader(trainer, get_loader)  # type: ignore
     try:
         trainer.train()
     finally:
-        trainer.get_train_dataloader = own  # type: ignore[method-assign]
+        trainer.get_train_dataloader = get_loader  # type: ignore[method-assign]
         trainer.remove_callback(exchange)
 
 
@@ -131,7 +133,7 @@ def _train_privately(
     *,
     every: int | None,
 ) -> None:
-    """Do this process's tasks within their privacy budget; see `fedtrain.hf.private`."""
+    """Do this process's tasks within their privacy budget; see `fedtrain.hf.private_training`."""
     try:
         if not (patients is None or isinstance(patients, str) or callable(patients)):
             raise ContractError(
@@ -143,12 +145,12 @@ def _train_privately(
         check_trainer(trainer)
     except ContractError as error:
         # `rounds` reports errors with their reason, but it has not begun yet.
-        outcome.of_exception(error, rank_of_this_process()).leave()
+        outcome.from_exception(error, get_rank()).write()
         raise
-    for rnd in _rounds(trainer, evaluate):
+    for rnd in _trainer_rounds(trainer, evaluate):
         if every is not None:
             _check_schedule(rnd, every, trainer.args.max_steps)
-        _begin(trainer, rnd, before_round)
+        _begin_round(trainer, rnd, before_round)
         train_round(trainer, rnd, patients, every)
 
 
@@ -161,7 +163,7 @@ def _check_schedule(rnd: Round, every: int, max_steps: int) -> None:
         )
 
 
-class _Steps(TrainerCallback):
+class _ProgressCallback(TrainerCallback):
     """A callback that reports each step, and each evaluated batch, as progress of this rank."""
 
     def __init__(self, rnd: Round) -> None:
@@ -178,27 +180,27 @@ class _Steps(TrainerCallback):
         self._round.alive()
 
 
-class _Exchange(_Steps):
+class _ExchangeCallback(_ProgressCallback):
     """A callback that submits a round inside train(), and moves the schedule to the next round."""
 
     def __init__(
         self,
         trainer: Trainer,
         first: Round,
-        yielded: Iterator[Round],
+        iterator: Iterator[Round],
         every: int,
         before_round: BeforeRound | None,
     ) -> None:
         super().__init__(first)
-        self._trainer, self._yielded, self._every = trainer, yielded, every
+        self._trainer, self._rounds, self._every = trainer, iterator, every
         self._before_round = before_round
-        self._losses = _Losses(0)
+        self._losses = _MeanLoss(0)
         self._tokens = 0
 
     def on_train_begin(
         self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any
     ) -> None:
-        self._enter(state)
+        self._enter_round(state)
 
     def on_epoch_begin(
         self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any
@@ -224,32 +226,32 @@ class _Exchange(_Steps):
         steps = state.global_step - (self._round.number - 1) * self._every
         tokens = state.num_input_tokens_seen - self._tokens
         self._round.submit(
-            samples=_samples(self._trainer, self._round, steps, tokens),
+            samples=_count_samples(self._trainer, self._round, steps, tokens),
             steps=steps,
             metrics=self._losses.metrics(),
         )
-        following = next(self._yielded, None)
+        following = next(self._rounds, None)
         control.should_training_stop = following is None
         if following is not None:
             self._round = following
-            self._enter(state)
+            self._enter_round(state)
 
-    def _enter(self, state: TrainerState) -> None:
+    def _enter_round(self, state: TrainerState) -> None:
         """Set the trainer to the round's first step, also in a process without earlier rounds."""
         trainer, begin = self._trainer, (self._round.number - 1) * self._every
         _check_schedule(self._round, self._every, state.max_steps)
-        _begin(trainer, self._round, self._before_round)
+        _begin_round(trainer, self._round, self._before_round)
         # train() stored these counters before a callback could set the round's first step, so
         # correct them.
         trainer._initial_global_step += begin - state.global_step
         trainer._globalstep_last_logged += begin - state.global_step
         state.global_step = begin
         seek(trainer.lr_scheduler, begin)
-        self._losses = _Losses(begin)
+        self._losses = _MeanLoss(begin)
         self._tokens = state.num_input_tokens_seen
 
 
-class _Losses:
+class _MeanLoss:
     """A round's mean loss, computed from the trainer's log, whose entries cover several steps."""
 
     def __init__(self, begin: int) -> None:
@@ -266,10 +268,10 @@ class _Losses:
         return {"loss": self._sum / steps} if steps else {}
 
 
-class _Passes:
-    """The data loader of each round, repeated until the `_Exchange` callback ends the round.
+class _RepeatingLoader:
+    """The data loader of each round, repeated until the `_ExchangeCallback` callback ends the round.
 
-    `_Passes` has no length on purpose: with a length, train() would count epochs of its own.
+    `_RepeatingLoader` has no length on purpose: with a length, train() would count epochs of its own.
     """
 
     def __init__(self, trainer: Trainer, make: Callable[[], Any]) -> None:
@@ -293,16 +295,16 @@ class _Passes:
             prepared.remove(loader)
 
 
-def _rounds(trainer: Trainer, evaluate: Evaluate | None) -> Iterator[Round]:
-    _refuse(trainer)
-    texts = trainer.processing_class
+def _trainer_rounds(trainer: Trainer, evaluate: Evaluate | None) -> Iterator[Round]:
+    _check_supported(trainer)
+    processor = trainer.processing_class
     # Set the model's special tokens as train() does, because a process that only evaluates never
     # calls train().
-    if isinstance(texts, PreTrainedTokenizerBase | ProcessorMixin) and hasattr(
+    if isinstance(processor, PreTrainedTokenizerBase | ProcessorMixin) and hasattr(
         trainer.model, "config"
     ):
-        align_special_tokens(trainer.model, texts)  # type: ignore[no-untyped-call]
-    files = collect_texts(trainer)
+        align_special_tokens(trainer.model, processor)  # type: ignore[no-untyped-call]
+    files = collect_files(trainer)
     # `rounds` resets or restores the optimizer's state, so create the optimizer before `rounds`.
     optimizer = trainer.create_optimizer()
     if trainer.is_fsdp_enabled:
@@ -313,18 +315,18 @@ def _rounds(trainer: Trainer, evaluate: Evaluate | None) -> Iterator[Round]:
         evaluate = lambda _: measured(trainer)  # noqa: E731
     if evaluate is not None:
         evaluate = _keep_seeds(trainer, evaluate)
-    yielded = rounds(trainer.model, optimizer=optimizer, evaluate=evaluate, files=files)
+    iterator = rounds(trainer.model, optimizer=optimizer, evaluate=evaluate, files=files)
     for name in ("bf16_full_eval", "fp16_full_eval"):
         if getattr(trainer.args, name):
-            return _refuse_rounded_model(trainer, yielded, name)
-    return yielded
+            return _check_not_cast(trainer, iterator, name)
+    return iterator
 
 
-def _refuse_rounded_model(trainer: Trainer, yielded: Iterator[Round], name: str) -> Iterator[Round]:
+def _check_not_cast(trainer: Trainer, iterator: Iterator[Round], name: str) -> Iterator[Round]:
     """Yield the rounds, unless `evaluate()` has cast the model, which the Trainer never undoes."""
     model: Any = trainer.model
     dtypes = [parameter.dtype for parameter in model.parameters()]
-    for rnd in yielded:
+    for rnd in iterator:
         if dtypes != [parameter.dtype for parameter in model.parameters()]:
             raise ContractError(
                 "ModelUnsupported",
@@ -366,7 +368,7 @@ def measured(trainer: Trainer) -> dict[str, Any]:
     return metrics
 
 
-def _refuse(trainer: Trainer) -> None:
+def _check_supported(trainer: Trainer) -> None:
     if trainer.is_deepspeed_enabled:
         raise ContractError(
             "DeepSpeedUnsupported",
@@ -398,7 +400,7 @@ def _unwrap_model(trainer: Trainer) -> None:
     trainer.model = model
 
 
-def _begin(trainer: Trainer, rnd: Round, before_round: BeforeRound | None) -> None:
+def _begin_round(trainer: Trainer, rnd: Round, before_round: BeforeRound | None) -> None:
     """Set the trainer's seeds and token counter for this round, as in a new process."""
     # All ranks use the same seed, because the Trainer's samplers must draw the same order on each
     # rank.
@@ -412,7 +414,7 @@ def _begin(trainer: Trainer, rnd: Round, before_round: BeforeRound | None) -> No
         before_round(rnd)
 
 
-def _samples(trainer: Trainer, rnd: Round, steps: int, tokens: int) -> int:
+def _count_samples(trainer: Trainer, rnd: Round, steps: int, tokens: int) -> int:
     """The participant's number of samples or tokens over all ranks, as `spec.weight` asks."""
     if rnd.unit == "Tokens":
         return tokens

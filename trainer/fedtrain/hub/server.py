@@ -2,7 +2,7 @@
 
 If `spec.pods` is Resident, the pod that prepared the exchange keeps running as the hub. The hub
 mounts the whole exchange volume, and runs only fedtrain's code, no user's script. Participants and
-operators connect to the hub; the hub opens no connections. `fedtrain.hub.call` describes how both
+operators connect to the hub; the hub opens no connections. `fedtrain.hub.client` describes how both
 ends of a connection authenticate. After the authentication, each message is a line of JSON:
 
     A participant sends {"report": id, state, result}.
@@ -28,7 +28,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from fedtrain.aggregation.log import say
+from fedtrain.common.job_log import log
 from fedtrain.contract import (
     CARRIER_ENV,
     HUB_BEAT,
@@ -45,21 +45,21 @@ from fedtrain.contract import (
     Message,
     Role,
     decode_task,
-    parted_id,
-    remembered,
+    format_task_id,
+    parse_task_id,
+    select_retained_tasks,
     task_id,
-    work_id,
 )
 from fedtrain.errors import ContractError, TryAgain
-from fedtrain.hub.call import Seal, greeting
-from fedtrain.hub.idle import Idle
-from fedtrain.hub.lines import BRACKETS, PIECE, Lines, parsed
-from fedtrain.hub.ownwork import OwnWork, ended
+from fedtrain.hub.aggregator_worker import AggregatorWorker, build_report
+from fedtrain.hub.client import Authenticator, make_greeting
+from fedtrain.hub.idle_pods import IdlePods
+from fedtrain.hub.message_reader import MAX_BRACKETS, READ_SIZE, MessageReader, parse_message
 
-OWN_LINE_LIMIT = 16 * 1024
+PARTICIPANT_LINE_LIMIT = 16 * 1024
 """Limit for the size of a message from a participant, in bytes."""
 
-CONNECTIONS_EACH = 1024
+MAX_CONNECTIONS = 1024
 """Limit for the connections of one participant, which needs one connection for each rank."""
 
 REPORT_LIMIT = 4 * 1024
@@ -69,7 +69,7 @@ A report with forty metrics takes three quarters of REPORT_LIMIT. One message to
 room for AT_ONCE reports of REPORT_LIMIT bytes.
 """
 
-UNHEARD_LIMIT = 64 * 1024 * 1024
+SEND_BUFFER_LIMIT = 64 * 1024 * 1024
 """Limit for the bytes that wait for a slow receiver; beyond this limit the hub closes the
 connection.
 
@@ -77,22 +77,22 @@ All reports of a thousand participants, which a new operator gets at once, take 
 UNHEARD_LIMIT.
 """
 
-STRANGERS = 512
+MAX_UNAUTHENTICATED = 512
 """Limit for unauthenticated connections; beyond this limit the hub closes the oldest connection."""
 
-AT_ONCE = 100
+REPORTS_PER_MESSAGE = 100
 """Number of reports in one message to an operator that has just connected."""
 
 DISCONNECT_SECONDS = 30.0
 """Longest time, in seconds, that the hub waits for participants to disconnect before it stops."""
-_THEIRS = (Role.TRAIN, Role.EVALUATE, Role.PERSONALIZE)
+_PARTICIPANT_ROLES = (Role.TRAIN, Role.EVALUATE, Role.PERSONALIZE)
 _O_TOKEN = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
 
-Attempt = Callable[[Mapping[str, str]], tuple[Exit, Message]]
+TryTask = Callable[[Mapping[str, str]], tuple[Exit, Message]]
 """A function that does the task in `FEDTRAIN_TASK`, and returns an exit code and a message."""
 
 
-def stay(environment: Mapping[str, str], prepared: Message, attempt: Attempt) -> Message:
+def run_hub(environment: Mapping[str, str], prepared: Message, try_task: TryTask) -> Message:
     """Run the hub until the operator says that the training is over.
 
     attempt: the function that does the aggregator's tasks. Raises ContractError if the hub's
@@ -105,22 +105,22 @@ def stay(environment: Mapping[str, str], prepared: Message, attempt: Attempt) ->
     token = environment.get(HUB_TOKEN_ENV, "")
     if len(token) < 16:
         raise ContractError("BadTask", f"{HUB_TOKEN_ENV} needs 16 characters or more")
-    hub = Hub(Path(environment.get(ROOT_ENV, MOUNT)), token, environment, attempt)
-    hub.begin(environment[TASK_ENV], prepared)
+    hub = Hub(Path(environment.get(ROOT_ENV, MOUNT)), token, environment, try_task)
+    hub.report_first_task(environment[TASK_ENV], prepared)
     # In a pod, `name` is the name of a Service, so listen on all addresses. Under `fedtrain run`,
     # each hub has a local address of its own.
     host = name if name.startswith("127.") or name == "localhost" else None
     try:
         terminated = asyncio.run(hub.serve(host, int(port)))
     finally:
-        hub.end()
+        hub.close()
     if terminated:
         raise TryAgain("Terminated", "stopped by SIGTERM")
     return Message(message="the training is over")
 
 
 @dataclass(eq=False, slots=True)
-class Caller:
+class Connection:
     """An authenticated participant or operator at the other end of a connection.
 
     participant: the participant's name, empty for an operator. told: the ids of the tasks that the
@@ -128,137 +128,141 @@ class Caller:
     """
 
     writer: asyncio.StreamWriter
-    seal: Seal
+    auth: Authenticator
     participant: str
     carrier: str
-    told: set[str] = field(default_factory=set)
+    sent_tasks: set[str] = field(default_factory=set)
 
     def send(self, message: Mapping[str, Any]) -> None:
-        if self.writer.transport.get_write_buffer_size() > UNHEARD_LIMIT:
+        if self.writer.transport.get_write_buffer_size() > SEND_BUFFER_LIMIT:
             self.writer.transport.abort()
         elif not self.writer.is_closing():
-            self.writer.write(self.seal.close(json.dumps(message).encode()))
+            self.writer.write(self.auth.sign(json.dumps(message).encode()))
 
 
 class Hub:
     """The hub. root: the training's folder on the exchange volume.
 
-    environment: the environment variables for the aggregator's tasks, which `attempt` does.
+    environment: the environment variables for the aggregator's tasks, which `try_task` does.
     """
 
     def __init__(
-        self, root: Path, token: str, environment: Mapping[str, str], attempt: Attempt
+        self, root: Path, token: str, environment: Mapping[str, str], try_task: TryTask
     ) -> None:
         self.root = root
-        self._attempt = attempt
+        self._try_task = try_task
         self._token = token.encode()
         self._environment = {k: v for k, v in environment.items() if k != HUB_TOKEN_ENV}
         self._carrier = environment.get(CARRIER_ENV, "")
         self._tasks: dict[str, dict[str, str]] = {}
-        self._idle = Idle()
+        self._idle = IdlePods()
         self._idle_timeout: float | None = None
         self._over = False
         self._reports: dict[str, dict[str, Any]] = {}
-        self._strangers: dict[asyncio.StreamWriter, None] = {}
-        self._participants: set[Caller] = set()
-        self._turns: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
-        self._operators: set[Caller] = set()
-        self._own = OwnWork(self._do, self._told_of_own)
+        self._unauthenticated: dict[asyncio.StreamWriter, None] = {}
+        self._participants: set[Connection] = set()
+        self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._operators: set[Connection] = set()
+        self._worker = AggregatorWorker(self._run_task, self._store_own_report)
         self._stop = asyncio.Event()
-        self._cut_at = -HUB_SILENCE
+        self._disconnected_at = -HUB_SILENCE
         """Time at which a participant's connection last broke; this participant may be about to
         reconnect.
         """
         self._terminated = False
 
-    def begin(self, task: str, message: Message) -> None:
+    def report_first_task(self, task: str, message: Message) -> None:
         """Report to the operator that the first task of the hub's process is done."""
-        self._told_of_own(task_id(decode_task(task)), ended(Exit.OK, message))
+        self._store_own_report(task_id(decode_task(task)), build_report(Exit.OK, message))
 
     async def serve(self, host: str | None, port: int) -> bool:
         """Run the hub until the training is over or SIGTERM comes; return whether SIGTERM came."""
         loop = asyncio.get_running_loop()
         loop.add_signal_handler(signal.SIGTERM, self._terminate)
         server = await asyncio.start_server(
-            self._called, host, port, limit=PIECE, reuse_address=True
+            self._handle_connection, host, port, limit=READ_SIZE, reuse_address=True
         )
         async with server:
-            say(f"the hub listens on port {port}")
-            beat = loop.create_task(self._beat())
+            log(f"the hub listens on port {port}")
+            beat = loop.create_task(self._send_heartbeats())
             await self._stop.wait()
             beat.cancel()
-            for caller in (*self._participants, *self._operators):
-                caller.writer.close()
+            for peer in (*self._participants, *self._operators):
+                peer.writer.close()
         return self._terminated
 
-    def end(self) -> None:
-        self._own.end()
+    def close(self) -> None:
+        self._worker.kill()
 
     def _terminate(self) -> None:
         self._terminated = True
         self._stop.set()
 
-    async def _beat(self) -> None:
+    async def _send_heartbeats(self) -> None:
         while True:
             await asyncio.sleep(HUB_BEAT)
             now, timeout = time.monotonic(), self._idle_timeout
-            for task in self._idle.look(self._reports, self._tasks, timeout, now):
+            for task in self._idle.expire(self._reports, self._tasks, timeout, now):
                 if not self._reports[task].get("expired"):
                     self._reports[task]["expired"] = True
                     self._forward(task)
-            for caller in (*self._participants, *self._operators):
-                caller.send({"end": 1} if self._lets_go(caller) else {"beat": 1})
+            for peer in (*self._participants, *self._operators):
+                peer.send({"end": 1} if self._should_stop(peer) else {"beat": 1})
 
     # Incoming connections.
 
-    async def _called(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        lines = Lines(reader)
-        caller: Caller | None = None
+    async def _handle_connection(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
+        messages = MessageReader(reader)
+        peer: Connection | None = None
         has_left = False
-        self._strangers[writer] = None
-        if len(self._strangers) > STRANGERS:
-            first_of_them = next(iter(self._strangers))
-            del self._strangers[first_of_them]
-            first_of_them.transport.abort()
+        self._unauthenticated[writer] = None
+        if len(self._unauthenticated) > MAX_UNAUTHENTICATED:
+            oldest = next(iter(self._unauthenticated))
+            del self._unauthenticated[oldest]
+            oldest.transport.abort()
         try:
-            caller = await self._greet(lines, writer)
-            self._strangers.pop(writer, None)
-            if caller.participant:
-                await self._talk_with_participant(lines, caller)
+            peer = await self._authenticate(messages, writer)
+            self._unauthenticated.pop(writer, None)
+            if peer.participant:
+                await self._serve_participant(messages, peer)
             else:
-                await self._talk_with_operator(lines, caller)
+                await self._serve_operator(messages, peer)
         except EOFError:
-            has_left = caller is not None and self._lets_go(caller)
+            has_left = peer is not None and self._should_stop(peer)
         except ConnectionError:
             pass  # a pod may end without closing its connection
         except (OSError, ValueError, KeyError, TypeError) as error:
-            who = "an unknown caller" if caller is None else caller.participant or "the operator"
-            say(f"closed the connection of {who}: {error}")
+            who = "an unknown caller" if peer is None else peer.participant or "the operator"
+            log(f"closed the connection of {who}: {error}")
         except asyncio.CancelledError:
             return  # the hub is stopping
         finally:
-            self._strangers.pop(writer, None)
-            if caller in self._participants:
-                self._participants.discard(caller)
-                self._cut_at = self._cut_at if has_left else time.monotonic()
-            if caller in self._operators:
-                self._operator_left()
+            self._unauthenticated.pop(writer, None)
+            if peer in self._participants:
+                self._participants.discard(peer)
+                self._disconnected_at = self._disconnected_at if has_left else time.monotonic()
+            if peer in self._operators:
+                self._disconnect_operators()
             writer.transport.abort()
 
-    async def _greet(self, lines: Lines, writer: asyncio.StreamWriter) -> Caller:
+    async def _authenticate(
+        self, messages: MessageReader, writer: asyncio.StreamWriter
+    ) -> Connection:
         """Authenticate a participant or operator. Raises ValueError if the authentication fails."""
-        hello = await lines.line(OWN_LINE_LIMIT)
-        who = parsed(hello, BRACKETS)["hello"]
+        hello = await messages.read_line(PARTICIPANT_LINE_LIMIT)
+        who = parse_message(hello, MAX_BRACKETS)["hello"]
         participant, carrier = str(who["participant"]), str(who["carrier"])
-        answer = greeting()
-        lines.seal = Seal(self._token_of(participant), hello, answer, is_hub=True)
-        caller = Caller(writer, lines.seal, participant, carrier)
+        answer = make_greeting()
+        messages.auth = Authenticator(self._read_token(participant), hello, answer, is_hub=True)
+        peer = Connection(writer, messages.auth, participant, carrier)
         writer.write(answer + b"\n")
-        caller.send({"beat": 1})
-        await lines.next(OWN_LINE_LIMIT, BRACKETS)
-        return caller
+        peer.send({"beat": 1})
+        await messages.read_message(PARTICIPANT_LINE_LIMIT, MAX_BRACKETS)
+        return peer
 
-    def _token_of(self, participant: str) -> bytes:
+    def _read_token(self, participant: str) -> bytes:
         """The secret token that the hub shares with a caller; empty if there is none.
 
         participant: the participant's name, or "" for the operator.
@@ -278,71 +282,71 @@ class Hub:
 
     # Participants.
 
-    async def _talk_with_participant(self, lines: Lines, caller: Caller) -> None:
-        of_it = sum(one.participant == caller.participant for one in self._participants)
-        if of_it >= CONNECTIONS_EACH:
-            raise ValueError(f"it already has {of_it} connections")
-        self._participants.add(caller)
-        self._hand_to(caller)
+    async def _serve_participant(self, messages: MessageReader, peer: Connection) -> None:
+        count = sum(one.participant == peer.participant for one in self._participants)
+        if count >= MAX_CONNECTIONS:
+            raise ValueError(f"it already has {count} connections")
+        self._participants.add(peer)
+        self._send_tasks(peer)
         while True:
-            line = await lines.line(OWN_LINE_LIMIT)
+            line = await messages.read_line(PARTICIPANT_LINE_LIMIT)
             # Handle one message of a participant at a time, however many connections the
             # participant has. So a busy participant does not delay other participants.
-            async with self._turns[caller.participant]:
-                message = lines.opened(line, BRACKETS)
+            async with self._locks[peer.participant]:
+                message = messages.decode(line, MAX_BRACKETS)
                 if "report" in message:
-                    self._heard(caller, message)
+                    self._accept_report(peer, message)
                 await asyncio.sleep(0)
 
-    def _heard(self, caller: Caller, message: Mapping[str, Any]) -> None:
+    def _accept_report(self, peer: Connection, message: Mapping[str, Any]) -> None:
         task, state = str(message["report"]), message["state"]
-        identity = parted_id(task)
-        own = identity[0] in _THEIRS and identity[2] == caller.participant
-        own = own and work_id(*identity) == task
+        identity = parse_task_id(task)
+        own = identity[0] in _PARTICIPANT_ROLES and identity[2] == peer.participant
+        own = own and format_task_id(*identity) == task
         if state not in ("Ready", "Succeeded") or not own:
             raise ValueError(f"the caller may not send a report on {task[:80]!a}")
         result = message.get("result")
         report = {
-            "carrier": caller.carrier,
+            "carrier": peer.carrier,
             "state": state,
             "result": result if isinstance(result, dict) else None,
         }
         if len(json.dumps({task: report})) > REPORT_LIMIT:
             raise ValueError(f"the report has more than {REPORT_LIMIT} bytes")
-        self._told(task, report)
-        all_own = [t for t in self._reports if parted_id(t)[2] == caller.participant]
+        self._store_report(task, report)
+        all_own = [t for t in self._reports if parse_task_id(t)[2] == peer.participant]
         for old in all_own[:-HUB_REPORTS_EACH]:
             del self._reports[old]
 
-    def _hand_to(self, caller: Caller) -> None:
-        if self._lets_go(caller):
-            caller.send({"end": 1})
+    def _send_tasks(self, peer: Connection) -> None:
+        if self._should_stop(peer):
+            peer.send({"end": 1})
             return
         for name, task in self._tasks.items():
-            own = task["carrier"] == caller.carrier and parted_id(name)[2] == caller.participant
-            if own and name not in caller.told:
-                caller.told.add(name)
-                caller.send({"task": task["task"]})
+            own = task["carrier"] == peer.carrier and parse_task_id(name)[2] == peer.participant
+            if own and name not in peer.sent_tasks:
+                peer.sent_tasks.add(name)
+                peer.send({"task": task["task"]})
 
-    def _lets_go(self, caller: Caller) -> bool:
+    def _should_stop(self, peer: Connection) -> bool:
         """Whether the hub tells this caller's pod to stop."""
-        told = (caller.participant, caller.carrier) in self._idle.told
-        return bool(caller.participant) and (self._over or told)
+        is_idle = (peer.participant, peer.carrier) in self._idle.stopping
+        return bool(peer.participant) and (self._over or is_idle)
 
     # The operator.
 
-    async def _talk_with_operator(self, lines: Lines, caller: Caller) -> None:
-        self._operators.add(caller)
+    async def _serve_operator(self, messages: MessageReader, peer: Connection) -> None:
+        self._operators.add(peer)
         known = list(self._reports.items())
-        for start in range(0, max(1, len(known)), AT_ONCE):
-            more = start + AT_ONCE < len(known)
-            caller.send({"reports": dict(known[start : start + AT_ONCE]), "more": more})
+        for start in range(0, max(1, len(known)), REPORTS_PER_MESSAGE):
+            more = start + REPORTS_PER_MESSAGE < len(known)
+            peer.send({"reports": dict(known[start : start + REPORTS_PER_MESSAGE]), "more": more})
         while True:
-            message = await lines.next(HUB_LINE_LIMIT)
+            message = await messages.read_message(HUB_LINE_LIMIT)
             if "tasks" in message:
-                self._asked(message)
+                self._set_tasks(message)
 
-    def _operator_left(self) -> None:
+    def _disconnect_operators(self) -> None:
         """When an operator disconnects, close the connections of all other operators, too.
 
         The disconnected operator may have been an old one whose last message was out of date. The
@@ -352,23 +356,23 @@ class Hub:
             operator.writer.transport.abort()
         self._operators.clear()
 
-    def _asked(self, message: Mapping[str, Any]) -> None:
+    def _set_tasks(self, message: Mapping[str, Any]) -> None:
         self._tasks = dict(message["tasks"])
         self._idle_timeout = message.get("idleTimeout")
         oldest = int(message.get("round") or 0) - 2
-        kept = remembered(self._reports, self._tasks, oldest)
+        kept = select_retained_tasks(self._reports, self._tasks, oldest)
         self._reports = {name: self._reports[name] for name in kept}
-        for caller in list(self._participants):
-            self._hand_to(caller)
+        for peer in list(self._participants):
+            self._send_tasks(peer)
         mine = {n: t["task"] for n, t in self._tasks.items() if t["carrier"] == self._carrier}
-        self._own.is_asked({n: text for n, text in mine.items() if n not in self._reports})
+        self._worker.set_tasks({n: text for n, text in mine.items() if n not in self._reports})
         if message.get("over") and not self._over:
             self._over = True
-            for caller in list(self._participants):
-                caller.send({"end": 1})
-            asyncio.get_running_loop().create_task(self._say_goodbye())
+            for peer in list(self._participants):
+                peer.send({"end": 1})
+            asyncio.get_running_loop().create_task(self._drain())
 
-    async def _say_goodbye(self) -> None:
+    async def _drain(self) -> None:
         """Stop the hub when all participants have disconnected, or after DISCONNECT_SECONDS.
 
         The participants' scripts need time to end. Participants whose connections broke must
@@ -376,12 +380,12 @@ class Hub:
         """
         until = time.monotonic() + DISCONNECT_SECONDS
         while (now := time.monotonic()) < until:
-            if not self._participants and now >= self._cut_at + HUB_SILENCE:
+            if not self._participants and now >= self._disconnected_at + HUB_SILENCE:
                 break
             await asyncio.sleep(0.05)
         self._stop.set()
 
-    def _told(self, task: str, report: dict[str, Any]) -> None:
+    def _store_report(self, task: str, report: dict[str, Any]) -> None:
         """Store the newest report on a task; forward the report to the operators if it changed."""
         before = self._reports.pop(task, None)
         if before is not None and before["state"] in ("Succeeded", "Failed"):
@@ -396,8 +400,8 @@ class Hub:
 
     # Tasks of the aggregator, which the hub does itself.
 
-    def _do(self, task: str) -> tuple[Exit, Message]:
-        return self._attempt({**self._environment, TASK_ENV: task})
+    def _run_task(self, task: str) -> tuple[Exit, Message]:
+        return self._try_task({**self._environment, TASK_ENV: task})
 
-    def _told_of_own(self, task: str, said: Mapping[str, Any]) -> None:
-        self._told(task, {"carrier": self._carrier, **said})
+    def _store_own_report(self, task: str, report: Mapping[str, Any]) -> None:
+        self._store_report(task, {"carrier": self._carrier, **report})

@@ -7,11 +7,11 @@ import termios
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from fedtrain.identity.folder import ParticipantIdentity, spaced, written
+from fedtrain.identity.credentials import ParticipantIdentity, format_fingerprint, write_identity
 from fedtrain.identity.keys import KeyInvalid, PublicKey, SecretKey
 from fedtrain.identity.roster import Roster, RosterInvalid
 
-_LONGEST = 64 * 1024 * 1024
+_MAX_FILE_SIZE = 64 * 1024 * 1024
 _TRUST = {
     2: "Your updates stay sealed as long as one of the two is honest.",
     3: "A dishonest coordinator with the key of any one of the three can read your updates.",
@@ -24,7 +24,7 @@ _OLD_VERSION = (
 )
 
 
-class KeysRefused(Exception):
+class KeysError(Exception):
     """`fedtrain keys` refuses the user's files or answer; the message says why, in one sentence."""
 
 
@@ -51,14 +51,14 @@ def main(arguments: Sequence[str] | None = None, ask: Callable[[str], str] = inp
     options = parser.parse_args(arguments)
     try:
         if options.verb == "make":
-            _make(options.name)
+            _make_key(options.name)
         elif options.verb == "roster":
-            _roster(options.files, options.holders, options.minimum)
+            _print_roster(options.files, options.holders, options.minimum)
         elif options.verb == "fingerprint":
-            print(Roster.from_json(_text(options.roster)).fingerprint)
+            print(Roster.from_json(_read_text(options.roster)).fingerprint)
         else:
-            _accept(options, ask)
-    except (KeysRefused, KeyInvalid, RosterInvalid) as error:
+            _accept_roster(options, ask)
+    except (KeysError, KeyInvalid, RosterInvalid) as error:
         print(error, file=sys.stderr)
         return 1
     except OSError as error:
@@ -67,11 +67,11 @@ def main(arguments: Sequence[str] | None = None, ask: Callable[[str], str] = inp
     return os.EX_OK
 
 
-def _make(name: str) -> None:
+def _make_key(name: str) -> None:
     """Write a secret key to NAME.key, for this user only, and its public key to NAME.pub."""
-    key, secret, public = SecretKey.make(name), Path(f"{name}.key"), Path(f"{name}.pub")
+    key, secret, public = SecretKey.generate(name), Path(f"{name}.key"), Path(f"{name}.pub")
     if secret.exists() or public.exists():
-        raise KeysRefused(
+        raise KeysError(
             f"{secret} or {public} exists; a new key needs a new roster, so move it away"
         )
     with open(os.open(secret, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
@@ -81,27 +81,30 @@ def _make(name: str) -> None:
     print(f"{public}  send this file to the person who makes the roster")
 
 
-def _roster(files: Sequence[Path], holders: str, minimum: int) -> None:
+def _print_roster(files: Sequence[Path], holders: str, minimum: int) -> None:
     """Print a roster, the list of the public keys in the participants' .pub files."""
     keys = []
     for path in files:
         try:
-            keys.append(PublicKey.from_line(_text(path)))
+            keys.append(PublicKey.from_line(_read_text(path)))
         except KeyInvalid as error:
-            raise KeysRefused(f"{path}: {error}") from error
+            raise KeysError(f"{path}: {error}") from error
     named = [name.strip() for name in holders.split(",") if name.strip()]
-    roster = Roster.of(keys, named, minimum)
+    roster = Roster.from_keys(keys, named, minimum)
     print(roster.to_json(), end="")
-    print(f"fingerprint: {spaced(roster.fingerprint)}", file=sys.stderr)
+    print(f"fingerprint: {format_fingerprint(roster.fingerprint)}", file=sys.stderr)
 
 
-def _accept(options: argparse.Namespace, ask: Callable[[str], str]) -> None:
+def _accept_roster(options: argparse.Namespace, ask: Callable[[str], str]) -> None:
     """Write a participant's secret key and roster, after the user has compared the fingerprint."""
-    key, roster = SecretKey.from_line(_text(options.key)), Roster.from_json(_text(options.roster))
-    if roster.key_of(key.name) is None:
-        raise KeysRefused(f"{options.roster} has no key of {key.name}; send {key.name}.pub again")
-    if roster.key_of(key.name) != key.public:
-        raise KeysRefused(
+    key, roster = (
+        SecretKey.from_line(_read_text(options.key)),
+        Roster.from_json(_read_text(options.roster)),
+    )
+    if roster.get_key(key.name) is None:
+        raise KeysError(f"{options.roster} has no key of {key.name}; send {key.name}.pub again")
+    if roster.get_key(key.name) != key.public:
+        raise KeysError(
             f"{options.roster} has another key of {key.name}; do not accept this roster"
         )
     if roster.holders:
@@ -110,24 +113,22 @@ def _accept(options: argparse.Namespace, ask: Callable[[str], str]) -> None:
         if not roster.signs_tasks:
             print(_OLD_VERSION)
     print(f"{len(roster.keys)} participants: {', '.join(roster.keys)}")
-    print(f"fingerprint: {spaced(roster.fingerprint)}")
+    print(f"fingerprint: {format_fingerprint(roster.fingerprint)}")
     if options.fingerprint is not None:
         given = "".join(options.fingerprint.split()).lower()
         if given != roster.fingerprint:
-            raise KeysRefused(
-                f"--fingerprint: the roster has another one than {options.fingerprint}"
-            )
+            raise KeysError(f"--fingerprint: the roster has another one than {options.fingerprint}")
     else:
         question = "Have the others read the same fingerprint to you, by telephone? (yes/no) "
         try:
             _discard_input()
             answer = ask(question)
         except (EOFError, termios.error):
-            raise KeysRefused("nobody has answered; use a terminal, or --fingerprint") from None
+            raise KeysError("nobody has answered; use a terminal, or --fingerprint") from None
         if answer.strip().lower() not in ("yes", "y"):
-            raise KeysRefused("the roster is not accepted, and nothing was written")
+            raise KeysError("the roster is not accepted, and nothing was written")
     out = options.out or options.key.with_suffix(".identity")
-    written(ParticipantIdentity(key, roster), out)
+    write_identity(ParticipantIdentity(key, roster), out)
     print(f"{out}  the identity of {key.name}; keep this folder secret")
 
 
@@ -138,13 +139,13 @@ def _discard_input() -> None:
         termios.tcflush(sys.stdin, termios.TCIFLUSH)
 
 
-def _text(path: Path) -> str:
-    if path.stat().st_size > _LONGEST:
-        raise KeysRefused(f"{path} is too large for a key or a roster")
+def _read_text(path: Path) -> str:
+    if path.stat().st_size > _MAX_FILE_SIZE:
+        raise KeysError(f"{path} is too large for a key or a roster")
     try:
         return path.read_text("utf-8")
     except UnicodeDecodeError:
-        raise KeysRefused(f"{path} is not a text; give the file of `fedtrain keys`") from None
+        raise KeysError(f"{path} is not a text; give the file of `fedtrain keys`") from None
 
 
 if __name__ == "__main__":

@@ -38,12 +38,12 @@ class PublicKey:
     @classmethod
     def from_line(cls, text: str) -> Self:
         """Read a public key from the text of a .pub file. Raises KeyInvalid."""
-        return cls(*_parsed(text, PUBLIC, _PUBLIC_BYTES))
+        return cls(*_parse_line(text, PUBLIC, _PUBLIC_BYTES))
 
     @classmethod
     def from_base64(cls, name: str, text: str) -> Self:
         """Read a participant's public key from a roster. Raises KeyInvalid."""
-        return cls(name, _decoded(name, text, _PUBLIC_BYTES))
+        return cls(name, _decode_key(name, text, _PUBLIC_BYTES))
 
     @property
     def line(self) -> str:
@@ -62,13 +62,13 @@ class PublicKey:
             return False
         return True
 
-    def seal(self, secret: bytes, about: bytes) -> str:
-        """Encrypt a secret for this key's owner, who must pass the same `about` to `unseal`."""
+    def encrypt(self, secret: bytes, context: bytes) -> str:
+        """Encrypt a secret for this key's owner, who must pass the same `context` to `decrypt`."""
         exchange = hpke.MLKEM768X25519PublicKey(
             MLKEM768PublicKey.from_public_bytes(self.data[64:]),
             X25519PublicKey.from_public_bytes(self.data[32:64]),
         )
-        return base64.b64encode(_SUITE.encrypt(secret, exchange, about)).decode()
+        return base64.b64encode(_SUITE.encrypt(secret, exchange, context)).decode()
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -79,7 +79,7 @@ class SecretKey:
     data: bytes
 
     @classmethod
-    def make(cls, name: str) -> Self:
+    def generate(cls, name: str) -> Self:
         """Make a new secret key for the participant `name`."""
         parts = Ed25519PrivateKey.generate(), X25519PrivateKey.generate()
         exchange = MLKEM768PrivateKey.generate()
@@ -88,7 +88,7 @@ class SecretKey:
     @classmethod
     def from_line(cls, text: str) -> Self:
         """Read a secret key from the text of a .key file. Raises KeyInvalid."""
-        return cls(*_parsed(text, SECRET, _SECRET_BYTES))
+        return cls(*_parse_line(text, SECRET, _SECRET_BYTES))
 
     @property
     def line(self) -> str:
@@ -103,14 +103,14 @@ class SecretKey:
     def sign(self, statement: bytes) -> str:
         return base64.b64encode(self._signing.sign(statement)).decode()
 
-    def unseal(self, box: str, about: bytes) -> bytes:
-        """Decrypt a secret that `seal` has encrypted for this key.
+    def decrypt(self, box: str, context: bytes) -> bytes:
+        """Decrypt a secret that `encrypt` has encrypted for this key.
 
-        Raises KeyInvalid if `seal` got another key or another text `about`.
+        Raises KeyInvalid if `encrypt` got another key or another text `context`.
         """
         exchange = hpke.MLKEM768X25519PrivateKey(*self._exchange)
         try:
-            return _SUITE.decrypt(base64.b64decode(box, validate=True), exchange, about)
+            return _SUITE.decrypt(base64.b64decode(box, validate=True), exchange, context)
         except (InvalidTag, ValueError) as error:
             raise KeyInvalid(f"the secret is not for the key of {self.name}") from error
 
@@ -126,17 +126,17 @@ class SecretKey:
         )
 
 
-def _parsed(text: str, word: str, size: int) -> tuple[str, bytes]:
+def _parse_line(text: str, word: str, size: int) -> tuple[str, bytes]:
     """(name, data) of the key in a text that begins with `word`. Raises KeyInvalid."""
     parts = text.lstrip("\ufeff").split()
     if len(parts) != 3 or parts[0] != word:
         found = {SECRET: "a secret key", PUBLIC: "a public key"}.get(parts[0] if parts else "")
         wanted = {SECRET: "secret key", PUBLIC: "public key"}[word]
         raise KeyInvalid(f"this is {found or 'not a key of fedtrain'}; give a {wanted}")
-    return parts[1], _decoded(parts[1], parts[2], size)
+    return parts[1], _decode_key(parts[1], parts[2], size)
 
 
-def _decoded(name: str, text: str, size: int) -> bytes:
+def _decode_key(name: str, text: str, size: int) -> bytes:
     try:
         data = base64.b64decode(text, validate=True)
     except (binascii.Error, ValueError) as error:

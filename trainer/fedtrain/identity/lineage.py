@@ -22,7 +22,7 @@ from fedtrain.identity.statements import Statement
 _MANIFEST = re.compile(rf"([0-9]+)/[0-9]+/{MANIFEST_FILE}|{LINEAGE_FOLDER}/([0-9]+)-[0-9]+\.json")
 
 
-class Broken(ValueError):
+class LineageError(ValueError):
     """A manifest that led to a model is missing, changed or unsigned; the error names the file."""
 
 
@@ -34,7 +34,7 @@ class LineageStep:
     manifest: Manifest
 
 
-def followed(folder: Path, roster: Roster) -> Iterator[LineageStep]:
+def trace_lineage(folder: Path, roster: Roster) -> Iterator[LineageStep]:
     """Yield the manifest of the model in `folder`, then those of all earlier models, all checked.
 
     Round numbers may have gaps, because an abandoned round leaves no model.
@@ -60,30 +60,37 @@ def _read(file: Path) -> LineageStep:
     try:
         return LineageStep(file, Manifest.from_json(read_text(file)))
     except ValueError as error:
-        raise Broken(f"{file} was changed: {error}") from error
+        raise LineageError(f"{file} was changed: {error}") from error
 
 
 def _check_signatures(step: LineageStep, roster: Roster) -> None:
     manifest = step.manifest
     if manifest.base is None:
         if manifest.round != 0 or manifest.accepted:
-            raise Broken(f"{step.file} was changed: round {manifest.round} names no previous model")
+            raise LineageError(
+                f"{step.file} was changed: round {manifest.round} names no previous model"
+            )
         return
     if manifest.roster != roster.fingerprint:
         named = "no roster" if manifest.roster is None else f"the roster {manifest.roster}"
-        raise Broken(f"{step.file} names {named}, and --roster has {roster.fingerprint}")
+        raise LineageError(f"{step.file} names {named}, and --roster has {roster.fingerprint}")
     # The aggregator publishes a model without updates only after it has refused a sealed sum.
     refused = roster.holders and any(one.reason == "SumOutOfBound" for one in manifest.rejected)
     if not manifest.accepted and not refused:
-        raise Broken(f"{step.file} was changed: round {manifest.round} lists no signed update")
+        raise LineageError(
+            f"{step.file} was changed: round {manifest.round} lists no signed update"
+        )
     for entry in manifest.accepted:
-        key, text = roster.key_of(entry.participant), Statement.of_accepted(manifest, entry).text()
+        key, text = (
+            roster.get_key(entry.participant),
+            Statement.from_accepted(manifest, entry).to_bytes(),
+        )
         if key is None:
-            raise Broken(f"{step.file}: {entry.participant} is not in the roster")
+            raise LineageError(f"{step.file}: {entry.participant} is not in the roster")
         if roster.signs_tasks and entry.task is None:
-            raise Broken(f"{step.file}: {entry.participant} has not signed its task")
+            raise LineageError(f"{step.file}: {entry.participant} has not signed its task")
         if entry.signature is None or not key.has_signed(entry.signature, text):
-            raise Broken(f"{step.file}: {entry.participant} has not signed its update")
+            raise LineageError(f"{step.file}: {entry.participant} has not signed its update")
 
 
 def _list_manifests(models: Path) -> dict[int, list[Path]]:
@@ -106,30 +113,32 @@ def _find_previous(
         if f"sha256:{hashlib.sha256(file.read_bytes()).hexdigest()}" == step.manifest.previous:
             return _read(file)
     if not rounds:
-        raise Broken(
+        raise LineageError(
             f"the manifests before round {number} are missing in {models}; verify the model on "
             "the exchange, which has the manifests of all rounds"
         )
-    sentence = f"{files[rounds[0]][0]} was changed"
+    message = f"{files[rounds[0]][0]} was changed"
     if rounds[0] < number - 1:
-        sentence += ", or the manifest after it is missing"
-    raise Broken(f"{sentence}: round {number} names another digest of the previous manifest")
+        message += ", or the manifest after it is missing"
+    raise LineageError(f"{message}: round {number} names another digest of the previous manifest")
 
 
 def _check_link(previous: LineageStep, step: LineageStep) -> None:
     """Check that `previous` describes the model for which the updates of `step` were signed."""
     old, new = previous.manifest, step.manifest
     if old.digest != new.base:
-        raise Broken(
+        raise LineageError(
             f"{previous.file} describes the model {old.digest}, but the updates of round "
             f"{new.round} were signed for {new.base}"
         )
     if old.training != new.training or old.round >= new.round:
-        raise Broken(f"{previous.file} is not from an earlier round of the training {new.training}")
+        raise LineageError(
+            f"{previous.file} is not from an earlier round of the training {new.training}"
+        )
 
 
 def _check_not_replaced(step: LineageStep, models: Path) -> None:
     """Refuse another model in the folder of `step`, whose own manifest was moved elsewhere."""
     file = models / str(step.manifest.round) / str(step.manifest.n) / MANIFEST_FILE
     if file != step.file and file.exists():
-        raise Broken(f"{file} was changed: the lineage leads to {step.file} instead")
+        raise LineageError(f"{file} was changed: the lineage leads to {step.file} instead")

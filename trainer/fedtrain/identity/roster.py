@@ -14,7 +14,7 @@ from typing import Any, Self
 
 from fedtrain.identity.keys import KeyInvalid, PublicKey
 
-HOLDERS = (2, 3)
+HOLDER_COUNTS = (2, 3)
 """Allowed numbers of key holders. It takes two to open a sum: both of two, or any two of three."""
 
 VERSION = 2
@@ -23,7 +23,7 @@ VERSION = 2
 A roster of version 1 has no field `version`, so its fingerprint stays what it has always been.
 """
 
-LEAST = 3
+MIN_UPDATES = 3
 """Smallest value that a roster may have as `minimum`, the number of updates in an opened sum."""
 
 
@@ -41,12 +41,12 @@ class Roster:
 
     keys: Mapping[str, str]
     holders: tuple[str, ...] = ()
-    minimum: int = LEAST
+    minimum: int = MIN_UPDATES
     version: int = VERSION
 
     @classmethod
-    def of(
-        cls, keys: Iterable[PublicKey], holders: Sequence[str] = (), minimum: int = LEAST
+    def from_keys(
+        cls, keys: Iterable[PublicKey], holders: Sequence[str] = (), minimum: int = MIN_UPDATES
     ) -> Self:
         """Make the roster of the participants who own `keys`. Raises RosterInvalid."""
         known: dict[str, str] = {}
@@ -82,14 +82,14 @@ class Roster:
             raise RosterInvalid(str(error)) from error
         if twice := [name for name in self.holders if self.holders.count(name) > 1]:
             raise RosterInvalid(f"the key holder {twice[0]} is named twice")
-        if self.holders and len(self.holders) not in HOLDERS:
+        if self.holders and len(self.holders) not in HOLDER_COUNTS:
             raise RosterInvalid(f"a roster has 2 or 3 key holders, not {len(self.holders)}")
         if len(self.holders) == 2 and not self.signs_tasks:
             raise RosterInvalid(f"version: two key holders need {VERSION}; make the roster again")
         if missing := [name for name in self.holders if name not in self.keys]:
             raise RosterInvalid(f"the key holder {missing[0]} has no key in the roster")
-        if self.minimum < LEAST:
-            raise RosterInvalid(f"minimum: {self.minimum} is too small; use {LEAST} or more")
+        if self.minimum < MIN_UPDATES:
+            raise RosterInvalid(f"minimum: {self.minimum} is too small; use {MIN_UPDATES} or more")
 
     @property
     def signs_tasks(self) -> bool:
@@ -111,6 +111,6 @@ class Roster:
         text = json.dumps(self._document(), separators=(",", ":"), sort_keys=True)
         return hashlib.sha256(text.encode()).hexdigest()[:32]
 
-    def key_of(self, name: str) -> PublicKey | None:
+    def get_key(self, name: str) -> PublicKey | None:
         text = self.keys.get(name)
         return None if text is None else PublicKey.from_base64(name, text)

@@ -35,7 +35,7 @@ class Statement:
     task: str | None
 
     @classmethod
-    def of_receipt(cls, receipt: Receipt) -> Self:
+    def from_receipt(cls, receipt: Receipt) -> Self:
         return cls(
             training=receipt.training,
             round=receipt.round,
@@ -51,7 +51,7 @@ class Statement:
         )
 
     @classmethod
-    def of_accepted(cls, manifest: Manifest, entry: Accepted) -> Self:
+    def from_accepted(cls, manifest: Manifest, entry: Accepted) -> Self:
         return cls(
             training=manifest.training,
             round=manifest.round,
@@ -66,7 +66,7 @@ class Statement:
             task=entry.task,
         )
 
-    def text(self) -> bytes:
+    def to_bytes(self) -> bytes:
         document = asdict(self)
         if self.task is None:  # signatures under a roster of version 1 do not have this field
             del document["task"]

@@ -21,7 +21,7 @@ import numpy as np
 from fedtrain.contract import TASK_ENV, ParticipantTask, decode_task
 from fedtrain.errors import ContractError
 from fedtrain.files.layout import Array, Tiles
-from fedtrain.files.pairs import AGGREGATIONS, pairs
+from fedtrain.files.lora_pairs import AGGREGATIONS, find_pairs
 from fedtrain.files.schema import Schema
 from fedtrain.models.weights import Weights, WrappedWeights
 
@@ -29,7 +29,7 @@ _MAGNITUDE = "lora_magnitude_vector"
 """Name of DoRA's extra tensor; a DoRA layer does more than add the product B·A to a weight."""
 
 
-def adapting(weights: Weights, adapters: Mapping[str, Any] | None) -> Weights:
+def wrap_adapters(weights: Weights, adapters: Mapping[str, Any] | None) -> Weights:
     """Wrap a model so that its LoRA factors are exchanged as `adapters` requires.
 
     adapters: how LoRA adapters are exchanged, as in `ParticipantTask.adapters`. Raises
@@ -37,7 +37,7 @@ def adapting(weights: Weights, adapters: Mapping[str, Any] | None) -> Weights:
     """
     if adapters is None:
         return weights
-    found = pairs(weights.schema)
+    found = find_pairs(weights.schema)
     if not found:
         raise ContractError(
             "NoAdapter",
@@ -57,18 +57,18 @@ def adapting(weights: Weights, adapters: Mapping[str, Any] | None) -> Weights:
         case "Factors":
             return weights
         case "Product":
-            _no_magnitude(weights.schema)
-            _no_experts(weights.experts)
-            return Scaled(weights, weights.scaling)
+            _check_no_dora(weights.schema)
+            _check_no_experts(weights.experts)
+            return ScaledWeights(weights, weights.scaling)
         case "FrozenA":
             names = frozenset(pair.a.name for pair in found)
             freeze = getattr(weights, "freeze", None)  # only torch models have the method `freeze`
             if freeze is not None:
                 freeze(names)
-            return Frozen(weights, names)
+            return FrozenWeights(weights, names)
     known = ", ".join(AGGREGATIONS)
-    sentence = f"adapters: {adapters.get('aggregation')!r} is not one of {known}"
-    raise ContractError("BadTask", sentence)
+    message = f"adapters: {adapters.get('aggregation')!r} is not one of {known}"
+    raise ContractError("BadTask", message)
 
 
 def has_base_layers(schema: Schema) -> bool:
@@ -94,7 +94,7 @@ def adapter_rank(default: int) -> int:
     return default if rank is None else int(rank)
 
 
-class Scaled(WrappedWeights):
+class ScaledWeights(WrappedWeights):
     """A model that publishes some tensors multiplied by `scaling`, and loads them divided by it.
 
     The delta of a trained value is relative to the loaded value: the published value divided by
@@ -111,34 +111,34 @@ class Scaled(WrappedWeights):
         return {}
 
     def fill(self, name: str, tiles: Tiles) -> None:
-        self._inner.fill(name, self._small(name, tiles))
+        self._inner.fill(name, self._unscale(name, tiles))
 
     def values(self, name: str) -> Iterator[tuple[int, Array]]:
-        return self._large(name, self._inner.values(name))
+        return self._scale(name, self._inner.values(name))
 
     def deltas(self, name: str, base: Tiles, unit: int = 1) -> Iterator[tuple[int, Array]]:
-        return self._large(name, self._inner.deltas(name, self._small(name, base), unit))
+        return self._scale(name, self._inner.deltas(name, self._unscale(name, base), unit))
 
-    def _large(self, name: str, tiles: Tiles) -> Iterator[tuple[int, Array]]:
+    def _scale(self, name: str, tiles: Tiles) -> Iterator[tuple[int, Array]]:
         scale = self._scaling.get(name)
         return ((start, tile if scale is None else tile * scale) for start, tile in tiles)
 
-    def _small(self, name: str, tiles: Tiles) -> Iterator[tuple[int, Array]]:
+    def _unscale(self, name: str, tiles: Tiles) -> Iterator[tuple[int, Array]]:
         scale = self._scaling.get(name)
         return ((start, tile if scale is None else tile / scale) for start, tile in tiles)
 
 
 def unscaled(weights: Weights) -> Weights:
     """The model with the values that the script sees, for saving and restoring them unchanged."""
-    return weights._inner if isinstance(weights, Scaled) else weights
+    return weights._inner if isinstance(weights, ScaledWeights) else weights
 
 
-class Frozen(WrappedWeights):
+class FrozenWeights(WrappedWeights):
     """A model with frozen tensors, which are part of the global model but not of updates."""
 
     def __init__(self, inner: Weights, names: frozenset[str]) -> None:
         super().__init__(inner)
-        self._schema = Schema.of(
+        self._schema = Schema.from_specs(
             replace(spec, kind="frozen") if spec.name in names else spec
             for spec in inner.schema.tensors
         )
@@ -161,7 +161,7 @@ def check_frozen(name: str, deltas: Tiles) -> None:
         )
 
 
-def _no_experts(layer: str | None) -> None:
+def _check_no_experts(layer: str | None) -> None:
     if layer is not None:
         raise ContractError(
             "AdapterUnsupported",
@@ -170,7 +170,7 @@ def _no_experts(layer: str | None) -> None:
         )
 
 
-def _no_magnitude(schema: Schema) -> None:
+def _check_no_dora(schema: Schema) -> None:
     for spec in schema.tensors:
         if _MAGNITUDE in spec.name:
             raise ContractError(

@@ -16,12 +16,12 @@ import numpy as np
 import torch
 from torch import Tensor
 
+from fedtrain.distributed.collective import Ranks
 from fedtrain.files.layout import Array, Tiles
-from fedtrain.models.weights import tile_starts, within
-from fedtrain.ranks.collective import Ranks
+from fedtrain.models.weights import slice_tiles, tile_ranges
 
 
-class Held(Protocol):
+class TensorAccessor(Protocol):
     """Reads and fills a tensor for `Weights`; this rank may hold only a part of the tensor."""
 
     def fill(self, tiles: Tiles) -> None: ...
@@ -29,7 +29,7 @@ class Held(Protocol):
     def deltas(self, base: Tiles, unit: int) -> Iterator[tuple[int, Array]]: ...
 
 
-class Whole:
+class PlainTensor:
     """A tensor that is not a DTensor, so every rank has all of it.
 
     tensor: a function that returns the module's current tensor. publishes: whether this rank
@@ -52,12 +52,12 @@ class Whole:
         return _deltas(flat, 0, 0, flat.numel() if self._publishes else 0, base)
 
 
-class Rows:
+class RowShardedTensor:
     """A DTensor that is sharded by rows; each rank holds some consecutive rows."""
 
     def __init__(self, tensor: Any, ranks: Ranks) -> None:
         self._tensor = tensor
-        self._gathered = Gathered(tensor, ranks)
+        self._gathered = GatheredTensor(tensor, ranks)
         mesh, row = tensor.device_mesh, math.prod(tensor.shape[1:])
         here = mesh.get_coordinate()
         begin, end = _rows_at(tensor, here)
@@ -73,7 +73,7 @@ class Rows:
 
     def fill(self, tiles: Tiles) -> None:
         local = self._tensor.detach().to_local()
-        _fill(local, self._begin, within(tiles, self._begin, self._begin + local.numel()))
+        _fill(local, self._begin, slice_tiles(tiles, self._begin, self._begin + local.numel()))
 
     def values(self) -> Iterator[tuple[int, Array]]:
         flat, stop = self._part()
@@ -90,7 +90,7 @@ class Rows:
         return flat, self._begin + (flat.numel() if self._publishes else 0)
 
 
-class Gathered:
+class GatheredTensor:
     """A DTensor of any placement, which is gathered for a moment on every rank of its mesh."""
 
     def __init__(self, tensor: Any, ranks: Ranks) -> None:
@@ -105,7 +105,7 @@ class Gathered:
         room = np.empty(tensor.numel() * tensor.element_size(), np.uint8)
         whole = torch.from_numpy(room).view(tensor.dtype).view(tensor.shape)
         _fill(whole, 0, tiles)
-        tensor.to_local().copy_(_cut(whole, tensor))
+        tensor.to_local().copy_(_local_shard(whole, tensor))
 
     def values(self) -> Iterator[tuple[int, Array]]:
         flat, start, stop = self._part(1)
@@ -133,12 +133,12 @@ class Gathered:
         return flat, start, min(start + share, flat.numel())
 
 
-def held(tensor: Callable[[], Tensor], ranks: Ranks) -> Held:
-    """Choose `Whole`, `Rows` or `Gathered` for the tensor that the function `tensor` returns."""
+def create_accessor(tensor: Callable[[], Tensor], ranks: Ranks) -> TensorAccessor:
+    """Choose `PlainTensor`, `RowShardedTensor` or `GatheredTensor` for the tensor that the function `tensor` returns."""
     now = tensor()
     if not is_sharded(now):
-        return Whole(tensor, ranks.rank == 0)
-    return Rows(now, ranks) if _is_in_rows(now) else Gathered(now, ranks)
+        return PlainTensor(tensor, ranks.rank == 0)
+    return RowShardedTensor(now, ranks) if _is_row_sharded(now) else GatheredTensor(now, ranks)
 
 
 def is_sharded(tensor: Any) -> bool:
@@ -146,7 +146,7 @@ def is_sharded(tensor: Any) -> bool:
     return hasattr(tensor, "full_tensor")
 
 
-def _cut(whole: Tensor, like: Any) -> Tensor:
+def _local_shard(whole: Tensor, like: Any) -> Tensor:
     """This rank's part of a whole tensor, sharded like the DTensor `like`; a view if possible."""
     from torch.distributed.tensor import DTensor, Replicate, Shard
 
@@ -160,24 +160,24 @@ def _cut(whole: Tensor, like: Any) -> Tensor:
         return cut
     for place, size, one in zip(mesh.get_coordinate(), mesh.shape, placements, strict=True):
         if one.is_shard():
-            begin, end = _share(whole.shape[one.dim], size, place)
+            begin, end = _chunk_range(whole.shape[one.dim], size, place)
             whole = whole.narrow(one.dim, begin, end - begin)
     return whole
 
 
-def _share(length: int, size: int, place: int) -> tuple[int, int]:
+def _chunk_range(length: int, size: int, place: int) -> tuple[int, int]:
     """[begin, end) of part number `place`, if torch.chunk splits `length` into `size` parts."""
     share = -(-length // size)
     return min(place * share, length), min((place + 1) * share, length)
 
 
-def local_of(tensor: Any) -> Tensor:
+def to_local(tensor: Any) -> Tensor:
     """This rank's part of a tensor; gradients flow through this part to the whole tensor."""
     local: Tensor = tensor.to_local() if is_sharded(tensor) else tensor
     return local
 
 
-def read_held(tensor: Any, positions: Array) -> Array:
+def read_local_values(tensor: Any, positions: Array) -> Array:
     """The values at `positions` of the flattened tensor in fp32; NaN where other ranks hold them.
 
     Collective for a DTensor with other placements than `Shard` and `Replicate`, which is gathered.
@@ -196,7 +196,7 @@ def read_held(tensor: Any, positions: Array) -> Array:
         if all(one.is_replicate() or type(one) is Shard for one in placements):
             for place, size, one in zip(mesh.get_coordinate(), mesh.shape, placements, strict=True):
                 if one.is_shard():
-                    first, last = _share(lengths[one.dim], size, place)
+                    first, last = _chunk_range(lengths[one.dim], size, place)
                     begins[one.dim], lengths[one.dim] = begins[one.dim] + first, last - first
             tensor = tensor.to_local()
         else:
@@ -209,15 +209,15 @@ def read_held(tensor: Any, positions: Array) -> Array:
     return values
 
 
-def placed(tensor: Any) -> tuple[Any, tuple[bool, ...]]:
+def get_placement(tensor: Any) -> tuple[Any, tuple[bool, ...]]:
     """A DTensor's mesh, and whether the tensor is sharded over each dimension of the mesh."""
     return tensor.device_mesh, tuple(not one.is_replicate() for one in tensor.placements)
 
 
-def sum_over(place: tuple[Any, tuple[bool, ...]], scalar: Tensor) -> Tensor:
+def sum_over_shards(place: tuple[Any, tuple[bool, ...]], scalar: Tensor) -> Tensor:
     """Sum a scalar over the ranks that hold different shards, with its gradient; one all-reduce.
 
-    `sum_over` avoids DTensor's `sum`, which gives a gradient row even to a rank without rows.
+    `sum_over_shards` avoids DTensor's `sum`, which gives a gradient row even to a rank without rows.
     """
     from torch.distributed.tensor import DTensor, Partial, Replicate
 
@@ -229,7 +229,7 @@ def sum_over(place: tuple[Any, tuple[bool, ...]], scalar: Tensor) -> Tensor:
     return whole
 
 
-def _is_in_rows(tensor: Any) -> bool:
+def _is_row_sharded(tensor: Any) -> bool:
     from torch.distributed.tensor import Shard
 
     return all(
@@ -245,7 +245,7 @@ def _rows_at(tensor: Any, coordinate: Sequence[int] | None) -> tuple[int, int]:
     sizes = tensor.device_mesh.shape
     for place, size, one in zip(coordinate, sizes, tensor.placements, strict=True):
         if one.is_shard():
-            first, last = _share(end - begin, size, place)
+            first, last = _chunk_range(end - begin, size, place)
             begin, end = begin + first, begin + last
     return begin, end
 
@@ -263,7 +263,7 @@ def _fill(tensor: Tensor, offset: int, tiles: Tiles) -> None:
 
 def _values(flat: Tensor, offset: int, start: int, stop: int) -> Iterator[tuple[int, Array]]:
     floating = flat.is_floating_point()
-    for first, last in tile_starts(stop - start):
+    for first, last in tile_ranges(stop - start):
         tile = flat[start - offset + first : start - offset + last]
         yield start + first, _numpy(tile.to(torch.float32) if floating else tile)
 
@@ -272,7 +272,7 @@ def _deltas(
     flat: Tensor, offset: int, start: int, stop: int, base: Tiles
 ) -> Iterator[tuple[int, Array]]:
     wide = torch.promote_types(flat.dtype, torch.float32)
-    for at, tile in within(base, start, stop) if start < stop else ():
+    for at, tile in slice_tiles(base, start, stop) if start < stop else ():
         local = flat[at - offset : at - offset + tile.size]
         loaded = torch.from_numpy(tile).to(flat.device).to(flat.dtype)
         yield at, _numpy((local.to(wide) - loaded.to(wide)).to(torch.float32))

@@ -1,6 +1,6 @@
 """Reads and writes the tensors of a model in tiles, for any framework.
 
-`fedtrain.models.choice` chooses the implementation: `arrays` for a mapping of numpy arrays,
+`fedtrain.models.factory` chooses the implementation: `arrays` for a mapping of numpy arrays,
 `checkpoint` for a torch module. Tiles are (start, array) pairs; `start` is the index of the tile's
 first element in the flattened tensor. Participants exchange floating-point values as float32, and
 integers and bools unchanged.
@@ -13,8 +13,8 @@ import numpy as np
 
 from fedtrain.files.layout import FLOATING, Array, Tiles
 from fedtrain.files.schema import Schema
-from fedtrain.steps.correction import Correction
-from fedtrain.steps.proximal import Proximal
+from fedtrain.optim.correction import Correction
+from fedtrain.optim.proximal import Proximal
 
 TILE = 1 << 18
 """Number of elements in a tile, which has 1 MiB of float32.
@@ -24,12 +24,12 @@ The temporary copies of one tile take about 16 MiB, as much as a tile that a dig
 
 
 @runtime_checkable
-class Ranged(Protocol):
+class SeekableTiles(Protocol):
     """Tiles of a tensor that can be read from any position, without the tensor's other elements."""
 
     def __iter__(self) -> Iterator[tuple[int, Array]]: ...
 
-    def between(self, start: int, stop: int) -> Iterator[tuple[int, Array]]:
+    def read_range(self, start: int, stop: int) -> Iterator[tuple[int, Array]]:
         """Read elements [start, stop) of the flattened tensor."""
 
 
@@ -50,7 +50,7 @@ class Weights(Protocol):
         """Whether each rank holds only a part of the model, so that all ranks publish together."""
 
     @property
-    def left_out(self) -> Mapping[str, str]:
+    def skipped_buffers(self) -> Mapping[str, str]:
         """Why buffers cannot be exchanged, by buffer name; the schema does not contain them."""
 
     @property
@@ -77,7 +77,7 @@ class Weights(Protocol):
     def values(self, name: str) -> Iterator[tuple[int, Array]]:
         """The values of tensor `name` as they are published."""
 
-    def own(self, name: str) -> tuple[str, Iterator[tuple[int, Array]]]:
+    def raw_values(self, name: str) -> tuple[str, Iterator[tuple[int, Array]]]:
         """(dtype, tiles) of tensor `name` in the model's own dtype; bf16 as the bits in uint16."""
 
     def deltas(self, name: str, base: Tiles, unit: int = 1) -> Iterator[tuple[int, Array]]:
@@ -119,8 +119,8 @@ class WrappedWeights:
         return self._inner.sharded
 
     @property
-    def left_out(self) -> Mapping[str, str]:
-        return self._inner.left_out
+    def skipped_buffers(self) -> Mapping[str, str]:
+        return self._inner.skipped_buffers
 
     @property
     def rank(self) -> int | None:
@@ -149,8 +149,8 @@ class WrappedWeights:
     def deltas(self, name: str, base: Tiles, unit: int = 1) -> Iterator[tuple[int, Array]]:
         return self._inner.deltas(name, base, unit)
 
-    def own(self, name: str) -> tuple[str, Iterator[tuple[int, Array]]]:
-        return self._inner.own(name)
+    def raw_values(self, name: str) -> tuple[str, Iterator[tuple[int, Array]]]:
+        return self._inner.raw_values(name)
 
     def proximal(
         self, mu: float, names: Collection[str] | None = None, around: Weights | None = None
@@ -163,16 +163,16 @@ class WrappedWeights:
         return self._inner.correction(strategy, proximal, drift)
 
 
-def tile_starts(count: int) -> Iterator[tuple[int, int]]:
+def tile_ranges(count: int) -> Iterator[tuple[int, int]]:
     """(start, stop) of each tile of a tensor of `count` elements; nothing for an empty tensor."""
     for start in range(0, count, TILE):
         yield start, min(start + TILE, count)
 
 
-def within(tiles: Tiles, start: int, stop: int) -> Iterator[tuple[int, Array]]:
-    """The elements [start, stop) of `tiles`; a `Ranged` tensor reads only these elements."""
-    if isinstance(tiles, Ranged):
-        yield from tiles.between(start, stop)
+def slice_tiles(tiles: Tiles, start: int, stop: int) -> Iterator[tuple[int, Array]]:
+    """The elements [start, stop) of `tiles`; a `SeekableTiles` tensor reads only these elements."""
+    if isinstance(tiles, SeekableTiles):
+        yield from tiles.read_range(start, stop)
         return
     for at, tile in tiles:
         first, last = max(0, start - at), min(tile.size, stop - at)
@@ -180,7 +180,7 @@ def within(tiles: Tiles, start: int, stop: int) -> Iterator[tuple[int, Array]]:
             yield at + first, tile[first:last]
 
 
-def runs(tiles: Tiles, unit: int | None) -> Iterator[tuple[int, Array]]:
+def align_tiles(tiles: Tiles, unit: int | None) -> Iterator[tuple[int, Array]]:
     """Regroup `tiles` into pieces that begin at multiples of `unit`, or change nothing for None."""
     if unit is None:
         yield from tiles

@@ -10,84 +10,82 @@ model at the start of the round. The participant never sends its personal model 
 the participant's own data shape the personal model v_k. Layers that are not exchanged have no
 global value w_t, and Ditto adds no term to their gradients. Ditto's term is FedProx's term around
 the global model w_t, not around the round's first v_k. Hooks in the optimizer's steps add the terms
-of Ditto and FedProx to the gradients, see `fedtrain.steps.stephook`.
+of Ditto and FedProx to the gradients, see `fedtrain.optim.step_hook`.
 """
 
 from collections.abc import Mapping
 from typing import Any
 
+from fedtrain.checkpoint.optimizer_state import OptimizerState
+from fedtrain.distributed.collective import SingleRank
 from fedtrain.errors import ContractError
 from fedtrain.files.schema import Schema
-from fedtrain.models.choice import weights_of
+from fedtrain.models.factory import create_weights
 from fedtrain.models.weights import Weights
-from fedtrain.ranks.collective import SingleRank
-from fedtrain.scratch.optimizer_state import KeptOptimizer
-from fedtrain.steps.correction import Correction, NoCorrection
-from fedtrain.steps.proximal import Proximal
+from fedtrain.optim.correction import Correction, NoCorrection
+from fedtrain.optim.proximal import Proximal
 
 
-class Personal:
+class PersonalModel:
     """The script's personal model, and the optimizer that trains it (None for arrays)."""
 
     def __init__(self, model: Any, optimizer: Any, *, whole: bool = False) -> None:
         self.model = model
-        self.weights: Weights = weights_of(model, whole=whole)
+        self.weights: Weights = create_weights(model, whole=whole)
         self._optimizer = optimizer
-        self._arrays = isinstance(model, Mapping)
-        self._kept = KeptOptimizer(model, optimizer, SingleRank())
+        self._is_arrays = isinstance(model, Mapping)
+        self._optimizer_state = OptimizerState(model, optimizer, SingleRank())
         self._term: Proximal | None = None
         self._correction: Correction = NoCorrection()
-        if self._arrays and optimizer is not None:
-            sentence = "with arrays use rnd.personal_gradients(), not personal_optimizer="
-            raise ContractError("ModelUnsupported", sentence)
+        if self._is_arrays and optimizer is not None:
+            message = "with arrays use rnd.personal_gradients(), not personal_optimizer="
+            raise ContractError("ModelUnsupported", message)
 
-    def check(self, travelling: Schema) -> None:
+    def check_schema(self, exchanged: Schema) -> None:
         """Raises ContractError (PersonalMismatch) if the global and the personal model differ."""
         own = {spec.name: spec for spec in self.weights.schema.tensors}
-        for spec in travelling.tensors:
+        for spec in exchanged.tensors:
             mine = own.get(spec.name)
             if mine is None or mine.shape != spec.shape:
                 here = "lacks it" if mine is None else f"has it as {list(mine.shape)}"
-                sentence = (
-                    f"the model has {spec.name!r} {list(spec.shape)}, the personal one {here}"
-                )
-                raise ContractError("PersonalMismatch", f"{sentence}; build two models alike")
+                message = f"the model has {spec.name!r} {list(spec.shape)}, the personal one {here}"
+                raise ContractError("PersonalMismatch", f"{message}; build two models alike")
 
-    def begin_as(self, model: Weights) -> None:
+    def copy_from(self, model: Weights) -> None:
         """Copy the loaded global model into the personal model, before its first round."""
         own = {spec.name for spec in self.weights.schema.tensors}
         for spec in model.schema.tensors:
             if spec.name in own:
                 self.weights.fill(spec.name, model.values(spec.name))
 
-    def pull(self, loaded: Weights, strength: float) -> None:
+    def attach(self, loaded: Weights, strength: float) -> None:
         """Pull the personal model towards the global model in each optimizer step of the round.
 
         loaded: the global model. strength: λ.
         """
-        self.end()
-        self._kept.reset()
+        self.detach()
+        self._optimizer_state.reset()
         if not strength:
             return
-        drawn = {spec.name for spec in loaded.schema.tensors if spec.kind == "parameter"}
-        self._term = self.weights.proximal(strength, drawn, around=loaded)
-        if self._arrays:
+        names = {spec.name for spec in loaded.schema.tensors if spec.kind == "parameter"}
+        self._term = self.weights.proximal(strength, names, around=loaded)
+        if self._is_arrays:
             return
         if self._optimizer is None:
-            sentence = "Ditto needs the torch optimizer of the personal model; pass it as "
-            raise ContractError("NoPersonalOptimizer", f"{sentence}rounds(personal_optimizer=...)")
+            message = "Ditto needs the torch optimizer of the personal model; pass it as "
+            raise ContractError("NoPersonalOptimizer", f"{message}rounds(personal_optimizer=...)")
         self._correction = self.weights.correction("Ditto", self._term, ())
         self._correction.attach(self._optimizer)
 
     def gradients(self) -> dict[str, Any]:
         """Ditto's gradients λ (v_k − w_t) by array name; zeros if λ is zero."""
-        if not self._arrays:
-            sentence = "rnd.personal_gradients() is for arrays; with torch use personal_optimizer="
-            raise ContractError("ModelUnsupported", sentence)
+        if not self._is_arrays:
+            message = "rnd.personal_gradients() is for arrays; with torch use personal_optimizer="
+            raise ContractError("ModelUnsupported", message)
         term = self._term if self._term is not None else self.weights.proximal(0)
         return term.gradients()
 
-    def end(self) -> None:
+    def detach(self) -> None:
         """Remove the round's hooks from the personal model's optimizer."""
         self._correction.detach()
         self._term, self._correction = None, NoCorrection()

@@ -16,22 +16,27 @@ from pathlib import Path
 from types import MappingProxyType, TracebackType
 from typing import Any
 
+from fedtrain.checkpoint.optimizer_state import OptimizerState
+from fedtrain.checkpoint.user_state import State
 from fedtrain.contract import MOUNT, ROOT_ENV, TASK_ENV, ParticipantTask, Role, decode_task
+from fedtrain.distributed import collective
+from fedtrain.distributed.error_sync import SyncedRanks
 from fedtrain.errors import ContractError
-from fedtrain.log import say
-from fedtrain.models.choice import weights_of, without_term
-from fedtrain.participant import midround, seeds
-from fedtrain.participant.ditto import Personal
-from fedtrain.participant.own_layers import Home
+from fedtrain.log import log
+from fedtrain.models.factory import create_weights, zero_proximal
+from fedtrain.participant import checkpointing, seeds
+from fedtrain.participant.ditto import PersonalModel
+from fedtrain.participant.exchange_store import Store
+from fedtrain.participant.local_layers import LocalLayers
 from fedtrain.participant.round import Round
 from fedtrain.participant.session import Evaluate, Session
-from fedtrain.participant.store import Store
-from fedtrain.participant.submission import agree, measured, shown, submitted_twice
-from fedtrain.participant.work import Work
-from fedtrain.ranks import collective
-from fedtrain.ranks.meeting import Meeting
-from fedtrain.scratch.optimizer_state import KeptOptimizer
-from fedtrain.scratch.state import State
+from fedtrain.participant.submission import (
+    check_submissions,
+    format_metrics,
+    parse_evaluation,
+    submitted_twice_error,
+)
+from fedtrain.participant.task_source import TaskSource
 from fedtrain.supervisor import outcome
 
 
@@ -63,9 +68,9 @@ def rounds(
     """
     text = os.environ.get(TASK_ENV)
     if text is None:
-        yield from _plain(model, evaluate, personal, personal_optimizer)
+        yield from _run_standalone(model, evaluate, personal, personal_optimizer)
         return
-    _leave_the_outcome_of_any_exception()
+    _install_excepthook()
     try:
         first = decode_task(text)
     except ValueError as error:
@@ -73,78 +78,85 @@ def rounds(
     if not isinstance(first, ParticipantTask):
         raise ContractError("BadTask", f"{TASK_ENV} holds a {type(first).__name__}")
     root = Path(os.environ.get(ROOT_ENV, MOUNT))
-    ranks = Meeting(collective.join(torch_model=not isinstance(model, Mapping)))
-    work, kept = Work(root, first, ranks), KeptOptimizer(model, optimizer, ranks)
-    home: Home | None = None
-    beginning: Any = None
+    ranks = SyncedRanks(collective.join(torch_model=not isinstance(model, Mapping)))
+    source, optimizer_state = (
+        TaskSource(root, first, ranks),
+        OptimizerState(model, optimizer, ranks),
+    )
+    layers: LocalLayers | None = None
+    initial_state: Any = None
     frozen = None
-    for task in work.tasks():
+    for task in source.tasks():
         store = Store(root=root, task=task)
-        receipt = ranks.tell(store.published())  # all ranks use the receipt that rank 0 has read
+        receipt = ranks.broadcast(
+            store.read_receipt()
+        )  # all ranks use the receipt that rank 0 has read
         if receipt is not None:
-            say(f"{task.output} has a receipt already; the task is not done again")
-            work.done(task, receipt)
+            log(f"{task.output} has a receipt already; the task is not done again")
+            source.report_done(task, receipt)
             continue
-        if home is None:
+        if layers is None:
             adapted, whole = _find_adapter(model, store, ranks)
-            home = Home(
-                whole=weights_of(model, ranks, task.adapters, whole=whole),
+            layers = LocalLayers(
+                all_weights=create_weights(model, ranks, task.adapters, whole=whole),
                 include=task.include,
                 exclude=task.exclude,
                 personal=None
                 if personal is None
-                else Personal(personal, personal_optimizer, whole=whole),
+                else PersonalModel(personal, personal_optimizer, whole=whole),
             )
             if adapted is not None:
-                from fedtrain.participant.frozenbase import FrozenBase
+                from fedtrain.participant.frozen_base import FrozenBase
 
-                frozen = FrozenBase(adapted, home.whole, ranks)
+                frozen = FrozenBase(adapted, layers.all_weights, ranks)
             if ranks.rank == 0:
-                for name, why in home.whole.left_out.items():
-                    say(f"buffer {name!r} {why}: it is not exchanged")
+                for name, why in layers.all_weights.skipped_buffers.items():
+                    log(f"buffer {name!r} {why}: it is not exchanged")
             if not isinstance(model, Mapping):
-                from fedtrain.participant.putback import Beginning
+                from fedtrain.participant.reset import InitialState
 
                 models = [model] if personal is None else [model, personal]
-                beginning = Beginning(models, stays=work.stays or task.role is Role.ALONE)
-        if home.whole.sharded:
+                initial_state = InitialState(
+                    models, multi_round=source.is_resident or task.role is Role.ALONE
+                )
+        if layers.all_weights.sharded:
             store = replace(store, ranks=ranks)
         session = Session(
             store=store,
             ranks=ranks,
-            home=home,
+            layers=layers,
             model=model,
             optimizer=optimizer,
-            kept=kept,
-            beginning=beginning,
+            optimizer_state=optimizer_state,
+            initial_state=initial_state,
             frozen=frozen,
             files=files,
-            done=work.done,
+            report_done=source.report_done,
         )
         if task.role is Role.ALONE:
-            from fedtrain.participant.alone import train_alone
+            from fedtrain.participant.alone_baseline import train_alone
 
             yield from train_alone(session, evaluate)
         else:
-            yield from session.carried_out(evaluate)
+            yield from session.run(evaluate)
 
 
-def _find_adapter(model: Any, store: Store, ranks: Meeting) -> tuple[Any, bool]:
+def _find_adapter(model: Any, store: Store, ranks: SyncedRanks) -> tuple[Any, bool]:
     """The PeftModel whose adapter is exchanged, or None; and whether an adapter is passed over.
 
     Version 0.1.0 exchanged the whole model after `add_adapter`, and its trainings continue to.
     """
     if not hasattr(model, "named_parameters"):
         return None, False
-    from fedtrain.models.peftmodel import AddedAdapter, peft_model
+    from fedtrain.models.peft_adapter import AddedAdapter, find_peft_model
 
-    adapted = peft_model(model)
-    if isinstance(adapted, AddedAdapter) and ranks.act(store.holds_base_layers):
+    adapted = find_peft_model(model)
+    if isinstance(adapted, AddedAdapter) and ranks.on_all_ranks(store.has_base_layers):
         return None, True
     return adapted, False
 
 
-def _plain(
+def _run_standalone(
     model: Any, evaluate: Evaluate | None, personal: Any, personal_optimizer: Any
 ) -> Iterator[Round]:
     """Run one round outside a federation; log the result, and do not publish it."""
@@ -156,13 +168,15 @@ def _plain(
     def submit(told: Any) -> None:
         nonlocal submitted
         if submitted:
-            raise submitted_twice()
+            raise submitted_twice_error()
         submitted = True
-        submission = agree(ranks.gather(told), ranks.rank)
+        submission = check_submissions(ranks.gather(told), ranks.rank)
         if ranks.rank == 0:
-            say(f"trained on {submission.samples} samples {shown(submission.metrics)}".rstrip())
+            log(
+                f"trained on {submission.samples} samples {format_metrics(submission.metrics)}".rstrip()
+            )
 
-    middle = midround.nowhere(model, ranks)
+    checkpointer = checkpointing.create_standalone_checkpointer(model, ranks)
     yield Round(
         number=1,
         participant="local",
@@ -170,26 +184,26 @@ def _plain(
         seed=seeds.derive(0, 1, "local"),
         deadline=None,
         state=State(),
-        _midround=middle,
-        _proximal=without_term(model),
-        _personal=None if personal is None else Personal(personal, personal_optimizer),
+        _checkpointer=checkpointer,
+        _proximal=zero_proximal(model),
+        _personal=None if personal is None else PersonalModel(personal, personal_optimizer),
         _submit=submit,
     )
     if not submitted and ranks.rank == 0:
-        say(f"in a federation this fails (NoSubmit): {outcome.NO_SUBMIT}")
+        log(f"in a federation this fails (NoSubmit): {outcome.NO_SUBMIT}")
     if evaluate is not None:
-        metrics, _ = measured(evaluate(model))
+        metrics, _ = parse_evaluation(evaluate(model))
         if ranks.rank == 0:
-            say(f"evaluated {shown(metrics)}".rstrip())
+            log(f"evaluated {format_metrics(metrics)}".rstrip())
 
 
-def _leave_the_outcome_of_any_exception() -> None:
+def _install_excepthook() -> None:
     """Report uncaught exceptions to `fedtrain.launch`; the previous excepthook still runs."""
     previous = sys.excepthook
 
     def hook(kind: type[BaseException], error: BaseException, trace: TracebackType | None) -> None:
-        collective.do_not_wait_for_peers()
-        outcome.of_exception(error, collective.rank_of_this_process()).leave()
+        collective.skip_shutdown_barrier()
+        outcome.from_exception(error, collective.get_rank()).write()
         previous(kind, error, trace)
 
     sys.excepthook = hook

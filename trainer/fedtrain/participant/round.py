@@ -8,22 +8,22 @@ from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from fedtrain.checkpoint import round_state
+from fedtrain.checkpoint.user_state import State
 from fedtrain.errors import ContractError, FedtrainError
-from fedtrain.participant import midround
-from fedtrain.participant.ditto import Personal
-from fedtrain.participant.midround import Midround
-from fedtrain.participant.store import Submission
-from fedtrain.participant.submission import checked_metrics, samples_of
-from fedtrain.scratch import memory
-from fedtrain.scratch.state import State
-from fedtrain.steps.correction import Correction, NoCorrection, Steps
-from fedtrain.steps.proximal import Proximal
+from fedtrain.optim.correction import Correction, NoCorrection, Steps
+from fedtrain.optim.proximal import Proximal
+from fedtrain.participant import checkpointing
+from fedtrain.participant.checkpointing import Checkpointer
+from fedtrain.participant.ditto import PersonalModel
+from fedtrain.participant.exchange_store import Submission
+from fedtrain.participant.submission import clean_metrics, parse_samples
 
 if TYPE_CHECKING:
-    from fedtrain.privacy.private import PrivateRound
+    from fedtrain.privacy.private_round import PrivateRound
 
 
-PRIVATE = "rnd.private"
+PRIVATE_KEY = "rnd.private"
 """Name under which a snapshot has the progress of `rnd.private`; no argument of `Round.resume` can
 have this name.
 """
@@ -51,15 +51,15 @@ class Round:
     deadline: float | None
     state: State
     unit: str = "Samples"
-    _midround: Midround = field(repr=False)
+    _checkpointer: Checkpointer = field(repr=False)
     final: bool = False
     _proximal: Proximal = field(repr=False)
-    _personal: Personal | None = field(repr=False, default=None)
+    _personal: PersonalModel | None = field(repr=False, default=None)
     _submit: Callable[[Submission | FedtrainError], None] = field(repr=False)
     _correction: Correction = field(repr=False, default_factory=NoCorrection)
     _private: "PrivateRound | None" = field(repr=False, default=None)
-    _resumed: Callable[[], None] | None = field(repr=False, default=None)
-    _entered: float = field(repr=False, default_factory=time.monotonic)
+    _on_resume: Callable[[], None] | None = field(repr=False, default=None)
+    _started: float = field(repr=False, default_factory=time.monotonic)
 
     def submit(
         self,
@@ -78,25 +78,25 @@ class Round:
         optimizer fedtrain reads these values itself. Raises ContractError or DataError, the same
         error on every rank.
         """
-        self._midround.submitting()
-        seconds = time.monotonic() - self._entered
+        self._checkpointer.pause_hang_detection()
+        seconds = time.monotonic() - self._started
         try:
-            count = samples_of(samples, private=self._private is not None)
-            said = Steps(steps=operator.index(steps), learning_rate=learning_rate)
-            took = self._correction.counted(said, momentum)
-            told: Submission | FedtrainError = Submission(
+            count = parse_samples(samples, private=self._private is not None)
+            reported = Steps(steps=operator.index(steps), learning_rate=learning_rate)
+            counted = self._correction.count_steps(reported, momentum)
+            result: Submission | FedtrainError = Submission(
                 samples=count,
-                steps=took.steps,
-                learning_rate=took.learning_rate,
-                norm=took.norm,
+                steps=counted.steps,
+                learning_rate=counted.learning_rate,
+                norm=counted.norm,
                 seconds=seconds,
-                metrics=checked_metrics(
+                metrics=clean_metrics(
                     {} if metrics is None else metrics, private=self._private is not None
                 ),
             )
         except FedtrainError as error:
-            told = error
-        self._submit(told)
+            result = error
+        self._submit(result)
 
     def private(
         self,
@@ -141,8 +141,8 @@ class Round:
             ContractError: The budget does not cover the model, the optimizer, the data or the loss.
         """
         if steps is not None and (type(steps) is not int or steps < 1 or epochs != 1):
-            sentence = f"rnd.private: steps={steps!r} must be a whole number from 1"
-            raise ContractError("BadSteps", f"{sentence}, and cannot be combined with epochs=")
+            message = f"rnd.private: steps={steps!r} must be a whole number from 1"
+            raise ContractError("BadSteps", f"{message}, and cannot be combined with epochs=")
         if self._private is not None:
             wrapped = self._private.wrap(
                 model,
@@ -158,10 +158,10 @@ class Round:
             # after the clipping. Attaching also turns `proximal_term` into zero.
             self._correction.attach(optimizer)
             return wrapped
-        from fedtrain.privacy import ordinary
+        from fedtrain.privacy import non_private
 
-        ranks = self._midround.ranks
-        return ordinary.wrap(
+        ranks = self._checkpointer.ranks
+        return non_private.wrap(
             model,
             optimizer,
             data,
@@ -188,15 +188,15 @@ class Round:
         The terms are computed from the current arrays:
         w −= learning_rate · (gradient + rnd.gradient_terms()["w"]).
         """
-        return self._correction.added_to(self._proximal.gradients())
+        return self._correction.add_terms(self._proximal.gradients())
 
     @property
     def scratch(self) -> Path:
         """The participant's own folder for caches; its contents may be deleted at any time."""
-        return memory.cache(self._midround.task)
+        return round_state.cache_folder(self._checkpointer.task)
 
     def resume(
-        self, *, every: int | timedelta = midround.DEFAULT_EVERY, **parts: Any
+        self, *, every: int | timedelta = checkpointing.DEFAULT_EVERY, **parts: Any
     ) -> dict[str, Any]:
         """Continue an interrupted attempt at this round; call `resume` once, on all ranks.
 
@@ -211,12 +211,12 @@ class Round:
         time. `step` also saves on SIGTERM.
         """
         if self._private is not None:
-            if not self._private.wrapped:
+            if not self._private.is_wrapped:
                 raise ContractError("ResumedTooEarly", "call rnd.private before rnd.resume")
-            parts[PRIVATE] = self._private
-        progress = self._midround.resume(every, parts)
-        if self._resumed is not None:
-            self._resumed()
+            parts[PRIVATE_KEY] = self._private
+        progress = self._checkpointer.resume(every, parts)
+        if self._on_resume is not None:
+            self._on_resume()
         return progress
 
     def step(self, **progress: Any) -> None:
@@ -230,13 +230,13 @@ class Round:
         if self._private is not None and self._private.is_mid_step:
             # A checkpoint lacks the sums of an unfinished step, and a count of batches would show
             # how many patients were drawn.
-            self._midround.alive()
+            self._checkpointer.alive()
         else:
-            self._midround.step(progress)
+            self._checkpointer.step(progress)
 
     def alive(self) -> None:
         """Report progress, as `step` does, during work that is longer than trainer.hangTimeout."""
-        self._midround.alive()
+        self._checkpointer.alive()
 
     def proximal_term(self) -> Any:
         """FedProx's term μ/2·‖w − w_t‖² over the trainable parameters of a torch model:
@@ -246,7 +246,7 @@ class Round:
         Use this term if the script updates the parameters without a torch.optim.Optimizer. An
         attached optimizer adds the term's gradient in its steps, and `proximal_term` is zero. The
         term is a scalar tensor with a gradient; with strategies other than FedProx it is a zero
-        that costs nothing (Li et al. 2020, see `fedtrain.steps.proximal`). Under DDP every rank
+        that costs nothing (Li et al. 2020, see `fedtrain.optim.proximal`). Under DDP every rank
         adds the whole term.
         """
         return self._proximal.term()
@@ -258,6 +258,6 @@ class Round:
         term is zero.
         """
         if self._personal is None:
-            sentence = "rnd.personal_gradients() needs rounds(..., personal=a second model)"
-            raise ContractError("NoPersonalModel", sentence)
+            message = "rnd.personal_gradients() needs rounds(..., personal=a second model)"
+            raise ContractError("NoPersonalModel", message)
         return self._personal.gradients()

@@ -7,9 +7,9 @@ In a round the participant trains a copy y of the global model x. Each step is y
 
 The aggregator saves the server's control variate c as the strategy's state, in a file beside the
 global model. `rnd.submit` saves the participant's control variate c_i with `rnd.state`, see
-`fedtrain.scratch.memory`. The saved c_i always belongs to the last accepted update, so that the
+`fedtrain.checkpoint.round_state`. The saved c_i always belongs to the last accepted update, so that the
 server's c stays the mean of all c_i. The participant sends only its update: the server computes the
-change of c_i from the update, the steps K and the learning rate η. `fedtrain.steps.length` computes
+change of c_i from the update, the steps K and the learning rate η. `fedtrain.optim.round_length` computes
 K η, the length of the round.
 """
 
@@ -21,39 +21,39 @@ from pathlib import Path
 
 import numpy as np
 
-from fedtrain.contract import SERVER_FILE, ModelRef, parted_digest
+from fedtrain.checkpoint.round_state import RoundState
+from fedtrain.contract import SERVER_FILE, ModelRef, split_digest
 from fedtrain.errors import TryAgain
 from fedtrain.files.digest import Digest, algorithm_of, new_hash
 from fedtrain.files.layout import Array, TensorFileError, Tiles, plan
 from fedtrain.files.modelfiles import INDEX_SUFFIX, ModelFiles, open_model
 from fedtrain.files.schema import TensorSpec
 from fedtrain.files.tensorfile import TensorFile, TensorWriter, bytes_of, tensor_tiles
-from fedtrain.log import say
+from fedtrain.log import log
 from fedtrain.models.weights import Weights
-from fedtrain.participant.store import Store, Submission
-from fedtrain.scratch.memory import Memory
+from fedtrain.participant.exchange_store import Store, Submission
 
 CONTROL_FILE = "control.safetensors"
 SLOT = "control"
 """Prefix of the control variate's tensors in server.safetensors, as in "control/<parameter>"."""
 
-LOST = (
+CONTROL_LOST = (
     "this participant's control variate is missing from its scratch volume; it starts from zero, "
     "and the server's control variate keeps the lost part"
 )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Control:
+class ControlVariates:
     """The control variates of server (c) and participant (c_i) at the start of a round.
 
     remembered: whether the participant's scratch volume holds a saved c_i.
     """
 
     store: Store
-    memory: Memory
+    round_state: RoundState
     weights: Weights
-    remembered: bool
+    is_saved: bool
 
     def drift(self) -> Iterator[tuple[str, Tiles]]:
         """(name, SCAFFOLD's correction c − c_i) for each parameter; nothing while c and c_i are 0.
@@ -61,20 +61,20 @@ class Control:
         The caller must read all tiles of each parameter, because reading hashes them. Raises
         TryAgain (BaseUnreadable, BaseDigestMismatch, StateUnreadable).
         """
-        _, digest = parted_digest(self._model.digest)
-        with self._opened() as (server, own):
+        _, digest = split_digest(self._model.digest)
+        with self._open_files() as (server, own):
             if server is None and own is None:
                 return
             hashed = Digest(algorithm_of(self._model.digest))
             for spec in self._parameters():
                 yield spec.name, _difference(spec, server, own, hashed)
             if server is not None and hashed.hexdigest() != digest:
-                sentence = f"{self._model.path}/{SERVER_FILE} does not have the digest {digest}"
-                raise TryAgain("BaseDigestMismatch", sentence)
+                message = f"{self._model.path}/{SERVER_FILE} does not have the digest {digest}"
+                raise TryAgain("BaseDigestMismatch", message)
 
-    def after(self, submission: Submission) -> "ControlAfter":
+    def updated(self, submission: Submission) -> "UpdatedControl":
         """c_i⁺, the control variate after this round, to be saved with `rnd.state`."""
-        return ControlAfter(self, submission.length)
+        return UpdatedControl(self, submission.length)
 
     def write(self, folder: Path, length: float) -> None:
         """Write the new control variate c_i, after the update was made.
@@ -84,8 +84,8 @@ class Control:
         parameters = self._parameters()
         layout = plan((spec.name, "F32", spec.shape) for spec in parameters)
         with (
-            self.store.base(hashed=False) as base,
-            self._opened() as (server, own),
+            self.store.open_model(hashed=False) as base,
+            self._open_files() as (server, own),
             TensorWriter(folder / CONTROL_FILE, layout, algorithm=None) as file,
         ):
             for spec in parameters:
@@ -104,51 +104,51 @@ class Control:
         return self.store.task.model
 
     def _parameters(self) -> list[TensorSpec]:
-        with self.store.base(hashed=False) as base:
+        with self.store.open_model(hashed=False) as base:
             return [spec for spec in base.schema.tensors if spec.kind == "parameter"]
 
     @contextlib.contextmanager
-    def _opened(self) -> Iterator[tuple[ModelFiles | None, TensorFile | None]]:
+    def _open_files(self) -> Iterator[tuple[ModelFiles | None, TensorFile | None]]:
         """Open the files of the control variates c and c_i, or yield None for a missing file."""
         whole = self.store.root / self._model.path / SERVER_FILE
         index = whole.with_name(SERVER_FILE + INDEX_SUFFIX)
         with ExitStack() as opened:
             server = own = None
             try:
-                if parted_digest(self._model.digest)[1] is not None:
+                if split_digest(self._model.digest)[1] is not None:
                     server = open_model(index if index.exists() else whole)
                     opened.enter_context(server)
             except (OSError, TensorFileError) as error:
                 raise TryAgain("BaseUnreadable", f"{self._model.path}: {error}") from error
-            if self.remembered:
-                own = self.memory.tensors(CONTROL_FILE)
+            if self.is_saved:
+                own = self.round_state.open_tensors(CONTROL_FILE)
                 if own is None:
-                    sentence = f"{CONTROL_FILE} is on rank 0's scratch only; use one shared claim"
-                    raise TryAgain("StateUnreadable", sentence)
+                    message = f"{CONTROL_FILE} is on rank 0's scratch only; use one shared claim"
+                    raise TryAgain("StateUnreadable", message)
                 opened.enter_context(own)
             yield server, own
 
 
 @dataclass(frozen=True, slots=True)
-class ControlAfter:
+class UpdatedControl:
     """The control variate c_i⁺ after a round. length: the round's length K η, for K steps with
     learning rate η.
     """
 
-    control: Control
+    control: ControlVariates
     length: float
 
     def write(self, folder: Path) -> None:
         self.control.write(folder, self.length)
 
 
-def remembered(memory: Memory) -> bool:
+def has_saved_control(round_state: RoundState) -> bool:
     """Whether the control variate c_i was saved; log a warning if c_i was lost."""
-    file = memory.tensors(CONTROL_FILE)
+    file = round_state.open_tensors(CONTROL_FILE)
     if file is not None:
         file.close()
-    elif memory.accepted is not None:
-        say(LOST)
+    elif round_state.accepted is not None:
+        log(CONTROL_LOST)
     return file is not None
 
 

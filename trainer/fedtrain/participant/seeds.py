@@ -22,12 +22,12 @@ def derive(
     seed: int, round_number: int, participant: str, rank: int | None = None, secret: str = ""
 ) -> int:
     """The seed of one rank; without `rank`, the seed that all ranks of a participant share."""
-    words = ["fedtrain", str(seed), str(round_number), participant]
+    parts = ["fedtrain", str(seed), str(round_number), participant]
     if rank is not None:
-        words.append(str(rank))
+        parts.append(str(rank))
     if secret:
-        words.append(secret)
-    return int.from_bytes(hashlib.sha256("/".join(words).encode()).digest()[:4], "big")
+        parts.append(secret)
+    return int.from_bytes(hashlib.sha256("/".join(parts).encode()).digest()[:4], "big")
 
 
 def reseed(seed: int) -> None:
@@ -43,7 +43,7 @@ def reseed(seed: int) -> None:
         torch.manual_seed(seed)
 
 
-def generators() -> dict[str, Any]:
+def get_rng_states() -> dict[str, Any]:
     """The states of the loaded random generators of Python, numpy and torch (all devices)."""
     states: dict[str, Any] = {"python": random.getstate()}
     if "numpy" in sys.modules:
@@ -59,8 +59,8 @@ def generators() -> dict[str, Any]:
     return states
 
 
-def go_on(states: Mapping[str, Any]) -> None:
-    """Restore the states that `generators` returned; other random generators do not change."""
+def set_rng_states(states: Mapping[str, Any]) -> None:
+    """Restore the states that `get_rng_states` returned; other random generators do not change."""
     random.setstate(states["python"])
     if "numpy" in states:
         import numpy

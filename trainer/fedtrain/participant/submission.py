@@ -10,29 +10,29 @@ import numpy as np
 
 from fedtrain.contract import METRIC_NAME, METRICS_LIMIT
 from fedtrain.errors import ContractError, DataError, FedtrainError
-from fedtrain.log import say
-from fedtrain.participant.store import Submission
+from fedtrain.log import log
+from fedtrain.participant.exchange_store import Submission
 
-MOST_SAMPLES = 2**53
+MAX_SAMPLES = 2**53
 """Largest number of samples: the aggregator's weights are doubles, which are exact up to 2**53."""
 
 
-def submitted_twice() -> ContractError:
+def submitted_twice_error() -> ContractError:
     return ContractError("SubmittedTwice", "rnd.submit was called twice in one round")
 
 
-def agree(told: list[Any], rank: int, *, private: bool = False) -> Submission:
+def check_submissions(results: list[Any], rank: int, *, private: bool = False) -> Submission:
     """Return rank 0's submission if every rank submitted the same number of samples.
 
     Raises this rank's own error if it has one, else the error of the first rank that failed.
     private: whether the round has a privacy budget. Its update is then weighted by the noisy number
     of patients, and comparing the script's counts would only put them into an error's text.
     """
-    for one in (told[rank], *told):
+    for one in (results[rank], *results):
         if isinstance(one, FedtrainError):
             raise one
-    first: Submission = told[0]
-    for other, submission in enumerate(told):
+    first: Submission = results[0]
+    for other, submission in enumerate(results):
         if submission.samples != first.samples and not private:
             raise ContractError(
                 "SamplesDisagree",
@@ -42,12 +42,12 @@ def agree(told: list[Any], rank: int, *, private: bool = False) -> Submission:
     return first
 
 
-def shown(metrics: Mapping[str, float]) -> str:
+def format_metrics(metrics: Mapping[str, float]) -> str:
     """The metrics as a text for the log."""
     return " ".join(f"{name}={value:.4g}" for name, value in metrics.items())
 
 
-def checked_metrics(metrics: Any, *, private: bool = False) -> dict[str, float]:
+def clean_metrics(metrics: Any, *, private: bool = False) -> dict[str, float]:
     """Return metrics as floats; leave out and log each metric that is not a finite number.
 
     private: whether the metrics have to stay secret; the log then says nothing about their values.
@@ -55,7 +55,7 @@ def checked_metrics(metrics: Any, *, private: bool = False) -> dict[str, float]:
     checked: dict[str, float] = {}
     if not isinstance(metrics, Mapping):
         kind = type(metrics).__name__
-        say(f'metrics was left out: it is a {kind}; pass metrics by name, as {{"loss": 0.5}}')
+        log(f'metrics was left out: it is a {kind}; pass metrics by name, as {{"loss": 0.5}}')
         return checked
     for name, value in metrics.items():
         try:
@@ -74,24 +74,24 @@ def checked_metrics(metrics: Any, *, private: bool = False) -> dict[str, float]:
             checked[name] = number
             continue
         if not private:
-            say(f"metrics[{name!r:.80}] was left out: {why}")
+            log(f"metrics[{name!r:.80}] was left out: {why}")
     return checked
 
 
-def measured(metrics: Any, *, private: bool = False) -> tuple[dict[str, float], int]:
+def parse_evaluation(metrics: Any, *, private: bool = False) -> tuple[dict[str, float], int]:
     """Check the result of `evaluate`; return its metrics and its number of samples (default: 1).
 
     private: whether the result has to stay secret, also from the log and from errors.
     """
     if not isinstance(metrics, Mapping):
-        sentence = f"evaluate(model) returned a {type(metrics).__name__}; return metrics by name"
-        raise ContractError("BadMetric", sentence)
+        message = f"evaluate(model) returned a {type(metrics).__name__}; return metrics by name"
+        raise ContractError("BadMetric", message)
     rest = dict(metrics)
-    samples = samples_of(rest.pop("samples", 1), private=private)
-    return checked_metrics(rest, private=private), samples
+    samples = parse_samples(rest.pop("samples", 1), private=private)
+    return clean_metrics(rest, private=private), samples
 
 
-def samples_of(samples: Any, *, private: bool = False) -> int:
+def parse_samples(samples: Any, *, private: bool = False) -> int:
     """Return `samples` as an int; a whole float is allowed, as a sum of lengths may be a float.
 
     private: whether the number has to stay secret. Errors then leave it out, and 0 is no error.
@@ -104,7 +104,7 @@ def samples_of(samples: Any, *, private: bool = False) -> int:
         raise ContractError("BadSamples", f"{given} is not a whole number") from error
     if isinstance(samples, bool) or count < 0:
         raise ContractError("BadSamples", f"{given} is not a number of samples")
-    if count > MOST_SAMPLES:
+    if count > MAX_SAMPLES:
         raise ContractError("BadSamples", f"{given} is more than 2**53")
     if count == 0 and not private:
         raise DataError("NoSamples", "samples=0: this participant has no data to train on")

@@ -26,15 +26,15 @@ ORDERS = (*range(2, 64), *range(64, 256, 8), *range(256, 1025, 64))
 CLIP = 1.0
 """Largest norm of one patient's gradient in a step; longer gradients are scaled down."""
 
-FEWEST_PATIENTS = 100
+MIN_PATIENTS = 100
 """Fewest patients, by the noisy count, that a privacy budget needs."""
 
 COUNT_NOISE = 5
 """The patient count gets this many times the noise with which it would spend the whole budget. So
 it takes 1/25 of the budget's divergence, and the steps need about 2 % more noise."""
 
-NOISE = range(200, 1_000_001)
-"""The noise levels from which `noise_for` chooses, in thousandths."""
+NOISE_LEVELS = range(200, 1_000_001)
+"""The noise levels from which `calibrate_noise` chooses, in thousandths."""
 
 Event = tuple[float, float, int]
 """(noise, rate, number of steps): some training steps with the same noise and the same rate."""
@@ -57,41 +57,41 @@ def epsilon(events: Iterable[Event], delta: float) -> float:
     return max(0.0, best)
 
 
-def noise_for(
+def calibrate_noise(
     epsilon: float, delta: float, rate: float, steps: int, spent: Sequence[Event] = ()
 ) -> float:
     """The least noise (a multiple of 0.001) that keeps `steps` steps, together with the events
     `spent`, within `epsilon` at `delta`.
 
-    Raises ValueError if no noise in `NOISE` suffices.
+    Raises ValueError if no noise in `NOISE_LEVELS` suffices.
     """
 
     def saved(thousandths: int) -> float:
-        return -_spent([*spent, (thousandths / 1000, rate, steps)], delta)
+        return -_epsilon([*spent, (thousandths / 1000, rate, steps)], delta)
 
     # More noise gives a lower epsilon, so a binary search finds the least sufficient noise.
-    index = bisect.bisect_left(NOISE, -epsilon, key=saved)
-    if index == len(NOISE):
-        sentence = f"epsilon {epsilon:g} at delta {delta:g} is too small for {steps} steps"
-        raise ValueError(f"{sentence}; raise epsilon, or train fewer rounds or epochs")
-    return NOISE[index] / 1000
+    index = bisect.bisect_left(NOISE_LEVELS, -epsilon, key=saved)
+    if index == len(NOISE_LEVELS):
+        message = f"epsilon {epsilon:g} at delta {delta:g} is too small for {steps} steps"
+        raise ValueError(f"{message}; raise epsilon, or train fewer rounds or epochs")
+    return NOISE_LEVELS[index] / 1000
 
 
-def whole_budget(epsilon: float, delta: float) -> Event:
+def whole_budget_event(epsilon: float, delta: float) -> Event:
     """One step that spends a whole budget. It stands for a training whose steps are not known yet.
 
     Raises ValueError if the budget is too small for any noise.
     """
     try:
-        return noise_for(epsilon, delta, 1.0, 1), 1.0, 1
+        return calibrate_noise(epsilon, delta, 1.0, 1), 1.0, 1
     except ValueError:
-        sentence = f"epsilon {epsilon:g} at delta {delta:g} is too small for any noise"
-        raise ValueError(f"{sentence}; raise epsilon") from None
+        message = f"epsilon {epsilon:g} at delta {delta:g} is too small for any noise"
+        raise ValueError(f"{message}; raise epsilon") from None
 
 
 def count_noise(epsilon: float, delta: float) -> float:
     """The standard deviation of the noise in the patient count of a training with this budget."""
-    return COUNT_NOISE * whole_budget(epsilon, delta)[0]
+    return COUNT_NOISE * whole_budget_event(epsilon, delta)[0]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -134,10 +134,10 @@ def plan(
     """
     rounds, patients = operator.index(budget["rounds"]), operator.index(patients)
     limit, delta = float(budget["epsilon"]), float(budget["delta"])
-    if patients < FEWEST_PATIENTS:
+    if patients < MIN_PATIENTS:
         raise ValueError(
             f"about {patients} patients are too few for a privacy budget; a participant needs "
-            f"{FEWEST_PATIENTS} or more"
+            f"{MIN_PATIENTS} or more"
         )
     # The advice leaves room for the noise, with which the next training counts fewer patients.
     if not 1 <= batch <= patients / 2:
@@ -155,10 +155,12 @@ def plan(
     rate, steps = batch / patients, steps or math.ceil(epochs * patients / batch)
     planned = NoisePlan(noise=0, rate=rate, steps=steps, patients=patients, rounds=rounds)
     counted = (count or count_noise(limit, delta), 1.0, 1)
-    return replace(planned, noise=noise_for(limit, delta, rate, planned.total_steps, [counted]))
+    return replace(
+        planned, noise=calibrate_noise(limit, delta, rate, planned.total_steps, [counted])
+    )
 
 
-_spent = epsilon
+_epsilon = epsilon
 """`epsilon`, for functions that have a parameter of that name."""
 
 

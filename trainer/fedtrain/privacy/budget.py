@@ -16,12 +16,12 @@ from typing import Any
 
 from fedtrain.contract import BUDGET_SPENT, LEDGER_ENV, SCRATCH_ENV, ParticipantTask, Role
 from fedtrain.errors import ContractError, DataError, TryAgain, is_disk_full
-from fedtrain.log import say
+from fedtrain.log import log
+from fedtrain.optim.correction import STEP_COUNTING_STRATEGIES
 from fedtrain.privacy import accounting, ledger
 from fedtrain.privacy.ledger import Ledger, LedgerLine, Limit, PatientCount
-from fedtrain.steps.correction import COUNTING
 
-LEAST_SHARE = 0.9
+MIN_SHARE = 0.9
 """A training starts only if the limit leaves this share of its epsilon. With less it would need so
 much more noise than its spec suggests that the coordinator should decide."""
 
@@ -35,7 +35,7 @@ class AttemptBudget:
     def __init__(self, task: ParticipantTask, accepted: tuple[int, int] | None) -> None:
         assert task.budget is not None, "the caller has a budget"
         self._task = task
-        self._given = task.budget
+        self._spec = task.budget
         self._budget = Limit(
             epsilon=float(task.budget["epsilon"]), delta=float(task.budget["delta"])
         )
@@ -52,24 +52,24 @@ class AttemptBudget:
         BudgetUnusable, LedgerMissing, LedgerDamaged) and ContractError (BudgetChanged, NoScratch).
         """
         task = self._task
-        with _explained(task):
-            known = ledger.read(self._open())
+        with _ledger_errors(task):
+            known = ledger.read(self._ledger_folder())
             self._check_history(known)
             numbers: dict[str, Any] = {
                 "round": task.round,
                 "attempt": task.attempt,
                 "epsilon": self._budget.epsilon,
                 "delta": self._budget.delta,
-                "rounds": int(self._given["rounds"]),
+                "rounds": int(self._spec["rounds"]),
                 "batch": batch,
                 **({"epochs": epochs} if steps is None else {"steps": steps}),
             }
-            if before := known.of(task.uid):
+            if before := known.lines_of(task.uid):
                 line = replace(before[0], **numbers)
             else:
                 if known.is_new:
-                    say(f"the privacy ledger in {known.folder} is new; nothing is spent yet")
-                known = ledger.change(known.folder, lambda now: self._with_count(now, patients))
+                    log(f"the privacy ledger in {known.folder} is new; nothing is spent yet")
+                known = ledger.update(known.folder, lambda now: self._with_count(now, patients))
                 plan = self._plan_steps(known, batch, epochs, steps)
                 derived = {"steps": plan.steps, "epochs": plan.steps * plan.rate}
                 line = LedgerLine(
@@ -88,15 +88,15 @@ class AttemptBudget:
 
         Raises DataError (BudgetSpent) if another process has spent the budget meanwhile.
         """
-        with _explained(self._task):
-            spent = ledger.record(self._open(), line).epsilon(line.delta, line.uid)
+        with _ledger_errors(self._task):
+            spent = ledger.record(self._ledger_folder(), line).epsilon(line.delta, line.uid)
             return max(spent, 1e-6)  # a receipt's epsilon must be positive
 
-    def _open(self) -> Path:
+    def _ledger_folder(self) -> Path:
         folder = _open_ledger()
         if folder is None:
-            sentence = "a privacy budget needs a scratch volume for its ledger"
-            raise ContractError("NoScratch", f"{sentence}; give {self._task.participant} a scratch")
+            message = "a privacy budget needs a scratch volume for its ledger"
+            raise ContractError("NoScratch", f"{message}; give {self._task.participant} a scratch")
         return folder
 
     def _check_history(self, known: Ledger) -> None:
@@ -106,13 +106,13 @@ class AttemptBudget:
             return
         number, attempt = self._accepted
         remedy = "give it the ledger of that round, or see `fedtrain privacy recover --help`"
-        if known.of(task.uid):
+        if known.lines_of(task.uid):
             remedy = (
                 "if the ledger is from a backup, add the missing rounds with `fedtrain privacy "
                 f"recover {task.uid} --round {number} --attempt {attempt} --folder {known.folder}`"
             )
-        sentence = f"{task.participant} took part in round {number}, which its ledger lacks"
-        raise DataError("LedgerMissing", f"{sentence}; nothing is trained; {remedy}")
+        message = f"{task.participant} took part in round {number}, which its ledger lacks"
+        raise DataError("LedgerMissing", f"{message}; nothing is trained; {remedy}")
 
     def _with_count(self, known: Ledger, patients: int) -> Ledger:
         """The ledger with this training's noisy patient count, if the limit has room for the whole
@@ -137,7 +137,9 @@ class AttemptBudget:
         """Raises DataError (BudgetSpent) if a limit leaves too little for this training."""
         for limit in known.limits_for(self._task.uid):
             spent = self._spent_by_others(known)
-            least = accounting.whole_budget(LEAST_SHARE * self._budget.epsilon, self._budget.delta)
+            least = accounting.whole_budget_event(
+                MIN_SHARE * self._budget.epsilon, self._budget.delta
+            )
             if accounting.epsilon([*spent, least], limit.delta) > limit.epsilon:
                 left = _epsilon_left(limit, spent, self._budget.delta)
                 lower = f"start a new training with epsilon {left:.2f} or less, or " if left else ""
@@ -154,9 +156,9 @@ class AttemptBudget:
         uid = self._task.uid
         events = [event for one in known.site for event in one.events(lambda other: other != uid)]
         for other in known.others:
-            entry = other.count_of(uid) or next(iter(other.of(uid)), None)
+            entry = other.count_of(uid) or next(iter(other.lines_of(uid)), None)
             if entry is not None:
-                events.append(accounting.whole_budget(entry.epsilon, entry.delta))
+                events.append(accounting.whole_budget_event(entry.epsilon, entry.delta))
         return events
 
     def _plan_steps(
@@ -165,10 +167,12 @@ class AttemptBudget:
         """The steps whose noise lets all rounds fit into the budget and into every limit."""
         count = known.count_of(self._task.uid)
         assert count is not None, "the patients are counted first"
-        plan = accounting.plan(self._given, count.patients, batch, epochs, count.noise, steps=steps)
+        plan = accounting.plan(self._spec, count.patients, batch, epochs, count.noise, steps=steps)
         spent = [*self._spent_by_others(known), count.event]
         needed = (
-            accounting.noise_for(limit.epsilon, limit.delta, plan.rate, plan.total_steps, spent)
+            accounting.calibrate_noise(
+                limit.epsilon, limit.delta, plan.rate, plan.total_steps, spent
+            )
             for limit in known.limits_for(self._task.uid)
         )
         return replace(plan, noise=max([plan.noise, *needed]))
@@ -182,7 +186,7 @@ def draw_noise(deviation: float) -> float:
 def _epsilon_left(limit: Limit, spent: list[accounting.Event], delta: float) -> float:
     """The largest budget at `delta`, in hundredths, that fits into `limit` after `spent`."""
     try:
-        noise = accounting.noise_for(limit.epsilon, limit.delta, 1.0, 1, spent)
+        noise = accounting.calibrate_noise(limit.epsilon, limit.delta, 1.0, 1, spent)
     except ValueError:  # no noise is enough
         return 0.0
     return int(accounting.epsilon([(noise, 1.0, 1)], delta) * 100) / 100
@@ -196,7 +200,7 @@ def check_limit(task: ParticipantTask) -> None:
     """
     if task.budget is not None or task.role not in (Role.TRAIN, Role.EVALUATE, Role.PERSONALIZE):
         return
-    with _explained(task):
+    with _ledger_errors(task):
         folder = _open_ledger()
         if folder is None:
             return
@@ -208,8 +212,8 @@ def check_limit(task: ParticipantTask) -> None:
                 f"task to {task.role} has no budget; the owner can allow it with `fedtrain privacy "
                 f"allow {task.uid} --folder {folder}`",
             )
-        if known.owners_limits or not known.is_new:
-            ledger.change(folder, lambda now: now.with_unbounded(task.uid, training=task.training))
+        if known.owner_limits or not known.is_new:
+            ledger.update(folder, lambda now: now.with_unbounded(task.uid, training=task.training))
 
 
 def _open_ledger() -> Path | None:
@@ -217,19 +221,19 @@ def _open_ledger() -> Path | None:
     what earlier versions left on the scratch volume."""
     scratch, own = os.environ.get(SCRATCH_ENV), os.environ.get(LEDGER_ENV)
     if scratch and own:
-        ledger.carry_over(Path(scratch), Path(own))
+        ledger.import_entries(Path(scratch), Path(own))
     folder = own or scratch
     return Path(folder) if folder else None
 
 
 @contextlib.contextmanager
-def _explained(task: ParticipantTask) -> Iterator[None]:
+def _ledger_errors(task: ParticipantTask) -> Iterator[None]:
     try:
         yield
-    except ledger.Spent as error:
-        sentence = f"one more round would take {task.participant} to {error}"
-        raise DataError(BUDGET_SPENT, sentence) from error
-    except ledger.Changed as error:
+    except ledger.BudgetSpentError as error:
+        message = f"one more round would take {task.participant} to {error}"
+        raise DataError(BUDGET_SPENT, message) from error
+    except ledger.BudgetChangedError as error:
         raise ContractError("BudgetChanged", f"rnd.private: {error}") from error
     except ledger.LedgerError as error:
         raise DataError("LedgerDamaged", str(error)) from error
@@ -254,7 +258,8 @@ def check_task(task: ParticipantTask, *, arrays: bool, sharded: bool, personal: 
         "a sharded model; use the plain module on each rank": sharded,
         "a personal model; remove personal= and spec.personalization": personal
         or task.pull is not None,
-        f"{task.strategy}, which needs the steps of each participant": task.strategy in COUNTING,
+        f"{task.strategy}, which needs the steps of each participant": task.strategy
+        in STEP_COUNTING_STRATEGIES,
     }
     for what, found in refused.items():
         if found:

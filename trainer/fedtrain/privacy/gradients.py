@@ -3,7 +3,7 @@
 With `microbatch=1`, every record has a forward and a backward pass of its own, so `parameter.grad`
 is its gradient, whatever the loss and the layers are (`SingleRecordGradients`). Larger batches are
 faster for small models, but need Opacus' hooks and a loss that keeps the records apart
-(`fedtrain.privacy.samples`).
+(`fedtrain.privacy.per_sample_grads`).
 """
 
 from contextlib import ExitStack
@@ -14,7 +14,7 @@ from torch import Tensor, nn
 from torch.nn.modules.batchnorm import _NormBase
 
 from fedtrain.errors import ContractError
-from fedtrain.privacy.losses import CancelledWeights
+from fedtrain.privacy.loss_check import ClassWeightWarning
 
 
 class Gradients(Protocol):
@@ -44,7 +44,7 @@ class SingleRecordGradients:
 
     def __init__(self, model: nn.Module) -> None:
         self._parameters = list(model.parameters())
-        self._norms = RunningStatistics(model)
+        self._norms = RunningStatsCheck(model)
         self._passes = self._backward_passes = 0
         self._watching = ExitStack()
 
@@ -55,7 +55,7 @@ class SingleRecordGradients:
         for parameter in self._parameters:
             parameter.grad = None
         if not self._passes:
-            self._watching.enter_context(CancelledWeights())
+            self._watching.enter_context(ClassWeightWarning())
 
     def end_batch(self) -> None:
         self._watching.close()
@@ -83,7 +83,7 @@ class SingleRecordGradients:
         self.end_batch()
 
 
-class RunningStatistics:
+class RunningStatsCheck:
     """The normalization layers of a model that learn statistics of the data in training mode.
 
     Scripts usually call `model.train()` after `rnd.private`, so `check` must run for each batch.

@@ -25,17 +25,17 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Self, TypeVar
 
-from fedtrain.privacy import accounting, ledgerfiles
-from fedtrain.privacy.entries import LedgerLine, Limit, PatientCount, Unbounded
-from fedtrain.privacy.ledgerfiles import (
+from fedtrain.privacy import accounting, ledger_files
+from fedtrain.privacy.ledger_entries import LedgerLine, Limit, PatientCount, UnboundedTraining
+from fedtrain.privacy.ledger_files import (
     COUNTS_FILE,
     FOLDER,
     LEDGER_FILE,
     LIMIT_FILE,
     UNBOUNDED_FILE,
     LedgerError,
+    find_site,
     mark_site,
-    site_of,
 )
 
 __all__ = [
@@ -43,32 +43,32 @@ __all__ = [
     "FOLDER",
     "LEDGER_FILE",
     "LIMIT_FILE",
-    "Changed",
+    "BudgetChangedError",
+    "BudgetSpentError",
     "Ledger",
     "LedgerError",
     "LedgerLine",
     "Limit",
     "PatientCount",
-    "Spent",
-    "Unbounded",
-    "carry_over",
-    "change",
+    "UnboundedTraining",
+    "find_site",
     "format_epsilon",
+    "import_entries",
     "mark_site",
     "read",
     "record",
     "set_limit",
-    "site_of",
+    "update",
 ]
 
 T = TypeVar("T")
 
 
-class Changed(Exception):
+class BudgetChangedError(Exception):
     """A new ledger line differs from the training's first line; the message names the number."""
 
 
-class Spent(Exception):
+class BudgetSpentError(Exception):
     """One more round would exceed the budget of a training, or the limit of all trainings.
 
     epsilon: the epsilon that the patients would have spent after one more round. limit: the largest
@@ -81,7 +81,7 @@ class Spent(Exception):
         self.limit = limit
 
 
-_FIXED = [
+_FIXED_FIELDS = [
     field.name
     for field in dataclasses.fields(LedgerLine)
     if field.name not in ("training", "uid", "round", "attempt")
@@ -99,7 +99,7 @@ class Ledger:
     folder: Path
     lines: tuple[LedgerLine, ...] = ()
     counts: tuple[PatientCount, ...] = ()
-    unbounded: tuple[Unbounded, ...] = ()
+    unbounded: tuple[UnboundedTraining, ...] = ()
     own_limit: Limit | None = None
     others: tuple["Ledger", ...] = ()
 
@@ -114,7 +114,7 @@ class Ledger:
         return not any(one.lines or one.counts or one.unbounded for one in self.site)
 
     @property
-    def owners_limits(self) -> list[Limit]:
+    def owner_limits(self) -> list[Limit]:
         """The limits that the owner has set, the smallest first."""
         return sorted(one.own_limit for one in self.site if one.own_limit is not None)
 
@@ -126,8 +126,8 @@ class Ledger:
     def limits_for(self, uid: str | None) -> list[Limit]:
         """The limits for the training `uid`: the owner's, or else the budget of the first training,
         as soon as a second one spends anything."""
-        if self.owners_limits or all(line.uid == uid for one in self.site for line in one.lines):
-            return self.owners_limits
+        if self.owner_limits or all(line.uid == uid for one in self.site for line in one.lines):
+            return self.owner_limits
         return [min(one._first_budget() for one in self.site if one.lines)[1]]
 
     def _first_budget(self) -> tuple[str, Limit]:
@@ -137,7 +137,7 @@ class Ledger:
         count = self.count_of(first.uid)
         return count.time if count else "", Limit(epsilon=first.epsilon, delta=first.delta)
 
-    def of(self, uid: str) -> tuple[LedgerLine, ...]:
+    def lines_of(self, uid: str) -> tuple[LedgerLine, ...]:
         """This participant's lines of the training `uid`."""
         return tuple(line for line in self.lines if line.uid == uid)
 
@@ -145,7 +145,9 @@ class Ledger:
         return next((count for count in self.counts if count.uid == uid), None)
 
     def has_attempt(self, uid: str, round_number: int, attempt: int) -> bool:
-        return any((one.round, one.attempt) == (round_number, attempt) for one in self.of(uid))
+        return any(
+            (one.round, one.attempt) == (round_number, attempt) for one in self.lines_of(uid)
+        )
 
     def events(self, chosen: Callable[[str], bool] = lambda _: True) -> list[accounting.Event]:
         """What this participant has spent in the trainings whose uid is `chosen`."""
@@ -161,13 +163,15 @@ class Ledger:
     def allows_unbounded(self, uid: str) -> bool:
         """Whether the training `uid` may work with the patients without a privacy budget."""
         entries = (entry for one in self.site for entry in one.unbounded)
-        return not self.owners_limits or any(e.allowed and e.uid == uid for e in entries)
+        return not self.owner_limits or any(e.allowed and e.uid == uid for e in entries)
 
     def check_limits(self, uid: str) -> None:
         """Raises Spent if the site is beyond a limit that applies to the training `uid`."""
         for limit in self.limits_for(uid):
             if (spent := self.epsilon(limit.delta)) > limit.epsilon:
-                raise Spent(spent, limit.epsilon, "the limit of all trainings with these data")
+                raise BudgetSpentError(
+                    spent, limit.epsilon, "the limit of all trainings with these data"
+                )
 
     def check_budget(self, uid: str, budget: Limit) -> None:
         """Raises Changed if another participant of the site has another budget under this uid.
@@ -175,10 +179,12 @@ class Ledger:
         The coordinator chooses the uid, and could otherwise pass a new training off as the first.
         """
         for one in self.others:
-            for first in one.of(uid)[:1]:
+            for first in one.lines_of(uid)[:1]:
                 if Limit(epsilon=first.epsilon, delta=first.delta) != budget:
                     began = f"epsilon {first.epsilon:g} at delta {first.delta:g}"
-                    raise Changed(f"the budget has changed; this training began with {began}")
+                    raise BudgetChangedError(
+                        f"the budget has changed; this training began with {began}"
+                    )
 
     def with_line(self, line: LedgerLine) -> Self:
         """Return the ledger with `line` added.
@@ -186,23 +192,25 @@ class Ledger:
         Raises Changed if the training began with other numbers, and Spent if the line exceeds the
         budget of the training, or the limit of all trainings.
         """
-        for first in self.of(line.uid)[:1]:
-            for name in _FIXED:
+        for first in self.lines_of(line.uid)[:1]:
+            for name in _FIXED_FIELDS:
                 before, now = getattr(first, name), getattr(line, name)
                 if before != now:
-                    raise Changed(f"{name} is {now:g}; this training began with {before:g}")
+                    raise BudgetChangedError(
+                        f"{name} is {now:g}; this training began with {before:g}"
+                    )
         self.check_budget(line.uid, Limit(epsilon=line.epsilon, delta=line.delta))
         longer = replace(self, lines=(*self.lines, line))
         spent = longer.epsilon(line.delta, line.uid)
         if spent > line.epsilon:
-            raise Spent(spent, line.epsilon, "the budget of this training")
+            raise BudgetSpentError(spent, line.epsilon, "the budget of this training")
         longer.check_limits(line.uid)
         return longer
 
     def with_unbounded(self, uid: str, **changes: Any) -> Self:
         """Return the ledger with an entry, new or changed, for a training without a budget."""
         entries = {entry.uid: entry for entry in self.unbounded}
-        entries[uid] = replace(entries.get(uid, Unbounded(uid=uid)), **changes)
+        entries[uid] = replace(entries.get(uid, UnboundedTraining(uid=uid)), **changes)
         return replace(self, unbounded=tuple(entries.values()))
 
     def summary(self) -> str:
@@ -216,7 +224,7 @@ class Ledger:
             )
             if self.epsilon(limit.delta) >= limit.epsilon:
                 # Without a limit of the owner's, the first training may still use its own budget.
-                what = "further work" if self.owners_limits else "new training"
+                what = "further work" if self.owner_limits else "new training"
                 text += f" No {what} with a budget will start."
         elif counts := [count for one in self.site for count in one.counts]:
             delta = min(count.delta for count in counts)
@@ -243,7 +251,7 @@ def read(folder: Path) -> Ledger:
 
     Raises LedgerError if a file is damaged, and OSError if a file cannot be read.
     """
-    own, site = _read_folder(folder), site_of(folder)
+    own, site = _read_folder(folder), find_site(folder)
     if site is None:
         return own
     folders = {site, *(path.resolve() for path in site.iterdir() if path.is_dir())}
@@ -251,14 +259,14 @@ def read(folder: Path) -> Ledger:
     return replace(own, others=tuple(_read_folder(other) for other in others))
 
 
-def change(folder: Path, decide: Callable[[Ledger], Ledger]) -> Ledger:
+def update(folder: Path, decide: Callable[[Ledger], Ledger]) -> Ledger:
     """Replace the entries in `folder` by those that `decide` returns; return the new ledger.
 
     Nobody else can change a ledger of the site between the reading and the writing, so two
     processes cannot pass a limit together. If `decide` raises, nothing is written. Raises
     LedgerError, and OSError, after which the ledger may contain the change.
     """
-    with ledgerfiles.locked(folder):
+    with ledger_files.locked(folder):
         old = read(folder)
         new = decide(old)
         for name, before, after in (
@@ -267,17 +275,17 @@ def change(folder: Path, decide: Callable[[Ledger], Ledger]) -> Ledger:
             (UNBOUNDED_FILE, old.unbounded, new.unbounded),
         ):
             if after != before:
-                ledgerfiles.write_document(
+                ledger_files.write_document(
                     folder, name, {"lines": [dataclasses.asdict(entry) for entry in after]}
                 )
         if new.own_limit is not None and new.own_limit != old.own_limit:
-            ledgerfiles.write_document(folder, LIMIT_FILE, dataclasses.asdict(new.own_limit))
+            ledger_files.write_document(folder, LIMIT_FILE, dataclasses.asdict(new.own_limit))
     return new
 
 
 def record(folder: Path, line: LedgerLine) -> Ledger:
-    """Add a line to the ledger and flush it to the disk. Raises Changed and Spent; see `change`."""
-    return change(folder, lambda known: known.with_line(line))
+    """Add a line to the ledger and flush it to the disk. Raises Changed and Spent; see `update`."""
+    return update(folder, lambda known: known.with_line(line))
 
 
 def set_limit(folder: Path, epsilon: float, delta: float) -> None:
@@ -286,23 +294,23 @@ def set_limit(folder: Path, epsilon: float, delta: float) -> None:
     Raises ValueError if `epsilon` or `delta` is out of range, and OSError.
     """
     limit = Limit(epsilon=float(epsilon), delta=float(delta))
-    with ledgerfiles.locked(folder):
-        ledgerfiles.write_document(folder, LIMIT_FILE, dataclasses.asdict(limit))
+    with ledger_files.locked(folder):
+        ledger_files.write_document(folder, LIMIT_FILE, dataclasses.asdict(limit))
 
 
-def carry_over(source: Path, folder: Path) -> None:
+def import_entries(source: Path, folder: Path) -> None:
     """Copy to the ledger in `folder` what it lacks of the one in `source`; keep the lower limit.
 
     A site cannot see the ledger on a scratch claim unless a pod copies it. `source` stays as it is,
     and copying twice adds nothing. A `source` that belongs to a site, as on a machine, counts there
     already, and may be about other patients. Raises LedgerError and OSError.
     """
-    if source.resolve() == folder.resolve() or site_of(source) is not None:
+    if source.resolve() == folder.resolve() or find_site(source) is not None:
         return
     found = _read_folder(source)
     if found.is_new and found.own_limit is None:
         return
-    change(
+    update(
         folder,
         lambda known: replace(
             known,
@@ -321,13 +329,13 @@ def _union(known: tuple[T, ...], found: Iterable[T]) -> tuple[T, ...]:
 
 
 def _read_folder(folder: Path) -> Ledger:
-    limit = ledgerfiles.read_document(folder, LIMIT_FILE)
-    with ledgerfiles.checking(folder, LIMIT_FILE):
+    limit = ledger_files.read_document(folder, LIMIT_FILE)
+    with ledger_files.parse_errors(folder, LIMIT_FILE):
         own_limit = None if limit is None else Limit(**limit)
     return Ledger(
         folder=folder,
-        lines=ledgerfiles.read_entries(folder, LEDGER_FILE, LedgerLine),
-        counts=ledgerfiles.read_entries(folder, COUNTS_FILE, PatientCount),
-        unbounded=ledgerfiles.read_entries(folder, UNBOUNDED_FILE, Unbounded),
+        lines=ledger_files.read_entries(folder, LEDGER_FILE, LedgerLine),
+        counts=ledger_files.read_entries(folder, COUNTS_FILE, PatientCount),
+        unbounded=ledger_files.read_entries(folder, UNBOUNDED_FILE, UnboundedTraining),
         own_limit=own_limit,
     )

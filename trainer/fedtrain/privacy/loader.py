@@ -16,10 +16,10 @@ from typing import Any
 
 from torch.utils.data import DataLoader, IterableDataset
 
+from fedtrain.distributed.collective import Ranks
 from fedtrain.errors import ContractError
 from fedtrain.privacy.gradients import Gradients
 from fedtrain.privacy.patients import Patients
-from fedtrain.ranks.collective import Ranks
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +49,7 @@ class Schedule:
     waiting: Batch | None = None
     is_mid_step: bool = False
 
-    def trained(self) -> Batch:
+    def finish_batch(self) -> Batch:
         """The batch that the script has just trained. Raises ContractError without a new batch."""
         if self.waiting is None:
             raise ContractError(
@@ -77,7 +77,7 @@ class PrivateLoader:
     ranks: Ranks
     rate: float
     microbatch: int | None
-    _begun: bool = False
+    _started: bool = False
     _drawn: deque[Batch] = field(default_factory=deque)
 
     def __len__(self) -> int:
@@ -91,17 +91,17 @@ class PrivateLoader:
         return not self.schedule.is_mid_step if waiting is None else waiting.last
 
     def __iter__(self) -> Iterator[Any]:
-        if self._begun:
+        if self._started:
             raise ContractError(
                 "LoaderUsed",
                 "the loader of rnd.private was iterated twice in a round; remove the loop over "
                 "epochs, and pass epochs= to rnd.private",
             )
-        self._begun = True
+        self._started = True
         return self._batches()
 
     def _batches(self) -> Iterator[Any]:
-        for batch in like(self.source, batch_sampler=self._sampled()):
+        for batch in clone_loader(self.source, batch_sampler=self._sample_batches()):
             self.schedule.waiting = drawn = self._drawn.popleft()
             self.gradients.begin_batch(drawn.records)
             try:
@@ -115,7 +115,7 @@ class PrivateLoader:
                     "large or NaN, because the noise counts on it",
                 )
 
-    def _sampled(self) -> Iterator[list[int]]:
+    def _sample_batches(self) -> Iterator[list[int]]:
         """The records of each batch; workers of the DataLoader may ask for later batches early."""
         for _ in range(len(self)):
             records = self.patients.draw(self.rate).tolist()
@@ -128,7 +128,7 @@ class PrivateLoader:
                 yield batch or [0]
 
 
-def source_of(data: Any) -> "DataLoader[Any]":
+def as_data_loader(data: Any) -> "DataLoader[Any]":
     """A DataLoader for `data`, a dataset or a DataLoader whose sampler is not used.
 
     Raises ContractError if the data have no length.
@@ -136,12 +136,12 @@ def source_of(data: Any) -> "DataLoader[Any]":
     source = data if isinstance(data, DataLoader) else DataLoader(data)
     if isinstance(source.dataset, IterableDataset) or not hasattr(source.dataset, "__len__"):
         kind = type(source.dataset).__name__
-        sentence = f"rnd.private: a {kind} has no length or no records by index"
-        raise ContractError("DataUnsupported", f"{sentence}; pass a dataset with both")
+        message = f"rnd.private: a {kind} has no length or no records by index"
+        raise ContractError("DataUnsupported", f"{message}; pass a dataset with both")
     return source
 
 
-def like(source: "DataLoader[Any]", **sampling: Any) -> "DataLoader[Any]":
+def clone_loader(source: "DataLoader[Any]", **sampling: Any) -> "DataLoader[Any]":
     """A DataLoader that makes batches as `source` does, with another sampler."""
     return DataLoader(
         source.dataset,

@@ -19,13 +19,13 @@ import torch
 import torch.distributed as dist
 from torch import Tensor
 
+from fedtrain.distributed.collective import Ranks
 from fedtrain.errors import ContractError
 from fedtrain.privacy import randomness
 from fedtrain.privacy.accounting import CLIP
 from fedtrain.privacy.gradients import Gradients
 from fedtrain.privacy.loader import Schedule
-from fedtrain.privacy.untouched import Untouched
-from fedtrain.ranks.collective import Ranks
+from fedtrain.privacy.mutation_check import MutationCheck
 
 
 class PrivateOptimizer(torch.optim.Optimizer):
@@ -47,13 +47,13 @@ class PrivateOptimizer(torch.optim.Optimizer):
         batch: int,
         schedule: Schedule,
         gradients: Gradients,
-        untouched: Untouched,
+        mutations: MutationCheck,
         ranks: Ranks,
     ) -> None:
         # `__getattr__` takes all attributes that are not set here from the script's optimizer.
         self._inner = optimizer
         self._noise, self._batch = noise, batch
-        self._schedule, self._gradients, self._untouched = schedule, gradients, untouched
+        self._schedule, self._gradients, self._mutations = schedule, gradients, mutations
         self._ranks = ranks
         self._trained = self._trainable()
         self._sums: list[Tensor] = []
@@ -82,7 +82,7 @@ class PrivateOptimizer(torch.optim.Optimizer):
                 "a GradScaler skips steps and scales gradients depending on the patients; remove "
                 "it, and use bfloat16 or float32 instead of float16"
             )
-        batch = self._schedule.trained()
+        batch = self._schedule.finish_batch()
         if [id(p) for p in self._trainable()] != [id(p) for p in self._trained]:
             raise _unsupported("its trainable parameters changed; choose them before rnd.private")
         gradients = self._gradients.take(self._trained, batch.records)
@@ -94,8 +94,8 @@ class PrivateOptimizer(torch.optim.Optimizer):
                 for p in self._trained
             ]
         elif rates != self._rates:
-            sentence = "the learning rate changed between two batches of one step"
-            raise _unsupported(f"{sentence}; step the scheduler only `if loader.ends_step`")
+            message = "the learning rate changed between two batches of one step"
+            raise _unsupported(f"{message}; step the scheduler only `if loader.ends_step`")
         if batch.counts:
             _add_clipped(self._sums, gradients)
         if batch.last:
@@ -103,14 +103,16 @@ class PrivateOptimizer(torch.optim.Optimizer):
 
     def _take_step(self) -> None:
         self.check_state()
-        self._untouched.compare(self._trained)
+        self._mutations.compare(self._trained)
         for group in self._inner.param_groups:
             for parameter in group["params"]:
                 parameter.grad = None  # remove the gradient that has no noise
         if self._ranks.rank == 0:
-            chance = {d: randomness.generator(d) for d in {total.device for total in self._sums}}
+            generators = {
+                d: randomness.create_generator(d) for d in {total.device for total in self._sums}
+            }
             for total in self._sums:
-                drawn = torch.empty_like(total).normal_(generator=chance[total.device])
+                drawn = torch.empty_like(total).normal_(generator=generators[total.device])
                 total.add_(drawn, alpha=self._noise * CLIP)
         for parameter, total in zip(self._trained, self._sums, strict=True):
             if self._ranks.world > 1:
@@ -123,7 +125,7 @@ class PrivateOptimizer(torch.optim.Optimizer):
         finally:
             self._is_stepping = False
         self._schedule.taken += 1
-        self._untouched.accept(self._trained)
+        self._mutations.accept(self._trained)
         self._state = [(tensor, tensor._version) for tensor in self._state_tensors()]
 
     def check_state(self) -> None:
@@ -135,8 +137,8 @@ class PrivateOptimizer(torch.optim.Optimizer):
             return
         now = [(id(tensor), tensor._version) for tensor in self._state_tensors()]
         if now != [(id(tensor), version) for tensor, version in self._state]:
-            sentence = "the optimizer's state was changed by something other than a private step"
-            raise ContractError("ChangedOutsideBudget", f"{sentence}; nothing was sent")
+            message = "the optimizer's state was changed by something other than a private step"
+            raise ContractError("ChangedOutsideBudget", f"{message}; nothing was sent")
 
     def remove(self) -> None:
         """Let the script's optimizer step by itself again."""

@@ -14,9 +14,9 @@ import numpy as np
 import torch
 from torch import Tensor
 
+from fedtrain.distributed.collective import Ranks
 from fedtrain.errors import DataError
 from fedtrain.privacy import randomness
-from fedtrain.ranks.collective import Ranks
 
 
 class Patients:
@@ -31,42 +31,44 @@ class Patients:
         if ids is None:
             numbers, digest = torch.arange(records), str(records)
         else:
-            numbers, digest = _numbered(ids, records)
+            numbers, digest = _number_patients(ids, records)
         for rank, other in enumerate(ranks.gather(digest)):
             if other != digest:
-                sentence = f"rank {ranks.rank} and rank {rank} have other patients"
-                raise _bad(f"{sentence}; pass all data to every rank, in the same order")
+                message = f"rank {ranks.rank} and rank {rank} have other patients"
+                raise _bad_patients(f"{message}; pass all data to every rank, in the same order")
         self.count = int(numbers.max()) + 1 if records else 0
         self._sizes = torch.bincount(numbers, minlength=self.count)
         self._starts = self._sizes.cumsum(0) - self._sizes
         self._records = numbers.argsort(stable=True)
-        self._chance = randomness.generator(torch.device("cpu"))
-        self._chance.set_state(ranks.tell(self._chance.get_state()))
+        self._generator = randomness.create_generator(torch.device("cpu"))
+        self._generator.set_state(ranks.broadcast(self._generator.get_state()))
 
     def draw(self, rate: float) -> Tensor:
         """Draw patients with probability `rate`; return a random record of each drawn patient."""
-        chance = self._chance
-        drawn = torch.rand(len(self._sizes), generator=chance, dtype=torch.float64) < rate
+        generator = self._generator
+        drawn = torch.rand(len(self._sizes), generator=generator, dtype=torch.float64) < rate
         starts, sizes = self._starts[drawn], self._sizes[drawn]
-        which = torch.rand(len(sizes), generator=chance, dtype=torch.float64) * sizes
+        which = torch.rand(len(sizes), generator=generator, dtype=torch.float64) * sizes
         return self._records[starts + which.long()]
 
 
-def _numbered(ids: Iterable[Any], records: int) -> tuple[Tensor, str]:
+def _number_patients(ids: Iterable[Any], records: int) -> tuple[Tensor, str]:
     """Give each patient a number; return the number for each record, and a digest of all ids."""
     given = list(ids.tolist() if hasattr(ids, "tolist") else ids)
     if len(given) != records:
         how = "more" if len(given) > records else "fewer"
-        raise _bad(f"patients= has {how} ids than the data have records; pass one for each record")
+        raise _bad_patients(
+            f"patients= has {how} ids than the data have records; pass one for each record"
+        )
     numbers: dict[Any, int] = {}
     for each in given:
         if not isinstance(each, str | bytes | int | float | np.generic) or each != each:
             what = "NaN" if isinstance(each, float | np.floating) else type(each).__name__
-            raise _bad(f"patients= has an id that is a {what}; use strings or integers")
+            raise _bad_patients(f"patients= has an id that is a {what}; use strings or integers")
         numbers.setdefault(each, len(numbers))
     digest = hashlib.sha256("\n".join(map(repr, given)).encode("utf-8", "surrogatepass"))
     return torch.tensor([numbers[each] for each in given], dtype=torch.long), digest.hexdigest()
 
 
-def _bad(sentence: str) -> DataError:
-    return DataError("BadPatients", f"rnd.private: {sentence}")
+def _bad_patients(message: str) -> DataError:
+    return DataError("BadPatients", f"rnd.private: {message}")

@@ -1,7 +1,7 @@
 """Random generators for noise and sampling, which never follow from the public seed.
 
 torch's generator for the CPU keeps only 32 bits of a seed, so an attacker could search for the
-noise and subtract it. So `generator` sets the whole state of torch's generator. The random
+noise and subtract it. So `create_generator` sets the whole state of torch's generator. The random
 generators are not cryptographic.
 """
 
@@ -16,7 +16,7 @@ _HEAD = struct.Struct("<QiiQ")
 """The first fields of the state of torch's Mersenne Twister: seed, left, seeded, next."""
 
 
-def generator(device: torch.device) -> torch.Generator:
+def create_generator(device: torch.device) -> torch.Generator:
     """Make a random generator whose whole state comes from the operating system."""
     made = torch.Generator(device)
     if made.device.type != "cpu":  # a GPU generator's state is a seed of 64 bits

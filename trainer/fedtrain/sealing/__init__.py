@@ -7,7 +7,7 @@
     `openings`     computes a key holder's part of the sum of all masks.
 
 Each participant adds one mask per key holder to its update, and encrypts the masks' seeds so that
-no holder knows all of them, but any two do (see `masks.known_to`). The aggregator adds the masked
+no holder knows all of them, but any two do (see `masks.masks_known_to`). The aggregator adds the masked
 updates and subtracts the sums of masks that the holders publish. It needs only `fixedpoint` and
 `gathered`, and no package for cryptography.
 """

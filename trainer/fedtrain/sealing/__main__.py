@@ -17,22 +17,22 @@ from fedtrain.contract import (
     Role,
     decode_task,
     is_disk_full,
-    result_of,
+    parse_result,
 )
 from fedtrain.errors import ContractError, FedtrainError
 from fedtrain.files import publication
-from fedtrain.identity import folder
-from fedtrain.log import say
-from fedtrain.sealing import openings
+from fedtrain.identity import credentials
+from fedtrain.log import log
+from fedtrain.sealing import key_holder
 
 
 def main() -> int:
     """Do the key holder's task, write a termination message, and return the exit code."""
     try:
-        text = _opened()
-        code, message = Exit.OK, Message(result=result_of(Role.OPEN, text))
+        text = _run_task()
+        code, message = Exit.OK, Message(result=parse_result(Role.OPEN, text))
     except FedtrainError as error:
-        result = error.result if isinstance(error, openings.UnsignedUpdates) else {}
+        result = error.result if isinstance(error, key_holder.UnsignedUpdates) else {}
         code = error.exit
         message = Message(reason=error.reason, message=str(error), result=result)
     except OSError as error:
@@ -42,14 +42,14 @@ def main() -> int:
         )
         message = Message(reason=reason, message=str(error))
     if code is not Exit.OK:
-        say(f"{message.reason}: {message.message}")
+        log(f"{message.reason}: {message.message}")
     path = Path(os.environ.get(MESSAGE_ENV, DEFAULT_MESSAGE_PATH))
     if path.exists() or MESSAGE_ENV in os.environ:
         path.write_bytes(message.encode())
     return int(code)
 
 
-def _opened() -> str:
+def _run_task() -> str:
     """Do the task in FEDTRAIN_TASK, and return its receipt.
 
     Raises FedtrainError if the task cannot be done, and OSError if the result cannot be written.
@@ -58,15 +58,15 @@ def _opened() -> str:
     if not isinstance(task, ParticipantTask) or task.role is not Role.OPEN or task.roster is None:
         raise ContractError("BadTask", f"{TASK_ENV} holds no task of a key holder")
     root = Path(os.environ.get(ROOT_ENV, MOUNT))
-    done = publication.readable(root / task.output)
+    done = publication.read_receipt_checked(root / task.output)
     if done is not None:
         return done
-    identity = folder.of_this_process(task.participant, task.roster)
+    identity = credentials.load_identity(task.participant, task.roster)
     scratch = os.environ.get(SCRATCH_ENV)
     if scratch is None:
-        sentence = f"{task.participant} has no scratch volume, on which a key holder writes the set"
-        raise ContractError("ScratchMissing", f"{sentence}; add participants[].scratch")
-    return openings.open_set(task, root, identity, Path(scratch) / "opened")
+        message = f"{task.participant} has no scratch volume, on which a key holder writes the set"
+        raise ContractError("ScratchMissing", f"{message}; add participants[].scratch")
+    return key_holder.open_set(task, root, identity, Path(scratch) / "opened")
 
 
 if __name__ == "__main__":

@@ -8,20 +8,20 @@ from typing import Any
 import numpy as np
 
 from fedtrain.contract import ParticipantTask
+from fedtrain.distributed.collective import Ranks
 from fedtrain.files.layout import Array
 from fedtrain.files.schema import Schema
-from fedtrain.identity.folder import ParticipantIdentity
+from fedtrain.identity.credentials import ParticipantIdentity
 from fedtrain.identity.roster import Roster
-from fedtrain.log import say
-from fedtrain.ranks.collective import Ranks
-from fedtrain.sealing import fixedpoint
+from fedtrain.log import log
+from fedtrain.sealing import fixed_point
 from fedtrain.sealing.keystreams import PIECE, Keystream, new_seed
 
 LARGE_ERROR = 0.01
 """Rounding error, relative to the update's norm, above which a participant warns."""
 
 
-class UpdateSeal:
+class UpdateMasker:
     """The masks of one update. seeds: for each key holder, the encrypted seeds that it knows."""
 
     def __init__(
@@ -29,17 +29,17 @@ class UpdateSeal:
     ) -> None:
         assert task.sealing is not None, "the task asks for a sealed update"
         self.bound = float(task.sealing["bound"])
-        self.schema = fixedpoint.schema_of(schema)
+        self.schema = fixed_point.sealed_schema(schema)
         self._ranks = ranks
-        self._factor = fixedpoint.factor(self.bound, len(identity.roster.keys))
-        self._places = fixedpoint.places(self.schema)
+        self._factor = fixed_point.scale_factor(self.bound, len(identity.roster.keys))
+        self._offsets = fixed_point.mask_offsets(self.schema)
         # All ranks of a sharded model hide their parts behind the masks of rank 0.
-        seeds = ranks.tell({name: new_seed() for name in identity.roster.holders})
+        seeds = ranks.broadcast({name: new_seed() for name in identity.roster.holders})
         self._masks = [Keystream(seed) for seed in seeds.values()]
         context = seed_context(
             identity.roster, task.training, (task.uid, task.round, task.participant, task.attempt)
         )
-        self.seeds = _boxes(identity.roster, seeds, context)
+        self.seeds = _encrypt_seeds(identity.roster, seeds, context)
         self._scale = np.float32(self._factor)
         self._scratch = np.empty(PIECE, np.uint32)
         self._norm = 0.0
@@ -55,35 +55,35 @@ class UpdateSeal:
             norm = math.sqrt(squares)
             if self._ranks.rank == 0:
                 bound = f"strategy.normBound, {self.bound:g}"
-                say(f"the norm of the update is {norm:.3g}; fedtrain shortens it to {bound}")
+                log(f"the norm of the update is {norm:.3g}; fedtrain shortens it to {bound}")
             self._scale = np.float32(self._factor * self.bound / norm)
 
-    def hidden(self, name: str, start: int, values: Array) -> Array:
+    def mask(self, name: str, start: int, values: Array) -> Array:
         """Mask a tensor's fp32 `values` from element `start` on, and overwrite `values`."""
-        result, error_squares = fixedpoint.quantize(values, self._scale)
+        result, error_squares = fixed_point.quantize(values, self._scale)
         self._error_squares += error_squares
         for mask in self._masks:
-            mask.add_to(result, self._places[name] + start, self._scratch)
+            mask.add_to(result, self._offsets[name] + start, self._scratch)
         return result.view(np.int32)
 
     def warn_of_rounding(self) -> None:
         """Log a warning if rounding has changed the masked update noticeably; collective."""
         error = math.sqrt(sum(self._ranks.gather(self._error_squares))) / self._factor
         if error > LARGE_ERROR * self._norm and self._ranks.rank == 0:
-            say(
+            log(
                 f"warning: the sealed update has norm {self._norm:.3g} and a rounding error of "
                 f"{error:.3g}, because strategy.normBound, {self.bound:g}, is too large for it; "
                 "start a training with a smaller bound"
             )
 
 
-def seeds_of(training: str, round_number: int, participant: str, attempt: int) -> bytes:
+def _update_context(training: str, round_number: int, participant: str, attempt: int) -> bytes:
     """The text that binds encrypted seeds to one update. training: the training's UID."""
     return json.dumps(["fedtrain seeds", training, round_number, participant, attempt]).encode()
 
 
 def seed_context(roster: Roster, name: str, update: tuple[str, int, str, int]) -> bytes:
-    """The text without which a key holder cannot decrypt an update's seeds, see `PublicKey.seal`.
+    """The text without which a key holder cannot decrypt an update's seeds, see `PublicKey.encrypt`.
 
     At a site, the training's name selects the consent, and so the identity and the scratch volume
     with the record of opened sets. Binding the seeds to name and roster keeps a coordinator from
@@ -91,14 +91,14 @@ def seed_context(roster: Roster, name: str, update: tuple[str, int, str, int]) -
 
     Args:
         name: the training's name.
-        update: the arguments of `seeds_of`.
+        update: the arguments of `_update_context`.
     """
     if roster.version == 1:
-        return seeds_of(*update)
-    return seeds_of(*update) + json.dumps([name, roster.fingerprint]).encode()
+        return _update_context(*update)
+    return _update_context(*update) + json.dumps([name, roster.fingerprint]).encode()
 
 
-def known_to(holder: str, holders: tuple[str, ...]) -> tuple[str, ...]:
+def masks_known_to(holder: str, holders: tuple[str, ...]) -> tuple[str, ...]:
     """The masks whose seeds a key holder may know; masks are named after the key holders.
 
     Each of two holders knows only its own mask. Each of three knows the masks of the other two, so
@@ -111,11 +111,11 @@ def known_to(holder: str, holders: tuple[str, ...]) -> tuple[str, ...]:
     return tuple(name for name in holders if name != holder)
 
 
-def _boxes(roster: Roster, seeds: Mapping[str, bytes], text: bytes) -> dict[str, str]:
+def _encrypt_seeds(roster: Roster, seeds: Mapping[str, bytes], text: bytes) -> dict[str, str]:
     boxes: dict[str, Any] = {}
     for holder in roster.holders:
-        key = roster.key_of(holder)
+        key = roster.get_key(holder)
         assert key is not None, "a roster has the keys of its holders"
-        secret = b"".join(seeds[name] for name in known_to(holder, roster.holders))
-        boxes[holder] = key.seal(secret, text)
+        secret = b"".join(seeds[name] for name in masks_known_to(holder, roster.holders))
+        boxes[holder] = key.encrypt(secret, text)
     return boxes

@@ -1,6 +1,6 @@
 """The strategies that combine updates, one file for each, named as in the papers.
 
-The function `strategy` finds a strategy by name and reads its parameters. A strategy computes the
+The function `create_strategy` finds a strategy by name and reads its parameters. A strategy computes the
 model's parameters only, not its buffers. The aggregator averages floating buffers, or applies the
 strategy's coordinatewise rule, such as the median. Integer buffers take the participants' maximum.
 No server step, such as momentum, changes buffers. The module `norm_bound` limits the norm of each
@@ -15,9 +15,9 @@ from collections.abc import Mapping
 from typing import Any
 
 from fedtrain.files.layout import Array
-from fedtrain.strategies.base import Facts, Needs, Strategy
+from fedtrain.strategies.base import Needs, Strategy, UpdateStats
 from fedtrain.strategies.bulyan import Bulyan
-from fedtrain.strategies.centeredclipping import CenteredClipping
+from fedtrain.strategies.centered_clipping import CenteredClipping
 from fedtrain.strategies.diloco import DiLoCo
 from fedtrain.strategies.fedadagrad import FedAdagrad
 from fedtrain.strategies.fedadam import FedAdam
@@ -26,15 +26,15 @@ from fedtrain.strategies.fedavgm import FedAvgM
 from fedtrain.strategies.fednova import FedNova
 from fedtrain.strategies.fedprox import FedProx
 from fedtrain.strategies.fedyogi import FedYogi
-from fedtrain.strategies.geometricmedian import GeometricMedian
+from fedtrain.strategies.geometric_median import GeometricMedian
 from fedtrain.strategies.krum import Krum
 from fedtrain.strategies.median import Median
-from fedtrain.strategies.multikrum import MultiKrum
+from fedtrain.strategies.multi_krum import MultiKrum
 from fedtrain.strategies.parameters import read
 from fedtrain.strategies.scaffold import Scaffold
-from fedtrain.strategies.trimmedmean import TrimmedMean
+from fedtrain.strategies.trimmed_mean import TrimmedMean
 
-__all__ = ["STRATEGIES", "Array", "Facts", "Needs", "Strategy", "strategy"]
+__all__ = ["STRATEGIES", "Array", "Needs", "Strategy", "UpdateStats", "create_strategy"]
 
 STRATEGIES: Mapping[str, type[Strategy]] = {
     kind.name: kind
@@ -59,7 +59,7 @@ STRATEGIES: Mapping[str, type[Strategy]] = {
 }
 
 
-def strategy(document: Mapping[str, Any]) -> Strategy:
+def create_strategy(document: Mapping[str, Any]) -> Strategy:
     """The strategy that `document` names, with defaults for the parameters that it leaves out.
 
         strategy({"name": "FedAdam", "learningRate": 0.01})

@@ -12,7 +12,7 @@ from fedtrain.files.layout import Array
 from fedtrain.strategies.base import Strategy
 from fedtrain.strategies.parameters import number
 
-LARGEST = 1e19
+MAX_DELTA = 1e19
 """Largest |d| in the second moment v; its square fits into fp32, so v never overflows."""
 
 
@@ -39,7 +39,7 @@ class Adaptive(Strategy):
     def step(self, base: Array, delta: Array, slots: Mapping[str, Array]) -> Array:
         """Return a piece of the next global model w; update the moments m and v in place."""
         m, v = slots["m"], slots["v"]
-        square = np.minimum(np.abs(delta), LARGEST)
+        square = np.minimum(np.abs(delta), MAX_DELTA)
         np.multiply(square, square, out=square)
         np.multiply(delta, 1 - self.beta1, out=delta)
         np.multiply(m, self.beta1, out=m)

@@ -25,7 +25,7 @@ class Needs(enum.Flag):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Facts:
+class UpdateStats:
     """Measurements of the accepted updates, in participant order, in fp64.
 
     The measurements describe the deltas after norm bounding, and only the deltas' parameters.
@@ -33,7 +33,7 @@ class Facts:
     weights: the updates' weights n_k / n, of shape (K,), with a sum of 1. products: the updates'
     inner products, of shape (K, K), or (K+1, K+1) if the strategy has a `center` slot, whose tensor
     is the last row. lengths: the length η ‖a‖₁ in each participant's receipt (see
-    `fedtrain.steps.length`), of shape (K,), if the strategy `counts_steps`. population: number of
+    `fedtrain.optim.round_length`), of shape (K,), if the strategy `counts_steps`. population: number of
     participants of the training.
     """
 
@@ -43,15 +43,15 @@ class Facts:
     population: int = 0
 
 
-def uniform(facts: Facts) -> Array:
+def uniform_weights(stats: UpdateStats) -> Array:
     """Equal coefficients, 1 / K each, for rules that ignore sample counts."""
-    return np.full(len(facts.weights), 1 / len(facts.weights))
+    return np.full(len(stats.weights), 1 / len(stats.weights))
 
 
 class Strategy:
     """The base class of strategies, which behaves like FedAvg; strategies override what differs.
 
-    needs: the measurements that `Facts` must hold. coordinatewise: whether `combine` replaces the
+    needs: the measurements that `UpdateStats` must hold. coordinatewise: whether `combine` replaces the
     weighted sum of the updates. center: name of a tensor in the strategy's state that is measured
     and summed like an additional last update, or None. counts_steps: whether each receipt must
     state the participant's steps and learning rate.
@@ -78,14 +78,14 @@ class Strategy:
         """
         return {}
 
-    def coefficients(self, facts: Facts) -> Array:
+    def coefficients(self, stats: UpdateStats) -> Array:
         """The coefficients c_k of delta = sum_k c_k d_k: fp64 (K,), or (K+1,) with `center`.
 
         The coefficient of an update that is not selected is 0.
         """
-        return facts.weights
+        return stats.weights
 
-    def slot_sums(self, facts: Facts) -> Mapping[str, Array]:
+    def slot_sums(self, stats: UpdateStats) -> Mapping[str, Array]:
         """Coefficients, fp64 (K+1,), for slots that are sums: slot ← sum_k c_k d_k + c_K slot.
 
         The aggregator updates these slots before `step`, which gets the new values.
@@ -100,9 +100,9 @@ class Strategy:
         """
         return weighted_mean(stack, coefficients.astype(np.float32))
 
-    def buffer_weights(self, facts: Facts, coefficients: Array) -> Array:
+    def buffer_weights(self, stats: UpdateStats, coefficients: Array) -> Array:
         """Floating buffers' weights, fp64 (K,) with sum 1; unused by coordinatewise strategies."""
-        return facts.weights
+        return stats.weights
 
     def step(self, base: Array, delta: Array, slots: Mapping[str, Array]) -> Array:
         """Compute a piece of the next global model, w ← w + d; server optimizers override `step`.

@@ -8,11 +8,11 @@ from typing import ClassVar
 import numpy as np
 
 from fedtrain.files.layout import Array
-from fedtrain.strategies.base import Facts, Needs, Strategy
+from fedtrain.strategies.base import Needs, Strategy, UpdateStats
 from fedtrain.strategies.distances import squared_distances
 from fedtrain.strategies.krum import krum_scores
-from fedtrain.strategies.ordering import mean, middle, ordered, unsigned_zeros
 from fedtrain.strategies.parameters import whole
+from fedtrain.strategies.sorting import mean, median_of_sorted, normalize_zeros, sort_rows
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,11 +39,11 @@ class Bulyan(Strategy):
     def minimum(self) -> int:
         return 4 * self.byzantine + 3
 
-    def coefficients(self, facts: Facts) -> Array:
+    def coefficients(self, stats: UpdateStats) -> Array:
         """The coefficients: 1 / θ for each update that Krum chooses, 0 for all other updates."""
-        assert facts.products is not None
-        assert len(facts.weights) >= self.minimum, "the caller checks the minimum"
-        squared = squared_distances(facts.products)
+        assert stats.products is not None
+        assert len(stats.weights) >= self.minimum, "the caller checks the minimum"
+        squared = squared_distances(stats.products)
         left = np.arange(len(squared))
         theta = len(left) - 2 * self.byzantine
         coefficients = np.zeros(len(left))
@@ -56,10 +56,12 @@ class Bulyan(Strategy):
 
     def combine(self, stack: Array, coefficients: Array) -> Array:
         """For each coordinate, the mean of the chosen updates' values closest to the median."""
-        rows = ordered([row for row, c in zip(stack, coefficients, strict=True) if c])
-        return unsigned_zeros(_mean_around(rows, middle(rows), len(rows) - 2 * self.byzantine))
+        rows = sort_rows([row for row, c in zip(stack, coefficients, strict=True) if c])
+        return normalize_zeros(
+            _mean_around(rows, median_of_sorted(rows), len(rows) - 2 * self.byzantine)
+        )
 
-    def buffer_weights(self, facts: Facts, coefficients: Array) -> Array:
+    def buffer_weights(self, stats: UpdateStats, coefficients: Array) -> Array:
         """The weights of floating buffers: 1 / θ for each update that Krum chooses."""
         return coefficients
 

@@ -8,7 +8,7 @@ from typing import ClassVar
 import numpy as np
 
 from fedtrain.files.layout import Array
-from fedtrain.strategies.adaptive import LARGEST, Adaptive
+from fedtrain.strategies.adaptive import MAX_DELTA, Adaptive
 from fedtrain.strategies.parameters import number
 
 
@@ -22,4 +22,4 @@ class FedAdagrad(Adaptive):
     def second_moment(self, v: Array, square: Array) -> None:
         """Update the second moment: v ← v + d², limited so that the next sum cannot overflow."""
         np.add(v, square, out=v)
-        np.minimum(v, LARGEST**2, out=v)
+        np.minimum(v, MAX_DELTA**2, out=v)

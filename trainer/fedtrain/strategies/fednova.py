@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import ClassVar
 
 from fedtrain.files.layout import Array
-from fedtrain.strategies.base import Facts, Strategy
+from fedtrain.strategies.base import Strategy, UpdateStats
 from fedtrain.strategies.parameters import number
 
 
@@ -28,12 +28,12 @@ class FedNova(Strategy):
     counts_steps: ClassVar[bool] = True
     mu: float = number(0.0, least=0)
 
-    def coefficients(self, facts: Facts) -> Array:
+    def coefficients(self, stats: UpdateStats) -> Array:
         """The coefficients p_i τ_eff / ‖a_i‖₁, which are p_i if all norms are equal.
 
         The coefficients' sum is 1 or more.
         """
-        assert facts.lengths is not None
-        effective = (facts.weights * facts.lengths).sum()
-        coefficients: Array = facts.weights * effective / facts.lengths
+        assert stats.lengths is not None
+        effective = (stats.weights * stats.lengths).sum()
+        coefficients: Array = stats.weights * effective / stats.lengths
         return coefficients

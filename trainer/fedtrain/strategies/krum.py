@@ -8,7 +8,7 @@ from typing import ClassVar
 import numpy as np
 
 from fedtrain.files.layout import Array
-from fedtrain.strategies.base import Facts, Needs, Strategy
+from fedtrain.strategies.base import Needs, Strategy, UpdateStats
 from fedtrain.strategies.distances import squared_distances
 from fedtrain.strategies.parameters import whole
 
@@ -32,20 +32,20 @@ class Krum(Strategy):
         """The fewest accepted updates for Krum: 2f + 3."""
         return 2 * self.byzantine + 3
 
-    def scores(self, facts: Facts) -> Array:
+    def scores(self, stats: UpdateStats) -> Array:
         """The score of each update, as (K,); the closer its neighbours, the smaller the score."""
-        assert facts.products is not None
-        assert len(facts.weights) >= self.minimum, "the caller checks the minimum"
-        return krum_scores(squared_distances(facts.products), self.byzantine)
+        assert stats.products is not None
+        assert len(stats.weights) >= self.minimum, "the caller checks the minimum"
+        return krum_scores(squared_distances(stats.products), self.byzantine)
 
-    def coefficients(self, facts: Facts) -> Array:
+    def coefficients(self, stats: UpdateStats) -> Array:
         """The coefficients: 1 for the selected update, 0 for all other updates."""
-        scores = self.scores(facts)
+        scores = self.scores(stats)
         coefficients = np.zeros(len(scores))
         coefficients[np.argmin(scores)] = 1.0
         return coefficients
 
-    def buffer_weights(self, facts: Facts, coefficients: Array) -> Array:
+    def buffer_weights(self, stats: UpdateStats, coefficients: Array) -> Array:
         """Floating buffers come from the selected updates, with the parameters' coefficients."""
         return coefficients
 

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from typing import ClassVar
 
 from fedtrain.files.layout import Array
-from fedtrain.strategies.base import Facts, Strategy, uniform
-from fedtrain.strategies.ordering import middle, ordered, unsigned_zeros
+from fedtrain.strategies.base import Strategy, UpdateStats, uniform_weights
+from fedtrain.strategies.sorting import median_of_sorted, normalize_zeros, sort_rows
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -23,10 +23,10 @@ class Median(Strategy):
     name: ClassVar[str] = "Median"
     coordinatewise: ClassVar[bool] = True
 
-    def coefficients(self, facts: Facts) -> Array:
+    def coefficients(self, stats: UpdateStats) -> Array:
         """The coefficients, 1 / K each: all updates take part in the median."""
-        return uniform(facts)
+        return uniform_weights(stats)
 
     def combine(self, stack: Array, coefficients: Array) -> Array:
         """The median of each column of the stacked deltas."""
-        return unsigned_zeros(middle(ordered(list(stack))))
+        return normalize_zeros(median_of_sorted(sort_rows(list(stack))))

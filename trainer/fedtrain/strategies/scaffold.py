@@ -10,7 +10,7 @@ from typing import ClassVar
 import numpy as np
 
 from fedtrain.files.layout import Array
-from fedtrain.strategies.base import Facts, Strategy, uniform
+from fedtrain.strategies.base import Strategy, UpdateStats, uniform_weights
 from fedtrain.strategies.parameters import number
 
 
@@ -34,20 +34,20 @@ class Scaffold(Strategy):
     def slots(self) -> Mapping[str, float]:
         return {"control": 0.0}
 
-    def coefficients(self, facts: Facts) -> Array:
+    def coefficients(self, stats: UpdateStats) -> Array:
         """The coefficients of the deltas: 1 / |S| each."""
-        return uniform(facts)
+        return uniform_weights(stats)
 
-    def buffer_weights(self, facts: Facts, coefficients: Array) -> Array:
+    def buffer_weights(self, stats: UpdateStats, coefficients: Array) -> Array:
         """Floating buffers take the plain mean of the participants' buffers."""
         return coefficients
 
-    def slot_sums(self, facts: Facts) -> Mapping[str, Array]:
+    def slot_sums(self, stats: UpdateStats) -> Mapping[str, Array]:
         """The server's control variate: c ← (1 − |S| / N) c − sum_S d_i / (N K_i η)."""
-        assert facts.lengths is not None
-        count = len(facts.weights)
-        everybody = max(facts.population, count)
-        own = -1 / (everybody * facts.lengths)
+        assert stats.lengths is not None
+        count = len(stats.weights)
+        everybody = max(stats.population, count)
+        own = -1 / (everybody * stats.lengths)
         return {"control": np.append(own, 1 - count / everybody)}
 
     def step(self, base: Array, delta: Array, slots: Mapping[str, Array]) -> Array:

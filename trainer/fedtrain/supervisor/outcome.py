@@ -31,7 +31,7 @@ NEVER_ENTERED = (
 TERMINATED = "Terminated"
 
 _PUBLISHED = "-published"
-_ENTERED = frozenset({Role.TRAIN, Role.PERSONALIZE, Role.ALONE})
+_TRAINING_ROLES = frozenset({Role.TRAIN, Role.PERSONALIZE, Role.ALONE})
 """Roles in which the script runs the body of the `rounds` loop, which must call `rnd.submit`."""
 
 _LOST_TYPES = frozenset({"DistBackendError", "DistNetworkError", "DistStoreError"})
@@ -61,7 +61,7 @@ class Outcome:
     lost_peers: bool = False
     at: float = 0.0
 
-    def leave(self, *, over_another: bool = True) -> None:
+    def write(self, *, overwrite: bool = True) -> None:
         """Write the outcome to a file with the prefix FEDTRAIN_OUTCOME, unless that is unset.
 
         over_another: replace an earlier outcome of this rank.
@@ -70,7 +70,7 @@ class Outcome:
         if prefix is None:
             return
         path = Path(f"{prefix}.{self.rank}")
-        if not over_another and path.exists():
+        if not overwrite and path.exists():
             return
         unfinished = path.with_name(f".{path.name}")
         with contextlib.suppress(OSError):
@@ -78,7 +78,7 @@ class Outcome:
             unfinished.rename(path)
 
 
-def say_published() -> None:
+def mark_published() -> None:
     """Write a file that tells `fedtrain.launch` that a result was published.
 
     The aggregator may delete the published receipt before the script ends.
@@ -93,20 +93,20 @@ def was_published(prefix: Path) -> bool:
     return Path(f"{prefix}{_PUBLISHED}").exists()
 
 
-def of_exception(error: BaseException, rank: int) -> Outcome:
+def from_exception(error: BaseException, rank: int) -> Outcome:
     """Make the outcome of a rank that an uncaught exception ends."""
     at = time.monotonic()
     if isinstance(error, FedtrainError):
         return Outcome(exit=error.exit, reason=error.reason, message=str(error), rank=rank, at=at)
-    lost = only_lost_its_peers(error)
-    text = f"{type(error).__name__}: {error}{_where(error.__traceback__)}"
+    lost = is_peer_failure(error)
+    text = f"{type(error).__name__}: {error}{_describe_location(error.__traceback__)}"
     reason = "PeersLost" if lost else "ScriptFailed"
     return Outcome(
         exit=Exit.TRY_AGAIN, reason=reason, message=text, rank=rank, lost_peers=lost, at=at
     )
 
 
-def only_lost_its_peers(error: BaseException) -> bool:
+def is_peer_failure(error: BaseException) -> bool:
     """Whether gloo, NCCL or torch's store raised this error because another rank was gone."""
     seen: BaseException | None = error
     while seen is not None:
@@ -117,7 +117,7 @@ def only_lost_its_peers(error: BaseException) -> bool:
     return False
 
 
-def _where(tb: TracebackType | None) -> str:
+def _describe_location(tb: TracebackType | None) -> str:
     """The place of the error, such as " (train.py:123)", in the user's script if possible."""
     frames = traceback.extract_tb(tb)
     script = os.path.abspath(sys.argv[0]) if sys.argv and sys.argv[0] else ""
@@ -126,7 +126,7 @@ def _where(tb: TracebackType | None) -> str:
     return f" ({os.path.basename(chosen[-1].filename)}:{chosen[-1].lineno})" if chosen else ""
 
 
-def collect(prefix: Path) -> tuple[Outcome, ...]:
+def read_outcomes(prefix: Path) -> tuple[Outcome, ...]:
     """Read the outcomes of this node's ranks, the earliest first."""
     found = []
     for path in prefix.parent.glob(f"{prefix.name}.*"):
@@ -136,7 +136,7 @@ def collect(prefix: Path) -> tuple[Outcome, ...]:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Ended:
+class CommandResult:
     """The facts about a command that ended without a receipt.
 
     code: the exit code, or minus the signal that killed the command. told: the signal that was
@@ -147,13 +147,13 @@ class Ended:
     role: Role
     code: int
     outcomes: Sequence[Outcome] = ()
-    told: int = 0
+    forwarded_signal: int = 0
     tail: str = ""
     nodes: int = 1
     node: int = 0
 
     @property
-    def guilty(self) -> Outcome | None:
+    def root_cause(self) -> Outcome | None:
         return next((outcome for outcome in self.outcomes if not outcome.lost_peers), None)
 
     @property
@@ -179,63 +179,63 @@ class Verdict:
     linger: bool = False
 
 
-def judge(ended: Ended) -> Verdict:
+def decide_verdict(result: CommandResult) -> Verdict:
     """Decide the exit code and message for a command that left no receipt, by the best evidence."""
-    guilty = ended.guilty
-    terminated = guilty is not None and guilty.reason == TERMINATED
+    cause = result.root_cause
+    terminated = cause is not None and cause.reason == TERMINATED
     # A script that leaves the `rounds` loop early records the error NoSubmit. Ignore the error
     # NoSubmit if a signal killed the rank.
-    unwound = guilty is not None and guilty.reason == "NoSubmit" and ended.killed_by
-    if guilty is not None and not unwound and (terminated or not ended.told):
-        rank = f"rank {guilty.rank}: " if guilty.rank else ""
-        verdict = _failed(Exit(guilty.exit), guilty.reason, f"{rank}{guilty.message}")
+    unwound = cause is not None and cause.reason == "NoSubmit" and result.killed_by
+    if cause is not None and not unwound and (terminated or not result.forwarded_signal):
+        rank = f"rank {cause.rank}: " if cause.rank else ""
+        verdict = _failure(Exit(cause.exit), cause.reason, f"{rank}{cause.message}")
         # Let the evicted pod fail first: an eviction does not count against the retries, but this
         # pod's failure would.
-        linger = terminated and not ended.told and ended.nodes > 1
+        linger = terminated and not result.forwarded_signal and result.nodes > 1
         return Verdict(exit=verdict.exit, message=verdict.message, linger=linger)
-    if ended.code == 0:
-        if ended.node != 0:
-            return Verdict(exit=Exit.OK, message=Message(message=f"node {ended.node} is done"))
-        sentence = NO_SUBMIT if ended.role in _ENTERED else NEVER_ENTERED
-        return _failed(Exit.CONTRACT, "NoSubmit", sentence)
-    if ended.told:
-        name = signal.Signals(ended.told).name
-        return _failed(Exit.TRY_AGAIN, TERMINATED, f"stopped by {name} before it was done")
-    if ended.code == 127:
-        sentence = "the shell did not find the command; check that the image contains it"
-        return _failed(Exit.CONTRACT, "CommandNotFound", sentence)
-    return _judge_without_outcome(ended)
+    if result.code == 0:
+        if result.node != 0:
+            return Verdict(exit=Exit.OK, message=Message(message=f"node {result.node} is done"))
+        message = NO_SUBMIT if result.role in _TRAINING_ROLES else NEVER_ENTERED
+        return _failure(Exit.CONTRACT, "NoSubmit", message)
+    if result.forwarded_signal:
+        name = signal.Signals(result.forwarded_signal).name
+        return _failure(Exit.TRY_AGAIN, TERMINATED, f"stopped by {name} before it was done")
+    if result.code == 127:
+        message = "the shell did not find the command; check that the image contains it"
+        return _failure(Exit.CONTRACT, "CommandNotFound", message)
+    return _decide_without_outcome(result)
 
 
-def _judge_without_outcome(ended: Ended) -> Verdict:
-    killed, lost = ended.killed_by, ended.outcomes[0].message if ended.outcomes else ""
-    last = _last_exception(ended.tail)
-    if ended.nodes > 1 and not killed and not lost and _LOST_TEXT.search(last):
+def _decide_without_outcome(result: CommandResult) -> Verdict:
+    killed, lost = result.killed_by, result.outcomes[0].message if result.outcomes else ""
+    last = _last_exception(result.tail)
+    if result.nodes > 1 and not killed and not lost and _LOST_TEXT.search(last):
         lost = last
-    if killed == signal.SIGABRT and ended.nodes > 1 and _LOST_TEXT.search(ended.tail):
+    if killed == signal.SIGABRT and result.nodes > 1 and _LOST_TEXT.search(result.tail):
         killed, lost = 0, "NCCL's watchdog ended the process"
     if killed:
         name = signal.Signals(killed).name if killed in set(signal.Signals) else str(killed)
         hint = " (out of memory?)" if killed == signal.SIGKILL else ""
-        return _failed(Exit.TRY_AGAIN, "ScriptKilled", f"a process was killed by {name}{hint}")
+        return _failure(Exit.TRY_AGAIN, "ScriptKilled", f"a process was killed by {name}{hint}")
     if lost:
-        sentence = f"another process of this participant went away: {lost}"
-        verdict = _failed(Exit.TRY_AGAIN, "PeersLost", sentence)
-        return Verdict(exit=verdict.exit, message=verdict.message, linger=ended.nodes > 1)
-    sentence = last or _last_complaint(ended)
-    return _failed(Exit.TRY_AGAIN, "ScriptFailed", sentence)
+        message = f"another process of this participant went away: {lost}"
+        verdict = _failure(Exit.TRY_AGAIN, "PeersLost", message)
+        return Verdict(exit=verdict.exit, message=verdict.message, linger=result.nodes > 1)
+    message = last or _last_error_line(result)
+    return _failure(Exit.TRY_AGAIN, "ScriptFailed", message)
 
 
-def _failed(code: Exit, reason: str, sentence: str) -> Verdict:
-    return Verdict(exit=code, message=Message(reason=reason, message=sentence))
+def _failure(code: Exit, reason: str, message: str) -> Verdict:
+    return Verdict(exit=code, message=Message(reason=reason, message=message))
 
 
-def _last_complaint(ended: Ended) -> str:
+def _last_error_line(result: CommandResult) -> str:
     """The error line of argparse, or the last line of the log, for a failure without exception."""
-    lines = [line.strip() for line in ended.tail.splitlines() if line.strip(" =-")]
-    complaints = [line for line in lines if ": error: " in line]
-    said = (complaints or lines)[-1:]
-    return ": ".join([f"the command exited with {ended.code}", *said])
+    lines = [line.strip() for line in result.tail.splitlines() if line.strip(" =-")]
+    errors = [line for line in lines if ": error: " in line]
+    last = (errors or lines)[-1:]
+    return ": ".join([f"the command exited with {result.code}", *last])
 
 
 def _last_exception(tail: str) -> str:

@@ -17,14 +17,14 @@ from types import FrameType
 from typing import Any, Self
 
 from fedtrain.contract import GRACE_ENV, OUTCOME_ENV
-from fedtrain.supervisor.heartbeat import hearts
-from fedtrain.supervisor.outcome import Outcome, collect, was_published
+from fedtrain.supervisor.heartbeat import read_beats
+from fedtrain.supervisor.outcome import Outcome, read_outcomes, was_published
 
 TAIL_BYTES = 16 * 1024
 GRACE_SECONDS = 30.0
 """Default grace period of Kubernetes and torchrun, in seconds."""
 
-LAST_SECONDS = 3.0
+KILL_MARGIN_SECONDS = 3.0
 """Seconds before the end of the grace period at which torchrun gets SIGTERM and ends all ranks."""
 
 _PR_SET_CHILD_SUBREAPER = 36  # <linux/prctl.h>
@@ -40,14 +40,14 @@ class ProcessGroup:
     """
 
     def __init__(self, environment: dict[str, str]) -> None:
-        self.told = 0
+        self.forwarded_signal = 0
         self._environment = environment
         self._pid = 0
         self._tail = bytearray()
         self._reader: threading.Thread | None = None
         self._folder: Path | None = None
-        self._told = threading.Event()
-        self._last_word: threading.Timer | None = None
+        self._signaled = threading.Event()
+        self._grace_timer: threading.Timer | None = None
         self._previous: dict[signal.Signals, Any] = {}
 
     def __enter__(self) -> Self:
@@ -55,15 +55,15 @@ class ProcessGroup:
             self._folder = Path(tempfile.mkdtemp(prefix="fedtrain-"))
             self._environment[OUTCOME_ENV] = str(self._folder / "outcome")
         for number in (signal.SIGTERM, signal.SIGINT):
-            self._previous[number] = signal.signal(number, self._forward)
+            self._previous[number] = signal.signal(number, self._handle_signal)
         with contextlib.suppress(OSError, AttributeError):
             # PID 1 inherits orphaned processes anyway; any other process must become a subreaper.
             ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
         return self
 
     def __exit__(self, *exception: object) -> None:
-        if self._last_word is not None:
-            self._last_word.cancel()
+        if self._grace_timer is not None:
+            self._grace_timer.cancel()
         _kill_descendants()
         if self._reader is not None:
             self._reader.join(timeout=1.0)
@@ -77,13 +77,13 @@ class ProcessGroup:
 
         Raises OSError if the command cannot be started.
         """
-        if self.told:
-            return -self.told
+        if self.forwarded_signal:
+            return -self.forwarded_signal
         actions = []
         if not os.isatty(2):
             ours, theirs = os.pipe()
             actions = [(os.POSIX_SPAWN_DUP2, theirs, 2)]
-            self._reader = threading.Thread(target=self._copy, args=(ours,), daemon=True)
+            self._reader = threading.Thread(target=self._copy_stderr, args=(ours,), daemon=True)
             self._reader.start()
         try:
             self._pid = os.posix_spawnp(
@@ -98,7 +98,7 @@ class ProcessGroup:
         finally:
             if actions:
                 os.close(theirs)
-        self._pass_on()  # forward a signal that came while the command started
+        self._forward_signal()  # forward a signal that came while the command started
         while True:
             pid, status = os.waitpid(-1, 0)
             if pid == self._pid:
@@ -112,14 +112,14 @@ class ProcessGroup:
 
     def outcomes(self) -> tuple[Outcome, ...]:
         """The outcomes that the ranks left, the earliest first."""
-        return () if self.prefix is None else collect(self.prefix)
+        return () if self.prefix is None else read_outcomes(self.prefix)
 
     def kill(self) -> None:
         """End the command at once, with its hung ranks; `run` then returns."""
-        beats = hearts(self.prefix) if self.prefix is not None else {}
+        beats = read_beats(self.prefix) if self.prefix is not None else {}
         self._signal(signal.SIGKILL, [beat.pid for beat in beats.values()])
 
-    def published(self) -> bool:
+    def has_published(self) -> bool:
         """Whether the command reported that it published a result."""
         return self._folder is not None and was_published(self._folder / "outcome")
 
@@ -131,30 +131,30 @@ class ProcessGroup:
 
     def linger(self, seconds: float) -> bool:
         """Sleep, and return whether a signal came; a signal ends the sleep at once."""
-        return self._told.wait(seconds)
+        return self._signaled.wait(seconds)
 
-    def _forward(self, number: int, frame: FrameType | None) -> None:
-        self.told = number
-        self._told.set()
-        self._pass_on()
+    def _handle_signal(self, number: int, frame: FrameType | None) -> None:
+        self.forwarded_signal = number
+        self._signaled.set()
+        self._forward_signal()
 
-    def _pass_on(self) -> None:
-        if not self._pid or not self.told:
+    def _forward_signal(self) -> None:
+        if not self._pid or not self.forwarded_signal:
             return
-        beats = hearts(self.prefix) if self.prefix is not None else {}
+        beats = read_beats(self.prefix) if self.prefix is not None else {}
         saving = [beat.pid for beat in beats.values() if beat.saves]
-        again = self._last_word is not None
-        if self.told != signal.SIGTERM or not saving or again:
-            self._signal(self.told, [])
+        again = self._grace_timer is not None
+        if self.forwarded_signal != signal.SIGTERM or not saving or again:
+            self._signal(self.forwarded_signal, [])
             return
         for pid in saving:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGTERM)
         grace = float(self._environment.get(GRACE_ENV, GRACE_SECONDS))
-        last = max(grace - LAST_SECONDS, grace / 2)
-        self._last_word = threading.Timer(last, self._signal, (signal.SIGTERM, []))
-        self._last_word.daemon = True
-        self._last_word.start()
+        last = max(grace - KILL_MARGIN_SECONDS, grace / 2)
+        self._grace_timer = threading.Timer(last, self._signal, (signal.SIGTERM, []))
+        self._grace_timer.daemon = True
+        self._grace_timer.start()
 
     def _signal(self, number: int, ranks: list[int]) -> None:
         """Signal the command's process group, and `ranks`, which torchrun puts in other groups."""
@@ -165,7 +165,7 @@ class ProcessGroup:
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(self._pid, number)
 
-    def _copy(self, pipe: int) -> None:
+    def _copy_stderr(self, pipe: int) -> None:
         """Copy the command's standard error, and keep its end as the reason for a failure."""
         with contextlib.suppress(OSError), open(pipe, "rb", buffering=0) as stream:
             while chunk := stream.read(65536):

@@ -10,19 +10,19 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from fedoperator.api.training import Security
-from fedoperator.cluster import logs
-from fedoperator.local.folder import Refused
-from fedoperator.sites.agent import cluster
+from fedoperator.common import logfmt
+from fedoperator.runtime.run_directory import UsageError
+from fedoperator.sites.agent import run_in_cluster
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the agent and return its exit code."""
     options = _parser().parse_args(arguments)
-    logs.configure(options.log_level)
+    logfmt.configure(options.log_level)
     os.umask(0o007)  # lets pods with the agent's group read the models
     group = options.fs_group
     security = Security(run_as_user=None, run_as_group=None, fs_group=None)
-    site = cluster.ClusterSite(
+    site = run_in_cluster.ClusterOptions(
         url=options.url,
         name=options.name,
         namespace=options.namespace,
@@ -31,8 +31,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         security=security if group is None else Security(fs_group=group),
     )
     try:
-        cluster.run(site)
-    except Refused as error:
+        run_in_cluster.run(site)
+    except UsageError as error:
         print(error, file=sys.stderr)
         return 1
     return os.EX_OK

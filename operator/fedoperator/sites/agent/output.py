@@ -9,9 +9,9 @@ from io import FileIO
 from pathlib import Path
 from typing import Self
 
-from fedoperator.objects.remote import Offer
+from fedoperator.resources.site_protocol import Offer
 from fedoperator.sites.agent import nofollow
-from fedoperator.sites.pieces import is_model_file
+from fedoperator.sites.chunks import is_model_file
 from fedtrain.contract import MODEL_FILE, SCHEMA_FILE, UPDATE_FILE, ParticipantTask, Receipt, Role
 
 RECEIPT_LIMIT = 2**20
@@ -41,7 +41,7 @@ class Output:
         role = offer.task.role
         receipt = nofollow.read_text(root, folder / offer.receipt_name, RECEIPT_LIMIT)
         if role is Role.INIT:
-            names = [MODEL_FILE, SCHEMA_FILE, *_list_texts(receipt)]
+            names = [MODEL_FILE, SCHEMA_FILE, *_list_text_files(receipt)]
         else:
             names = [UPDATE_FILE] if role in (Role.TRAIN, Role.OPEN) else []
             receipt = filter_metrics(receipt, metrics)
@@ -108,7 +108,7 @@ def _is_number(value: object) -> bool:
     return isinstance(value, int | float)
 
 
-def _list_texts(manifest: str) -> list[str]:
+def _list_text_files(manifest: str) -> list[str]:
     """The names of the text files that a manifest lists. Raises ValueError."""
     try:
         names = list(json.loads(manifest).get("files", {}).keys())

@@ -9,26 +9,26 @@ import enum
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from fedoperator.objects import reading
-from fedoperator.objects.remote import Progress, unsigned
-from fedoperator.rounds.observed import Child, ChildState, Trouble
-from fedoperator.sites.agent.offered import OfferedWork
+from fedoperator.resources import job_status
+from fedoperator.resources.site_protocol import Progress, extract_unsigned
+from fedoperator.rounds.observed import Problem, WorkloadState, WorkloadStatus
+from fedoperator.sites.agent.offer_list import OfferedTask
 from fedtrain.contract import Exit, Role
 
-MISSING = "ConsentMissing"
-WITHDRAWN = "ConsentWithdrawn"
-REFUSED = "ConsentRefused"
-NOT_READY = "SiteNotReady"
-SENT = Progress(state="Succeeded")
+CONSENT_MISSING = "ConsentMissing"
+CONSENT_WITHDRAWN = "ConsentWithdrawn"
+CONSENT_REFUSED = "ConsentRefused"
+SITE_NOT_READY = "SiteNotReady"
+UPLOADED = Progress(state="Succeeded")
 """The progress of work whose output the gateway has confirmed."""
-DETAILS = "the site's log has the details"
+REDACTED_MESSAGE = "the site's log has the details"
 """The message that the gateway gets instead of the site's own message, which may quote data or name
 paths, claims and nodes."""
 _MESSAGES = {
-    "SiteDiskFailed": f"the site's disk is full or broken; {DETAILS}",
-    "ModelDamaged": f"the global model arrived twice with a wrong digest; {DETAILS}",
-    "BaseModelDamaged": f"the base model arrived twice with a wrong digest; {DETAILS}",
-    "ProxyRefuses": f"a proxy between the site and the gateway refuses the transfer; {DETAILS}",
+    "SiteDiskFailed": f"the site's disk is full or broken; {REDACTED_MESSAGE}",
+    "ModelDamaged": f"the global model arrived twice with a wrong digest; {REDACTED_MESSAGE}",
+    "BaseModelDamaged": f"the base model arrived twice with a wrong digest; {REDACTED_MESSAGE}",
+    "ProxyRefuses": f"a proxy between the site and the gateway refuses the transfer; {REDACTED_MESSAGE}",
 }
 
 
@@ -44,7 +44,7 @@ class Action(enum.Enum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class WorkState:
+class TaskState:
     """All that the agent knows about one piece of work when it decides the next step.
 
     offered: the work as the gateway names it, or None if the gateway no longer wants it. refusals:
@@ -56,14 +56,14 @@ class WorkState:
     start.
     """
 
-    offered: OfferedWork | None
-    refusals: Sequence[str] = ()
-    lacks: Sequence[str] = ()
+    offered: OfferedTask | None
+    violations: Sequence[str] = ()
+    unmet: Sequence[str] = ()
     is_refused: bool = False
     has_model: bool = False
-    child: Child | None = None
+    workload: WorkloadStatus | None = None
     reported: Progress | None = None
-    trouble: Trouble | None = None
+    problem: Problem | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -75,84 +75,89 @@ class NextStep:
     progress: Progress | None = None
 
 
-def next_step(work: WorkState) -> NextStep:
+def next_step(state: TaskState) -> NextStep:
     """What the agent must do next for a piece of work, and which progress it must report to the
     gateway."""
-    child = work.child
-    if work.offered is None:
-        return NextStep(action=Action.WAIT if child is None else Action.END)
-    if work.offered.is_over or work.reported == SENT:
+    workload = state.workload
+    if state.offered is None:
+        return NextStep(action=Action.WAIT if workload is None else Action.END)
+    if state.offered.is_finished or state.reported == UPLOADED:
         # If an agent was killed just after it reported the owner's refusal, the work's pods may
         # still run.
-        runs = child is not None and not child.finished
-        return NextStep(action=Action.END if runs and work.refusals else Action.WAIT)
-    if (unfit := work.offered.unfit) is not None:
+        runs = workload is not None and not workload.finished
+        return NextStep(action=Action.END if runs and state.violations else Action.WAIT)
+    if (invalid := state.offered.invalid) is not None:
         # This message quotes only the coordinator's own offer.
         return NextStep(
-            action=Action.WAIT, progress=Progress(reason=unfit.reason, message=unfit.message)
+            action=Action.WAIT, progress=Progress(reason=invalid.reason, message=invalid.message)
         )
-    if work.refusals:
-        unanswered = Action.WAIT if work.is_refused else Action.ASK
-        action = unanswered if child is None else Action.END
-        return NextStep(action=action, progress=_without_consent(work))
-    if child is None and work.lacks:
+    if state.violations:
+        unanswered = Action.WAIT if state.is_refused else Action.ASK
+        action = unanswered if workload is None else Action.END
+        return NextStep(action=action, progress=_progress_without_consent(state))
+    if workload is None and state.unmet:
         return NextStep(
-            action=Action.WAIT, progress=Progress(reason=NOT_READY, message=work.lacks[0])
+            action=Action.WAIT, progress=Progress(reason=SITE_NOT_READY, message=state.unmet[0])
         )
-    if child is None and work.has_model:
-        progress = None if work.trouble is None else _pending(work.trouble)
+    if workload is None and state.has_model:
+        progress = None if state.problem is None else _pending_progress(state.problem)
         return NextStep(action=Action.START, progress=progress)
-    if child is None:
-        return NextStep(action=Action.FETCH, progress=_pending(work.trouble))
-    if child.state is ChildState.SUCCEEDED and work.trouble is None:
+    if workload is None:
+        return NextStep(action=Action.FETCH, progress=_pending_progress(state.problem))
+    if workload.state is WorkloadState.SUCCEEDED and state.problem is None:
         return NextStep(action=Action.SEND, progress=Progress(state="Ready"))
-    if child.finished:
-        return NextStep(action=Action.WAIT, progress=_failed(child, work.trouble))
-    if child.state is ChildState.READY and not child.deleting:
+    if workload.finished:
+        return NextStep(action=Action.WAIT, progress=_failed_progress(workload, state.problem))
+    if workload.state is WorkloadState.READY and not workload.deleting:
         return NextStep(action=Action.WAIT, progress=Progress(state="Ready"))
-    return NextStep(action=Action.WAIT, progress=_waiting(child))
+    return NextStep(action=Action.WAIT, progress=_waiting_progress(workload))
 
 
-def _without_consent(work: WorkState) -> Progress:
+def _progress_without_consent(state: TaskState) -> Progress:
     """The progress of work that the owner of the data does not allow, or no longer allows. If the
     owner refuses the training, the agent reports failed work, so that the round need not wait for
     its deadline."""
-    before = work.reported or Progress()
-    had_consent = before.state == "Ready" or before.reason == WITHDRAWN
-    if work.is_refused:
-        reason, message = WITHDRAWN if had_consent else REFUSED, work.refusals[0]
+    before = state.reported or Progress()
+    had_consent = before.state == "Ready" or before.reason == CONSENT_WITHDRAWN
+    if state.is_refused:
+        reason, message = CONSENT_WITHDRAWN if had_consent else CONSENT_REFUSED, state.violations[0]
         return Progress(state="Failed", reason=reason, message=message, exit=int(Exit.DATA))
-    return Progress(reason=WITHDRAWN if had_consent else MISSING, message=work.refusals[0])
+    return Progress(
+        reason=CONSENT_WITHDRAWN if had_consent else CONSENT_MISSING, message=state.violations[0]
+    )
 
 
-def _waiting(child: Child) -> Progress:
+def _waiting_progress(workload: WorkloadStatus) -> Progress:
     """The progress of work that the agent has started, but whose processes do not run yet."""
-    if child.queued:
+    if workload.queued:
         return Progress(reason="Queued", message="the site does other work first")
-    return _pending(child.trouble)
+    return _pending_progress(workload.problem)
 
 
-def _pending(trouble: Trouble | None) -> Progress:
-    if trouble is None:
+def _pending_progress(problem: Problem | None) -> Progress:
+    if problem is None:
         return Progress()
-    return Progress(reason=trouble.reason, message=_describe(trouble))
+    return Progress(reason=problem.reason, message=_redact(problem))
 
 
-def _describe(trouble: Trouble) -> str:
+def _redact(problem: Problem) -> str:
     """A fixed sentence for the coordinator, because the text of an error stays at the site."""
-    return _MESSAGES.get(trouble.reason, DETAILS)
+    return _MESSAGES.get(problem.reason, REDACTED_MESSAGE)
 
 
-def _failed(child: Child, sending: Trouble | None) -> Progress:
+def _failed_progress(workload: WorkloadStatus, upload_problem: Problem | None) -> Progress:
     """The progress of work that failed in its processes, or when the agent sent its output.
     sending: why the output cannot be sent, or None if the processes failed."""
     result = None
-    if sending is not None:
+    if upload_problem is not None:
         # Let the coordinator try again, because the next attempt makes another output.
-        code, reason, message = Exit.TRY_AGAIN, sending.reason, _describe(sending)
+        code, reason, message = Exit.TRY_AGAIN, upload_problem.reason, _redact(upload_problem)
     else:
-        code = reading.exit_of_failure(child.failure)
-        reason, message = child.trouble.reason if child.trouble else "Failed", DETAILS
-        if code is Exit.VERDICTS and child.identity.role is Role.OPEN:
-            result = unsigned(child.result)
+        code = job_status.exit_code_for_failure(workload.failure)
+        reason, message = (
+            workload.problem.reason if workload.problem else "Failed",
+            REDACTED_MESSAGE,
+        )
+        if code is Exit.VERDICTS and workload.key.role is Role.OPEN:
+            result = extract_unsigned(workload.result)
     return Progress(state="Failed", reason=reason, message=message, exit=int(code), result=result)

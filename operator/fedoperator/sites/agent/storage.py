@@ -11,16 +11,18 @@ import time
 from collections.abc import Collection, Iterator
 from pathlib import Path
 
-from fedoperator.local.folder import Folder
-from fedoperator.objects.remote import Offer
+from fedoperator.resources.site_protocol import Offer
+from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent import nofollow
 from fedtrain import contract
 from fedtrain.contract import Role
 
-UNUSED = 24 * 3600.0
+UNUSED_RETENTION = 24 * 3600.0
 """Seconds without work after which the agent deletes the files of a training."""
 
-DAMAGED = frozenset({"BaseUnreadable", "BaseDigestMismatch", "SetUnreadable", "SetInvalid"})
+DAMAGED_MODEL_REASONS = frozenset(
+    {"BaseUnreadable", "BaseDigestMismatch", "SetUnreadable", "SetInvalid"}
+)
 """Failure reasons that mean that the site's copy of a global model or of a set of updates is
 damaged."""
 
@@ -28,44 +30,44 @@ _STAGING = ".downloads"
 _MANIFEST_LIMIT = 2**25
 
 
-def prepare(folder: Folder) -> None:
-    """Make the folder `sent`, in which `memory_file` puts its files."""
+def prepare(folder: RunDir) -> None:
+    """Make the folder `sent`, in which `upload_state_file` puts its files."""
     (folder.root / "sent").mkdir(exist_ok=True)
 
 
-def training_folder(folder: Folder, offer: Offer) -> Path:
+def training_folder(folder: RunDir, offer: Offer) -> Path:
     return folder.exchange / contract.training_folder(offer.task.training, offer.task.uid)
 
 
-def output_folder(folder: Folder, offer: Offer) -> Path:
+def output_folder(folder: RunDir, offer: Offer) -> Path:
     """The folder in which the processes publish the output of the work."""
     return training_folder(folder, offer) / offer.task.output
 
 
-def memory_file(folder: Folder, offer: Offer) -> Path:
+def upload_state_file(folder: RunDir, offer: Offer) -> Path:
     """The file that lists the pieces of the output that the gateway has confirmed."""
     return folder.root / "sent" / offer.id
 
 
-def model_folder(folder: Folder, offer: Offer) -> Path | None:
+def model_folder(folder: RunDir, offer: Offer) -> Path | None:
     """The folder of the global model or set of updates that the work needs, or None if the work
     makes the initial model."""
-    return None if offer.source is None else training_folder(folder, offer) / offer.source
+    return None if offer.input_path is None else training_folder(folder, offer) / offer.input_path
 
 
 def model_name(offer: Offer) -> str:
     """A name for the global model that the work needs. All work that needs the same model gets the
     same name."""
     task = offer.task
-    return f"{contract.training_folder(task.training, task.uid)}/{offer.source or ''}"
+    return f"{contract.training_folder(task.training, task.uid)}/{offer.input_path or ''}"
 
 
-def staging_folder(folder: Folder, offer: Offer) -> Path:
+def staging_folder(folder: RunDir, offer: Offer) -> Path:
     """The folder into which the agent downloads the work's model; no pod mounts it."""
     return folder.exchange / _STAGING / model_name(offer).replace("/", ".")
 
 
-def has_model(folder: Folder, offer: Offer) -> bool:
+def has_model(folder: RunDir, offer: Offer) -> bool:
     """Whether the global model that the work needs is at the site, or the work needs none."""
     path = model_folder(folder, offer)
     if path is None or offer.task.model is None:
@@ -74,8 +76,8 @@ def has_model(folder: Folder, offer: Offer) -> bool:
         return bool(nofollow.list_folder(folder.exchange, path))
     try:
         text = nofollow.read_text(folder.exchange, path / contract.MANIFEST_FILE, _MANIFEST_LIMIT)
-        wanted, _ = contract.parted_digest(offer.task.model.digest)
-        found, _ = contract.parted_digest(str(json.loads(text)["digest"]))
+        wanted, _ = contract.split_digest(offer.task.model.digest)
+        found, _ = contract.split_digest(str(json.loads(text)["digest"]))
     except (OSError, ValueError, KeyError, TypeError, RecursionError):
         return False
     # Compare only the first part of each digest: the second part covers the server's state, which
@@ -83,28 +85,28 @@ def has_model(folder: Folder, offer: Offer) -> bool:
     return found == wanted
 
 
-def remove_model(folder: Folder, offer: Offer) -> None:
+def remove_model(folder: RunDir, offer: Offer) -> None:
     """Delete the global model that the work needs, if it needs one."""
     path = model_folder(folder, offer)
     if path is not None:
         nofollow.remove(folder.exchange, path)
 
 
-def remove_opening(folder: Folder, offer: Offer) -> None:
+def remove_key_holder_output(folder: RunDir, offer: Offer) -> None:
     """Delete what a key holder has published for earlier work of the same name, which it would
     otherwise report again, although a restored coordinator asks about another set."""
     if offer.task.role is Role.OPEN:
         nofollow.remove(folder.exchange, output_folder(folder, offer))
 
 
-def make_folders(folder: Folder, offer: Offer) -> None:
+def make_folders(folder: RunDir, offer: Offer) -> None:
     """Make the folders in which the work's processes expect models and publish updates."""
     root = training_folder(folder, offer)
     for path in (root / "global" / "0", root / "updates" / offer.task.participant):
         nofollow.make_folder(folder.exchange, path)
 
 
-def remove_unneeded(folder: Folder, offers: Collection[Offer]) -> None:
+def remove_unneeded(folder: RunDir, offers: Collection[Offer]) -> None:
     """Delete the models and outputs of all rounds for which the gateway names no work.
 
     The latest global model of a training stays, because the next work may need it. After a day
@@ -115,7 +117,7 @@ def remove_unneeded(folder: Folder, offers: Collection[Offer]) -> None:
     for path in (folder.root / "sent").iterdir():
         if path.name.removesuffix(".new") not in names:
             path.unlink()
-    needed = {path.parent for offer in offers for path in _paths(folder, offer)}
+    needed = {path.parent for offer in offers for path in _needed_paths(folder, offer)}
     used = {training_folder(folder, offer) for offer in offers}
     exchange = folder.exchange
     staged = {staging_folder(folder, offer).name for offer in offers}
@@ -125,9 +127,9 @@ def remove_unneeded(folder: Folder, offers: Collection[Offer]) -> None:
     for training in set(exchange.iterdir()) - {exchange / _STAGING}:
         if training in used:
             os.utime(training, follow_symlinks=False)
-        elif time.time() - training.lstat().st_mtime > UNUSED:
+        elif time.time() - training.lstat().st_mtime > UNUSED_RETENTION:
             _remove_training(folder, training)
-        models = sorted(nofollow.list_folder(exchange, training / "global"), key=_round_of)
+        models = sorted(nofollow.list_folder(exchange, training / "global"), key=_round_number)
         participants = nofollow.list_folder(exchange, training / "updates")
         outputs = [path for one in participants for path in nofollow.list_folder(exchange, one)]
         for round_folder in (*models[:-1], *outputs):
@@ -135,11 +137,11 @@ def remove_unneeded(folder: Folder, offers: Collection[Offer]) -> None:
                 nofollow.remove(exchange, round_folder)
 
 
-def _round_of(path: Path) -> int:
+def _round_number(path: Path) -> int:
     return int(path.name) if path.name.isdecimal() else -1
 
 
-def _remove_training(folder: Folder, training: Path) -> None:
+def _remove_training(folder: RunDir, training: Path) -> None:
     """Delete the logs, snapshots, models and outputs of a training.
 
     The folder `scratch` keeps what participants have saved: states, own layers and models, and
@@ -151,13 +153,13 @@ def _remove_training(folder: Folder, training: Path) -> None:
     for log in folder.logs.glob(f"{training.name[-8:]}*"):
         log.unlink()
     scratch = folder.root / "scratch"
-    for home in nofollow.list_folder(scratch, scratch):
-        for participant in nofollow.list_folder(scratch, home / training.name):
+    for participant_dir in nofollow.list_folder(scratch, scratch):
+        for participant in nofollow.list_folder(scratch, participant_dir / training.name):
             nofollow.remove(scratch, participant / "midround")
     nofollow.remove(folder.exchange, training)
 
 
-def _paths(folder: Folder, offer: Offer) -> Iterator[Path]:
+def _needed_paths(folder: RunDir, offer: Offer) -> Iterator[Path]:
     yield output_folder(folder, offer)
     if (model := model_folder(folder, offer)) is not None:
         yield model

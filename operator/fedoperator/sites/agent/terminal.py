@@ -4,7 +4,7 @@ question."""
 import sys
 from collections.abc import Container
 
-from fedoperator.local import visible
+from fedoperator.common import escape
 
 
 class Terminal:
@@ -12,26 +12,26 @@ class Terminal:
     questions."""
 
     def __init__(self) -> None:
-        self.can_ask = sys.stdin.isatty() and sys.stdout.isatty()
+        self.is_interactive = sys.stdin.isatty() and sys.stdout.isatty()
         self._shown: dict[str, str] = {}
         self._held: list[str] | None = None
 
-    def show(self, topic: str, text: str) -> None:
+    def set_status(self, topic: str, text: str) -> None:
         """Print `text` about a topic in one line, unless the text is empty or the same as last
         time."""
         if self._shown.get(topic, "") != text:
             self._shown[topic] = text
             if text:
-                self.say(visible.line(text))
+                self.log(escape.line(text))
 
-    def say(self, text: str) -> None:
+    def log(self, text: str) -> None:
         """Print a text that is safe for a terminal."""
         if self._held is None:
             print(text, flush=True)
         else:
             self._held.append(text)
 
-    def keep(self, topics: Container[str]) -> None:
+    def retain_topics(self, topics: Container[str]) -> None:
         """Forget the last text about each topic that is not in `topics`."""
         self._shown = {topic: text for topic, text in self._shown.items() if topic in topics}
 
@@ -43,4 +43,4 @@ class Terminal:
         """Print the lines that `hold` has kept back."""
         held, self._held = self._held or [], None
         for text in held:
-            self.say(text)
+            self.log(text)

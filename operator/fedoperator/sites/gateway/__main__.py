@@ -19,15 +19,15 @@ from pathlib import Path
 
 from aiohttp import web
 
-from fedoperator.local.folder import Folder
-from fedoperator.sites.gateway import receiving, serving
-from fedoperator.sites.gateway.folder import FolderWorks
+from fedoperator.runtime.run_directory import RunDir
+from fedoperator.sites.gateway import lifecycle, request_body
+from fedoperator.sites.gateway.file_store import FileTaskStore
+from fedoperator.sites.gateway.liveness import DEFAULT_TIMEOUT
 from fedoperator.sites.gateway.server import Gateway
-from fedoperator.sites.gateway.silence import SILENCE
 from fedtrain.contract import MOUNT
 
 
-async def beside_run(out: Path, listening: socket.socket, tls: ssl.SSLContext | None) -> None:
+async def serve_local_run(out: Path, listener: socket.socket, tls: ssl.SSLContext | None) -> None:
     """Answer the requests of sites for `fedtrain run --out OUT --listen` until SIGTERM."""
     parent = os.getppid()
 
@@ -42,32 +42,32 @@ async def beside_run(out: Path, listening: socket.socket, tls: ssl.SSLContext | 
             await asyncio.sleep(1.0)
         os.kill(os.getpid(), signal.SIGTERM)
 
-    works = FolderWorks(out, wake)
-    await works.look()
-    gateway = Gateway(works, out / "exchange", base=Folder(out).base())
+    store = FileTaskStore(out, wake)
+    await store.refresh()
+    gateway = Gateway(store, out / "exchange", base=RunDir(out).base())
     if sys.platform == "linux":
         # Accepted connections inherit this timeout, which ends connections to sites that stop
         # reading a model.
-        silence = int(1000 * receiving.SILENCE)
-        listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, silence)
-    await serving.serve(
+        silence = int(1000 * request_body.READ_TIMEOUT)
+        listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, silence)
+    await lifecycle.serve(
         gateway,
-        gateway.application(),
-        lambda runner: web.SockSite(runner, listening, ssl_context=tls, backlog=serving.BACKLOG),
-        *(works.follow(), gateway.watch(), end_with_the_run()),
-        last_look=works.look,
+        gateway.build_app(),
+        lambda runner: web.SockSite(runner, listener, ssl_context=tls, backlog=lifecycle.BACKLOG),
+        *(store.run(), gateway.monitor_liveness(), end_with_the_run()),
+        on_shutdown=store.refresh,
     )
 
 
-def on_cluster(options: argparse.Namespace) -> None:
+def serve_cluster(options: argparse.Namespace) -> None:
     """Answer the requests of sites for the trainings of a cluster until SIGTERM."""
     # Import kopf and the Kubernetes client only here: they take time and memory, and the gateway of
     # `fedtrain run` does not need them.
-    from fedoperator.cluster import logs
-    from fedoperator.sites.gateway import cluster
+    from fedoperator.common import logfmt
+    from fedoperator.sites.gateway import run_in_cluster
 
-    logs.configure(options.log_level)
-    settings = cluster.GatewaySettings(
+    logfmt.configure(options.log_level)
+    settings = run_in_cluster.GatewaySettings(
         namespace=options.namespace,
         exchange=options.exchange,
         host=options.host or None,
@@ -75,7 +75,7 @@ def on_cluster(options: argparse.Namespace) -> None:
         metrics_port=options.metrics_port,
         silence=timedelta(seconds=options.silence),
     )
-    asyncio.run(cluster.serve(settings))
+    asyncio.run(run_in_cluster.serve(settings))
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -86,7 +86,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if options.out is None:
         if options.namespace is None:
             parser.error("name the folder DIR of a `fedtrain run`, or the --namespace of a cluster")
-        on_cluster(options)
+        serve_cluster(options)
         return os.EX_OK
     if options.fd is None:
         parser.error("--fd is missing; `fedtrain run --listen` starts the gateway of DIR")
@@ -95,7 +95,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if options.tls_cert is not None:
         tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
         tls.load_cert_chain(options.tls_cert, options.tls_key)
-    asyncio.run(beside_run(options.out, socket.socket(fileno=options.fd), tls))
+    asyncio.run(serve_local_run(options.out, socket.socket(fileno=options.fd), tls))
     return os.EX_OK
 
 
@@ -116,7 +116,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--port", type=int, default=8081, help="port for sites, without TLS (%(default)s)")
     add("--metrics-port", type=int, default=8080, help="port for /metrics (%(default)s)")
     silence = "seconds without a request after which a site is away (%(default)s)"
-    add("--silence", type=float, default=SILENCE.total_seconds(), help=silence)
+    add("--silence", type=float, default=DEFAULT_TIMEOUT.total_seconds(), help=silence)
     add("--log-level", default="INFO", help="DEBUG, INFO, WARNING or ERROR (%(default)s)")
     return parser
 

@@ -46,8 +46,8 @@ class GatewayMetrics:
             registry=registry,
         )
 
-    async def answered(self, request: web.BaseRequest, response: web.StreamResponse) -> None:
-        """Count a request; aiohttp calls `answered` before it sends the body of the answer."""
+    async def on_response(self, request: web.BaseRequest, response: web.StreamResponse) -> None:
+        """Count a request; aiohttp calls `on_response` before it sends the body of the answer."""
         self.count(response.status, request.content.total_bytes, response.content_length or 0)
 
     def count(self, code: int, received: int, sent: int) -> None:

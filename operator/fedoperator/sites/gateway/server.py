@@ -26,21 +26,21 @@ from typing import Any
 
 from aiohttp import web
 
-from fedoperator.local import visible
-from fedoperator.objects.remote import Offer, Progress
-from fedoperator.rounds.observed import AWAY
+from fedoperator.common import escape
+from fedoperator.resources.site_protocol import Offer, Progress
+from fedoperator.rounds.observed import SITE_AWAY
 from fedoperator.sites import keys
-from fedoperator.sites.gateway import receiving
-from fedoperator.sites.gateway.allowed import RECEIPT_LIMIT
-from fedoperator.sites.gateway.basemodels import BaseModels
-from fedoperator.sites.gateway.models import model_of
-from fedoperator.sites.gateway.refusals import RequestRefused, as_json
-from fedoperator.sites.gateway.silence import SILENCE, Heard
-from fedoperator.sites.gateway.transfer import Transfer
-from fedoperator.sites.gateway.twins import Seat
-from fedoperator.sites.gateway.works import SiteWork, Works, found, report
+from fedoperator.sites.gateway import request_body
+from fedoperator.sites.gateway.base_models import BaseModels
+from fedoperator.sites.gateway.duplicate_agents import AgentSlot
+from fedoperator.sites.gateway.errors import RequestError, error_middleware
+from fedoperator.sites.gateway.liveness import DEFAULT_TIMEOUT, SiteLiveness
+from fedoperator.sites.gateway.model_files import find_model
+from fedoperator.sites.gateway.task_store import SiteTask, TaskStore, get_task, update_progress
+from fedoperator.sites.gateway.transfer_handlers import TransferHandlers
+from fedoperator.sites.gateway.upload_validation import RECEIPT_LIMIT
 
-PATIENCE = 25.0
+LONG_POLL_TIMEOUT = 25.0
 """Seconds for which the gateway keeps a request for work open until the work changes. Load
 balancers close silent connections after 60 s."""
 
@@ -56,139 +56,152 @@ class Gateway:
     base model under `fedtrain run`, where it is not on the exchange."""
 
     def __init__(
-        self, works: Works, exchange: Path, silence: timedelta = SILENCE, base: Path | None = None
+        self,
+        store: TaskStore,
+        exchange: Path,
+        liveness_timeout: timedelta = DEFAULT_TIMEOUT,
+        base: Path | None = None,
     ) -> None:
-        self._works = works
+        self._store = store
         self._exchange = exchange
-        self._bases = BaseModels(exchange, base)
-        self._silence = silence
-        self.heard = Heard(silence)
-        self.seats: defaultdict[str, Seat] = defaultdict(Seat)
-        self._ends = asyncio.Event()
+        self._base_models = BaseModels(exchange, base)
+        self._liveness_timeout = liveness_timeout
+        self.liveness = SiteLiveness(liveness_timeout)
+        self.slots: defaultdict[str, AgentSlot] = defaultdict(AgentSlot)
+        self._shutting_down = asyncio.Event()
 
-    def application(self) -> web.Application:
-        transfer = Transfer(self._works, self._exchange, self._bases)
+    def build_app(self) -> web.Application:
+        transfer = TransferHandlers(self._store, self._exchange, self._base_models)
         work = "/v1/offers/{id}"
-        application = web.Application(middlewares=[as_json], client_max_size=RECEIPT_LIMIT)
+        application = web.Application(middlewares=[error_middleware], client_max_size=RECEIPT_LIMIT)
         application.add_routes(
             [
-                web.get("/v1/offers", self._known(self._list)),
-                web.put(work, self._known(self._report)),
-                web.get(f"{work}/model/{{file}}", self._known(transfer.model)),
-                web.get(f"{work}/base/{{file:.+}}", self._known(transfer.send_base)),
-                web.post(f"{work}/output", self._known(transfer.begin)),
-                web.put(f"{work}/output/{{file}}", self._known(transfer.receive)),
+                web.get("/v1/offers", self._require_auth(self._handle_list)),
+                web.put(work, self._require_auth(self._handle_progress)),
+                web.get(f"{work}/model/{{file}}", self._require_auth(transfer.send_model_file)),
+                web.get(f"{work}/base/{{file:.+}}", self._require_auth(transfer.send_base_file)),
+                web.post(f"{work}/output", self._require_auth(transfer.start_upload)),
+                web.put(f"{work}/output/{{file}}", self._require_auth(transfer.receive_file)),
             ]
         )
-        application.on_response_prepare.append(self._prepare)
+        application.on_response_prepare.append(self._close_on_shutdown)
         return application
 
-    async def end(self, grace: float) -> None:
+    async def shut_down(self, grace: float) -> None:
         """Answer all sites that wait for work, and let transfers go on for at most `grace` seconds.
 
         Each connection closes after its present request. The site's next request waits at the
         listening socket until the next gateway runs.
         """
-        self._ends.set()
-        if requests := self.heard.requests():
+        self._shutting_down.set()
+        if requests := self.liveness.open_requests():
             await asyncio.wait(requests, timeout=grace)
 
-    async def watch(self) -> None:
+    async def monitor_liveness(self) -> None:
         """Until the task is cancelled, note in the progress of a silent site's work that the site
         is away."""
         while True:
-            await asyncio.sleep(self._silence.total_seconds() / 20)
-            for site, works in self._works.listed().items():
-                sentence = self.heard.away(site)
-                for work in works.values():
-                    if sentence is not None and work.progress.reason != AWAY:
-                        with contextlib.suppress(RequestRefused):
-                            # Ignore withdrawn work; `watch` soon repeats a failed write.
-                            await report(self._works, work, work.progress.held_up(AWAY, sentence))
+            await asyncio.sleep(self._liveness_timeout.total_seconds() / 20)
+            for site, tasks in self._store.tasks_by_site().items():
+                message = self.liveness.away_message(site)
+                for task in tasks.values():
+                    if message is not None and task.progress.reason != SITE_AWAY:
+                        with contextlib.suppress(RequestError):
+                            # Ignore withdrawn work; `monitor_liveness` soon repeats a failed write.
+                            await update_progress(
+                                self._store, task, task.progress.with_hold(SITE_AWAY, message)
+                            )
 
-    def _known(self, handler: Handler) -> Callable[[web.Request], Awaitable[web.StreamResponse]]:
+    def _require_auth(
+        self, handler: Handler
+    ) -> Callable[[web.Request], Awaitable[web.StreamResponse]]:
         """Wrap a handler: check the site's key in a request, then call the handler with the name of
         the site."""
 
         async def answer(request: web.Request) -> web.StreamResponse:
-            site = keys.site_of(request.headers.get("Authorization", ""), self._works.keys())
+            site = keys.authenticate(
+                request.headers.get("Authorization", ""), self._store.site_keys()
+            )
             if site is None:
-                sentence = "the coordinator does not know this key; add it to the FederatedSite"
-                raise RequestRefused(401, "KeyUnknown", sentence)
-            await self._admit(request, site)
-            await self._hear(request, site)
+                message = "the coordinator does not know this key; add it to the FederatedSite"
+                raise RequestError(401, "KeyUnknown", message)
+            await self._admit_agent(request, site)
+            await self._mark_connected(request, site)
             return await handler(request, site)
 
         return answer
 
-    async def _prepare(self, _: web.Request, response: web.StreamResponse) -> None:
-        if self._ends.is_set():
+    async def _close_on_shutdown(self, _: web.Request, response: web.StreamResponse) -> None:
+        if self._shutting_down.is_set():
             response.force_close()
             response.headers["Connection"] = "close"  # `force_close` comes too late to set it
 
-    async def _admit(self, request: web.Request, site: str) -> None:
+    async def _admit_agent(self, request: web.Request, site: str) -> None:
         """Refuse a site's second agent, and tell the coordinator and the first agent about it.
         Agents of version 0.1.0 send no id, and are always admitted."""
-        agent, seat = _agent_of(request), self.seats[site]
-        if not agent or await seat.admit(agent):
+        agent, slot = _agent_id(request), self.slots[site]
+        if not agent or await slot.admit(agent):
             return
         if _is_open(request):  # otherwise this is a late request of an agent that has ended
-            seat.report(datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ"))
+            slot.record_duplicate(datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ"))
             _log.warning("%s: refused a second agent with this site's key; ask its owner", site)
-        raise RequestRefused(423, "SecondAgent", f"another agent is connected as {site}")
+        raise RequestError(423, "SecondAgent", f"another agent is connected as {site}")
 
-    async def _hear(self, request: web.Request, site: str) -> None:
+    async def _mark_connected(self, request: web.Request, site: str) -> None:
         """Note that the site is connected, and restore the progress of its work if the site was
         away."""
-        agent = visible.line(request.headers.get("Fedtrain-Agent", "unknown")[:40])
-        is_other_version = self.heard.agents.get(site) != agent
-        if self.heard.begin(site, agent) or is_other_version:
+        agent = escape.line(request.headers.get("Fedtrain-Agent", "unknown")[:40])
+        is_other_version = self.liveness.agent_versions.get(site) != agent
+        if self.liveness.track_request(site, agent) or is_other_version:
             _log.info("%s has connected; its agent has version %s", site, agent)
-        for work in self._works.listed().get(site, {}).values():
-            if work.progress.reason == AWAY:
-                with contextlib.suppress(RequestRefused):
+        for task in self._store.tasks_by_site().get(site, {}).values():
+            if task.progress.reason == SITE_AWAY:
+                with contextlib.suppress(RequestError):
                     # Ignore withdrawn work; the site's next request repeats a failed write.
-                    await report(self._works, work, work.progress.resumed())
+                    await update_progress(self._store, task, task.progress.without_hold())
 
-    async def _list(self, request: web.Request, site: str) -> web.StreamResponse:
+    async def _handle_list(self, request: web.Request, site: str) -> web.StreamResponse:
         """Answer with all work of the site. If the site knows all its work already, first wait for
         a change."""
-        agent, seat = _agent_of(request), self.seats[site]
+        agent, slot = _agent_id(request), self.slots[site]
         # An agent returns the mark unread, so the mark can also carry the nonce of a challenge.
-        known, _, nonce = request.query.get("after", "").partition(".")
+        cursor, _, nonce = request.query.get("after", "").partition(".")
         if agent:
-            seat.confirm(nonce)
-            seat.polls += 1
+            slot.confirm(nonce)
+            slot.polls += 1
         else:
-            seat = Seat()
-        poll, events = seat.polls, (self._works.change(site), seat.news, self._ends)
-        answer = _with_refusal(await self._offered(site), seat)
-        if answer["mark"] == known and not seat.nonce:
-            await _wait_for_any(events, PATIENCE)
-            answer = _with_refusal(await self._offered(site), seat)
+            slot = AgentSlot()
+        poll, events = (
+            slot.polls,
+            (self._store.change_event(site), slot.changed, self._shutting_down),
+        )
+        listing = _add_second_agent(await self._list_offers(site), slot)
+        if listing["mark"] == cursor and not slot.nonce:
+            await _wait_for_any(events, LONG_POLL_TIMEOUT)
+            listing = _add_second_agent(await self._list_offers(site), slot)
         if agent and not _is_open(request):
-            seat.leave(agent, poll)
-        if seat.nonce and agent == seat.agent:
-            answer["mark"] += f".{seat.nonce}"
-        return web.json_response(answer)
+            slot.release(agent, poll)
+        if slot.nonce and agent == slot.agent:
+            listing["mark"] += f".{slot.nonce}"
+        return web.json_response(listing)
 
-    async def _offered(self, site: str) -> dict[str, Any]:
-        works = self._works.listed().get(site, {})
-        return await asyncio.to_thread(_answer, works, self._exchange, self._bases)
+    async def _list_offers(self, site: str) -> dict[str, Any]:
+        tasks = self._store.tasks_by_site().get(site, {})
+        return await asyncio.to_thread(_build_offer_list, tasks, self._exchange, self._base_models)
 
-    async def _report(self, request: web.Request, site: str) -> web.StreamResponse:
+    async def _handle_progress(self, request: web.Request, site: str) -> web.StreamResponse:
         """Store the progress that the site reports."""
-        work = found(self._works, site, request.match_info["id"])
+        task = get_task(self._store, site, request.match_info["id"])
         try:
-            document = json.loads(await receiving.text(request))
-            progress = Progress.from_document(document, of_a_site=True)
+            document = json.loads(await request_body.read_text(request))
+            progress = Progress.from_document(document, from_site=True)
         except (ValueError, RecursionError) as error:
-            raise RequestRefused(400, "ProgressInvalid", str(error)[:300]) from error
-        await report(self._works, work, progress)
+            raise RequestError(400, "ProgressInvalid", str(error)[:300]) from error
+        await update_progress(self._store, task, progress)
         return web.Response(status=204)
 
 
-def _agent_of(request: web.Request) -> str:
+def _agent_id(request: web.Request) -> str:
     return request.headers.get(keys.AGENT_HEADER, "")[:64]
 
 
@@ -205,34 +218,40 @@ async def _wait_for_any(events: Iterable[asyncio.Event], seconds: float) -> None
             wait.cancel()
 
 
-def _with_refusal(answer: dict[str, Any], seat: Seat) -> dict[str, Any]:
+def _add_second_agent(listing: dict[str, Any], slot: AgentSlot) -> dict[str, Any]:
     """Add to an answer when a second agent was refused, if one was."""
-    if not seat.refused:
-        return answer
-    return {**answer, "mark": f"{answer['mark']}-{seat.refused}", "secondAgent": seat.refused}
+    if not slot.duplicate_seen_at:
+        return listing
+    return {
+        **listing,
+        "mark": f"{listing['mark']}-{slot.duplicate_seen_at}",
+        "secondAgent": slot.duplicate_seen_at,
+    }
 
 
-def _answer(works: Mapping[str, SiteWork], exchange: Path, bases: BaseModels) -> dict[str, Any]:
+def _build_offer_list(
+    tasks: Mapping[str, SiteTask], exchange: Path, base_models: BaseModels
+) -> dict[str, Any]:
     """The answer to a request for work: all work of the site, and `mark`, a hash of this work."""
     offers = {}
-    for name, work in sorted(works.items()):
+    for name, task in sorted(tasks.items()):
         try:
-            sizes = model_of(work.offer.task, exchange).sizes
+            sizes = find_model(task.offer.task, exchange).sizes
         except FileNotFoundError:
             # The aggregator has deleted the model, or a network volume does not show it yet.
             continue
-        state = work.progress.state
-        offers[name] = {"offer": work.offer.to_document(), "files": dict(sizes), "state": state}
-        if work.offer.base is not None:
-            offers[name] |= _describe_base(work.offer, bases)
+        state = task.progress.state
+        offers[name] = {"offer": task.offer.to_document(), "files": dict(sizes), "state": state}
+        if task.offer.base is not None:
+            offers[name] |= _describe_base(task.offer, base_models)
     text = json.dumps(offers, sort_keys=True)
     return {"mark": hashlib.sha256(text.encode()).hexdigest()[:32], "work": offers}
 
 
-def _describe_base(offer: Offer, bases: BaseModels) -> dict[str, Any]:
+def _describe_base(offer: Offer, base_models: BaseModels) -> dict[str, Any]:
     """The sizes of the base model's files, and the offer with their sum, which the consent
     covers."""
     assert offer.base is not None
-    sizes = {name: path.stat().st_size for name, path in bases.find_files(offer).items()}
+    sizes = {name: path.stat().st_size for name, path in base_models.find_files(offer).items()}
     base = offer.base.model_copy(update={"size": sum(sizes.values())})
     return {"offer": replace(offer, base=base).to_document(), "baseFiles": sizes}

@@ -15,7 +15,7 @@ def write_encoded(
     """Write an update: parameters encoded by the codec, buffers and integers unchanged."""
     from fedtrain.files import codecs
 
-    codec = codecs.codec(document)
+    codec = codecs.create_codec(document)
     assert codec is not None
     arrays: dict[str, np.ndarray] = {}
     layout = []

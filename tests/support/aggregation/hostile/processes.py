@@ -26,7 +26,7 @@ def counted(*args):
     return pwrite(*args)
 
 os.pwrite = counted
-from fedtrain.aggregation.process import main
+from fedtrain.aggregation.entrypoint import main
 code = main()
 print("writes:", writes)
 raise SystemExit(code)

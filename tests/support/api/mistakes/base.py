@@ -9,7 +9,7 @@ from typing import Any
 @dataclasses.dataclass(frozen=True)
 class Mistake:
     """spec: the invalid fields of an otherwise valid training. ours: the error messages that
-    fedtrain's own check, `admission.problems`, must return.
+    fedtrain's own check, `validate.check_training`, must return.
 
     theirs: text that the API server's error message must contain. `theirs` is None if the API
     server accepts the mistake, because a rule against the mistake would exceed CEL's cost limit. By

@@ -78,22 +78,22 @@ def write_tokens(stem: Path) -> Iterator[Append]:
 
 
 @contextlib.contextmanager
-def open_entry(shelf: Path, key: str, build: Callable[[Path], None]) -> Iterator[Path]:
+def open_entry(cache_dir: Path, key: str, build: Callable[[Path], None]) -> Iterator[Path]:
     """Yield the folder `shelf/key`, which `build` fills once, however many processes ask.
 
     Building removes the shelf's other entries, so that records which were deleted from the data
     do not live on as tokens.
     """
-    shelf.mkdir(parents=True, exist_ok=True)
-    with (shelf / "lock").open("a") as lock:
+    cache_dir.mkdir(parents=True, exist_ok=True)
+    with (cache_dir / "lock").open("a") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        entry = shelf / key
+        entry = cache_dir / key
         if not entry.is_dir():
-            for old in shelf.iterdir():
+            for old in cache_dir.iterdir():
                 if old.is_dir():
                     # The rename comes first, so that a half-deleted entry is never taken as whole.
                     shutil.rmtree(old.rename(old.with_suffix(".old")))
-            partial = shelf / "partial"
+            partial = cache_dir / "partial"
             partial.mkdir(mode=0o770)
             try:
                 build(partial)

@@ -4,7 +4,7 @@ import unicodedata
 from collections.abc import Mapping, Sequence
 
 from fedtrain.errors import DataError
-from fedtrain.recipes.data.records import Place
+from fedtrain.recipes.data.records import Location
 
 # The required and the optional columns of each shape. The first that fits wins, because published
 # data sets often have a column `text` or `prompt` beside the ones that matter.
@@ -17,7 +17,7 @@ SHAPES = (
 )
 
 
-def fold(name: str) -> str:
+def normalize_name(name: str) -> str:
     """Return a column's name without the differences of case, spacing and Unicode form."""
     plain = unicodedata.normalize("NFKC", name).replace("\ufeff", "").replace("\u200b", "")
     return " ".join(plain.replace("_", " ").replace("-", " ").casefold().split())
@@ -36,10 +36,10 @@ class Columns:
 
     def match(self, names: Sequence[str]) -> dict[str, str] | None:
         """Return the folded name for each role of the shape that `names` have, or None."""
-        present = {fold(name) for name in names}
+        present = {normalize_name(name) for name in names}
         for required, optional in self._shapes:
             needed = (*required, "patient") if "patient" in self._mapping else required
-            found = {role: fold(self.name(role)) for role in needed}
+            found = {role: normalize_name(self.name(role)) for role in needed}
             if present.issuperset(found.values()):
                 # Whoever names the columns gets only those, since a column `system` in a
                 # hospital's table is more likely about organs than about prompts.
@@ -49,7 +49,7 @@ class Columns:
                 return {role: role for role in extra if role not in found.values()} | found
         return None
 
-    def locate(self, names: Sequence[str], place: Place) -> dict[str, int]:
+    def locate(self, names: Sequence[str], location: Location) -> dict[str, int]:
         """Return the position in the header `names` for each role.
 
         Raises:
@@ -57,22 +57,22 @@ class Columns:
         """
         roles = self.match(names)
         if roles is None:
-            raise self.missing(place)
-        folded = [fold(name) for name in names]
+            raise self.missing_error(location)
+        folded = [normalize_name(name) for name in names]
         for role, name in roles.items():
             if folded.count(name) > 1:
                 raise DataError(
                     "DataUnreadable",
-                    f"{place}: two columns are named {self.name(role)}; rename one",
+                    f"{location}: two columns are named {self.name(role)}; rename one",
                 )
         return {role: folded.index(name) for role, name in roles.items() if name in folded}
 
-    def missing(self, place: Place) -> DataError:
+    def missing_error(self, location: Location) -> DataError:
         # The names that the file does have stay out, because without a header they are values.
         wanted = ", or ".join(" and ".join(map(self.name, shape[0])) for shape in self._shapes)
         if "patient" in self._mapping:
             wanted += f", together with {self.name('patient')}"
         return DataError(
             "ColumnMissing",
-            f"{place}: expected columns named {wanted}; name yours in recipe.data.columns",
+            f"{location}: expected columns named {wanted}; name yours in recipe.data.columns",
         )

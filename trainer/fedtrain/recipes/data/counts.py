@@ -5,7 +5,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 
 from fedtrain.errors import DataError
-from fedtrain.recipes.data.records import Place, Unusable
+from fedtrain.recipes.data.records import Location, UnusableRecord
 
 POSITION = re.compile(r" at character \d+")
 
@@ -31,10 +31,10 @@ class Counts:
     def read(self) -> int:
         return self.used + self.skipped.total()
 
-    def skip(self, place: Place, problem: Unusable) -> None:
+    def skip(self, location: Location, problem: UnusableRecord) -> None:
         kind = POSITION.sub("", str(problem))
         self.skipped[kind] += 1
-        self.first.setdefault(kind, f"{place}: {problem}")
+        self.first.setdefault(kind, f"{location}: {problem}")
 
     def check(self, *, skip_all_unusable: bool = False) -> None:
         """Raise a `DataError` if there are no records, or more than a few are unusable."""

@@ -6,11 +6,16 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import TextIO
 
-from fedtrain.recipes.data.records import MAX_RECORD_CHARACTERS, Place, too_large, unreadable
+from fedtrain.recipes.data.records import (
+    MAX_RECORD_CHARACTERS,
+    Location,
+    too_large_error,
+    unreadable_error,
+)
 
 WINDOWS = "cp1252"
 BLOCK = 1 << 16
-MARKS = (
+BYTE_ORDER_MARKS = (
     (codecs.BOM_UTF32_LE, "utf-32"),  # before UTF-16, whose mark it starts with
     (codecs.BOM_UTF32_BE, "utf-32"),
     (codecs.BOM_UTF16_LE, "utf-16"),
@@ -32,7 +37,7 @@ def open_text(path: Path, encoding: str) -> TextIO:
     return path.open(encoding=encoding, errors="surrogatepass" if wide else "surrogateescape")
 
 
-def detect_encoding(path: Path, place: Place) -> str:
+def detect_encoding(path: Path, location: Location) -> str:
     """Return the encoding of the byte order mark, or else UTF-16, UTF-8 or Windows-1252.
 
     Raises:
@@ -40,11 +45,13 @@ def detect_encoding(path: Path, place: Place) -> str:
     """
     with path.open("rb") as file:
         start = file.read(4096)
-    for mark, encoding in MARKS:
+    for mark, encoding in BYTE_ORDER_MARKS:
         if start.startswith(mark):
             return encoding
     if start.startswith((b"PK\x03\x04", b"PAR1\x15", b"\xd0\xcf\x11\xe0", b"\x1f\x8b", b"%PDF-")):
-        raise unreadable(place, "the file is not text; give it the extension of its format")
+        raise unreadable_error(
+            location, "the file is not text; give it the extension of its format"
+        )
     even, odd = start[::2].count(0), start[1::2].count(0)
     if max(even, odd) > len(start) / 8:
         return "utf-16-le" if odd > even else "utf-16-be"
@@ -56,8 +63,8 @@ def detect_encoding(path: Path, place: Place) -> str:
         return "utf-8"
     foreign, implausible, line = _count(path, WINDOWS, IMPLAUSIBLE)
     if implausible * 20 > foreign:
-        raise unreadable(
-            place.at(line), "the encoding is neither Unicode nor Windows-1252; save it as UTF-8"
+        raise unreadable_error(
+            location.at(line), "the encoding is neither Unicode nor Windows-1252; save it as UTF-8"
         )
     return WINDOWS
 
@@ -76,12 +83,12 @@ def _count(path: Path, encoding: str, pattern: re.Pattern[str]) -> tuple[int, in
     return foreign, matches, line
 
 
-def read_lines(file: TextIO, place: Place) -> Iterator[str]:
+def read_lines(file: TextIO, location: Location) -> Iterator[str]:
     """Yield the lines of a file, and refuse one above the limit before it is in memory."""
     number = 0
     while line := file.readline(MAX_RECORD_CHARACTERS + 1):
         number += 1
         if len(line.rstrip("\n")) > MAX_RECORD_CHARACTERS:
-            raise too_large(place.at(number))
+            raise too_large_error(location.at(number))
         # Files that were joined have a byte order mark in the middle, and DOS ends one with Ctrl-Z.
         yield line.lstrip("\ufeff").rstrip("\x1a")

@@ -5,22 +5,22 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path, PurePosixPath
 
 from fedtrain.errors import DataError
-from fedtrain.recipes.data import csvfiles, jsonfiles, typedfiles
+from fedtrain.recipes.data import csv_files, json_files, parquet_excel
 from fedtrain.recipes.data.columns import Columns
 from fedtrain.recipes.data.decoding import WINDOWS, detect_encoding, open_text
 from fedtrain.recipes.data.records import (
     MAX_RECORD_CHARACTERS,
-    Place,
+    Location,
     Record,
-    too_large,
-    unreadable,
+    too_large_error,
+    unreadable_error,
 )
 
 JSON = (".jsonl", ".ndjson", ".json")
 DELIMITED = (".csv", ".tsv")
 TEXT = (".txt", ".md")
 EXTENSIONS = (*JSON, *DELIMITED, ".parquet", ".xlsx", *TEXT)
-LITTER = {"thumbs.db", "desktop.ini", "_success", "__macosx", "lost+found"}
+IGNORED_NAMES = {"thumbs.db", "desktop.ini", "_success", "__macosx", "lost+found"}
 
 
 def find_files(folder: Path, patterns: Iterable[str], field: str) -> list[str]:
@@ -41,7 +41,7 @@ def find_files(folder: Path, patterns: Iterable[str], field: str) -> list[str]:
             path.relative_to(folder).as_posix()
             for match in matched
             if not any(
-                _is_litter(p) for p in match.relative_to(folder).parts if p not in pure.parts
+                _is_ignored(p) for p in match.relative_to(folder).parts if p not in pure.parts
             )
             for path in _walk(match)
         }
@@ -53,13 +53,15 @@ def find_files(folder: Path, patterns: Iterable[str], field: str) -> list[str]:
     for name in sorted(names):
         if PurePosixPath(name).suffix.lower() not in EXTENSIONS:
             formats = ", ".join(EXTENSIONS)
-            raise unreadable(Place(name), f"the format is not one of {formats}; narrow {field}")
+            raise unreadable_error(
+                Location(name), f"the format is not one of {formats}; narrow {field}"
+            )
     return sorted(names)
 
 
-def _is_litter(name: str) -> bool:
+def _is_ignored(name: str) -> bool:
     """Tell hidden files, Office's lock files and what systems leave in folders from data."""
-    return name.startswith((".", "~$")) or name.lower() in LITTER
+    return name.startswith((".", "~$")) or name.lower() in IGNORED_NAMES
 
 
 def _walk(path: Path) -> Iterator[Path]:
@@ -67,48 +69,50 @@ def _walk(path: Path) -> Iterator[Path]:
         yield path
         return
     for name in os.listdir(path):
-        if not _is_litter(name):
+        if not _is_ignored(name):
             yield from _walk(path / name)
 
 
 def read_file(folder: Path, name: str, columns: Columns, notes: list[str]) -> Iterator[Record]:
     """Yield the records of a file, and add to `notes` what the log should say about it."""
-    path, place = folder / name, Place(name)
+    path, location = folder / name, Location(name)
     extension = path.suffix.lower()
     if extension == ".parquet":
-        yield from typedfiles.read_parquet(path, columns, place)
+        yield from parquet_excel.read_parquet(path, columns, location)
         return
     if extension == ".xlsx":
-        yield from typedfiles.read_workbook(path, columns, place, notes)
+        yield from parquet_excel.read_workbook(path, columns, location, notes)
         return
-    encoding = detect_encoding(path, place)
+    encoding = detect_encoding(path, location)
     if encoding == WINDOWS:
         notes.append(f"{name} is not Unicode, and is read as Windows-1252")
     try:
         if extension in JSON:
-            yield from jsonfiles.read_json(path, encoding, columns, place)
+            yield from json_files.read_json(path, encoding, columns, location)
         elif extension in DELIMITED or _is_table(path, encoding, columns):
-            yield from csvfiles.read_csv(path, encoding, columns, place)
+            yield from csv_files.read_csv(path, encoding, columns, location)
         else:
-            yield _read_document(path, encoding, columns, place)
+            yield _read_document(path, encoding, columns, location)
     except UnicodeError:
-        raise unreadable(place, f"the file is not valid {encoding}; save it as UTF-8") from None
+        raise unreadable_error(
+            location, f"the file is not valid {encoding}; save it as UTF-8"
+        ) from None
 
 
 def _is_table(path: Path, encoding: str, columns: Columns) -> bool:
     """Recognise a table that was saved as .txt, as Excel does for "Unicode Text"."""
-    dialect = csvfiles.find_dialect(path, encoding, columns)
+    dialect = csv_files.find_dialect(path, encoding, columns)
     if dialect is None:
         return False
     _, (line, names) = dialect
     return columns.match(["text"]) is None or (line == 1 and len(names) > 1)
 
 
-def _read_document(path: Path, encoding: str, columns: Columns, place: Place) -> Record:
+def _read_document(path: Path, encoding: str, columns: Columns, location: Location) -> Record:
     if columns.match(["text"]) is None:
-        raise columns.missing(place)
+        raise columns.missing_error(location)
     with open_text(path, encoding) as file:
         text = file.read(MAX_RECORD_CHARACTERS + 1)
     if len(text) > MAX_RECORD_CHARACTERS:
-        raise too_large(place, "split the file, which is one record")
-    return Record(place, {"text": text})
+        raise too_large_error(location, "split the file, which is one record")
+    return Record(location, {"text": text})

@@ -4,7 +4,7 @@ import json
 
 from blake3 import blake3
 
-from fedtrain.recipes.data.shapes import Example
+from fedtrain.recipes.data.examples import Example
 
 
 def is_held_out(example: Example, patient: str | None, share: float) -> bool:

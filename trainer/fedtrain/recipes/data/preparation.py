@@ -9,17 +9,17 @@ from pathlib import Path
 from blake3 import blake3
 
 from fedtrain.contract import VERSION
-from fedtrain.errors import DataError, FedtrainError, of
-from fedtrain.log import say
+from fedtrain.errors import DataError, FedtrainError, from_exit_code
+from fedtrain.log import log
 from fedtrain.recipes.data.cache import Append, TokenDataset, open_entry, write_tokens
 from fedtrain.recipes.data.columns import Columns
 from fedtrain.recipes.data.counts import Counts
 from fedtrain.recipes.data.decoding import BLOCK
+from fedtrain.recipes.data.examples import add_system_prompt, build_example, read_text
 from fedtrain.recipes.data.files import find_files, read_file
 from fedtrain.recipes.data.holdout import hash_patient, is_held_out
 from fedtrain.recipes.data.options import DataOptions
-from fedtrain.recipes.data.records import Place, Record, Unusable, unreadable
-from fedtrain.recipes.data.shapes import add_system_prompt, build_example, read_text
+from fedtrain.recipes.data.records import Location, Record, UnusableRecord, unreadable_error
 from fedtrain.recipes.data.tokens import Encoder, Tokenizer, Tokens
 
 FILES, TEST_FILES = "recipe.data.files", "recipe.data.testFiles"
@@ -32,7 +32,7 @@ def prepare(
     tokenizer: Tokenizer,
     cache: Path,
     *,
-    log: Callable[[str], None] = say,
+    log: Callable[[str], None] = log,
     skip_all_unusable: bool = False,
 ) -> tuple[TokenDataset, TokenDataset | None]:
     """Return the training records and the test records, or None if there are no test records.
@@ -53,16 +53,16 @@ def prepare(
     """
     try:
         encoder = Encoder(tokenizer, options.max_length)
-        return _prepare(_Tokenizing(folder, options, encoder, skip_all_unusable), cache, log)
+        return _prepare(_TokenizePass(folder, options, encoder, skip_all_unusable), cache, log)
     except FedtrainError as error:
         # A parser's exception holds the text that it failed on, and `from None` only hides it.
         # Raised outside of this block, the copy has no context.
-        detached = of(error.exit, error.reason, str(error))
+        detached = from_exit_code(error.exit, error.reason, str(error))
     raise detached
 
 
 def _prepare(
-    tokenizing: "_Tokenizing", cache: Path, log: Callable[[str], None]
+    tokenizing: "_TokenizePass", cache: Path, log: Callable[[str], None]
 ) -> tuple[TokenDataset, TokenDataset | None]:
     folder, options = tokenizing.folder, tokenizing.options
     with _reading(folder):
@@ -73,13 +73,13 @@ def _prepare(
         if options.files and not files:
             raise DataError("NoDataFiles", f"{FILES}: all of its files are in testFiles too")
         contents = _hash_files(folder, files) + _hash_files(folder, test_files)
-    shelf = cache / f"tokens-{blake3(tokenizing.describe().encode()).hexdigest(16)}"
+    cache_dir = cache / f"tokens-{blake3(tokenizing.describe().encode()).hexdigest(16)}"
 
     def build(entry: Path) -> None:
         lines = tokenizing.write(entry, files, test_files)
         (entry / "log.json").write_text(json.dumps(lines))
 
-    with open_entry(shelf, contents, build) as entry:
+    with open_entry(cache_dir, contents, build) as entry:
         if os.environ.get("RANK", "0") == "0":
             for line in json.loads((entry / "log.json").read_text()):
                 log(line)
@@ -92,7 +92,7 @@ def _reading(folder: Path) -> Iterator[None]:
         yield
     except OSError as error:
         name = os.path.relpath(error.filename or folder, folder)
-        raise unreadable(Place(name), f"cannot be read ({error.strerror})") from None
+        raise unreadable_error(Location(name), f"cannot be read ({error.strerror})") from None
 
 
 def _hash_files(folder: Path, names: Sequence[str]) -> str:
@@ -106,7 +106,7 @@ def _hash_files(folder: Path, names: Sequence[str]) -> str:
     return digest.hexdigest(16)
 
 
-class _Tokenizing:
+class _TokenizePass:
     """One pass over all files."""
 
     def __init__(
@@ -151,8 +151,8 @@ class _Tokenizing:
             for record in read_file(self.folder, name, self._columns, self._notes):
                 try:
                     tokens, patient, held_out = self._encode(record)
-                except Unusable as problem:
-                    counts.skip(record.place, problem)
+                except UnusableRecord as problem:
+                    counts.skip(record.location, problem)
                     continue
                 (hold_out if held_out else keep)(tokens, patient)
                 counts.used += 1
@@ -163,7 +163,7 @@ class _Tokenizing:
 
     def _encode(self, record: Record) -> tuple[Tokens, bytes, bool]:
         """Return a record's tokens, its patient's hash or no bytes, and whether it is held out."""
-        if isinstance(record.values, Unusable):
+        if isinstance(record.values, UnusableRecord):
             raise record.values
         example = build_example(record.values, self._columns)
         tokens = self._encoder.encode(add_system_prompt(example, self.options.system_prompt))

@@ -10,21 +10,21 @@ MAX_RECORD_CHARACTERS = 1_000_000
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class Location:
     """A position in a file, such as `train.csv, line 7`; `unit` says what `number` counts."""
 
     file: str
     number: int | None = None
     unit: str = "line"
 
-    def at(self, number: int) -> "Place":
+    def at(self, number: int) -> "Location":
         return replace(self, number=number)
 
     def __str__(self) -> str:
         return self.file if self.number is None else f"{self.file}, {self.unit} {self.number}"
 
 
-class Unusable(Exception):
+class UnusableRecord(Exception):
     """One record cannot be used, but the next can be read. The text never quotes the record."""
 
 
@@ -32,16 +32,16 @@ class Unusable(Exception):
 class Record:
     """The values of one record by their role (see `columns.SHAPES`), or why there are none."""
 
-    place: Place
-    values: Mapping[str, object] | Unusable
+    location: Location
+    values: Mapping[str, object] | UnusableRecord
 
 
-def unreadable(place: Place, cause: str) -> DataError:
-    return DataError("DataUnreadable", f"{place}: {cause}")
+def unreadable_error(location: Location, cause: str) -> DataError:
+    return DataError("DataUnreadable", f"{location}: {cause}")
 
 
-def too_large(place: Place, hint: str = "split it") -> DataError:
+def too_large_error(location: Location, hint: str = "split it") -> DataError:
     return DataError(
         "RecordTooLarge",
-        f"{place}: the record has more than {MAX_RECORD_CHARACTERS:,} characters; {hint}",
+        f"{location}: the record has more than {MAX_RECORD_CHARACTERS:,} characters; {hint}",
     )

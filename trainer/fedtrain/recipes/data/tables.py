@@ -4,7 +4,7 @@ import sys
 from collections.abc import Iterable, Iterator, Sequence
 
 from fedtrain.recipes.data.columns import Columns
-from fedtrain.recipes.data.records import Place, Record, Unusable, unreadable
+from fedtrain.recipes.data.records import Location, Record, UnusableRecord, unreadable_error
 
 MAX_TITLE_ROWS = 50
 
@@ -28,7 +28,7 @@ def measure_width(cells: Sequence[str]) -> int:
 
 
 def read_rows(
-    rows: Iterable[Row], header: Row, columns: Columns, place: Place, *, delimited: bool
+    rows: Iterable[Row], header: Row, columns: Columns, location: Location, *, delimited: bool
 ) -> Iterator[Record]:
     """Yield a record for each row below `header` that is neither empty nor the header again.
 
@@ -37,7 +37,7 @@ def read_rows(
     the header only if all earlier rows did, because a shifted row can end with an empty cell too.
     """
     start, names = header
-    positions = columns.locate(names, place.at(start))
+    positions = columns.locate(names, location.at(start))
     width = measure_width(names)
     # Spaces around the header's names show that the file is aligned, and are no part of the values.
     padded = delimited and any(name != name.strip() for name in names[:width])
@@ -50,17 +50,17 @@ def read_rows(
             if folded == titles:
                 continue
             cause = "a second header has the columns in another order; put that table in a new file"
-            raise unreadable(place.at(number), cause)
+            raise unreadable_error(location.at(number), cause)
         is_wide = filled > width or len(cells) > max(shortest, len(names))
         if delimited and (is_wide or len(cells) < width):
             more = "more" if is_wide else "fewer"
             cause = f"the row has {more} cells than the header; check its quotes"
-            yield Record(place.at(number), Unusable(cause))
+            yield Record(location.at(number), UnusableRecord(cause))
             continue
         shortest = min(shortest, len(cells))
         values = {role: cells[at] if at < len(cells) else "" for role, at in positions.items()}
         yield Record(
-            place.at(number), {r: v.strip() for r, v in values.items()} if padded else values
+            location.at(number), {r: v.strip() for r, v in values.items()} if padded else values
         )
 
 

@@ -11,14 +11,14 @@ import numpy as np
 from numpy.typing import NDArray
 
 from fedtrain.errors import ContractError
-from fedtrain.recipes.data.records import Unusable
-from fedtrain.recipes.data.shapes import Example, Turn
+from fedtrain.recipes.data.examples import Example, Turn
+from fedtrain.recipes.data.records import UnusableRecord
 
 Tokenizer = Any  # one of Transformers, which this package does not import
 Span = tuple[int, int]
 
 GENERATION_MARK = re.compile(r"\{%-?\s*generation\s*-?%\}")
-PLACEHOLDER = "\0"  # No record contains it (see `shapes.read_text`).
+PLACEHOLDER = "\0"  # No record contains it (see `examples.read_text`).
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,8 +64,10 @@ class Encoder:
         # The first token is never predicted, so it does not count.
         if not learned[1:limit].any():
             if learned[limit:].any():
-                raise Unusable(f"the answer starts after {limit} tokens; raise recipe.maxLength")
-            raise Unusable("the record has no token to learn")
+                raise UnusableRecord(
+                    f"the answer starts after {limit} tokens; raise recipe.maxLength"
+                )
+            raise UnusableRecord("the record has no token to learn")
         return Tokens(np.array(ids[:limit], np.int32), learned[:limit], len(ids) > limit)
 
     def _encode_conversation(self, turns: Sequence[Turn]) -> tuple[list[int], NDArray[np.bool_]]:
@@ -126,7 +128,7 @@ class Encoder:
         ending = self._render(probe).partition(PLACEHOLDER)[2]
         _, found, rest = self._render([*probe, *turns[index + 1 :]]).partition(PLACEHOLDER)
         if not found or not text.endswith(rest):
-            raise Unusable("the model's chat template hides where an answer ends")
+            raise UnusableRecord("the model's chat template hides where an answer ends")
         return len(text) - len(rest) + _count_shared(ending, rest)
 
     def _render(self, turns: Sequence[Turn], **options: object) -> str:
@@ -143,7 +145,7 @@ class Encoder:
             ) from None
         except jinja2.TemplateError:
             # The template's own message may quote the conversation.
-            raise Unusable(
+            raise UnusableRecord(
                 "the model's chat template refuses the conversation; it may not allow a system "
                 "prompt, or need turns that alternate"
             ) from None

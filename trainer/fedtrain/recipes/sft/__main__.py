@@ -20,8 +20,8 @@ from transformers.utils import logging
 import fedtrain
 from fedtrain import hf
 from fedtrain.contract import SCRATCH_ENV, TASK_ENV, ParticipantTask, decode_task
+from fedtrain.distributed.collective import get_rank
 from fedtrain.errors import ContractError, FedtrainError
-from fedtrain.ranks.collective import rank_of_this_process
 from fedtrain.recipes.data import DataOptions, TokenDataset, prepare
 from fedtrain.recipes.sft.model import has_fast_bf16, limit_length, load_model
 from fedtrain.recipes.sft.private import PrivateRecipeTrainer, prepare_privately
@@ -30,15 +30,15 @@ from fedtrain.recipes.sft.trainer import RecipeTrainer
 from fedtrain.supervisor import outcome
 
 
-def main(words: Sequence[str] | None = None) -> None:
-    args = parse_arguments(words)
+def main(argv: Sequence[str] | None = None) -> None:
+    args = parse_arguments(argv)
     logging.disable_progress_bar()  # type: ignore[no-untyped-call]
     try:
         with tempfile.TemporaryDirectory(prefix="fedtrain-sft-") as temporary:
             train(args, Path(temporary))
     except FedtrainError as error:
         # `rounds` reports errors with their reason, but loading the model comes before it.
-        outcome.of_exception(error, rank_of_this_process()).leave()
+        outcome.from_exception(error, get_rank()).write()
         raise
 
 
@@ -88,11 +88,11 @@ def train(args: argparse.Namespace, temporary: Path) -> None:
         # An evaluator has test files only.
         tests = read_records(training=not args.test_files)[1]
         if tests is None and args.hold_out:
-            sentence = "recipe.data.holdOut selects no record; raise it, or set testFiles instead"
-            raise ContractError("NoEvaluate", sentence)
+            message = "recipe.data.holdOut selects no record; raise it, or set testFiles instead"
+            raise ContractError("NoEvaluate", message)
         if tests is None:
-            sentence = "an evaluation needs records; set recipe.data.testFiles or holdOut"
-            raise ContractError("NoEvaluate", sentence)
+            message = "an evaluation needs records; set recipe.data.testFiles or holdOut"
+            raise ContractError("NoEvaluate", message)
         return trainer.measure(tests)
 
     # Outside a federation, `rounds` evaluates whenever it can.

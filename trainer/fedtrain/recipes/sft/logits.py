@@ -9,7 +9,7 @@ from typing import Any
 
 import torch
 
-from fedtrain.log import say
+from fedtrain.log import log
 from fedtrain.recipes.sft.batches import IGNORED, Batch, pad_records
 
 _INPUTS = {"input_ids", "attention_mask", "position_ids"}
@@ -63,5 +63,5 @@ def find_head(model: Any) -> Any:
     tolerance = max(1e-4, 2 * torch.finfo(model.dtype).eps) * expected.norm()
     if found is not None and found.shape == expected.shape and found.dist(expected) <= tolerance:
         return head
-    say("this model computes logits for all tokens, which takes more time and memory")
+    log("this model computes logits for all tokens, which takes more time and memory")
     return None

@@ -43,15 +43,17 @@ def load_model(folder: Path, tuning: Tuning, *, rank: int | None, bf16: bool) ->
         )
         tokenizer = AutoTokenizer.from_pretrained(folder, **_NO_CODE)
     except (OSError, ValueError) as error:
-        raise _refuse(f"cannot be loaded ({str(error).partition(chr(10))[0]})") from error
+        raise _unsupported(f"cannot be loaded ({str(error).partition(chr(10))[0]})") from error
     model, report = loaded
     config = model.config
     if config.model_type in MODEL_FOR_MASKED_LM_MAPPING_NAMES and not getattr(
         config, "is_decoder", False
     ):
-        raise _refuse(f"is a {config.model_type} encoder, which sees the tokens it should predict")
+        raise _unsupported(
+            f"is a {config.model_type} encoder, which sees the tokens it should predict"
+        )
     if report["missing_keys"]:
-        raise _refuse(f"has no weights for {min(report['missing_keys'])}")
+        raise _unsupported(f"has no weights for {min(report['missing_keys'])}")
     _keep_4bit_layout(model)
     if tuning.gradient_checkpointing:
         _enable_checkpointing(model)
@@ -88,8 +90,8 @@ def _keep_4bit_layout(model: Any) -> None:
 
 def _enable_checkpointing(model: Any) -> None:
     if not model.supports_gradient_checkpointing:
-        sentence = f"gradientCheckpointing: {type(model).__name__} does not support it; remove it"
-        raise ContractError("BadParameter", sentence)
+        message = f"gradientCheckpointing: {type(model).__name__} does not support it; remove it"
+        raise ContractError("BadParameter", message)
     # Older versions of Transformers have only the second name, which newer ones deprecate.
     enable = getattr(model, "activation_checkpointing_enable", None)
     (enable or model.gradient_checkpointing_enable)({"use_reentrant": False})
@@ -104,14 +106,14 @@ def _add_lora(model: Any, tuning: Tuning, rank: int) -> Any:
         # PEFT ignores a misspelled name as long as another one matches.
         for target in targets:
             if not any(name.endswith(f".{target}") for name in names):
-                sentence = f"targetModules: the base model has no module {target!r}; remove it"
-                raise ContractError("BadParameter", sentence)
+                message = f"targetModules: the base model has no module {target!r}; remove it"
+                raise ContractError("BadParameter", message)
     alpha: Any = tuning.lora_alpha or 2 * rank
     config = LoraConfig(r=rank, lora_alpha=alpha, target_modules=targets, task_type="CAUSAL_LM")
     return get_peft_model(model, config)
 
 
-def _refuse(problem: str) -> ContractError:
+def _unsupported(problem: str) -> ContractError:
     return ContractError(
         "ModelUnsupported",
         f"model.base {problem}; the recipe needs a causal language model in safetensors files, "

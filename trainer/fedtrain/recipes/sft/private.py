@@ -9,18 +9,18 @@ from typing import Any
 from torch.optim.lr_scheduler import LambdaLR
 from transformers import Trainer
 
+from fedtrain.checkpoint import round_state
 from fedtrain.contract import ParticipantTask
+from fedtrain.distributed.collective import get_rank
 from fedtrain.errors import ContractError, DataError
-from fedtrain.log import say
+from fedtrain.log import log
 from fedtrain.participant.round import Round
-from fedtrain.ranks.collective import rank_of_this_process
 from fedtrain.recipes.data import DataOptions, TokenDataset, prepare
 from fedtrain.recipes.data.tokens import Tokenizer
 from fedtrain.recipes.sft.batches import IGNORED, Batch, Records, pad_records
 from fedtrain.recipes.sft.logits import shift_labels
 from fedtrain.recipes.sft.settings import Tuning
 from fedtrain.recipes.sft.trainer import RecipeTrainer
-from fedtrain.scratch import memory
 
 DATA_LOG = "data.log"
 
@@ -33,7 +33,7 @@ class PrivateRecipeTrainer(RecipeTrainer):
     get_train_dataloader = Trainer.get_train_dataloader
 
     def __init__(self, *given: Any, **named: Any) -> None:
-        _refuse(packing=named.get("packing"), fsdp=named.get("fsdp"))
+        _check_unset(packing=named.get("packing"), fsdp=named.get("fsdp"))
         super().__init__(*given, **named)
         for callback in list(self.callback_handler.callbacks):
             self.remove_callback(callback)
@@ -43,7 +43,7 @@ class PrivateRecipeTrainer(RecipeTrainer):
     def plan_round(self, rnd: Round, records: Records, tuning: Tuning) -> None:
         """Set the records, the length and the learning rates of the next round."""
         assert self.optimizer is not None
-        _refuse(duration=tuning.seconds, packing=tuning.packing, fsdp=tuning.fsdp)
+        _check_unset(duration=tuning.seconds, packing=tuning.packing, fsdp=tuning.fsdp)
         self.train_dataset, self._patients_per_step = records, tuning.batch_size
         self.args.max_steps, self.args.num_train_epochs = tuning.steps or -1, tuning.epochs
 
@@ -67,12 +67,12 @@ class PrivateRecipeTrainer(RecipeTrainer):
         return super().compute_loss(model, inputs, num_items_in_batch=learned)
 
 
-def _refuse(**fields: object) -> None:
+def _check_unset(**fields: object) -> None:
     """Refuse what the operator refuses too, because a site cannot rely on the coordinator."""
     for name, value in fields.items():
         if value:
-            sentence = f"a privacy budget does not work with recipe.{name}; remove it"
-            raise ContractError("BudgetUnsupported", sentence)
+            message = f"a privacy budget does not work with recipe.{name}; remove it"
+            raise ContractError("BudgetUnsupported", message)
 
 
 def prepare_privately(
@@ -95,19 +95,19 @@ def prepare_privately(
             "recipe.data.columns.patient, or set recipe.data.oneRecordPerPatient",
         )
 
-    def log(line: str) -> None:
-        if rank_of_this_process() == 0:
-            memory.append(task, DATA_LOG, f"round {task.round}: {line}\n")
+    def write_log(line: str) -> None:
+        if get_rank() == 0:
+            round_state.append(task, DATA_LOG, f"round {task.round}: {line}\n")
 
-    file = memory.home(task) / DATA_LOG
+    file = round_state.participant_folder(task) / DATA_LOG
     try:
-        records = prepare(folder, options, tokenizer, cache, log=log, skip_all_unusable=True)
+        records = prepare(folder, options, tokenizer, cache, log=write_log, skip_all_unusable=True)
     except DataError as error:
-        log(f"{error.reason}: {error}")
+        write_log(f"{error.reason}: {error}")
         reason = error.reason
     else:
-        if rank_of_this_process() == 0:
-            say(f"the numbers of read and skipped records stay at this participant, in {file}")
+        if get_rank() == 0:
+            log(f"the numbers of read and skipped records stay at this participant, in {file}")
         return records
     # Raised outside of the handler, the error does not carry the original one into the pod's log.
     raise DataError(

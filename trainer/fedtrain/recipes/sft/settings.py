@@ -9,11 +9,11 @@ from typing import Any
 from fedtrain.errors import ContractError
 
 SCHEDULES = ("Constant", "Linear", "Cosine")
-_MOST_STEPS = 1_000_000_000
+_MAX_STEPS = 1_000_000_000
 """The Trainer needs a number of steps, even if the clock ends the round."""
 
 
-def parse_arguments(words: Sequence[str] | None = None) -> argparse.Namespace:
+def parse_arguments(argv: Sequence[str] | None = None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="python -m fedtrain.recipes.sft",
         description="Fine-tune the base model on this participant's records.",
@@ -35,7 +35,7 @@ def parse_arguments(words: Sequence[str] | None = None) -> argparse.Namespace:
     add("--system-prompt", metavar="TEXT", help="the system message of every conversation")
     add("--micro-batch-size", type=_parse_size, metavar="N", help="records in one forward pass")
     add("--lora", action="store_true", help="train a LoRA adapter instead of all weights")
-    return parser.parse_args(words)
+    return parser.parse_args(argv)
 
 
 def _parse_column(text: str) -> tuple[str, str]:
@@ -77,7 +77,7 @@ class Tuning:
     def count_records(self, available: int) -> int:
         """How many records a round trains on at most, counting repeated ones."""
         if self.seconds is not None:
-            return _MOST_STEPS * self.batch_size
+            return _MAX_STEPS * self.batch_size
         if self.steps is not None:
             return self.steps * self.batch_size
         return max(1, round(self.epochs * available))
@@ -106,29 +106,33 @@ def read_tuning(parameters: Mapping[str, Any], *, lora: bool) -> Tuning:
         if value is None:
             return None
         if type(value) not in (int, float) or not 0 < value < math.inf or (whole and value % 1):
-            raise _refuse(name, value, f"use a positive {'integer' if whole else 'number'}")
+            raise _bad_parameter(name, value, f"use a positive {'integer' if whole else 'number'}")
         return int(value) if whole else value
 
     def read_flag(name: str) -> bool:
         value = parameters.get(name, False)
         if not isinstance(value, bool):
-            raise _refuse(name, value, "use true or false")
+            raise _bad_parameter(name, value, "use true or false")
         return value
 
     lengths = [name for name in ("epochs", "seconds", "steps") if name in parameters]
     if len(lengths) > 1:
-        raise _refuse(lengths[0], parameters[lengths[0]], f"set only one of {', '.join(lengths)}")
+        raise _bad_parameter(
+            lengths[0], parameters[lengths[0]], f"set only one of {', '.join(lengths)}"
+        )
     warmup, schedule = parameters.get("warmup", 0.0), parameters.get("schedule", "Constant")
     if type(warmup) not in (int, float) or not 0 <= warmup <= 1:
-        raise _refuse("warmup", warmup, "use a share of all steps, from 0 to 1")
+        raise _bad_parameter("warmup", warmup, "use a share of all steps, from 0 to 1")
     if schedule not in SCHEDULES:
-        raise _refuse("schedule", schedule, f"use one of {', '.join(SCHEDULES)}")
+        raise _bad_parameter("schedule", schedule, f"use one of {', '.join(SCHEDULES)}")
     quantization = parameters.get("quantization")
     if quantization is not None and (quantization != "NF4" or not lora or read_flag("fsdp")):
-        raise _refuse("quantization", quantization, "use NF4, with LoRA and without fsdp")
+        raise _bad_parameter("quantization", quantization, "use NF4, with LoRA and without fsdp")
     modules = parameters.get("targetModules", ())
     if not isinstance(modules, list | tuple) or not all(isinstance(one, str) for one in modules):
-        raise _refuse("targetModules", modules, "use a list of names, such as [q_proj, v_proj]")
+        raise _bad_parameter(
+            "targetModules", modules, "use a list of names, such as [q_proj, v_proj]"
+        )
     return Tuning(
         steps=read("steps", None, whole=True),
         seconds=read("seconds", None),
@@ -148,5 +152,5 @@ def read_tuning(parameters: Mapping[str, Any], *, lora: bool) -> Tuning:
     )
 
 
-def _refuse(name: str, value: Any, remedy: str) -> ContractError:
+def _bad_parameter(name: str, value: Any, remedy: str) -> ContractError:
     return ContractError("BadParameter", f"{name}: the recipe cannot use {value!r}; {remedy}")

@@ -11,7 +11,7 @@ from torch.nn import functional
 from torch.optim.lr_scheduler import LambdaLR
 from transformers import PrinterCallback, Trainer, TrainerCallback, TrainingArguments
 
-from fedtrain.log import say
+from fedtrain.log import log
 from fedtrain.participant.round import Round
 from fedtrain.recipes.sft.batches import (
     IGNORED,
@@ -21,12 +21,12 @@ from fedtrain.recipes.sft.batches import (
     pad_records,
     split_batch,
 )
-from fedtrain.recipes.sft.clock import Clock
 from fedtrain.recipes.sft.logits import compute_logits, find_head, shift_labels
 from fedtrain.recipes.sft.model import limit_length
 from fedtrain.recipes.sft.packing import check_packing, pack_batch
 from fedtrain.recipes.sft.settings import Tuning
 from fedtrain.recipes.sft.sharding import shard_model
+from fedtrain.recipes.sft.time_limit import TimeLimit
 
 _MICRO_BATCH_TOKENS = {"cpu": 1024, "cuda": 4096}
 """Enough tokens to keep the device busy, so that a larger micro-batch would only take memory."""
@@ -79,15 +79,15 @@ class RecipeTrainer(Trainer):
             check_packing(model)
         if self._sharded:
             shard_model(model, args.device)
-        self._clock = Clock()
-        callbacks = [self._clock, _Log(self._clock)]
+        self._time_limit = TimeLimit()
+        callbacks = [self._time_limit, _LogCallback(self._time_limit)]
         super().__init__(model=model, args=args, processing_class=tokenizer, callbacks=callbacks)
         if self._sharded:  # in this mode, Accelerate adds autocast but not DDP
             prepare = functools.partial(self.accelerator.prepare_model, evaluation_mode=True)
             self.accelerator.prepare_model = prepare
         self.remove_callback(PrinterCallback)
         self._micro_batch_size = micro_batch_size
-        self._progress = _Progress(self)
+        self._progress = _ProgressState(self)
         self.add_callback(self._progress)
 
     def plan_round(self, rnd: Round, records: Records, tuning: Tuning) -> None:
@@ -98,14 +98,14 @@ class RecipeTrainer(Trainer):
         assert self.optimizer is not None
         optimizer = getattr(self.optimizer, "optimizer", self.optimizer)  # Accelerate wraps it
         self._progress.load_state_dict({"steps": 0, "tokens": 0, "losses": 0.0})
-        self._clock.limit, self._clock.seconds = tuning.seconds, 0.0
-        rnd.resume(optimizer=optimizer, progress=self._progress, clock=self._clock)
+        self._time_limit.limit, self._time_limit.seconds = tuning.seconds, 0.0
+        rnd.resume(optimizer=optimizer, progress=self._progress, clock=self._time_limit)
         done = self._progress.saved["steps"]
         self.train_dataset = records
         count = tuning.count_records(len(records))
         self._batches = RoundBatches(
             records=records,
-            count=done * tuning.batch_size if self._clock.is_over else count,
+            count=done * tuning.batch_size if self._time_limit.is_over else count,
             batch_size=tuning.batch_size,
             seed=rnd.seed,
             rank=self.args.process_index,
@@ -120,7 +120,7 @@ class RecipeTrainer(Trainer):
             if tuning.seconds is None:
                 return tuning.scale_learning_rate(before * steps + done + step, rounds * steps)
             # Participants take different numbers of steps, so the schedule counts milliseconds.
-            now, end = before * tuning.seconds + self._clock.seconds, rounds * tuning.seconds
+            now, end = before * tuning.seconds + self._time_limit.seconds, rounds * tuning.seconds
             return tuning.scale_learning_rate(round(1000 * now), round(1000 * end))
 
         for group in optimizer.param_groups:
@@ -201,7 +201,7 @@ class RecipeTrainer(Trainer):
         return parts
 
 
-class _Progress(TrainerCallback):
+class _ProgressState(TrainerCallback):
     """The Trainer's counters as a part of a snapshot, so that a resumed round reports all steps."""
 
     def __init__(self, trainer: Trainer) -> None:
@@ -227,12 +227,12 @@ class _Progress(TrainerCallback):
         }
 
 
-class _Log(TrainerCallback):
-    def __init__(self, clock: Clock) -> None:
+class _LogCallback(TrainerCallback):
+    def __init__(self, clock: TimeLimit) -> None:
         self._clock = clock
 
     def on_log(self, args: Any, state: Any, control: Any, **given: Any) -> None:
         if state.is_world_process_zero and "loss" in given["logs"]:
             seconds, limit = self._clock.seconds, self._clock.limit
             share = f" of {state.max_steps}" if limit is None else f", {seconds:.0f} of {limit} s"
-            say(f"step {state.global_step}{share}: loss {given['logs']['loss']:.4f}")
+            log(f"step {state.global_step}{share}: loss {given['logs']['loss']:.4f}")

@@ -1,0 +1,62 @@
+"""Makes a ValidatingAdmissionPolicy that refuses changes which the CRD's own rules cannot find.
+
+The CRD has no schema for spec.parameters, because the values can be of any kind. CEL in a CRD
+compares only the names that both the old and the new parameters have, so it misses a renamed
+parameter. A ValidatingAdmissionPolicy reads the objects without a schema and refuses a renamed
+parameter.
+"""
+
+from typing import Any
+
+from fedoperator.api import GROUP, VERSION
+from fedoperator.api.training import PLURAL
+from fedoperator.api.validation.immutability import IMMUTABLE
+
+NAME = f"{PLURAL}.{GROUP}"
+
+_API = "admissionregistration.k8s.io/v1"
+_STARTED = "has(oldObject.status) && has(oldObject.status.round)"
+
+FREE_FORM_FIELDS = ("parameters", "personalization.fineTune.parameters")
+"""Fields of a training's spec that can hold any JSON, and that users cannot change once the
+training has started."""
+
+
+def build_manifests() -> tuple[dict[str, Any], dict[str, Any]]:
+    """The ValidatingAdmissionPolicy and its binding, which apply to the whole cluster, like the
+    CRDs."""
+    spec = {
+        "failurePolicy": "Fail",
+        "matchConstraints": {
+            "resourceRules": [
+                {
+                    "apiGroups": [GROUP],
+                    "apiVersions": [VERSION],
+                    "operations": ["UPDATE"],
+                    "resources": [PLURAL],
+                }
+            ]
+        },
+        "matchConditions": [{"name": "started", "expression": _STARTED}],
+        "validations": [
+            {
+                "expression": f"{_cel_optional('object', field)} == {_cel_optional('oldObject', field)}",
+                "message": f"spec.{field}: {IMMUTABLE}",
+                "reason": "Invalid",
+            }
+            for field in FREE_FORM_FIELDS
+        ],
+    }
+    binding = {"policyName": NAME, "validationActions": ["Deny"]}
+    return _build_manifest("ValidatingAdmissionPolicy", spec), _build_manifest(
+        "ValidatingAdmissionPolicyBinding", binding
+    )
+
+
+def _cel_optional(root: str, field: str) -> str:
+    """A CEL expression for the value of an optional field of the spec."""
+    return f"{root}.spec.?" + ".?".join(field.split("."))
+
+
+def _build_manifest(kind: str, spec: dict[str, Any]) -> dict[str, Any]:
+    return {"apiVersion": _API, "kind": kind, "metadata": {"name": NAME}, "spec": spec}

@@ -1,0 +1,114 @@
+"""Types of fields that several parts of the spec share (names, paths, quantities), and rules about
+them."""
+
+import re
+from typing import Annotated, Any
+
+import pydantic
+import pydantic_core
+from pydantic import Field
+from pydantic.alias_generators import to_camel
+
+from fedoperator.api.base import MAX_SAFE_INTEGER, Rule
+from fedtrain import contract
+
+ObjectName = Annotated[
+    str,
+    Field(
+        pattern="^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$",
+        min_length=1,
+        max_length=253,
+        title="name of a Kubernetes object",
+        json_schema_extra={"example": "hospital-a-data"},
+    ),
+]
+RelativePath = Annotated[
+    str,
+    Field(
+        pattern="^([^./]|[.][^./])[^/]*(/([^./]|[.][^./])[^/]*)*/?$",
+        min_length=1,
+        max_length=1024,
+        title="relative path without . and ..",
+        json_schema_extra={"example": "models/base.safetensors"},
+    ),
+]
+MetricName = Annotated[
+    str,
+    Field(
+        pattern=contract.METRIC_NAME,
+        max_length=64,
+        title="name of a metric",
+        json_schema_extra={"example": "accuracy"},
+    ),
+]
+
+QUANTITY_PATTERN = r"^([0-9]+([.][0-9]*)?|[.][0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,3})?$"
+
+
+def _check_quantity(given: Any) -> Any:
+    whole = (
+        isinstance(given, int) and not isinstance(given, bool) and 0 <= given <= MAX_SAFE_INTEGER
+    )
+    text = isinstance(given, str) and len(given) <= 32 and re.fullmatch(QUANTITY_PATTERN, given)
+    if whole or text:
+        return given
+    pointed = isinstance(given, float)
+    remedy = f"write it as a string, '{given}'" if pointed else "write it like 4, 500m or 2Gi"
+    context = {"remedy": remedy}
+    raise pydantic_core.PydanticCustomError("quantity", "not a quantity; {remedy}", context)
+
+
+Quantity = Annotated[
+    str | int,
+    pydantic.BeforeValidator(_check_quantity),
+    pydantic.WithJsonSchema(
+        {
+            "x-kubernetes-int-or-string": True,
+            "anyOf": [{"type": "integer"}, {"type": "string"}],
+            "pattern": QUANTITY_PATTERN,
+            "maxLength": 32,
+        }
+    ),
+]
+
+SCRATCH_PATH = "/scratch"
+"""Path of the scratch volume in a participant's containers."""
+
+RESERVED_PATHS = (contract.MOUNT, "/tmp", SCRATCH_PATH)  # noqa: S108 - a path in the pod
+MountPath = Annotated[
+    str,
+    Field(
+        pattern="^(/([^./:]|[.][^./:])[^/:]*)+/?$",
+        max_length=253,
+        title="absolute path without colons, . and ..",
+        json_schema_extra={"example": "/data"},
+    ),
+]
+
+
+def mount_path_rule() -> Rule:
+    """A validation rule: a user's volume must not hide a folder that fedtrain uses in the pod."""
+    reserved = f"{', '.join(RESERVED_PATHS[:-1])} or {RESERVED_PATHS[-1]}"
+    cel = " && ".join(
+        f"self.mountPath != '{path}' && !self.mountPath.startsWith('{path}/')"
+        for path in RESERVED_PATHS
+    )
+    return Rule(
+        field="mountPath",
+        cel=cel,
+        check=lambda mount: (
+            not any(f"{mount.mount_path}/".startswith(f"{path}/") for path in RESERVED_PATHS)
+        ),
+        message=f"{{0}} hides {reserved}, which fedtrain uses; use another path",
+        values=(("self.mountPath", lambda mount: mount.mount_path),),
+    )
+
+
+def one_of_rule(*names: str) -> Rule:
+    """A validation rule: the user must set exactly one of the fields `names`."""
+    cel = [f"has(self.{to_camel(name)})" for name in names]
+    return Rule(
+        cel=f"[{', '.join(cel)}].exists_one(given, given)",
+        check=lambda model: sum(getattr(model, name) is not None for name in names) == 1,
+        message=f"give exactly one of {', '.join(map(to_camel, names))}",
+    )

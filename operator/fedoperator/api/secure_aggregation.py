@@ -1,0 +1,142 @@
+"""Validation rules for signed and sealed updates, which the fields spec.privacy.roster and
+keyHolders turn on.
+
+At the participants, `fedtrain.identity` signs each update, and `fedtrain.sealing` hides (seals)
+each update with random masks.
+"""
+
+from collections.abc import Callable
+from typing import Annotated, Any
+
+from pydantic import Field
+
+from fedoperator.api.base import ATOMIC, Model, Name, Rule
+from fedoperator.api.field_types import ObjectName
+from fedoperator.api.strategy import COUNTING, StrategyName
+
+SUMMING: tuple[StrategyName, ...] = (
+    "FedAvg",
+    "FedProx",
+    "FedAvgM",
+    "FedAdam",
+    "FedYogi",
+    "FedAdagrad",
+    "DiLoCo",
+)
+"""Strategies that need only the mean of the updates; a test compares this list with
+`fedtrain.strategies`."""
+
+MIN_QUORUM = 3
+"""Smallest quorum.minimum of a training with sealed updates."""
+
+Fingerprint = Annotated[
+    str,
+    Field(
+        pattern="^[0-9a-f]{32}$",
+        max_length=64,  # above 32, so that a text with spaces gets the pattern's error message
+        title="fingerprint of a roster",
+        json_schema_extra={"example": "9f2c71d044abe1807b35c6aa10e2d94f"},
+    ),
+]
+KeyHolders = Annotated[
+    list[Name],
+    Field(min_length=2, max_length=3, json_schema_extra={"x-kubernetes-list-type": "set"}),
+]
+
+
+class PartyIdentity(Model):
+    """The participant's secret key, and the roster (all participants' public keys) that the
+    participant has accepted."""
+
+    model_config = {"json_schema_extra": ATOMIC}
+
+    secret_name: ObjectName
+    """Name of the Secret that the participant made from the folder which `fedtrain keys accept`
+    wrote."""
+
+
+def _signed(field: str, cel: str, check: Callable[[Any], bool], message: str) -> Rule:
+    """A validation rule that applies only to trainings with signed updates."""
+    return Rule(
+        field=field,
+        cel=f"!has(self.privacy) || !has(self.privacy.roster) || {cel}",
+        check=lambda spec: spec.roster is None or check(spec),
+        message=message,
+    )
+
+
+def _sealed(field: str, cel: str, check: Callable[[Any], bool], message: str) -> Rule:
+    """A validation rule that applies only to trainings with sealed updates."""
+    return Rule(
+        field=field,
+        cel=f"!has(self.privacy) || !has(self.privacy.keyHolders) || {cel}",
+        check=lambda spec: not spec.key_holders or check(spec),
+        message=message,
+    )
+
+
+RULES = (
+    _signed(
+        "privacy.roster",
+        "self.participants.all(p, has(p.identity) || has(p.site))",
+        lambda spec: all(p.identity is not None or p.site is not None for p in spec.participants),
+        "every participant signs its updates; give an identity to each one without a site",
+    ),
+    _sealed(
+        "privacy.keyHolders",
+        "self.privacy.keyHolders.all(h, self.participants.exists(p, p.name == h && "
+        "(has(p.scratch) || has(p.site))))",
+        lambda spec: all(
+            (party := spec.participant(name)) is not None and party.has_scratch
+            for name in spec.key_holders
+        ),
+        "a key holder is a participant, and remembers on its scratch volume which set it has "
+        "opened; name participants with a scratch or a site",
+    ),
+    _sealed(
+        "strategy.name",
+        f"self.strategy.name in {list(SUMMING)}",
+        lambda spec: spec.strategy.name in SUMMING,
+        "only the sum of sealed updates can be opened, and this strategy compares single updates "
+        f"or scales them; use one of {', '.join(SUMMING)}",
+    ),
+    _sealed(
+        "strategy.normBound",
+        "has(self.strategy.normBound)",
+        lambda spec: spec.strategy.norm_bound is not None,
+        "is missing; sealed updates are sums of integers, whose scale is the bound",
+    ),
+    _sealed(
+        "weight.by",
+        "self.weight.by == 'Uniform'",
+        lambda spec: spec.weight.by == "Uniform",
+        "sealed updates all count the same; use Uniform",
+    ),
+    _sealed(
+        "quorum.minimum",
+        f"self.quorum.minimum >= {MIN_QUORUM}",
+        lambda spec: spec.quorum.minimum >= MIN_QUORUM,
+        f"key holders open no sum of fewer than {MIN_QUORUM} updates; use {MIN_QUORUM} or more",
+    ),
+    _sealed(
+        "compression",
+        "!has(self.compression)",
+        lambda spec: spec.compression is None,
+        "masks hide every value of a sealed update, so that nothing can be left out; remove it",
+    ),
+    _sealed(
+        "aggregation.shards",
+        "self.aggregation.shards == 1",
+        lambda spec: spec.aggregation.shards == 1,
+        "sealed updates are added by one process; use 1",
+    ),
+    _sealed(
+        "aggregation.precision",
+        "self.aggregation.precision != 'Exact'",
+        lambda spec: spec.aggregation.precision != "Exact",
+        "the sum of sealed updates is exact by itself; use Float32",
+    ),
+)
+"""Validation rules between spec.privacy and other fields of the spec."""
+
+assert not set(SUMMING) & set(COUNTING), "these strategies scale single updates"

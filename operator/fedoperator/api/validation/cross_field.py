@@ -1,0 +1,335 @@
+"""Validation rules that compare several fields of a FederatedTraining, each in CEL and in Python.
+
+Validation rules about the fields of a single pydantic model are in that model. Rules that are too
+expensive for CEL at 1,000 participants are only in `fedoperator.api.validation.validate`.
+"""
+
+from collections.abc import Iterator
+
+from pydantic.alias_generators import to_camel
+
+from fedoperator.api import (
+    adapters,
+    personalization,
+    privacy,
+    recipe,
+    scheduling,
+    secure_aggregation,
+    site,
+)
+from fedoperator.api.base import NAME_LIMIT, NAME_PATTERN, Rule
+from fedoperator.api.strategy import COORDINATEWISE, COUNTING, DEFAULTS, MINIMUMS
+from fedoperator.api.trainer import TrainerFields
+from fedoperator.api.training import TrainingSpec
+from fedoperator.api.validation import evaluation
+
+
+def _count_participants(spec: TrainingSpec) -> int:
+    return len(spec.participants)
+
+
+def _can_invite_quorum(spec: TrainingSpec) -> bool:
+    """Whether a round can invite enough participants for the quorum. Like `rounds.selection`, this
+    function rounds the invited fraction up and takes at least selection.minimum."""
+    share = spec.selection.fraction * len(spec.participants) - 1e-9
+    return spec.quorum.minimum <= spec.selection.minimum or spec.quorum.minimum - 1 < share
+
+
+def _required_trainer_field(field: str) -> Rule:
+    """A rule: spec.trainer or the trainer of every participant sets the field `field`."""
+
+    recipe = "has(self.recipe) || " if field == "command" else ""  # it brings a command
+
+    def check(spec: TrainingSpec) -> bool:
+        trainers = (spec.trainer_for(party) for party in spec.parties)
+        return all(getattr(trainer, field) is not None for trainer in trainers)
+
+    return Rule(
+        field=f"trainer.{field}",
+        cel=(
+            f"{recipe}has(self.trainer.{field}) || "
+            f"(self.participants.all(p, has(p.trainer) && has(p.trainer.{field})) && "
+            "(!has(self.evaluation) || !has(self.evaluation.evaluator) || "
+            "(has(self.evaluation.evaluator.trainer) && "
+            f"has(self.evaluation.evaluator.trainer.{field}))))"
+        ),
+        check=check,
+        message="is missing; give it here, or in the trainer of every participant",
+    )
+
+
+def _at_most_participants(field: str, cannot: str) -> Rule:
+    """A rule: quorum.minimum or selection.minimum is at most the number of participants."""
+
+    def minimum(spec: TrainingSpec) -> int:
+        given: int = getattr(spec, field).minimum
+        return given
+
+    return Rule(
+        field=f"{field}.minimum",
+        cel=f"self.{field}.minimum <= size(self.participants)",
+        check=lambda spec: minimum(spec) <= _count_participants(spec),
+        message=(
+            f"{{0}} participants {cannot}, because there are only {{1}}; use {{1}} or less, or add "
+            "participants"
+        ),
+        values=(
+            (f"self.{field}.minimum", minimum),
+            ("size(self.participants)", _count_participants),
+        ),
+    )
+
+
+def _cel_strategy_minimum() -> str:
+    """A CEL expression for the smallest number of updates that the strategy needs;
+    `StrategySpec.minimum` computes the same number in Python."""
+    needs = "1"
+    for name, (factor, parameter, more) in MINIMUMS.items():
+        field, default = f"self.strategy.{to_camel(parameter)}", DEFAULTS[name][parameter]
+        given = f"{factor} * (has({field}) ? {field} : {default}) + {more}"
+        needs = f"(self.strategy.name == '{name}' ? {given} : {needs})"
+    return needs
+
+
+SPEC_RULES = (
+    *adapters.RULES,
+    *recipe.RULES,
+    _required_trainer_field("image"),
+    _required_trainer_field("command"),
+    _at_most_participants("quorum", "can never report"),
+    _at_most_participants("selection", "cannot be selected"),
+    Rule(
+        field="quorum.minimum",
+        cel=(
+            # A quorum above the number of participants passes here, because the rule of
+            # `_at_most_participants` refuses it.
+            "self.quorum.minimum > size(self.participants) || "
+            "self.quorum.minimum <= self.selection.minimum || "
+            "double(self.quorum.minimum - 1) < "
+            "self.selection.fraction * double(size(self.participants)) - 0.000000001"
+        ),
+        check=lambda spec: (
+            spec.quorum.minimum > _count_participants(spec) or _can_invite_quorum(spec)
+        ),
+        message=(
+            "{0} participants are more than a round invites; raise selection.minimum to {0}, or "
+            "lower quorum.minimum"
+        ),
+        values=(("self.quorum.minimum", lambda spec: spec.quorum.minimum),),
+    ),
+    Rule(
+        field="quorum.minimum",
+        cel=f"self.quorum.minimum >= {_cel_strategy_minimum()}",
+        check=lambda spec: spec.quorum.minimum >= spec.strategy.minimum,
+        message=(
+            "{0} updates are too few for {1} with the parameters of spec.strategy; use {2} or more"
+        ),
+        values=(
+            ("self.quorum.minimum", lambda spec: spec.quorum.minimum),
+            ("self.strategy.name", lambda spec: spec.strategy.name),
+            (_cel_strategy_minimum(), lambda spec: spec.strategy.minimum),
+        ),
+    ),
+    Rule(
+        field="aggregation.precision",
+        cel=(
+            "self.aggregation.precision != 'Exact' || "
+            f"!(self.strategy.name in {list(COORDINATEWISE)})"
+        ),
+        check=lambda spec: (
+            spec.aggregation.precision != "Exact" or spec.strategy.name not in COORDINATEWISE
+        ),
+        message="Exact works only for sums, and {0} forms none; use Float32 or Float64",
+        values=(("self.strategy.name", lambda spec: spec.strategy.name),),
+    ),
+    Rule(
+        field="aggregation.precision",
+        cel=f"self.aggregation.precision != 'Exact' || !(self.strategy.name in {list(COUNTING)})",
+        check=lambda spec: (
+            spec.aggregation.precision != "Exact" or spec.strategy.name not in COUNTING
+        ),
+        message=(
+            "Exact needs weights that sum to 1, and those of {0} can sum to more; use Float32 or "
+            "Float64"
+        ),
+        values=(("self.strategy.name", lambda spec: spec.strategy.name),),
+    ),
+    Rule(
+        field="strategy.name",
+        cel=(
+            "self.strategy.name != 'SCAFFOLD' || "
+            "self.participants.all(p, has(p.scratch) || has(p.site))"
+        ),
+        check=lambda spec: (
+            spec.strategy.name != "SCAFFOLD"
+            or all(participant.has_scratch for participant in spec.participants)
+        ),
+        message=(
+            "SCAFFOLD stores a control variate at each participant; give every participant a "
+            "scratch, or use FedProx"
+        ),
+    ),
+    Rule(
+        field="compression",
+        cel="!has(self.compression) || self.strategy.name != 'SCAFFOLD'",
+        check=lambda spec: spec.compression is None or spec.strategy.name != "SCAFFOLD",
+        message=(
+            "does not work with SCAFFOLD: compression loses precision, and the control variates "
+            "would drift apart; remove it"
+        ),
+    ),
+    Rule(
+        field="optimizerState",
+        cel="self.optimizerState == 'Reset' || self.strategy.name != 'FedNova'",
+        check=lambda spec: spec.optimizer_state == "Reset" or spec.strategy.name != "FedNova",
+        message=(
+            "Keep does not work with FedNova, which counts only this round's steps and not the "
+            "momentum of earlier rounds; use Reset"
+        ),
+    ),
+    Rule(
+        field="compression.codec",
+        cel=(
+            "!has(self.compression) || self.compression.codec == 'BFloat16' || "
+            "self.strategy.name != 'FedNova'"
+        ),
+        check=lambda spec: (
+            spec.compression is None
+            or spec.compression.codec == "BFloat16"
+            or spec.strategy.name != "FedNova"
+        ),
+        message=(
+            "{0} adds values of earlier updates to this one (error feedback), but FedNova "
+            "normalises by this round's steps alone; use BFloat16, or remove compression"
+        ),
+        values=(("self.compression.codec", lambda spec: spec.compression.codec),),
+    ),
+    Rule(
+        field="compression.codec",
+        cel=(
+            "!has(self.compression) || self.compression.codec != 'TopK' || "
+            "self.participants.all(p, has(p.scratch) || has(p.site))"
+        ),
+        check=lambda spec: (
+            spec.compression is None
+            or spec.compression.codec != "TopK"
+            or all(participant.has_scratch for participant in spec.participants)
+        ),
+        message=(
+            "TopK stores the values that an update leaves out for later rounds (error feedback); "
+            "give every participant a scratch, or use Int8"
+        ),
+    ),
+    *evaluation.RULES,
+    *personalization.RULES,
+    *privacy.RULES,
+    *secure_aggregation.RULES,
+    *scheduling.RULES,
+    *site.RULES,
+)
+
+
+def name_rule(what: str) -> Rule:
+    """The validation rule for an object's metadata.name. what: the word for the object in the error
+    message, training or site."""
+    cel = f"size(self.metadata.name) <= {NAME_LIMIT} && "
+    return Rule(
+        cel=f"{cel}self.metadata.name.matches('{NAME_PATTERN}')",
+        check=lambda _: True,  # always true: in Python, `api.metadata` checks the name
+        message=(
+            f"metadata.name: {{0}} is not a valid name for a {what}; use at most {NAME_LIMIT} "
+            "lower-case letters, digits and -, beginning with a letter"
+        ),
+        values=(("self.metadata.name", lambda name: name),),
+    )
+
+
+_EXCHANGE = (
+    "(has(self.spec.exchange.claimName) ? self.spec.exchange.claimName : "
+    "self.metadata.name + '-exchange')"
+)
+EXCHANGE_MOUNTED = (
+    "{0} is the claim of the exchange, which holds the updates of all participants; use another "
+    "claim"
+)
+
+
+def find_exchange_mounts(spec: TrainingSpec, training: str) -> Iterator[str]:
+    """Fields of the spec that name the exchange volume's claim, and so would let a participant read
+    the updates of all others."""
+    claim = spec.exchange.claim_for(training)
+    if spec.model.base is not None and spec.model.base.claim_name == claim:
+        yield "model.base.claimName"
+    trainers: list[tuple[str, TrainerFields]] = [("trainer", spec.trainer)]
+    for index, participant in enumerate(spec.participants):
+        if participant.data is not None and participant.data.claim_name == claim:
+            yield f"participants[{index}].data.claimName"
+        if participant.scratch is not None and participant.scratch.claim_name == claim:
+            yield f"participants[{index}].scratch.claimName"
+        if participant.base is not None and participant.base.claim_name == claim:
+            yield f"participants[{index}].base.claimName"
+        if participant.trainer is not None:
+            trainers.append((f"participants[{index}].trainer", participant.trainer))
+    if spec.evaluator is not None:
+        data, override = spec.evaluator.data, spec.evaluator.trainer
+        if data is not None and data.claim_name == claim:
+            yield "evaluation.evaluator.data.claimName"
+        if override is not None:
+            trainers.append(("evaluation.evaluator.trainer", override))
+    for field, trainer in trainers:
+        for number, volume in enumerate(trainer.volumes or ()):
+            source = volume.persistent_volume_claim
+            if source is not None and source.claim_name == claim:
+                yield f"{field}.volumes[{number}].persistentVolumeClaim.claimName"
+
+
+def _exchange_claim_rule(field: str, cel: str) -> Rule:
+    """A CEL rule: the field `field` must not name the claim of the exchange volume. In Python,
+    `find_exchange_mounts` checks this rule. The CEL variable `claim` is the name of the exchange
+    volume's claim."""
+    return Rule(
+        field=field,
+        cel=f"[{_EXCHANGE}].all(claim, {cel})",
+        check=lambda _: True,  # always true: in Python, `find_exchange_mounts` checks the claims
+        message=EXCHANGE_MOUNTED,
+        values=((_EXCHANGE, lambda claim: claim),),
+    )
+
+
+def _cel_avoids_claim(trainer: str) -> str:
+    """A CEL expression that is true if no volume of the trainer uses the exchange volume's
+    claim."""
+    return (
+        f"(!has({trainer}.volumes) || {trainer}.volumes.all(v, !has(v.persistentVolumeClaim) || "
+        "v.persistentVolumeClaim.claimName != claim))"
+    )
+
+
+_EVALUATOR = "self.spec.evaluation.evaluator"
+
+ROOT_RULES = (
+    name_rule("training"),
+    _exchange_claim_rule(
+        "spec.model.base.claimName",
+        "!has(self.spec.model.base) || !has(self.spec.model.base.claimName) || "
+        "self.spec.model.base.claimName != claim",
+    ),
+    _exchange_claim_rule("spec.trainer.volumes", _cel_avoids_claim("self.spec.trainer")),
+    _exchange_claim_rule(
+        "spec.participants",
+        "self.spec.participants.all(p, (!has(p.data) || p.data.claimName != claim) && "
+        "(!has(p.scratch) || p.scratch.claimName != claim) && "
+        "(!has(p.base) || p.base.claimName != claim) && "
+        f"(!has(p.trainer) || {_cel_avoids_claim('p.trainer')}))",
+    ),
+    _exchange_claim_rule(
+        "spec.evaluation",
+        "!has(self.spec.evaluation) || !has(self.spec.evaluation.evaluator) || "
+        # The rule repeats the path of the evaluator, because the API server cannot estimate the
+        # cost of a loop over a list built in CEL.
+        f"((!has({_EVALUATOR}.data) || {_EVALUATOR}.data.claimName != claim) && "
+        f"(!has({_EVALUATOR}.trainer) || {_cel_avoids_claim(f'{_EVALUATOR}.trainer')}))",
+    ),
+)
+"""Validation rules that read metadata.name, and so must be at the root of the FederatedTraining's
+schema."""

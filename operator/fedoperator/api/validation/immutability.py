@@ -1,0 +1,166 @@
+"""Rules, in CEL and in Python, about fields that cannot change once a training has started."""
+
+import operator
+from collections.abc import Iterator
+from typing import Any
+
+from pydantic.alias_generators import to_camel
+
+from fedoperator.api.personalization import Personalization
+from fedoperator.api.training import Participant, TrainingSpec
+from fedoperator.api.validation.evaluation import cel_has_baseline
+
+IMMUTABLE_FIELDS = (
+    "strategy",
+    "selection",
+    "weight",
+    "aggregation.precision",
+    "compression",
+    "adapters",
+    "model",
+    "parameters",
+    "recipe",
+    "optimizer_state",
+    "exchange",
+    "pods",
+    "personalization",
+    "privacy",
+    "seed",
+    "security",
+    "network",
+)
+"""Fields of the spec that cannot change once the training has started, because the result would be
+a different training."""
+
+_OPTIONAL = frozenset({"compression", "adapters", "personalization", "privacy", "recipe"})
+"""Optional fields of the spec that cannot change once the training has started."""
+
+IMMUTABLE = "is fixed once the training has started; undo the change, or create a new training"
+_NEEDS_SUSPEND = (
+    "can change only while the training is suspended; set suspend: true with the change, then false"
+)
+_PARTICIPANTS_WITH_SCAFFOLD = (
+    "cannot be added or removed with SCAFFOLD, because the server's control variate is the mean of "
+    "theirs; undo the change, or create a new training"
+)
+_ROUNDS_WITH_BUDGET = (
+    "is fixed once the training has started, because the noise for privacy.budget depends on it; "
+    "undo the change, or create a new training"
+)
+_ROUNDS_WITH_ALONE = (
+    "is fixed with a recipe and the baseline Alone, which has to repeat the same learning rates; "
+    "undo the change, or remove Alone from spec.evaluation.baselines"
+)
+_BASELINE_ADDED = (
+    "cannot be added once the training has started, because they need the initial model; undo the "
+    "change, or create a new training"
+)
+_PARTICIPANTS_WITH_SEALING = (
+    "cannot be added or removed with sealed updates, whose scale is the number of participants; "
+    "undo the change, or create a new training"
+)
+_PARTICIPANT_NEEDS_SUSPEND = (
+    "existing participants can change only while the training is suspended; "
+    "set suspend: true with the change, then false"
+)
+
+
+def _api_path(name: str) -> str:
+    return ".".join(["spec", *map(to_camel, name.split("."))])
+
+
+def _cel_unchanged(field: str) -> str:
+    """A CEL expression that is true if an optional field has not changed."""
+    here, there = f"has(self.{field})", f"has(oldSelf.{field})"
+    return f"({here} == {there} && (!{here} || self.{field} == oldSelf.{field}))"
+
+
+def transition_rules() -> Iterator[tuple[str, str, str]]:
+    """(field, CEL rule for the root of the CRD, message) for each change that the API server
+    refuses once a training has started."""
+    # The API server does not notice a renamed parameter, because spec.parameters has no schema. In
+    # Kubernetes 1.37 the API server compares only parameters that the old and the new spec both
+    # have. The ValidatingAdmissionPolicy of `api.policy` refuses renamed parameters.
+    before = "!has(oldSelf.status) || !has(oldSelf.status.round)"
+    for name in IMMUTABLE_FIELDS:
+        field = _api_path(name)
+        same = f"self.{field} == oldSelf.{field}"
+        if name in _OPTIONAL:
+            same = _cel_unchanged(field)
+        yield field, f"{before} || {same}", IMMUTABLE
+    private = "(has(self.spec.privacy) && has(self.spec.privacy.budget))"
+    same = "self.spec.rounds == oldSelf.spec.rounds"
+    yield "spec.rounds", f"{before} || !{private} || {same}", _ROUNDS_WITH_BUDGET
+    repeats = f"(has(self.spec.recipe) && {cel_has_baseline('Alone', 'self.spec')})"
+    yield "spec.rounds", f"{before} || !{repeats} || {same}", _ROUNDS_WITH_ALONE
+    known = " && ".join(
+        f"(!{cel_has_baseline(name, 'self.spec')} || {cel_has_baseline(name, 'oldSelf.spec')})"
+        for name in ("Initial", "Alone")
+    )
+    yield "spec.evaluation.baselines", f"{before} || ({known})", _BASELINE_ADDED
+    new, old = "self.spec.participants", "oldSelf.spec.participants"
+    # In CEL, the sum of two lists keyed by name has each name once.
+    same = f"size({new}) == size({old}) && size({new} + {old}) == size({old})"
+    other = "self.spec.strategy.name != 'SCAFFOLD'"
+    yield "spec.participants", f"{before} || {other} || ({same})", _PARTICIPANTS_WITH_SCAFFOLD
+    other = "!has(self.spec.privacy) || !has(self.spec.privacy.keyHolders)"
+    yield "spec.participants", f"{before} || {other} || ({same})", _PARTICIPANTS_WITH_SEALING
+    before += " || self.spec.suspend"
+    unchanged = "self.spec.trainer == oldSelf.spec.trainer"
+    yield "spec.trainer", f"{before} || {unchanged}", _NEEDS_SUSPEND
+    unchanged = _cel_unchanged("spec.scheduling")
+    yield "spec.scheduling", f"{before} || {unchanged}", _NEEDS_SUSPEND
+    # In CEL, the sum of two lists keeps the later of two entries with one name, and equality
+    # ignores the order. So new + old and old + new, the sums of the participants' lists, differ
+    # only if a participant in both lists changed. CEL compares the two sums of the participants'
+    # lists in linear time; searching each old participant in the new list is too expensive.
+    yield (
+        "spec.participants",
+        f"{before} || {new} + {old} == {old} + {new}",
+        _PARTICIPANT_NEEDS_SUSPEND,
+    )
+
+
+def is_equal(old: Any, new: Any) -> bool:
+    """Whether two values are equal for Kubernetes, where 1.0 equals 1, but true does not."""
+    if isinstance(old, bool) or isinstance(new, bool):
+        return old is new
+    if isinstance(old, dict) and isinstance(new, dict):
+        return old.keys() == new.keys() and all(is_equal(old[key], new[key]) for key in old)
+    if isinstance(old, list) and isinstance(new, list):
+        pairs = zip(old, new, strict=False)
+        return len(old) == len(new) and all(is_equal(*pair) for pair in pairs)
+    if isinstance(old, Personalization) and isinstance(new, Personalization):
+        return is_equal(old.to_dict(), new.to_dict())
+    return bool(old == new)
+
+
+def find_forbidden_changes(old: TrainingSpec, new: TrainingSpec) -> Iterator[tuple[str, str]]:
+    """(field, message) of each change from `old` to `new` that the CEL rules of `transition_rules`
+    refuse once the training has started."""
+    for name in IMMUTABLE_FIELDS:
+        field = operator.attrgetter(name)
+        if not is_equal(field(old), field(new)):
+            yield _api_path(name), IMMUTABLE
+    if new.budget is not None and old.rounds != new.rounds:
+        yield "spec.rounds", _ROUNDS_WITH_BUDGET
+    if new.recipe is not None and "Alone" in new.baselines and old.rounds != new.rounds:
+        yield "spec.rounds", _ROUNDS_WITH_ALONE
+    if set(new.baselines) - set(old.baselines):
+        yield "spec.evaluation.baselines", _BASELINE_ADDED
+    there, here = ({p.name for p in spec.participants} for spec in (old, new))
+    if there != here:
+        if new.strategy.name == "SCAFFOLD":
+            yield "spec.participants", _PARTICIPANTS_WITH_SCAFFOLD
+        if new.key_holders:
+            yield "spec.participants", _PARTICIPANTS_WITH_SEALING
+    if new.suspend:
+        return
+    if old.trainer != new.trainer:
+        yield "spec.trainer", _NEEDS_SUSPEND
+    if old.scheduling != new.scheduling:
+        yield "spec.scheduling", _NEEDS_SUSPEND
+    before: dict[str, Participant] = {p.name: p for p in old.participants}
+    for index, participant in enumerate(new.participants):
+        if before.get(participant.name, participant) != participant:
+            yield f"spec.participants[{index}]", f"{participant.name} {_NEEDS_SUSPEND}"

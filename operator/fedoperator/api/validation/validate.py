@@ -1,0 +1,353 @@
+"""Find all mistakes in a FederatedTraining or a FederatedSite, and describe each in one sentence.
+
+This module finds everything that the CRD's schema and CEL rules refuse, and mistakes that are too
+expensive to find in CEL.
+"""
+
+import dataclasses
+import json
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import pydantic
+import pydantic_core
+
+from fedoperator.api import API_VERSION, consent, round, site
+from fedoperator.api.base import Model
+from fedoperator.api.codegen import crd
+from fedoperator.api.trainer import TrainerFields
+from fedoperator.api.training import KIND, Participant, TrainingSpec
+from fedoperator.api.validation import cross_field, immutability, messages, metadata
+from fedoperator.api.validation.messages import Path
+
+PARAMETERS_LIMIT = 32 * 1024
+"""The limit for the size of spec.parameters, in bytes of JSON; a pod gets the parameters in an
+environment variable."""
+
+PARAMETERS_DEPTH = 64
+"""The limit for nested levels in spec.parameters; every JSON parser can read 64 levels."""
+
+OFFER_LIMIT = 64 * 1024
+"""The limit for the size of the trainer that a participant's site gets, in bytes of JSON. The
+operator writes the trainer, the parameters and the task into an annotation of a Job; the API server
+accepts 256 KiB of annotations."""
+
+_TOP_LEVEL_FIELDS = ("apiVersion", "kind", "metadata", "spec", "status")
+_KINDS = (KIND, round.KIND, site.KIND, consent.KIND)
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class FieldProblem:
+    """One mistake in a FederatedTraining, FederatedSite or FederatedConsent.
+
+    field: the path of the wrong field, as kubectl writes it.
+    sentence: what is wrong with the field, and the remedy.
+    beyond: whether the CRD's schema and CEL rules cannot find the mistake. The API server then
+    accepts the object, and the operator reports the mistake in a condition.
+    """
+
+    field: str
+    value: object
+    message: str
+    operator_only: bool = False
+
+    def __str__(self) -> str:
+        return f"{self.field}: {self.message}"
+
+
+def check_training(old: dict[str, Any] | None, new: dict[str, Any]) -> list[FieldProblem]:
+    """The mistakes for which the API server or the operator would refuse a training; empty if the
+    training can run.
+
+    old: the training as it is in the cluster, or None for a new training. `old` and `new` are
+    dictionaries, parsed from YAML or JSON.
+    """
+    spec, found = _parse_object(new, TRAINING)
+    if not isinstance(spec, TrainingSpec):
+        return found
+    found += _check_cross_field(spec)
+    found += _check_exchange_mounts(spec, new)
+    return [*found, *_check_immutable(old, spec)]
+
+
+def check_site(new: dict[str, Any]) -> list[FieldProblem]:
+    """The mistakes for which the API server would refuse a FederatedSite; empty if there are
+    none."""
+    _, found = _parse_object(new, SITE)
+    meta = new.get("metadata")
+    if isinstance(meta, dict) and meta.get("generateName") and not meta.get("name"):
+        message = "is missing; participants name their site by it"
+        found.append(FieldProblem("metadata.name", None, message, operator_only=True))
+    return found
+
+
+def parse_consent(
+    document: dict[str, Any],
+) -> tuple[consent.ConsentSpec | None, list[FieldProblem]]:
+    """The spec of a FederatedConsent, or None if the spec is invalid, and all mistakes outside the
+    object's metadata. A FederatedConsent has no spec until the owner of the data answers the
+    request."""
+    wrong_type = list(_check_type(document, CONSENT))
+    given = document.get("spec")
+    spec, found = _parse_spec({} if given is None else given, CONSENT)
+    assert spec is None or isinstance(spec, consent.ConsentSpec)
+    return spec, [*wrong_type, *_check_unknown_fields(document), *found]
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class ResourceKind:
+    """A kind of Kubernetes object that users write, such as FederatedTraining. what: the name of
+    the kind in error messages. schema: a function that returns the schema of the object's spec."""
+
+    name: str
+    noun: str
+    spec: type[Model]
+    schema: Callable[[], crd.Schema]
+
+
+TRAINING = ResourceKind(KIND, "training", TrainingSpec, crd.spec_schema)
+SITE = ResourceKind(site.KIND, "site", site.SiteSpec, crd.site_schema)
+CONSENT = ResourceKind(consent.KIND, "consent", consent.ConsentSpec, crd.consent_schema)
+
+
+def _parse_object(
+    document: dict[str, Any], kind: ResourceKind
+) -> tuple[Model | None, list[FieldProblem]]:
+    """The spec of an object, or None if it is invalid, and the problems found in the object."""
+    wrong_type = list(_check_type(document, kind))
+    if any(problem.value is not None for problem in wrong_type):
+        return None, wrong_type
+    spec, found = _parse_spec(document.get("spec"), kind)
+    return spec, [*wrong_type, *_check_outside_spec(document, kind), *found]
+
+
+def _parse_spec(spec: Any, kind: ResourceKind) -> tuple[Model | None, list[FieldProblem]]:
+    """The parsed spec, or None if the spec is invalid, and the mistakes found in the spec."""
+    if not isinstance(spec, dict):
+        fault = "is missing" if spec is None else f"{messages.format_value(spec)} is not a mapping"
+        remedy = f"write the fields of the {kind.noun} there"
+        return None, [FieldProblem("spec", spec, f"{fault}; {remedy}")]
+    schema = kind.schema()
+    found = list(_check_duplicates(spec, schema, ("spec",)))
+    spec = _coerce_integers(spec, schema)
+    try:
+        return kind.spec.model_validate(spec, strict=True, by_alias=True, by_name=False), found
+    except pydantic.ValidationError as error:
+        details = error.errors(include_url=False)
+        return None, [*found, *(_from_pydantic(detail, schema) for detail in details)]
+
+
+def _check_type(document: dict[str, Any], kind: ResourceKind) -> Iterator[FieldProblem]:
+    """Find mistakes in an object's apiVersion and kind. If apiVersion or kind is wrong, `_parse_object`
+    does not check the spec."""
+    for field, wanted in (("apiVersion", API_VERSION), ("kind", kind.name)):
+        given = document.get(field)
+        if given is None:
+            yield FieldProblem(field, None, f"is missing; write {wanted}")
+        elif given != wanted:
+            near = None if field == "apiVersion" else messages.closest_match(given, _KINDS)
+            remedy = "correct it" if near in (None, wanted) else f"did you mean {near}?"
+            yield FieldProblem(
+                field, given, f"{messages.format_value(given)} is not {wanted}; {remedy}"
+            )
+
+
+def _check_outside_spec(document: dict[str, Any], kind: ResourceKind) -> Iterator[FieldProblem]:
+    """Find an object's mistakes outside its spec: unknown fields, and mistakes in the metadata."""
+    yield from _check_unknown_fields(document)
+    for field, value, message in metadata.check_metadata(document.get("metadata"), kind.noun):
+        yield FieldProblem(field, value, message)
+
+
+def _check_unknown_fields(document: dict[str, Any]) -> Iterator[FieldProblem]:
+    for field in document:
+        if field not in _TOP_LEVEL_FIELDS:
+            yield FieldProblem(
+                str(field), field, messages.describe_unknown_field(field, _TOP_LEVEL_FIELDS)
+            )
+
+
+def _check_duplicates(value: Any, schema: crd.Schema, path: Path) -> Iterator[FieldProblem]:
+    """Find duplicates in all lists of a spec whose entries must be unique."""
+    if isinstance(value, dict):
+        for key, child in value.items():
+            if key in schema.get("properties", {}):
+                yield from _check_duplicates(child, schema["properties"][key], (*path, key))
+    if not isinstance(value, list):
+        return
+    kind = schema.get("x-kubernetes-list-type")
+    first: dict[str, int] = {}
+    for index, item in enumerate(value):
+        name = item.get("name") if kind == "map" and isinstance(item, dict) else item
+        if kind in ("map", "set") and isinstance(name, str):
+            before = first.setdefault(name, index)
+            if before != index:
+                here = (*path, index, "name") if kind == "map" else (*path, index)
+                remedy = f"is given in {messages.format_path((*path, before))} already; remove one of them"
+                yield FieldProblem(
+                    messages.format_path(here), name, f"{messages.format_value(name)} {remedy}"
+                )
+        yield from _check_duplicates(item, schema.get("items", {}), (*path, index))
+
+
+def _coerce_integers(value: Any, schema: crd.Schema) -> Any:
+    """Turn 5.0 into 5 where the schema wants a whole number, as the API server does."""
+    if isinstance(value, dict):
+        properties, others = schema.get("properties", {}), schema.get("additionalProperties")
+        known = ((key, child, properties.get(key, others)) for key, child in value.items())
+        return {key: _coerce_integers(v, of) if of else v for key, v, of in known}
+    if isinstance(value, list) and "items" in schema:
+        return [_coerce_integers(item, schema["items"]) for item in value]
+    whole = schema.get("type") == "integer" or schema.get("x-kubernetes-int-or-string")
+    return int(value) if whole and isinstance(value, float) and value.is_integer() else value
+
+
+def _from_pydantic(detail: pydantic_core.ErrorDetails, schema: crd.Schema) -> FieldProblem:
+    path: Path = ("spec", *detail["loc"])
+    if detail["type"] == "rule":
+        path = (*path, *filter(None, detail["ctx"]["field"].split(".")))
+        return FieldProblem(messages.format_path(path), detail["input"], detail["ctx"]["sentence"])
+    value = None if detail["type"] == "missing" else detail["input"]
+    return FieldProblem(messages.format_path(path), value, messages.describe_error(detail, schema))
+
+
+def _check_cross_field(spec: TrainingSpec) -> Iterator[FieldProblem]:
+    for rule in cross_field.SPEC_RULES:
+        if not rule.check(spec):
+            value = rule.values[0][1](spec) if rule.values else None
+            yield FieldProblem(f"spec.{rule.field}", value, rule.format_message(spec))
+    yield from _check_parameters(spec)
+    yield from _check_mounts(spec)
+    yield from _check_shared_scratch(spec)
+    yield from _check_offer_sizes(spec)
+
+
+def _check_parameters(spec: TrainingSpec) -> Iterator[FieldProblem]:
+    """Find mistakes in spec.parameters, which a pod gets as JSON in an environment variable."""
+    yield from _check_free_form("spec.parameters", spec.parameters)
+    if spec.recipe is not None and spec.parameters:
+        message = "the recipe does not read them; remove them, and set the fields of spec.recipe"
+        yield FieldProblem("spec.parameters", None, message, operator_only=True)
+    if spec.fine_tune is not None:
+        yield from _check_free_form(
+            "spec.personalization.fineTune.parameters", spec.fine_tune.parameters
+        )
+
+
+def _check_free_form(field: str, given: dict[str, Any]) -> Iterator[FieldProblem]:
+    deep = f"has more than {PARAMETERS_DEPTH} levels of mappings and lists; use fewer"
+    try:
+        text = json.dumps(given, separators=(",", ":"), default=str, allow_nan=False)
+    except ValueError:
+        what = "JSON has no NaN, no infinity and no value that contains itself"
+        yield FieldProblem(field, None, f"{what}; use finite numbers, or text in quotes")
+        return
+    except RecursionError:
+        yield FieldProblem(field, None, deep, operator_only=True)
+        return
+    if (size := len(text)) > PARAMETERS_LIMIT:
+        remedy = "put large values into a file of the image or a ConfigMap"
+        message = f"has {size} bytes as JSON; the limit is {PARAMETERS_LIMIT}, so {remedy}"
+        yield FieldProblem(field, size, message, operator_only=True)
+    elif _is_too_deep(given):
+        yield FieldProblem(field, None, deep, operator_only=True)
+
+
+def _is_too_deep(given: dict[str, Any]) -> bool:
+    """Whether mappings and lists in the parameters are nested deeper than PARAMETERS_DEPTH levels,
+    checked without recursion."""
+    level: list[Any] = [given]
+    for _ in range(PARAMETERS_DEPTH):
+        inside = [list(it.values()) if isinstance(it, dict) else it for it in level]
+        level = [it for some in inside for it in some if isinstance(it, dict | list)]
+    return bool(level)
+
+
+def _check_mounts(spec: TrainingSpec) -> Iterator[FieldProblem]:
+    """Report paths at which a pod would mount two volumes. Python checks the paths, because a CEL
+    rule would compare all pairs of mounts for every participant."""
+    reported = _find_duplicate_mount(spec.trainer, None)
+    if reported:
+        yield _duplicate_mount_problem("spec.trainer.volumes", reported)
+    for index, participant in enumerate(spec.participants):
+        path = _find_duplicate_mount(spec.trainer_for(participant), participant)
+        if path and path != reported:
+            field = "trainer.volumes" if participant.data is None else "data.mountPath"
+            yield _duplicate_mount_problem(f"spec.participants[{index}].{field}", path)
+    evaluator = spec.evaluator
+    if evaluator is not None:
+        path = _find_duplicate_mount(spec.trainer_for(spec.parties[-1]), spec.parties[-1])
+        if path and path != reported:
+            field = "trainer.volumes" if evaluator.data is None else "data.mountPath"
+            yield _duplicate_mount_problem(f"spec.evaluation.evaluator.{field}", path)
+
+
+def _find_duplicate_mount(trainer: TrainerFields, participant: Participant | None) -> str | None:
+    """The first path at which a participant's pods would mount two volumes."""
+    paths = [volume.mount_path.rstrip("/") for volume in trainer.volumes or ()]
+    if trainer.shared_memory is not None:
+        paths.append("/dev/shm")  # noqa: S108 - a path in the pod, not on this machine
+    if participant is not None and participant.data is not None:
+        paths.append(participant.data.mount_path.rstrip("/"))
+    return next((path for path in paths if paths.count(path) > 1), None)
+
+
+def _check_shared_scratch(spec: TrainingSpec) -> Iterator[FieldProblem]:
+    """Report PersistentVolumeClaims that two participants use as scratch volume. Python checks the
+    claims, because a CEL rule would compare all pairs of participants."""
+    first: dict[str, int] = {}
+    for index, participant in enumerate(spec.participants):
+        if participant.scratch is None:
+            continue
+        claim = participant.scratch.claim_name
+        before = first.setdefault(claim, index)
+        if before != index:
+            remedy = f"is the scratch of participants[{before}] already; use another claim"
+            field = f"spec.participants[{index}].scratch.claimName"
+            yield FieldProblem(field, claim, f"{claim} {remedy}", operator_only=True)
+
+
+def _check_offer_sizes(spec: TrainingSpec) -> Iterator[FieldProblem]:
+    """Report participants at sites whose trainer is larger than OFFER_LIMIT. CEL cannot measure the
+    size of JSON."""
+    for index, participant in enumerate(spec.participants):
+        if participant.site is None:
+            continue
+        size = len(json.dumps(spec.trainer_for(participant).to_dict(), separators=(",", ":")))
+        if size > OFFER_LIMIT:
+            remedy = "put large values into a file of the image"
+            message = f"its trainer has {size} bytes as JSON; a site gets at most {OFFER_LIMIT}"
+            field = f"spec.participants[{index}].site"
+            yield FieldProblem(field, size, f"{message}, so {remedy}", operator_only=True)
+
+
+def _check_exchange_mounts(spec: TrainingSpec, document: dict[str, Any]) -> Iterator[FieldProblem]:
+    meta = document.get("metadata")
+    name = meta.get("name") if isinstance(meta, dict) else None
+    # If metadata has only generateName and the exchange volume is new, `claim` is None-exchange. No
+    # field of the spec can contain None-exchange, which is an invalid name. The API server
+    # generates the training's name, and then checks itself that no other field names the exchange
+    # volume's claim.
+    claim = spec.exchange.claim_for(str(name))
+    for field in cross_field.find_exchange_mounts(spec, str(name)):
+        yield FieldProblem(f"spec.{field}", claim, cross_field.EXCHANGE_MOUNTED.format(claim))
+
+
+def _duplicate_mount_problem(field: str, path: str) -> FieldProblem:
+    message = f"{path} is mounted twice; give each volume a path of its own"
+    return FieldProblem(field, path, message, operator_only=True)
+
+
+def _check_immutable(old: dict[str, Any] | None, new: TrainingSpec) -> Iterator[FieldProblem]:
+    """Report fields that the user changed although they are fixed once a training has started."""
+    status = (old or {}).get("status")
+    if old is None or not isinstance(status, dict) or status.get("round") is None:
+        return
+    try:
+        before = TrainingSpec.model_validate(old.get("spec"))
+    except pydantic.ValidationError:
+        # If only an older version of fedtrain accepts the stored spec, the user may change every
+        # field.
+        return
+    for field, message in immutability.find_forbidden_changes(before, new):
+        yield FieldProblem(field, None, message)

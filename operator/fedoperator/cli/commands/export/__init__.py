@@ -1,0 +1,1 @@
+"""The package fedoperator.cli.commands.export."""

@@ -1,0 +1,132 @@
+"""`fedtrain export DIR OUT`: write a global model for Transformers and PEFT. DIR is the folder of a
+global model, or the --out folder of `fedtrain run`."""
+
+import argparse
+import subprocess
+import sys
+from importlib.util import find_spec
+from pathlib import Path
+
+import yaml
+
+from fedoperator.api.training import Training
+from fedoperator.cli import parsing as common
+from fedoperator.cli.commands.export import model_card
+from fedoperator.runtime.run_directory import RunDir, UsageError
+from fedtrain.contract import MANIFEST_FILE
+
+DESCRIPTION = """\
+Write a global model into OUT, for from_pretrained(OUT). OUT gets one safetensors file with the
+model's config and tokenizer, or an adapter with its adapter_config.json, and a model card in
+README.md."""
+
+
+def add_parser(commands: common.Commands) -> None:
+    export = common.add_command(
+        commands,
+        "export",
+        help="write a global model for Transformers and PEFT",
+        description=DESCRIPTION,
+    )
+    export.add_argument(
+        "folder",
+        metavar="DIR",
+        type=Path,
+        help="a folder global/ROUND/N, or the --out folder of a run",
+    )
+    export.add_argument(
+        "out", metavar="OUT", type=Path, help="output folder, created if it does not exist"
+    )
+    add_options(export)
+    export.set_defaults(act=run)
+
+
+def add_options(parser: argparse.ArgumentParser) -> None:
+    """Add the options that `export` and `models push` share."""
+    parser.add_argument(
+        "--dtype",
+        choices=("fp32", "bf16"),
+        default="fp32",
+        help="data type of the tensors; default: %(default)s",
+    )
+    parser.add_argument(
+        "--base",
+        metavar="NAME",
+        help="an adapter's base model: NAME or NAME@REVISION on the Hugging Face Hub, or a folder; "
+        "default: spec.model.base.hub, or the name that the script loaded",
+    )
+    parser.add_argument(
+        "--merge",
+        action="store_true",
+        help="merge an adapter into its base model, and write the whole model",
+    )
+
+
+def run(options: argparse.Namespace) -> int:
+    """Run `fedtrain export` and return its exit code."""
+    folder = model_folder(options.folder)
+    is_run = folder != options.folder
+    return export(folder, options, RunDir(options.folder).read_training() if is_run else None)
+
+
+def export(
+    folder: Path, options: argparse.Namespace, training: Training | None, base: Path | None = None
+) -> int:
+    """Export the global model in `folder` with its model card, and return the exit code.
+
+    Args:
+        folder: The model's folder, global/<round>/<n>.
+        options: `out`, and the options of `add_options`.
+        training: The model's training, or None if it is unknown.
+        base: A copy of the training's base model to merge with; the card still gives its name.
+    """
+    if options.merge and not all(map(find_spec, ("torch", "transformers", "peft"))):
+        raise UsageError("--merge needs more packages: pip install torch transformers peft")
+    program = "fedtrain.hf.merge" if options.merge else "fedtrain.export"
+    given = base or options.base
+    named = [] if given is None else [f"--base={given}"]
+    code = sdk(program, str(folder), str(options.out), "--dtype", options.dtype, *named)
+    if code == 0:
+        try:
+            model_card.write_card(folder, options.out, training, options.base)
+        except OSError as error:
+            raise UsageError(f"cannot write the model card: {error}") from error
+    return code
+
+
+def sdk(program: str, *arguments: str) -> int:
+    """Run a module of the SDK as a new process, and return its exit code. The package `fedoperator`
+    never imports the modules that `sdk` runs."""
+    if any("\0" in argument for argument in arguments):
+        raise UsageError("the path contains a NUL byte; use another path")
+    return subprocess.run([sys.executable, "-m", program, *arguments]).returncode
+
+
+def model_folder(given: Path) -> Path:
+    """The folder of a global model: `given` itself, or the folder of the last model if `given` is
+    the --out folder of `fedtrain run`.
+
+    Raises Refused if `given` has no global model.
+    """
+    folder = last_model(given)
+    try:
+        there = (folder / MANIFEST_FILE).exists()
+    except (OSError, ValueError):  # `given` is not a possible file name
+        there = False
+    if not there:
+        how = "name a folder global/ROUND/N, a downloaded folder, or the --out folder of a run"
+        raise UsageError(f"{str(given)!r} holds no global model: {MANIFEST_FILE} is missing; {how}")
+    return folder
+
+
+def last_model(given: Path) -> Path:
+    """The folder of the last global model if `given` is the --out folder of `fedtrain run`;
+    otherwise `given` itself."""
+    status = given / "status.yaml"
+    try:
+        if not status.exists():
+            return given
+        model: str = yaml.safe_load(status.read_text())["globalModel"]["path"]
+    except (OSError, ValueError, yaml.YAMLError, KeyError, TypeError) as error:
+        raise UsageError(f"{given}: its status.yaml names no global model yet") from error
+    return Path(given, "exchange", model).parent

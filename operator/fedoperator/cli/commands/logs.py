@@ -1,0 +1,312 @@
+"""`fedtrain logs NAME`: print the logs of a round's pods, or of the processes of a `fedtrain
+run`."""
+
+import argparse
+import sys
+import threading
+import time
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+from fedoperator.api.training import Training
+from fedoperator.cli import parsing as common
+from fedoperator.client import source
+from fedoperator.client.source import ClusterSource, LocalSource, Source
+from fedoperator.common import escape
+from fedoperator.resources.labels import (
+    ATTEMPT_LABEL,
+    PARTICIPANT_LABEL,
+    ROLE_LABEL,
+    ROUND_LABEL,
+    TRAINING_LABEL,
+)
+from fedoperator.rounds import evaluation
+from fedoperator.runtime.run_directory import RunDir, UsageError, open_regular
+from fedtrain.contract import Role
+
+DESCRIPTION = """\
+Print what the scripts and the aggregator wrote. Without --round, these are the logs of the
+newest round that has any. Resident pods (spec.pods) write everything into the round that
+started them. The operator keeps the pods of the last two rounds; a run keeps all logs in
+DIR/logs."""
+_FILE_POLL_INTERVAL = 0.2
+"""Seconds between two reads of the logs in a folder."""
+_POD_POLL_INTERVAL = 1.0
+"""Seconds between two requests for the pods of a cluster."""
+
+
+def add_parser(commands: common.Commands) -> None:
+    logs = common.add_command(
+        commands, "logs", help="print the logs of a round", description=DESCRIPTION
+    )
+    common.add_training_name(logs)
+    common.add_cluster_flags(logs)
+    logs.add_argument(
+        "--round",
+        type=_number,
+        metavar="N",
+        help="number of the round; default: the newest with logs",
+    )
+    logs.add_argument("--participant", metavar="NAME", help="only logs of this participant")
+    logs.add_argument("--role", choices=[str(role) for role in Role], help="only logs of this role")
+    logs.add_argument(
+        "-f", "--follow", action="store_true", help="continue with new lines, also of later rounds"
+    )
+    logs.add_argument("--tail", type=_number, metavar="N", help="only the last N lines of each log")
+    logs.set_defaults(act=run)
+
+
+def run(options: argparse.Namespace) -> int:
+    found = source.resolve(options.name, options)
+    training = found.get_training()
+    if options.participant is not None and training.spec.party(options.participant) is None:
+        names = ", ".join(party.name for party in training.spec.parties[:10])
+        what = f"{training.name} has no participant {options.participant}"
+        raise UsageError(f"--participant: {what}; it has {names}")
+    site = training.spec.site_for(options.participant or "")
+    wanted = LogFilter(options.round, options.participant, options.role, site)
+    if isinstance(found, LocalSource):
+        return _print_local_logs(found, wanted, options)
+    assert isinstance(found, ClusterSource)
+    return _print_pod_logs(found, wanted, options)
+
+
+@dataclass(frozen=True, slots=True)
+class LogFilter:
+    """Which logs the user asked for: of which round, participant and role. A field of `LogFilter` with
+    the value None matches every log. site: the site where the participant trains."""
+
+    round: int | None
+    participant: str | None
+    role: str | None
+    site: str | None = None
+
+    def select(self, found: Iterable["LogSource"]) -> list["LogSource"]:
+        """The logs in `found` that the user asked for, older attempts first."""
+        fitting = (
+            log
+            for log in found
+            if self.round in (None, log.round)
+            and self.participant in (None, log.participant)
+            and self.role in (None, log.role)
+        )
+        return sorted(fitting, key=lambda log: (log.attempt, log.role, log.participant, log.name))
+
+    def newest_round(self, found: list["LogSource"]) -> int:
+        """The newest of the rounds whose logs the user has asked for. Raises Refused if no log fits
+        the options of the user."""
+        numbers = {log.round for log in self.select(found)}
+        if not numbers:
+            there = sorted({log.round for log in replace(self, round=None).select(found)})[-10:]
+            who = " ".join(filter(None, [self.role, self.participant]))
+            what = f"there are no logs{f' of {who}' if who else ''} of round {self.round or 0}"
+            known = ", ".join(map(str, there)) or "none"
+            if self.role == "aggregate":
+                what += " (with resident pods the hub aggregates: --role prepare)"
+            if self.site is not None:
+                what += f" (the agent of {self.site} keeps its logs)"
+            raise UsageError(f"{what}; there are logs of rounds: {known}")
+        return max(numbers)
+
+    def is_over(self, found: Source, training: Training) -> bool:
+        """Whether no more processes will start whose logs the user has asked for."""
+        if training.status.terminal or self.round is None or training.status.round <= self.round:
+            return training.status.terminal
+        # A round's model may still be evaluated while the next round trains.
+        record = found.get_round(training, self.round)
+        return record is None or not evaluation.is_pending(
+            training, self.round, record.status.evaluation
+        )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LogSource:
+    """A log that a process wrote. place: name of the log's file, or of the pod that wrote the
+    log."""
+
+    name: str
+    role: str
+    round: int
+    participant: str
+    attempt: int
+    started: bool = True
+
+    @property
+    def label(self) -> str:
+        return " ".join(filter(None, [self.role, self.participant]))
+
+
+def _print_local_logs(found: LocalSource, wanted: LogFilter, options: argparse.Namespace) -> int:
+    training, tail = found.get_training(), options.tail
+    first = wanted.newest_round(list(_list_log_files(found.folder, training)))
+    read: dict[str, int] = {}
+    while True:
+        # Check whether the processes have ended before reading their logs; otherwise, lines that
+        # are written between the two steps could be missed.
+        over = not options.follow or wanted.is_over(found, training)
+        logs = [
+            log
+            for log in wanted.select(_list_log_files(found.folder, training))
+            if log.round >= first
+        ]
+        for log in logs:
+            path, begin = found.folder.logs / log.name, read.get(log.name, 0)
+            try:
+                with open_regular(path) as file:
+                    file.seek(begin)
+                    text = file.read()
+            except OSError as error:
+                raise UsageError(f"{path} cannot be read: {error.strerror}") from error
+            # While a process still writes its log, print whole lines only.
+            text = text if over else text[: text.rfind(b"\n") + 1]
+            read[log.name] = begin + len(text)
+            lines = text.decode(errors="replace").splitlines()
+            if tail is not None:
+                lines = lines[max(0, len(lines) - tail) :]
+            _print(_label(log, logs, options), lines)
+        if over:
+            if not any(read.values()):
+                print(f"the logs of round {first} are empty", file=sys.stderr)
+            return 0
+        tail = None  # --tail applies only to the first read of the logs
+        time.sleep(_FILE_POLL_INTERVAL)
+        training = found.get_training()
+
+
+def _list_log_files(folder: RunDir, training: Training) -> Iterator[LogSource]:
+    """The logs of a `fedtrain run`, from files like `digits-train-3-north-1.log`. If a participant
+    has several nodes, the names of its logs end with `-<node>`."""
+    names = [party.name for party in training.spec.parties]
+    for path in sorted(folder.logs.glob("*.log")):
+        found = parse_file_name(path.name, training.name, names)
+        if found is not None:
+            yield found
+
+
+def parse_file_name(file: str, training: str, names: list[str]) -> LogSource | None:
+    """The role, round, participant and attempt of a log, read from its file name. Returns None if
+    the name was shortened, or if the file is no log."""
+    rest = Path(file).stem.removeprefix(f"{training}-")
+    role, _, rest = rest.partition("-")
+    number, _, rest = rest.partition("-")
+    who = max((n for n in names if rest.startswith(f"{n}-")), key=len, default="")
+    attempt = rest.removeprefix(who).lstrip("-").partition("-")[0]
+    if role not in {str(r) for r in Role} or not number.isdigit() or not attempt.isdigit():
+        return None
+    return LogSource(name=file, role=role, round=int(number), participant=who, attempt=int(attempt))
+
+
+def _print_pod_logs(found: ClusterSource, wanted: LogFilter, options: argparse.Namespace) -> int:
+    pods = _list_pod_logs(found)
+    if not pods:
+        raise UsageError(f"{found.name} has no pods now; pods are kept for two rounds")
+    first = wanted.newest_round(pods)
+    query = {} if options.tail is None else {"tailLines": str(options.tail)}
+    if options.follow:
+        return _follow_pod_logs(found, wanted, first, options, query | {"follow": "true"})
+    logs = [log for log in wanted.select(pods) if log.round == first]
+    for log in logs:
+        if log.started:
+            for line in _stream_lines(found, log, query):
+                _print(_label(log, logs, options), [line])
+        else:
+            print(f"{log.name} has not started; fedtrain describe says why", file=sys.stderr)
+    return 0
+
+
+def _follow_pod_logs(
+    found: ClusterSource,
+    wanted: LogFilter,
+    first: int,
+    options: argparse.Namespace,
+    query: dict[str, str],
+) -> int:
+    """Print new lines of all wanted logs until the last log ends. Returns the exit code: 1 if the
+    connection to a log was lost, otherwise 0."""
+    from fedoperator.client.kube import ApiError
+
+    print_lock, lost = threading.Lock(), list[str]()
+    threads: dict[str, threading.Thread] = {}
+
+    def follow(log: LogSource, label: str, query: dict[str, str]) -> None:
+        try:
+            for line in _stream_lines(found, log, query):
+                with print_lock:
+                    _print(label, [line])
+        except ApiError as error:
+            if error.status != 404:  # status 404 means that the pod was deleted
+                lost.append(log.name)
+                print(f"{log.name}: {error}", file=sys.stderr)
+
+    while True:
+        over = wanted.is_over(found, found.get_training())
+        logs = [log for log in wanted.select(_list_pod_logs(found)) if log.round >= first]
+        for log in logs:
+            if log.started and log.name not in threads:
+                label = _label(log, logs, options)
+                thread = threading.Thread(target=follow, args=(log, label, query), daemon=True)
+                threads[log.name] = thread
+                thread.start()
+        if over:
+            break
+        query = {"follow": "true"}  # --tail applies only to the first request for logs
+        time.sleep(_POD_POLL_INTERVAL)
+    for thread in threads.values():
+        thread.join()
+    return 1 if lost else 0
+
+
+def _list_pod_logs(found: ClusterSource) -> list[LogSource]:
+    selector = f"{TRAINING_LABEL}={found.name},{ROLE_LABEL}"
+    pods = found.server.list(found.server.core_path("pods"), labelSelector=selector)
+    return [log for log in map(parse_pod, pods) if log is not None]
+
+
+def _stream_lines(found: ClusterSource, log: LogSource, query: dict[str, str]) -> Iterator[str]:
+    query = {**query, "container": log.role}  # webhooks may add containers to the pod
+    lines = found.server.stream_lines(
+        f"{found.server.core_path('pods', log.name)}/log", None, **query
+    )
+    return (line.decode(errors="replace") for line in lines)
+
+
+def parse_pod(pod: dict[str, Any]) -> LogSource | None:
+    """The log of a pod, or None if a user changed the pod's labels by hand."""
+    labels = pod["metadata"]["labels"]
+    try:
+        return LogSource(
+            name=pod["metadata"]["name"],
+            role=labels[ROLE_LABEL],
+            round=int(labels.get(ROUND_LABEL, 0)),
+            participant=labels.get(PARTICIPANT_LABEL, ""),
+            attempt=int(labels.get(ATTEMPT_LABEL, 1)),
+            started=_has_started(pod),
+        )
+    except ValueError:
+        return None
+
+
+def _has_started(pod: dict[str, Any]) -> bool:
+    statuses = pod.get("status", {}).get("containerStatuses", [])
+    return any("waiting" not in status.get("state", {}) for status in statuses)
+
+
+def _label(log: LogSource, logs: list[LogSource], options: argparse.Namespace) -> str:
+    """The role and participant that are printed before each line of a log; empty if all lines come
+    from one log."""
+    alone = not options.follow or (options.role and options.participant)
+    return "" if alone and len(logs) == 1 else log.label
+
+
+def _print(label: str, lines: list[str]) -> None:
+    for line in lines:
+        shown = escape.colored_line(line) if sys.stdout.isatty() else line
+        print(f"{label}: {shown}" if label else shown, flush=True)
+
+
+def _number(text: str) -> int:
+    if not text.isdecimal() or len(text) > 9:
+        raise argparse.ArgumentTypeError(f"{text[:40]!r} is not a whole number")
+    return int(text)

@@ -1,0 +1,283 @@
+"""Compare a training's needs with what a cluster has, and describe each shortage in a sentence."""
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from decimal import Decimal
+from typing import TYPE_CHECKING, Any
+
+from fedoperator.api.training import Training
+from fedoperator.forecast import estimate
+from fedoperator.forecast.estimate import Forecast, parse_quantity
+from fedoperator.report import markup
+from fedoperator.resources import volumes
+from fedoperator.rounds.workloads import Workload
+from fedoperator.runtime.run_directory import UsageError
+
+if TYPE_CHECKING:
+    from fedoperator.client.kube import KubeClient
+
+Amounts = Mapping[str, Decimal]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClusterCapacity:
+    """What a cluster has: its nodes, quotas, volume claims and classes. If the user has no
+    permission to list the objects of a field, the field is None, or empty for `quotas`.
+
+    nodes: allocatable resources of each schedulable node.
+    quotas: name of each ResourceQuota, its limits, and the amounts in use.
+    defaults: containers' default requests and limits from LimitRanges, by names like requests.cpu.
+    classes: name of each StorageClass → whether it is the default.
+    claims, priorities, runtimes: names of the existing claims, PriorityClasses and RuntimeClasses.
+    remarks: a sentence for each check that is skipped for lack of permission.
+    """
+
+    nodes: tuple[Amounts, ...] | None = None
+    claims: frozenset[str] | None = None
+    classes: Mapping[str, bool] | None = None
+    quotas: tuple[tuple[str, Amounts, Amounts], ...] = ()
+    defaults: Amounts | None = field(default_factory=dict)
+    priorities: frozenset[str] | None = None
+    runtimes: frozenset[str] | None = None
+    remarks: tuple[str, ...] = field(default=())
+
+
+def find_shortfalls(training: Training, needs: Forecast, cluster: ClusterCapacity) -> Iterator[str]:
+    """A sentence for each thing that the cluster lacks for the training, with the remedy."""
+    if cluster.nodes is not None:
+        yield from _check_nodes(needs, cluster.nodes)
+    yield from _check_claims(training, cluster)
+    for kind, wanted, existing in (
+        ("PriorityClass", _class_names(needs, "priorityClassName"), cluster.priorities),
+        ("RuntimeClass", _class_names(needs, "runtimeClassName"), cluster.runtimes),
+    ):
+        for name in sorted(wanted - (existing if existing is not None else wanted)):
+            yield f"there is no {kind} {name}; create it, or name another one"
+    for name, hard, used in cluster.quotas:
+        yield from _check_quota(name, hard, used, needs, cluster.defaults)
+
+
+def _check_nodes(needs: Forecast, nodes: tuple[Amounts, ...]) -> Iterator[str]:
+    """Report pods that fit on no node, and accelerators of which all nodes together have too
+    few."""
+    seen = set()
+    for workload in needs.largest:
+        wanted = estimate.pod_requests(workload)
+        if (_owner(workload), *wanted.items()) in seen:
+            continue  # a pod with the same needs is already checked
+        seen.add((_owner(workload), *wanted.items()))
+        if any(all(node.get(n, 0) >= amount for n, amount in wanted.items()) for node in nodes):
+            continue
+        lacking = [n for n, amount in wanted.items() if all(x.get(n, 0) < amount for x in nodes)]
+        what = ", ".join(f"{n} {format_amount(n, wanted[n])}" for n in lacking or wanted)
+        yield f"no node has {what} for a pod of {_owner(workload)}; ask for less, or add such a node"
+    for name, amount in needs.held.items():
+        total = sum((node.get(name, Decimal()) for node in nodes), Decimal())
+        if "/" in name and total < amount:
+            yield (
+                f"{format_amount(name, amount)} {name} are held at the same time, and all nodes together "
+                f"have {format_amount(name, total)}; some participants will wait for others"
+            )
+
+
+def _check_claims(training: Training, cluster: ClusterCapacity) -> Iterator[str]:
+    spec = training.spec
+    if cluster.claims is not None:
+        for name, fields in sorted(_required_claims(training).items()):
+            if name not in cluster.claims:
+                yield f"the claim {name} does not exist ({', '.join(fields)}); create it"
+    exchange = spec.exchange
+    if exchange.size is not None and cluster.classes is not None:
+        named = exchange.storage_class_name
+        made = cluster.claims is not None and volumes.claim_name(training) in cluster.claims
+        if named is not None and named not in cluster.classes and not made:
+            yield (
+                f"exchange.storageClassName: there is no StorageClass {named}; use an existing one"
+            )
+        if named is None and not any(cluster.classes.values()) and not made:
+            yield "there is no default StorageClass; set exchange.storageClassName"
+
+
+def check_exchange_size(training: Training, needs: Forecast) -> Iterator[str]:
+    """Report an `exchange.size` that is too small for the training's models and updates. The check
+    of `exchange.size` needs only the training's file, not a cluster."""
+    size = training.spec.exchange.size
+    if size is not None and needs.peak is not None and parse_quantity(size) < needs.peak:
+        wanted = -(-needs.peak * 6 // 5 // 2**30)
+        yield (
+            f"exchange.size: {size} is less than the {markup.format_bytes(needs.peak)} that models and "
+            f"updates take; use {wanted}Gi or more, or a smaller keep"
+        )
+
+
+def _required_claims(training: Training) -> dict[str, list[str]]:
+    """PersistentVolumeClaims that must exist before the training → the fields that name them."""
+    spec = training.spec
+    found: dict[str, list[str]] = {}
+
+    def note(claim: str | None, field: str) -> None:
+        if claim is not None:
+            found.setdefault(claim, []).append(field)
+
+    note(spec.exchange.claim_name, "exchange.claimName")
+    note(spec.model.claim_name, "model.claimName")
+    for party in spec.parties:
+        base = spec.base_for(party)
+        note(party.data.claim_name if party.data else None, f"data of {party.name}")
+        note(party.scratch.claim_name if party.scratch else None, f"scratch of {party.name}")
+        note(base.claim_name if base else None, f"base of {party.name}")
+        for volume in spec.trainer_for(party).to_dict().get("volumes", []):
+            claim = volume.get("persistentVolumeClaim") or {}
+            note(claim.get("claimName"), f"volumes of {party.name}")
+    return found
+
+
+def _check_quota(
+    name: str, hard: Amounts, used: Amounts, needs: Forecast, defaults: Amounts | None
+) -> Iterator[str]:
+    wanted = {"pods": Decimal(needs.at_most), "count/jobs.batch": Decimal(needs.jobs)}
+    for workload in needs.most:
+        for resource, amount in _quota_usage(workload, defaults).items():
+            wanted[resource] = wanted.get(resource, Decimal()) + amount * workload.nodes
+    for resource, limit in hard.items():
+        left, amount = limit - used.get(resource, Decimal()), wanted.get(resource, Decimal())
+        if amount > left:
+            yield (
+                f"the quota {name} leaves {format_amount(resource, left)} {resource}, and "
+                f"{format_amount(resource, amount)} are held at the same time; some pods will wait"
+            )
+        if resource not in _MANDATORY_IF_LIMITED or defaults is None:
+            continue
+        lacking = [w for w in needs.largest if resource not in _quota_usage(w, defaults)]
+        if lacking:
+            whose = list(dict.fromkeys(map(_owner, lacking)))
+            more = f" and {len(whose) - 3} more" if len(whose) > 3 else ""
+            parts = sorted({"trainer" if w.trainer else "aggregation" for w in lacking})
+            fields = " and ".join(f"{part}.resources" for part in parts)
+            yield (
+                f"the quota {name} refuses pods without {resource}, and those of "
+                f"{', '.join(whose[:3])}{more} have none; set it in {fields}"
+            )
+
+
+_MANDATORY_IF_LIMITED = (
+    "cpu",
+    "memory",
+    "requests.cpu",
+    "requests.memory",
+    "limits.cpu",
+    "limits.memory",
+)
+"""Resources that every pod must set if a quota counts them."""
+
+
+def _quota_usage(workload: Workload, defaults: Amounts | None) -> Amounts:
+    """The resources that a ResourceQuota counts for a pod (kubernetes,
+    pkg/quota/v1/evaluator/core/pods.go)."""
+    counted = dict(defaults or {})
+    counted |= {f"limits.{n}": amount for n, amount in estimate.pod_limits(workload).items()}
+    counted |= {f"requests.{n}": amount for n, amount in estimate.pod_requests(workload).items()}
+    bare = {n.removeprefix("requests."): a for n, a in counted.items() if "/" not in n}
+    return counted | bare
+
+
+def _class_names(needs: Forecast, field: str) -> set[str]:
+    found = set()
+    for workload in needs.largest:
+        scheduling = workload.training.spec.scheduling
+        given: dict[str, Any] = scheduling.to_dict() if scheduling else {}
+        given = given | (workload.trainer.to_dict() if workload.trainer else {})
+        if given.get(field):
+            found.add(str(given[field]))
+    return found
+
+
+def _owner(workload: Workload) -> str:
+    return workload.key.participant or f"the role {workload.key.role}"
+
+
+def format_amount(resource: str, amount: Decimal) -> str:
+    """An amount of a resource as text; memory and storage have a unit, such as GiB."""
+    if "memory" in resource or "storage" in resource:
+        return markup.format_bytes(int(amount))
+    return f"{amount.normalize():f}"
+
+
+def read_cluster(server: "KubeClient") -> ClusterCapacity:
+    """Read the resources of the cluster that the user has permission to list. `Cluster.remarks`
+    gets a sentence for each missing permission. Raises Refused if the cluster does not answer."""
+    remarks: list[str] = []
+
+    def listed(path: str, what: str) -> list[dict[str, Any]] | None:
+        try:
+            return server.list(path)
+        except UsageError as error:
+            if " 403 " not in str(error):
+                raise
+            remarks.append(f"no permission to list {what}; this check is skipped")
+            return None
+
+    nodes = listed("/api/v1/nodes", "nodes")
+    claims = listed(server.core_path("persistentvolumeclaims"), "claims")
+    classes = listed("/apis/storage.k8s.io/v1/storageclasses", "storage classes")
+    quotas = listed(server.core_path("resourcequotas"), "quotas")
+    ranges = listed(server.core_path("limitranges"), "limit ranges")
+    priorities = listed("/apis/scheduling.k8s.io/v1/priorityclasses", "priority classes")
+    runtimes = listed("/apis/node.k8s.io/v1/runtimeclasses", "runtime classes")
+    return ClusterCapacity(
+        nodes=None
+        if nodes is None
+        else tuple(_allocatable(n) for n in nodes if _is_schedulable(n)),
+        claims=_names(claims),
+        classes=None if classes is None else {_name(c): _is_default(c) for c in classes},
+        quotas=tuple(_parse_quotas(quotas or [])),
+        defaults=None if ranges is None else _container_defaults(ranges),
+        priorities=_names(priorities),
+        runtimes=_names(runtimes),
+        remarks=tuple(remarks),
+    )
+
+
+def _is_schedulable(node: dict[str, Any]) -> bool:
+    ready = any(
+        c["type"] == "Ready" and c["status"] == "True"
+        for c in node.get("status", {}).get("conditions", [])
+    )
+    return ready and not node.get("spec", {}).get("unschedulable")
+
+
+def _allocatable(node: dict[str, Any]) -> Amounts:
+    return {n: parse_quantity(v) for n, v in node["status"].get("allocatable", {}).items()}
+
+
+def _parse_quotas(found: list[dict[str, Any]]) -> Iterator[tuple[str, Amounts, Amounts]]:
+    for quota in found:
+        status = quota.get("status", {})
+        hard, used = status.get("hard") or quota["spec"].get("hard", {}), status.get("used", {})
+        amounts = [{n: parse_quantity(v) for n, v in part.items()} for part in (hard, used)]
+        yield _name(quota), amounts[0], amounts[1]
+
+
+def _container_defaults(ranges: list[dict[str, Any]]) -> Amounts:
+    of_containers = [
+        item for r in ranges for item in r["spec"]["limits"] if item["type"] == "Container"
+    ]
+    return {
+        f"{prefix}.{name}": parse_quantity(amount)
+        for item in of_containers
+        for prefix, field in (("limits", "default"), ("requests", "defaultRequest"))
+        for name, amount in item.get(field, {}).items()
+    }
+
+
+def _name(item: dict[str, Any]) -> str:
+    return str(item["metadata"]["name"])
+
+
+def _names(found: list[dict[str, Any]] | None) -> frozenset[str] | None:
+    return None if found is None else frozenset(_name(item) for item in found)
+
+
+def _is_default(item: dict[str, Any]) -> bool:
+    notes = item["metadata"].get("annotations") or {}
+    return notes.get("storageclass.kubernetes.io/is-default-class") == "true"

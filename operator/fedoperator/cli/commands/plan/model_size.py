@@ -1,0 +1,96 @@
+"""Finds the size of a model for `fedtrain plan`, from a number of parameters or from the headers of
+the model's files."""
+
+import argparse
+import json
+import re
+import struct
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from fedoperator.api.training import TrainingSpec
+from fedoperator.cli.commands.export import command
+from fedoperator.forecast import file_sizes
+from fedoperator.forecast.file_sizes import ModelSize
+from fedoperator.runtime.run_directory import UsageError
+from fedtrain.contract import MODEL_FILE, MODEL_INDEX_FILE, SCHEMA_FILE
+
+_HEADER_LIMIT = 100 * 2**20
+_MULTIPLIERS = {"": 1, "k": 10**3, "M": 10**6, "B": 10**9, "G": 10**9, "T": 10**12}
+UNKNOWN = (
+    "the model's size is in no file. Give --parameters (such as 100M), or --model with a "
+    "safetensors file, its folder or index, or the --out folder of an earlier run"
+)
+
+
+def parse_parameter_count(text: str) -> int:
+    """The number of parameters in an option like 100M, 1.5B or 25000."""
+    match = re.fullmatch(r"([0-9]{1,15}(?:\.[0-9]{1,9})?)([kMBGT]?)", text)
+    count = round(float(match[1]) * _MULTIPLIERS[match[2]]) if match else 0
+    if count < 1:
+        raise argparse.ArgumentTypeError(
+            f"{text!r} is not a number of parameters; write it like 25000, 100M or 7B"
+        )
+    return count
+
+
+def resolve(
+    spec: TrainingSpec, given: Path | None, count: int | None, claims: Mapping[str, Path]
+) -> ModelSize | None:
+    """The size of the global model, from --model or --parameters. Without --model and --parameters,
+    the size is that of the checkpoint in spec.model, if --claim names the checkpoint's folder.
+    Returns None if no option gives the model's size. Raises Refused."""
+    if given is None and count is not None:
+        return file_sizes.from_count(count)
+    option, claim = "--model", spec.model.claim_name or ""
+    if given is None and claim in claims:
+        option, given = f"--claim {claim}", claims[claim] / (spec.model.path or "")
+    return None if given is None else read(given, spec, option)
+
+
+def read(given: Path, spec: TrainingSpec, option: str = "--model") -> ModelSize:
+    """The size of the model at `given`, which is a safetensors file, an index, a folder with
+    either, or the --out folder of `fedtrain run`. option: the command-line option that named the
+    path. Raises Refused."""
+    try:
+        path = command.last_model(given) if given.is_dir() else given
+        schema = path / SCHEMA_FILE
+        if path.is_dir() and schema.is_file():
+            return file_sizes.from_schema(json.loads(schema.read_text()))
+        if path.is_dir():
+            path = _find_checkpoint(path)
+        return file_sizes.from_header(_read_header(path), spec)
+    except (OSError, ValueError, KeyError, TypeError, struct.error) as error:
+        why = getattr(error, "strerror", None) or str(error) or type(error).__name__
+        raise UsageError(
+            f"{option}: {given}: {why}; name a safetensors file or its folder"
+        ) from error
+
+
+def _find_checkpoint(folder: Path) -> Path:
+    """The path of the checkpoint's index in a folder, or of the folder's only safetensors file."""
+    for name in (MODEL_INDEX_FILE, MODEL_FILE):
+        if (folder / name).is_file():
+            return folder / name
+    found = sorted(folder.glob("*.safetensors"))
+    if len(found) != 1:
+        raise ValueError(f"it contains {len(found)} safetensors files and no {MODEL_INDEX_FILE}")
+    return found[0]
+
+
+def _read_header(path: Path) -> dict[str, Any]:
+    """The header of a safetensors file; for an index, the combined header of all its files."""
+    if path.suffix == ".json":
+        files = sorted(set(json.loads(path.read_text())["weight_map"].values()))
+        return {k: v for file in files for k, v in _read_header(path.parent / file).items()}
+    with path.open("rb") as file:
+        (length,) = struct.unpack("<Q", file.read(8))
+        if length > _HEADER_LIMIT:
+            if file.read(15) == b"https://git-lfs":  # A pointer begins with "version " and this.
+                raise ValueError(f"{path.name} is a Git LFS pointer: run git lfs pull")
+            raise ValueError("not a safetensors file")
+        header = json.loads(file.read(length))
+    if not isinstance(header, dict):
+        raise ValueError("not a safetensors file")
+    return header

@@ -1,0 +1,67 @@
+"""`fedtrain site models --out OUT`: list or remove the base models that a site's agent keeps."""
+
+import argparse
+import shutil
+from pathlib import Path
+
+from fedoperator.cli import parsing as common
+from fedoperator.cli import table
+from fedoperator.runtime.run_directory import RunDir, UsageError
+
+DESCRIPTION = """\
+List the base models that the agent has downloaded from the gateway. It keeps them for later
+trainings until you remove them.
+
+The agent may run meanwhile. If a training still needs a removed model, a running task may fail, and
+the next one downloads the model again."""
+
+_ID_LENGTH = 12
+"""Number of digits of a digest that identify a model in the list."""
+
+
+def add_parser(commands: common.Commands) -> None:
+    parser = common.add_command(
+        commands,
+        "models",
+        help="list or remove the base models that this site keeps",
+        description=DESCRIPTION,
+        exits={0: "listed or removed"},
+    )
+    parser.add_argument(
+        "--out",
+        metavar="OUT",
+        type=Path,
+        required=True,
+        help="folder of `fedtrain site run`, or /site in the agent's pod",
+    )
+    parser.add_argument("--remove", metavar="ID", help="remove the model with this ID of the list")
+    parser.set_defaults(act=run)
+
+
+def run(options: argparse.Namespace) -> int:
+    from fedoperator.report import markup
+    from fedoperator.sites.agent.transport import base_models
+
+    if not (options.out / "sent").is_dir():
+        raise UsageError(f"--out {options.out} is not the folder of a site's agent")
+    kept = {
+        model.path.name[:_ID_LENGTH]: model
+        for model in base_models.list_cached(RunDir(options.out))
+    }
+    if options.remove is not None:
+        if options.remove not in kept:
+            known = ", ".join(kept) or "none"
+            raise UsageError(f"--remove: no model has the ID {options.remove!r}; kept: {known}")
+        try:
+            shutil.rmtree(kept[options.remove].path)
+        except OSError as error:
+            raise UsageError(f"--remove: {error}") from error
+        print(f"removed {options.remove}")
+        return 0
+    rows = []
+    for id, model in kept.items():
+        size = sum(size for size, _, _ in base_models.stat_files(model.path).values())
+        name, commit = (model.source.hub, model.source.commit) if model.source else ("?", "?")
+        rows.append((id, name, commit, markup.format_bytes(size)))
+    table.print_table(("id", "model", "commit", "size"), rows)
+    return 0

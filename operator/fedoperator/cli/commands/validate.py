@@ -1,0 +1,95 @@
+"""`fedtrain validate FILE`: find all mistakes in a training before the cluster sees it."""
+
+import argparse
+from typing import Any
+
+from fedoperator.cli import parsing as common
+from fedoperator.client import manifest
+from fedoperator.client.manifest import UnreadableError
+from fedoperator.common import escape
+
+
+def add_parser(commands: common.Commands) -> None:
+    validate = common.add_command(
+        commands,
+        "validate",
+        help="find mistakes in a file",
+        description=(
+            "Print one line for each problem: the field, what is wrong there, and the remedy."
+        ),
+        exits={0: "nothing is wrong", 1: "there are problems"},
+    )
+    validate.add_argument(
+        "files", metavar="FILE", nargs="+", help="YAML file, or - for standard input"
+    )
+    common.add_output_flag(validate)
+    validate.set_defaults(act=run)
+
+
+def run(options: argparse.Namespace) -> int:
+    if options.output != "json":
+        return max(validate_file(path) for path in options.files)
+    results = [_to_json(path) for path in options.files]
+    common.print_json(results)
+    return int(any(problem for entry in results for problem in entry["problems"]))
+
+
+def _to_json(path: str) -> dict[str, Any]:
+    """The problems in a file, for the JSON output of `fedtrain validate`."""
+    try:
+        found = manifest.parse_resources(manifest.read_text(path))
+    except UnreadableError as reason:
+        return {"file": path, "problems": [{"field": "", "sentence": str(reason)}], "remarks": []}
+    judged = list(manifest.validate_all(found))
+    return {
+        "file": path,
+        "problems": [
+            {
+                _kind(document): manifest.name_of(document),
+                "field": p.field,
+                "sentence": p.message,
+            }
+            for document, problems in judged
+            for p in problems
+        ],
+        "remarks": [
+            {"training": manifest.name_of(document), "sentence": remark}
+            for document, problems in judged
+            if not problems
+            for remark in manifest.find_warnings(document, found)
+        ],
+    }
+
+
+def validate_file(path: str) -> int:
+    """Print a line for each problem of a file, and for each valid training and site. Returns 1 if
+    there is a problem, else 0."""
+    try:
+        found = manifest.parse_resources(manifest.read_text(path))
+    except UnreadableError as reason:
+        print(escape.line(f"{path}: {reason}"))
+        return 1
+    code = 0
+    for document, problems in manifest.format_problems(found):
+        if not problems:
+            print(escape.line(_describe_valid(document)))
+            for remark in manifest.find_warnings(document, found):
+                print(escape.line(f"{path}: {remark}"))
+        for problem in problems:
+            print(escape.line(f"{path}: {problem}"))
+            code = 1
+    return code
+
+
+def _describe_valid(document: dict[str, Any]) -> str:
+    spec, what = document["spec"], _kind(document)
+    if what == "site":
+        counts = {"key": len(spec["keys"])}
+    else:
+        counts = {"round": int(spec["rounds"]), "participant": len(spec["participants"])}
+    summary = " with ".join(f"{n} {thing}{'s' if n > 1 else ''}" for thing, n in counts.items())
+    return f"{manifest.name_of(document) or what} is valid: {summary}"
+
+
+def _kind(document: dict[str, Any]) -> str:
+    return "site" if manifest.is_site(document) else "training"

@@ -1,0 +1,173 @@
+"""Reads a federation's file: a FederatedTraining, and the FederatedSites of its participants."""
+
+import pathlib
+import sys
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from fedoperator.api import API_VERSION, consent, round, site
+from fedoperator.api.training import KIND
+from fedoperator.api.validation import validate
+from fedoperator.common import yaml_text
+from fedoperator.common.yaml_text import UnreadableError as UnreadableError
+from fedoperator.runtime.run_directory import UsageError
+
+
+def read_trainings(path: str) -> list[dict[str, Any]]:
+    """The FederatedTrainings in the YAML file `path`, or in standard input if `path` is "-". Raises
+    Unreadable if the file cannot be read or has no FederatedTraining."""
+    return parse_trainings(read_text(path))
+
+
+def parse_trainings(text: str) -> list[dict[str, Any]]:
+    """The FederatedTrainings in a YAML text. Raises Unreadable if the text contains no
+    FederatedTraining."""
+    return _filter_trainings(parse_resources(text))
+
+
+def _filter_trainings(found: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
+    trainings = [document for document in found if not is_site(document)]
+    if not trainings:
+        raise UnreadableError(_NO_TRAINING)
+    return trainings
+
+
+_NO_TRAINING = f"no {KIND} in it; write kind: {KIND} and apiVersion: {API_VERSION}"
+
+
+def parse_resources(text: str) -> list[dict[str, Any]]:
+    """The FederatedTrainings and FederatedSites in a YAML text. A document that is alone in the
+    text counts as a training, whatever its `kind`, unless it is a FederatedSite.
+
+    Raises Unreadable if the text contains no training and no site.
+    """
+    found = yaml_text.read(text)
+    if not found:
+        raise UnreadableError(f"is empty; write a {KIND} into it")
+    resources = [document for document in found if _is_resource(document, len(found))]
+    if not resources:
+        raise UnreadableError(
+            f"contains no {KIND}; write kind: {KIND} and apiVersion: {API_VERSION}"
+        )
+    if not all(isinstance(document, dict) for document in resources):
+        raise UnreadableError(
+            "is a list or a text, not a resource; begin with apiVersion, kind, metadata"
+        )
+    return resources
+
+
+def read_text(path: str) -> str:
+    """The text of the file `path`, or of standard input if `path` is "-". Raises Unreadable."""
+    try:
+        given = sys.stdin.buffer.read() if path == "-" else pathlib.Path(path).read_bytes()
+        return given.decode("utf-8")
+    except IsADirectoryError as error:
+        raise UnreadableError("is a folder; name a file in it") from error
+    except OSError as error:
+        raise UnreadableError(f"cannot be read: {error.strerror}; check the path") from error
+    except UnicodeDecodeError as error:
+        where = f"at byte {error.start}; check the path, or save it as UTF-8"
+        raise UnreadableError(f"is not UTF-8 text {where}") from error
+    except ValueError as error:  # the path has a NUL byte or is otherwise invalid
+        raise UnreadableError(f"cannot be read: {error}; check the path") from error
+
+
+def _is_resource(document: Any, among: int) -> bool:
+    """Whether a document counts as a FederatedTraining or FederatedSite. A document that is alone
+    in its file always counts as one."""
+    if among == 1 or is_site(document):
+        return True
+    if not isinstance(document, dict) or document.get("kind") in (round.KIND, consent.KIND):
+        return False
+    return document.get("kind") == KIND or document.get("apiVersion") == API_VERSION
+
+
+def is_site(document: Any) -> bool:
+    return isinstance(document, dict) and document.get("kind") == site.KIND
+
+
+@dataclass(frozen=True, slots=True)
+class Manifest:
+    """The only FederatedTraining of a YAML file, with the FederatedSites of the same file."""
+
+    training: dict[str, Any]
+    sites: list[dict[str, Any]]
+
+
+def load(path: str) -> Manifest:
+    """Read the only training of a file, and the FederatedSites of the same file. Raises Unreadable
+    if the file cannot be read or has no training, or Refused if the file has several trainings."""
+    found = parse_resources(read_text(path))
+    trainings = _filter_trainings(found)
+    if len(trainings) != 1:
+        for document in trainings:
+            if document.get("kind") != KIND:  # `kind` is misspelt, such as FederatedSites
+                raise UsageError(str(find_problems(document)[0]))
+        raise UsageError(
+            f"{len(trainings)} trainings are in the file; this command takes one, so split it"
+        )
+    return Manifest(trainings[0], list(filter(is_site, found)))
+
+
+def load_valid(path: str) -> Manifest:
+    """Read and validate the only training of a file, and the FederatedSites of the same file.
+    Raises Refused with all problems if the training or a site is invalid."""
+    try:
+        found = load(path)
+    except (UnreadableError, UsageError) as reason:
+        raise UsageError(f"{path}: {reason}") from reason
+    lines = [
+        line for _, messages in format_problems([found.training, *found.sites]) for line in messages
+    ]
+    if lines:
+        raise UsageError("\n".join(f"{path}: {line}" for line in lines))
+    return found
+
+
+def find_problems(document: dict[str, Any]) -> list[validate.FieldProblem]:
+    """The mistakes for which the API server or the operator would refuse a training or site."""
+    if is_site(document):
+        return validate.check_site(document)
+    return validate.check_training(None, document)
+
+
+def validate_all(
+    found: Sequence[dict[str, Any]],
+) -> Iterator[tuple[dict[str, Any], list[validate.FieldProblem]]]:
+    """Each training or site of a file, with the list of its problems. If a file has two sites of
+    the same name, the second has a problem."""
+    sites: set[str] = set()
+    for document in found:
+        problems, name = find_problems(document), name_of(document)
+        if is_site(document) and isinstance(name, str):
+            if name in sites:
+                message = f"{name} is in the file twice; remove one of them"
+                problems.append(validate.FieldProblem("metadata.name", name, message))
+            sites.add(name)
+        yield document, problems
+
+
+def format_problems(found: Sequence[dict[str, Any]]) -> Iterator[tuple[dict[str, Any], list[str]]]:
+    """Each training or site of a file, with a line for each of its problems. If the file has
+    several trainings or sites, each line begins with the name of the invalid one."""
+    for document, problems in validate_all(found):
+        prefix = f"{name_of(document)}: " if len(found) > 1 else ""
+        yield document, [f"{prefix}{problem}" for problem in problems]
+
+
+def find_warnings(document: dict[str, Any], found: Sequence[dict[str, Any]]) -> Iterator[str]:
+    """A note about each site that a valid training names, but whose FederatedSite is missing in the
+    training's file. A missing FederatedSite is no problem, because the cluster may have it
+    already."""
+    site_names = [name_of(one) for one in found if is_site(one)]
+    participants = () if is_site(document) else document["spec"]["participants"]
+    for name in dict.fromkeys(participant.get("site") for participant in participants):
+        if name is not None and name not in site_names:
+            remedy = "add it for `fedtrain run --listen`; a cluster may have it already"
+            yield f"the file has no FederatedSite {name}; {remedy}"
+
+
+def name_of(document: dict[str, Any]) -> object:
+    metadata = document.get("metadata")
+    return metadata.get("name") if isinstance(metadata, dict) else None

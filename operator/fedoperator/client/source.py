@@ -1,0 +1,201 @@
+"""Read a training and its rounds, from the folder of a run or from a cluster.
+
+`fedoperator.notebook` and every `fedtrain` command with the argument NAME use this module.
+"""
+
+import abc
+import argparse
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import pydantic
+
+from fedoperator.api import round as round_api
+from fedoperator.api import training as training_api
+from fedoperator.api.round import FederatedRound, round_name
+from fedoperator.api.training import Training
+from fedoperator.resources.labels import TRAINING_LABEL
+from fedoperator.runtime.run_directory import RunDir, UsageError
+
+if TYPE_CHECKING:
+    from fedoperator.client.kube import KubeClient
+
+Document = dict[str, Any]
+_QUALIFIED = re.compile(r"[a-z0-9]([-a-z0-9]*[a-z0-9])?/[a-z]([-a-z0-9]*[a-z0-9])?")
+_RUN_DIR_HINT = "name the --out folder of a fedtrain run"
+
+
+class TrainingNotFoundError(UsageError):
+    """Raised if the training that the user named does not exist."""
+
+
+class Source(abc.ABC):
+    """One existing training, in a folder or on a cluster. Every method raises Refused, with a
+    message for the user, if it cannot read the training."""
+
+    @property
+    @abc.abstractmethod
+    def location(self) -> str:
+        """The place of the training in words: `in namespace default`, `in runs/digits`."""
+
+    @property
+    def is_active(self) -> bool:
+        """Whether an operator or a `fedtrain run` works on the training."""
+        return True
+
+    @abc.abstractmethod
+    def get_training(self) -> Training:
+        """The training as it is now: identity, spec and status. Raises Missing."""
+
+    @abc.abstractmethod
+    def get_round(self, training: Training, number: int) -> FederatedRound | None:
+        """The FederatedRound of round `number`, or None if it does not exist (any more)."""
+
+    @abc.abstractmethod
+    def list_rounds(self, training: Training) -> list[FederatedRound]:
+        """The training's FederatedRounds that still exist, sorted by round, beginning with round
+        0."""
+
+    @abc.abstractmethod
+    def list_events(self) -> list[Document]:
+        """The Kubernetes events about the training, the oldest first; empty for a folder."""
+
+
+@dataclass(frozen=True, slots=True)
+class LocalSource(Source):
+    """A training in a folder of `fedtrain run --out`.
+
+    given: the folder as the user wrote it. remedy: advice for the error message if the folder has
+    no training.
+    """
+
+    folder: RunDir
+    given: str
+    remedy: str = _RUN_DIR_HINT
+
+    @property
+    def location(self) -> str:
+        return f"in {self.given}"
+
+    @property
+    def is_active(self) -> bool:
+        return self.folder.is_locked
+
+    def get_training(self) -> Training:
+        found = self.folder.read_training()
+        if found is None:
+            raise TrainingNotFoundError(f"{self.given} holds no training; {self.remedy}")
+        return found
+
+    def get_round(self, training: Training, number: int) -> FederatedRound | None:
+        return self.folder.read_round(round_name(training.name, number))
+
+    def list_rounds(self, training: Training) -> list[FederatedRound]:
+        names = (path.stem for path in self.folder.rounds.glob("*.yaml"))
+        found = (self.folder.read_round(name) for name in names)
+        return sorted((r for r in found if r is not None), key=lambda record: record.spec.round)
+
+    def list_events(self) -> list[Document]:
+        return []
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterSource(Source):
+    """A training on a cluster, in the namespace of `server`. remedy: advice for the error message
+    if the training does not exist."""
+
+    server: "KubeClient" = field(repr=False)
+    name: str
+    remedy: str = "name another namespace with -n, or the --out folder of a fedtrain run"
+
+    @property
+    def location(self) -> str:
+        return f"in namespace {self.server.namespace}"
+
+    def get_training(self) -> Training:
+        found = self.server.read(self.server.resource_path(name=self.name))
+        if found is None:
+            who = f"FederatedTraining {self.name} does not exist {self.location}"
+            raise TrainingNotFoundError(f"{who}; {self.remedy}")
+        return self.parse_training(found)
+
+    def parse_training(self, document: Document) -> Training:
+        """Parse a FederatedTraining that the API server returned."""
+        with _parsing(self.name):
+            return Training.from_object(document)
+
+    def get_round(self, training: Training, number: int) -> FederatedRound | None:
+        name = round_name(training.name, number)
+        found = self.server.read(self.server.resource_path(round_api.PLURAL, name))
+        return next(_parse_owned_rounds(training, [found] if found is not None else []), None)
+
+    def list_rounds(self, training: Training) -> list[FederatedRound]:
+        selector = f"{TRAINING_LABEL}={self.name}"
+        found = self.server.list(
+            self.server.resource_path(round_api.PLURAL), labelSelector=selector
+        )
+        return sorted(_parse_owned_rounds(training, found), key=lambda record: record.spec.round)
+
+    def list_events(self) -> list[Document]:
+        selector = f"involvedObject.kind={training_api.KIND},involvedObject.name={self.name}"
+        found = self.server.list(self.server.core_path("events"), fieldSelector=selector)
+        return sorted(found, key=lambda event: event.get("lastTimestamp") or "")
+
+
+def _parse_owned_rounds(training: Training, found: list[Document]) -> Iterator[FederatedRound]:
+    """The FederatedRounds of `training`, without those of a deleted training with the same name."""
+    for document in found:
+        owners = document["metadata"].get("ownerReferences") or []
+        if any(owner["uid"] == training.uid for owner in owners):
+            with _parsing(document["metadata"]["name"]):
+                yield FederatedRound.from_object(document)
+
+
+@contextmanager
+def _parsing(name: str) -> Iterator[None]:
+    """Raise Refused for an object that another version of fedtrain wrote and this version cannot
+    read."""
+    try:
+        yield
+    except pydantic.ValidationError as error:
+        first = error.errors(include_url=False)[0]
+        problem = f"{'.'.join(map(str, first['loc']))}: {first['msg']}"
+        why = f"this version of fedtrain cannot read it: {problem}; use a newer one"
+        raise UsageError(f"{name}: {why}") from error
+
+
+def resolve(name: str, options: argparse.Namespace) -> Source:
+    """The training that the argument NAME of a command selects.
+
+    `name` is the folder of a run, or the training's NAME or NAMESPACE/NAME on the cluster that
+    `options` select. The function `resolve` does not read the training yet. Raises Refused if NAME is no
+    folder of a run and no cluster is configured.
+    """
+    if is_run_dir(name):
+        return LocalSource(RunDir(Path(name).resolve()), name)
+    given, namespace = name, options.namespace
+    if "/" in name:
+        if not _QUALIFIED.fullmatch(name):
+            raise UsageError(f"{name} holds no training; {_RUN_DIR_HINT}")
+        namespace, name = name.split("/")
+    if not re.fullmatch(r"[a-z0-9]([-a-z0-9]*[a-z0-9])?", name):
+        what = "is neither the name of a training nor a folder that holds one"
+        raise UsageError(f"{name!r} {what}; {_RUN_DIR_HINT}, or NAME or NAMESPACE/NAME")
+    from fedoperator.client.kube import KubeClient
+
+    remedy = f"set KUBECONFIG, or {_RUN_DIR_HINT} ({given} is none)"
+    return ClusterSource(
+        KubeClient(namespace, options.kubeconfig, options.context, remedy=remedy), name
+    )
+
+
+def is_run_dir(name: str) -> bool:
+    """Whether `fedtrain run --out` wrote the folder `name`."""
+    try:
+        return Path(name, "training.yaml").is_file()
+    except (OSError, ValueError):  # `name` is not a possible file name
+        return False

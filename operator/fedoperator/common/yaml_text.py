@@ -1,0 +1,162 @@
+"""Reads YAML as kubectl does, and changes a field of a text that people edit."""
+
+import json
+import re
+from typing import Any
+
+import yaml
+
+from fedoperator.runtime.run_directory import dump_yaml
+
+
+class UnreadableError(Exception):
+    """Raised if a file cannot be used; the error's text is one sentence for the user."""
+
+
+_MAX_NODES = 1_000_000
+"""Maximum number of values in a YAML document. The API server accepts objects with some hundred
+thousand values."""
+
+
+class _Loader(yaml.SafeLoader):
+    """Reads YAML as kubectl does: 1e-3 is a number, 5.0 is 5, and 2026-01-31 is text. The keys of a
+    mapping are text and may not repeat."""
+
+    def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict[Any, Any]:
+        seen: set[object] = set()
+        for key, _ in node.value:
+            if isinstance(key, yaml.ScalarNode) and key.value != "<<":
+                if key.value in seen:
+                    raise yaml.constructor.ConstructorError(
+                        None, None, f"{key.value} is given twice", key.start_mark
+                    )
+                seen.add(key.value)
+        return super().construct_mapping(node, deep)
+
+    def flatten_mapping(self, node: yaml.MappingNode) -> None:
+        """Replace each `<<` by the keys of the mapping that it merges, and turn keys that are
+        booleans or numbers into text."""
+        super().flatten_mapping(node)
+        for key, _ in node.value:
+            if key.tag in (_BOOL, _FLOAT, _INT):
+                key.value = json.dumps(self.yaml_constructors[key.tag](self, key))
+                key.tag = self.DEFAULT_SCALAR_TAG
+
+    def number(self, node: yaml.ScalarNode) -> int | float:
+        """Read a number as Go writes it: a whole number has no point, unless it is so large that it
+        needs an exponent."""
+        given: float = self.construct_yaml_float(node)
+        return int(given) if given.is_integer() and abs(given) < 1e21 else given
+
+
+_BOOL, _FLOAT, _INT, _TIMESTAMP = (
+    f"tag:yaml.org,2002:{name}" for name in ("bool", "float", "int", "timestamp")
+)
+_Loader.yaml_implicit_resolvers = {
+    first: [(tag, form) for tag, form in resolvers if tag not in (_TIMESTAMP, _FLOAT, _INT)]
+    for first, resolvers in yaml.SafeLoader.yaml_implicit_resolvers.items()
+}
+_Loader.add_implicit_resolver(
+    _INT, re.compile(r"^[-+]?(0|[1-9][0-9_]*|0[xX][0-9a-fA-F_]+|0[0-7_]+)$"), list("-+0123456789")
+)
+_Loader.add_implicit_resolver(
+    _FLOAT,
+    re.compile(
+        r"^([-+]?([0-9][0-9_]*\.[0-9_]*|\.[0-9][0-9_]*|[0-9]+(?=[eE]))([eE][-+]?[0-9]+)?"
+        r"|[-+]?\.(inf|Inf|INF)|\.(nan|NaN|NAN))$"
+    ),
+    list("-+0123456789."),
+)
+_Loader.add_constructor(_FLOAT, _Loader.number)
+
+
+def load_documents(text: str) -> list[Any]:
+    """The documents of a YAML or JSON text, without empty documents. Raises yaml.YAMLError."""
+    found = yaml.load_all(_replace_tabs(text), _Loader)
+    return [document for document in found if document is not None]
+
+
+def _replace_tabs(text: str) -> str:
+    """JSON may be indented with tabs, but YAML may not. No JSON string spans several lines, so tabs
+    at the start of a line can become spaces."""
+    if not text.lstrip().startswith("{"):
+        return text
+    return re.sub(r"^\s+", lambda indent: indent[0].replace("\t", " "), text, flags=re.M)
+
+
+def read(text: str) -> list[Any]:
+    """The documents of a YAML or JSON text, without empty documents. Raises Unreadable."""
+    try:
+        found = load_documents(text)
+    except yaml.reader.ReaderError as error:
+        raise UnreadableError(
+            f"is not text at character {error.position}; check the path"
+        ) from error
+    except yaml.MarkedYAMLError as error:
+        mark = error.problem_mark
+        where = f" in line {mark.line + 1}, column {mark.column + 1}" if mark else ""
+        what = f"{error.problem}; correct it there or just before"
+        if "found character '\\t'" in what:
+            what = "a tab; indent with spaces"
+        raise UnreadableError(f"is not YAML{where}: {what}") from error
+    except (yaml.YAMLError, RecursionError, ValueError) as error:
+        raise UnreadableError(f"is not YAML: {' '.join(str(error).split())}; correct it") from error
+    if any(_count_nodes(document, {}) > _MAX_NODES for document in found):
+        raise UnreadableError(
+            "contains too many values, because aliases refer to aliases; write the values out"
+        )
+    return found
+
+
+def _count_nodes(value: Any, known: dict[int, int]) -> int:
+    """Number of values in a document if each YAML alias is written out. The count stops at a value
+    that contains itself."""
+    if not isinstance(value, dict | list):
+        return 1
+    if id(value) not in known:
+        known[id(value)] = 0
+        inside = value.values() if isinstance(value, dict) else value
+        known[id(value)] = 1 + sum(_count_nodes(one, known) for one in inside)
+    return known[id(value)]
+
+
+def find_line(text: str, field: str) -> int:
+    """The line number of a field in a valid YAML text of one document. A missing field has the line
+    of its nearest existing parent. field: a path like spec.participants[2].name."""
+    node, line = yaml.compose(_replace_tabs(text), _Loader), 1
+    for part in re.findall(r"[^.\[\]]+", field):
+        inside: dict[str, tuple[yaml.Node, yaml.Node]] = {}
+        if isinstance(node, yaml.MappingNode):
+            inside = {key.value: (key, value) for key, value in node.value}
+        elif isinstance(node, yaml.SequenceNode):
+            inside = {str(index): (value, value) for index, value in enumerate(node.value)}
+        if part not in inside:
+            break
+        key, node = inside[part]
+        line = key.start_mark.line + 1
+    return line
+
+
+def replace_field(text: str, field: str, value: Any) -> str:
+    """A valid YAML text of one document, with a new value for the top-level field `field`.
+
+    All fields except `field` keep their comments and their form, unless the document is in braces.
+    """
+    (document,) = load_documents(text)
+    wanted = {**document, field: value}
+    root = yaml.compose(_replace_tabs(text), _Loader)
+    assert isinstance(root, yaml.MappingNode)
+    start = end = len(text)
+    for key, old in root.value:
+        if key.value == field:
+            start, end = key.start_mark.index, old.end_mark.index
+    # For the YAML parser, a mapping includes the comments below it, but these may belong to the
+    # next field.
+    below = re.search(r"(\n(#.*)?)*\Z", text[start:end])
+    after = (below[0].lstrip("\n") if below else "") + text[end:].removeprefix("\n")
+    before = text[:start] if text[:start].endswith("\n") or not start else f"{text[:start]}\n"
+    changed = f"{before}{dump_yaml({field: value})}{after}"
+    try:
+        return changed if load_documents(changed) == [wanted] else dump_yaml(wanted)
+    except yaml.YAMLError:
+        return dump_yaml(wanted)

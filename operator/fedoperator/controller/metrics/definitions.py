@@ -1,0 +1,167 @@
+"""The metrics of a training: name without the prefix fedtrain_ → meaning, labels, and source.
+
+docs/reference/metrics.md is generated from this file. Each label has a limited number of values:
+participants, at most twenty metrics, fixed words, or at most `collector.MAX_REASONS` reasons.
+"""
+
+from typing import NamedTuple
+
+TRAINING_LABELS = ("namespace", "training")
+"""Labels that every metric of a training has."""
+
+
+class MetricDefinition(NamedTuple):
+    """A metric. source: where the value comes from; says: the help text; labels: the metric's
+    labels besides namespace and training."""
+
+    source: str
+    help: str
+    labels: tuple[str, ...] = ()
+
+
+_TRAINING = "status of the training"
+_CURRENT = "record of the newest round"
+_NEWEST = "newest record that has a value"
+_PUBLISHED = "record of the last published round"
+_AGGREGATOR = "the aggregator's message, in the record"
+
+TRAINING_METRICS: dict[str, MetricDefinition] = {
+    "training_phase": MetricDefinition(
+        _TRAINING, "1 for the phase that the training is in, 0 for the others.", ("phase",)
+    ),
+    "training_reason": MetricDefinition(
+        _TRAINING, "1 for the reason that the status gives for the phase.", ("reason",)
+    ),
+    "training_round": MetricDefinition(
+        _TRAINING, "Round in progress; 0 while the initial model is made."
+    ),
+    "training_rounds": MetricDefinition("spec of the training", "Number of rounds in spec.rounds."),
+    "training_abandoned_rounds": MetricDefinition(
+        _TRAINING, "Rounds that made no model, because their sealed updates could not be opened."
+    ),
+    "training_started_timestamp_seconds": MetricDefinition(
+        _TRAINING, "Time of the operator's first reconciliation of the training."
+    ),
+    "global_model_round": MetricDefinition(_TRAINING, "Round of the newest global model."),
+    "global_metric": MetricDefinition(
+        _TRAINING, "Metric of the global model that was last evaluated.", ("metric",)
+    ),
+    "global_metric_round": MetricDefinition(
+        _TRAINING, "Round of the global model that was last evaluated."
+    ),
+    "round_started_timestamp_seconds": MetricDefinition(
+        _CURRENT, "Time at which the round in progress began; absent once the round is over."
+    ),
+    "round_invited_participants": MetricDefinition(
+        _CURRENT, "Participants invited to the round in progress, in any state."
+    ),
+    "round_participants": MetricDefinition(
+        _CURRENT, "Participants of the round in progress, by state.", ("state",)
+    ),
+    "round_lost_participants": MetricDefinition(
+        _CURRENT,
+        "Participants that the round in progress lost (Failed, Late, Rejected or Dropped), by"
+        " reason.",
+        ("reason",),
+    ),
+    "round_retries": MetricDefinition(
+        _CURRENT, "Attempts in the round in progress beyond the first of each participant."
+    ),
+    "round_quarantined": MetricDefinition(
+        _CURRENT, "Participants left out of this round because they lost too many rounds."
+    ),
+    "round_quorum_misses": MetricDefinition(
+        _CURRENT, "Number of times that the round in progress missed its quorum."
+    ),
+    "round_duration_seconds": MetricDefinition(
+        _PUBLISHED,
+        "Time that the round spent in each phase. Suspended time counts in no other phase;"
+        " Evaluating overlaps the next round.",
+        ("phase",),
+    ),
+    "round_overhead_seconds": MetricDefinition(
+        _PUBLISHED,
+        "Time that the round spent outside training: all phases except Suspended and Evaluating,"
+        " minus the longest training time of an accepted participant.",
+    ),
+    "round_accelerator_seconds": MetricDefinition(
+        _PUBLISHED,
+        "Accelerator time (GPU or other) of the participants' pods. held: while all pods of an"
+        " attempt were ready; used: as measured by the attempts that reported.",
+        ("use",),
+    ),
+    "participant_samples": MetricDefinition(
+        _NEWEST, "Samples of the participant's last training.", ("participant",)
+    ),
+    "participant_seconds": MetricDefinition(
+        _NEWEST, "Duration of the participant's last training.", ("participant",)
+    ),
+    "participant_weight": MetricDefinition(
+        _NEWEST, "Share of the participant's last update in the mean.", ("participant",)
+    ),
+    "participant_metric": MetricDefinition(
+        _NEWEST,
+        "Metric that the participant last reported in this role: train, evaluate or personalize.",
+        ("participant", "role", "metric"),
+    ),
+    "participant_update_norm": MetricDefinition(
+        _AGGREGATOR,
+        "Euclidean norm of the participant's last accepted update; only in rounds of up to about"
+        " 100 participants.",
+        ("participant",),
+    ),
+    "participant_update_cosine": MetricDefinition(
+        _AGGREGATOR,
+        "Cosine between the participant's last accepted update and the combined update of the"
+        " round, over the first 1,024 values in every 16 MiB; only in rounds of up to about 100"
+        " participants.",
+        ("participant",),
+    ),
+    "training_epsilon": MetricDefinition(
+        _CURRENT,
+        "Epsilon that each patient of the participant has spent of spec.privacy.budget.",
+        ("participant",),
+    ),
+    "participant_attempt_failures": MetricDefinition(
+        _CURRENT,
+        "Failed attempts of the participant in this round that count against its retries.",
+        ("participant",),
+    ),
+    "participant_rounds_lost": MetricDefinition(
+        _CURRENT,
+        "Rounds in a row that the participant lost by its own fault, before this one.",
+        ("participant",),
+    ),
+    "participant_quarantined_until_round": MetricDefinition(
+        _CURRENT, "Last round that the participant is left out of.", ("participant",)
+    ),
+    "aggregation_bytes": MetricDefinition(
+        _AGGREGATOR,
+        "Bytes that the last aggregation read from update files; divide by aggregation_seconds for"
+        " the throughput.",
+    ),
+    "aggregation_seconds": MetricDefinition(_AGGREGATOR, "Duration of the last aggregation."),
+    "aggregation_peak_memory_bytes": MetricDefinition(
+        _AGGREGATOR, "Peak memory of the last aggregation."
+    ),
+    "aggregation_updates": MetricDefinition(
+        _NEWEST, "Updates that the last aggregation accepted or rejected.", ("verdict",)
+    ),
+    "aggregation_update_bytes": MetricDefinition(
+        _AGGREGATOR, "Mean size of an update file that the last aggregation accepted."
+    ),
+    "aggregation_update_norm": MetricDefinition(
+        _AGGREGATOR,
+        "Least, median and greatest norm of the accepted updates; in rounds of any size.",
+        ("of",),
+    ),
+    "aggregation_update_cosine": MetricDefinition(
+        _AGGREGATOR,
+        "Least, median and greatest cosine between an accepted update and the combined update.",
+        ("of",),
+    ),
+    "exchange_free_bytes": MetricDefinition(
+        _AGGREGATOR, "Free space on the exchange's volume after the last aggregation."
+    ),
+    "exchange_size_bytes": MetricDefinition(_AGGREGATOR, "Size of the exchange's volume."),
+}

@@ -1,0 +1,85 @@
+"""PodGroups: with `scheduling.gang`, the pods of a participant start together.
+
+The operator creates a PodGroup after its Job, because the Job owns the PodGroup and garbage
+collection deletes both. Until the PodGroup exists, the scheduler lets the Job's pods wait. If the
+operator dies after it has created the Job, the next reconciliation creates the PodGroup.
+"""
+
+from collections.abc import Sequence
+from typing import Any
+
+from fedoperator.api.training import Training
+from fedoperator.controller.commit import MAX_REJECTIONS, Committer
+from fedoperator.kube import errors
+from fedoperator.resources import job_status, jobs
+from fedoperator.rounds.observed import Problem
+from fedoperator.rounds.plan import Event
+
+GANG_UNAVAILABLE = Event(
+    reason="GangUnavailable",
+    message="this cluster does not serve PodGroups, so pods start one by one; start the API server"
+    " with --feature-gates=GenericWorkload=true and"
+    " --runtime-config=scheduling.k8s.io/v1beta1=true, or remove scheduling.gang",
+    warning=True,
+)
+
+
+class PodGroups:
+    """Creates PodGroups. Remembers which Jobs have a PodGroup, and which events it has posted about
+    each training."""
+
+    def __init__(self, committer: Committer) -> None:
+        self._committer = committer
+        self._grouped: dict[str, set[str]] = {}
+        """uid of a training → uids of its Jobs that have a PodGroup."""
+        self._posted_reasons: dict[str, set[str]] = {}
+        """uid of a training → reasons of the events that `PodGroups` has posted about the training."""
+
+    async def ensure(self, training: Training, owned: Sequence[dict[str, Any]]) -> bool:
+        """Create a PodGroup for each listed Job of the training that needs one and has none.
+
+        Returns whether a PodGroup was refused. No event reports when a refused PodGroup could be
+        created, so the caller has to try again later.
+        """
+        rejected = 0
+        if training.spec.scheduling is None or not training.spec.scheduling.gang:
+            return False
+        multi_pod_jobs = [job for job in owned if (job["spec"].get("completions") or 1) > 1]
+        grouped = self._grouped.get(training.uid, set()) & {
+            j["metadata"]["uid"] for j in multi_pod_jobs
+        }
+        self._grouped[training.uid] = grouped
+        for job in multi_pod_jobs:
+            meta, group = job["metadata"], jobs.build_pod_group(job)
+            if meta["uid"] in grouped or "deletionTimestamp" in meta or job_status.is_finished(job):
+                continue
+            if group is None:  # An API server without PodGroups drops a pod's schedulingGroup.
+                await self._post_event_once(training, GANG_UNAVAILABLE)
+                continue
+            try:
+                outcome = await self._committer.create_object(training, group, owner=meta["uid"])
+            except errors.Gone:
+                await self._post_event_once(training, GANG_UNAVAILABLE)
+                continue
+            if isinstance(outcome, Problem):
+                rejected += 1
+                event = Event(reason=outcome.reason, message=outcome.message, warning=True)
+                await self._post_event_once(training, event)
+                if rejected == MAX_REJECTIONS:
+                    break
+                continue
+            grouped.add(meta["uid"])
+        return rejected > 0
+
+    async def _post_event_once(self, training: Training, event: Event) -> None:
+        """Post an event about the training, but only one for each reason, not one at every
+        reconciliation."""
+        posted = self._posted_reasons.setdefault(training.uid, set())
+        if event.reason not in posted:
+            posted.add(event.reason)
+            await self._committer.post_events(training, [event])
+
+    def forget(self, uid: str) -> None:
+        """Forget the PodGroups and events of a deleted training."""
+        self._grouped.pop(uid, None)
+        self._posted_reasons.pop(uid, None)

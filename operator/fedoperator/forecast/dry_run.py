@@ -1,0 +1,186 @@
+"""Simulates a training with the operator's function `decide`, and counts the training's pods.
+
+In the simulation every task succeeds, so there are no retries, no quarantines and no early stop."""
+
+import itertools
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+from fedoperator.api.round import FederatedRound
+from fedoperator.api.training import Training, TrainingSpec
+from fedoperator.rounds.decide import decide
+from fedoperator.rounds.observed import (
+    AttemptKey,
+    HubReport,
+    Observed,
+    WorkloadState,
+    WorkloadStatus,
+)
+from fedoperator.rounds.plan import Plan
+from fedoperator.rounds.workloads import Workload
+from fedtrain.contract import Role, format_task_id, select_retained_tasks
+
+LIMIT = 20_000
+"""The limit for the number of participants times the number of simulated rounds; `forecast`
+estimates the pods of further rounds."""
+
+_START = datetime(2026, 1, 1, tzinfo=UTC)
+_STEP = timedelta(milliseconds=1)
+_DIGEST = "blake3:" + 64 * "0"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DryRun:
+    """The result of a simulated training; pods at participants' own sites do not count. invited:
+    the names of the invited participants, by round, from round 1. most: the workloads at the time
+    with the most pods. jobs: maximum number of Jobs at one time, including finished Jobs. made: all
+    workloads that got pods of their own. played: the last simulated round; whole: whether `last_round`
+    is the last round of the training."""
+
+    pods: Mapping[int, Counter[Role]]
+    invited: Mapping[int, tuple[str, ...]]
+    evaluated: Mapping[int, tuple[str, ...]]
+    peak_workloads: tuple[Workload, ...]
+    jobs: int
+    created: tuple[Workload, ...]
+    last_round: int
+    is_complete: bool
+
+    @property
+    def total(self) -> int:
+        return sum(counts.total() for counts in self.pods.values())
+
+
+def simulate(spec: TrainingSpec, name: str, limit: int = LIMIT) -> DryRun:
+    rounds = max(min(spec.rounds, limit // len(spec.participants)), min(spec.rounds, 2))
+    training = Training(
+        name=name, namespace="default", uid="00000000", generation=1, spec=_without_pauses(spec)
+    )
+    sim = _Simulation(training)
+    while not sim.training.status.terminal and sim.training.status.round <= rounds:
+        if not sim.reconcile():
+            break
+    return DryRun(
+        pods={n: counts for n, counts in sim.pods.items() if n <= rounds},
+        invited={n: tuple(r.spec.invited) for n, r in sim.rounds.items() if 0 < n <= rounds},
+        evaluated={n: tuple(e.name for e in r.status.evaluation) for n, r in sim.rounds.items()},
+        peak_workloads=sim.peak_workloads,
+        jobs=sim.jobs,
+        created=tuple(sim.created),
+        last_round=rounds,
+        is_complete=rounds == spec.rounds,
+    )
+
+
+def _without_pauses(spec: TrainingSpec) -> TrainingSpec:
+    return spec.model_copy(update={"suspend": False, "idle_timeout": None})
+
+
+@dataclass(slots=True)
+class _Simulation:
+    """The state of the simulation: the objects that a cluster would store, and all workloads that
+    were ever created."""
+
+    training: Training
+    now: datetime = _START
+    rounds: dict[int, FederatedRound] = field(default_factory=dict)
+    workloads: dict[AttemptKey, WorkloadStatus] = field(default_factory=dict)
+    reports: dict[AttemptKey, HubReport] = field(default_factory=dict)
+    pods: dict[int, Counter[Role]] = field(default_factory=dict)
+    created: list[Workload] = field(default_factory=list)
+    live: dict[AttemptKey, Workload] = field(default_factory=dict)
+    peak_workloads: tuple[Workload, ...] = ()
+    jobs: int = 0
+    uids: Iterator[int] = field(default_factory=itertools.count)
+
+    def reconcile(self) -> bool:
+        """Call `decide` and carry out its plan; all tasks succeed before the next call."""
+        number = self.training.status.round
+        near = [self.rounds[n] for n in range(number - 1, number + 2) if n in self.rounds]
+        plan = decide(self.training, near, self._observed(), self.now)
+        changed = plan.status != self.training.status or bool(plan.rounds or plan.create)
+        for rnd in plan.rounds:
+            version = str(int(rnd.resource_version or 0) + 1)
+            self.rounds[rnd.spec.round] = rnd.model_copy(
+                update={"resource_version": version, "uid": rnd.name}
+            )
+        self.training = self.training.model_copy(update={"status": plan.status})
+        for workload in plan.create:
+            self._create(workload)
+        self.jobs = max(self.jobs, len(self.workloads))
+        for job in plan.delete:
+            self.workloads.pop(job.key, None)
+            self.live.pop(job.key, None)
+        if sum(w.nodes for w in self.live.values()) > sum(w.nodes for w in self.peak_workloads):
+            self.peak_workloads = tuple(self.live.values())
+        self._complete_tasks(plan)
+        self.now += _STEP
+        return changed or bool(plan.dispatch)
+
+    def _observed(self) -> Observed:
+        return Observed(
+            workloads=tuple(self.workloads.values()),
+            reports=tuple(self.reports.values()),
+            reports_since=_START - timedelta(hours=1),
+        )
+
+    def _create(self, workload: Workload) -> None:
+        key = workload.key
+        if workload.site is None:
+            self.pods.setdefault(key.round, Counter())[key.role] += workload.nodes
+            self.created.append(workload)
+            self.live[key] = workload
+        self.workloads[key] = WorkloadStatus(
+            key=key,
+            name=workload.name,
+            uid=str(next(self.uids)),
+            nodes=workload.nodes,
+            created_at=self.now,
+            resident=workload.resident,
+        )
+
+    def _complete_tasks(self, plan: Plan) -> None:
+        for key, job in list(self.workloads.items()):
+            if job.finished:
+                continue
+            result = self._result(key)
+            if job.resident:
+                self.workloads[key] = replace(job, state=WorkloadState.READY)
+                if key not in self.reports:
+                    self._report(key, job.uid, result)
+            else:
+                self.workloads[key] = replace(job, state=WorkloadState.SUCCEEDED, result=result)
+                self.live.pop(key, None)
+        for workload in plan.dispatch:
+            if workload.job_uid is not None:
+                self._report(workload.key, workload.job_uid, self._result(workload.key))
+        reported = {
+            format_task_id(i.role, i.round, i.participant, i.attempt): i for i in self.reports
+        }
+        kept = select_retained_tasks(reported, (), self.training.status.round - 2)
+        self.reports = {reported[name]: self.reports[reported[name]] for name in kept}
+
+    def _report(self, key: AttemptKey, job_uid: str, result: Mapping[str, Any]) -> None:
+        self.reports[key] = HubReport(
+            key=key,
+            job_uid=job_uid,
+            state=WorkloadState.SUCCEEDED,
+            since=self.now,
+            result=result,
+        )
+
+    def _result(self, key: AttemptKey) -> dict[str, Any]:
+        """The result that the task's process would report, with an arbitrary digest."""
+        if key.role in (Role.GATHER, Role.AGGREGATE):
+            count = len(self.rounds[key.round].status.candidates)
+            return {"digest": _DIGEST, "verdicts": "." * count, "reasons": {}}
+        if key.role is Role.PREPARE:
+            return {}
+        if key.role is Role.FETCH:
+            return {"digest": _DIGEST, "commit": "0" * 40}
+        if key.role in (Role.EVALUATE, Role.PERSONALIZE, Role.ALONE):
+            return {"samples": 1, "metrics": {}}
+        return {"digest": _DIGEST, "samples": 1, "metrics": {}}

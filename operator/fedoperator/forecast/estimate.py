@@ -1,0 +1,259 @@
+"""Forecasts the pods, resources and bytes that a training needs, before it starts.
+
+The forecast is exact, but a training that stops early needs less, and a training with failures
+needs more."""
+
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, replace
+from decimal import Decimal
+
+from fedoperator.api.trainer import Resources
+from fedoperator.api.training import TrainingSpec
+from fedoperator.forecast import file_sizes
+from fedoperator.forecast.dry_run import DryRun, simulate
+from fedoperator.forecast.file_sizes import ModelSize
+from fedoperator.resources import jobs
+from fedoperator.rounds.workloads import Workload
+from fedtrain.contract import Role
+
+_SUFFIXES = {"n": -3, "u": -2, "m": -1, "": 0, "k": 1, "M": 2, "G": 3, "T": 4, "P": 5, "E": 6}
+_AGGREGATOR_MEMORY = 64 * 2**20
+"""Memory of an aggregator with two threads, in bytes; it is the same for any model and any number
+of updates. The benchmark measured 58 MiB with 8 and with 64 updates
+(benchmarks/results/2026-12-21-aggregation.md)."""
+_SORTING_MEMORY = 32 * 2**20
+"""Additional memory of an aggregator whose strategy sorts values, in bytes; sorting needs a piece
+of every update at once."""
+_ORDERING = ("Median", "TrimmedMean", "Bulyan")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Traffic:
+    """Bytes that the pods of one round read from the exchange volume and write there, by the role
+    of the pods. A file counts once for each pod that reads it, as the page cache serves every
+    further read."""
+
+    read: Mapping[Role, int]
+    written: Mapping[Role, int]
+
+    @property
+    def total(self) -> int:
+        return sum(self.read.values()) + sum(self.written.values())
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Forecast:
+    """What a training needs in the cluster of the operator; pods at participants' own sites do not
+    count. The fields from `model_bytes` to `folded` are None if the model is unknown.
+
+    per_round, per_round_resources: pods and resources of the round with the most pods. moved: bytes
+    of the round that reads and writes the most bytes. at_most: maximum number of pods at one time;
+    most, held: the workloads and resources of these pods. jobs: maximum number of Jobs at one time,
+    including finished Jobs, which stay for two rounds. peak, end: maximum number of bytes on the
+    exchange volume at one time, and bytes there after the training. memory: memory of an
+    aggregator's pod in bytes. folded: bytes of updates that one aggregation reads."""
+
+    rounds: int
+    exact: bool
+    pods: Mapping[Role, int]
+    per_round: Mapping[Role, int]
+    at_most: int
+    most: tuple[Workload, ...]
+    jobs: int
+    held: Mapping[str, Decimal]
+    per_round_resources: Mapping[str, Decimal]
+    largest: tuple[Workload, ...]
+    model_bytes: int | None = None
+    update_bytes: int | None = None
+    moved: Traffic | None = None
+    moved_in_all: int | None = None
+    peak: int | None = None
+    end: int | None = None
+    memory: int | None = None
+    folded: int | None = None
+
+    @property
+    def total(self) -> int:
+        return sum(self.pods.values())
+
+
+def build_forecast(spec: TrainingSpec, name: str, model: ModelSize | None) -> Forecast:
+    run = simulate(spec, name)
+    busiest = max(run.pods, key=lambda n: (run.pods[n].total(), -n))
+    counted = Counter[Role]()
+    for counts in run.pods.values():
+        counted.update(counts)
+    if not run.is_complete:
+        counted = _extrapolate_pods(run, spec, counted)
+    result = Forecast(
+        rounds=spec.rounds,
+        exact=run.is_complete,
+        pods=counted,
+        per_round=run.pods[busiest],
+        at_most=sum(w.nodes for w in run.peak_workloads),
+        most=run.peak_workloads,
+        jobs=run.jobs,
+        held=total_requests(run.peak_workloads),
+        per_round_resources=total_requests(w for w in run.created if w.key.round == busiest),
+        largest=_first_per_participant(run.created),
+    )
+    return result if model is None else _add_sizes(result, spec, run, model)
+
+
+def _extrapolate_pods(run: DryRun, spec: TrainingSpec, counted: Counter[Role]) -> Counter[Role]:
+    """Add an estimate of the pods in rounds that were not simulated, based on the later half of the
+    simulated rounds."""
+    first = run.last_round // 2 + 1
+    later = Counter[Role]()
+    for number in range(first, run.last_round + 1):
+        later.update(run.pods.get(number, Counter()))
+    factor = (spec.rounds - run.last_round) / (run.last_round - first + 1)
+    return Counter({role: n + round(later[role] * factor) for role, n in counted.items()})
+
+
+def _add_sizes(result: Forecast, spec: TrainingSpec, run: DryRun, model: ModelSize) -> Forecast:
+    moved = {number: estimate_traffic(spec, run, model, number) for number in run.invited}
+    number = max(moved, key=lambda number: moved[number].total)
+    peak, end = estimate_disk_usage(spec, run, model)
+    initial = file_sizes.global_bytes(model, spec, 0, 0)
+    in_all = sum(one.total for one in moved.values()) + initial
+    if not run.is_complete:
+        in_all = in_all * spec.rounds // run.last_round
+    updates = [file_sizes.update_bytes(model, spec, p) for p in spec.participants]
+    return replace(
+        result,
+        model_bytes=file_sizes.file_bytes(model.tensors),
+        update_bytes=max(updates),
+        moved=moved[number],
+        moved_in_all=in_all,
+        peak=peak,
+        end=end,
+        memory=_AGGREGATOR_MEMORY + (_SORTING_MEMORY if spec.strategy.name in _ORDERING else 0),
+        folded=moved[number].read[Role.AGGREGATE] - _base_bytes(model, spec, number),
+    )
+
+
+def estimate_traffic(spec: TrainingSpec, run: DryRun, model: ModelSize, number: int) -> Traffic:
+    whole = file_sizes.file_bytes(model.tensors)
+    invited = [p for name in run.invited[number] if (p := spec.participant(name)) is not None]
+    updates = sum(
+        file_sizes.update_bytes(model, spec, p) + file_sizes.RECEIPT_BYTES for p in invited
+    )
+    read = {
+        Role.TRAIN: whole * sum(spec.trainer_for(p).nodes or 1 for p in invited),
+        Role.AGGREGATE: updates + _base_bytes(model, spec, number),
+    }
+    written = {
+        Role.TRAIN: updates,
+        Role.AGGREGATE: file_sizes.global_bytes(model, spec, number, len(invited)),
+    }
+    if spec.key_holders:  # two key holders open the sum of the sealed updates
+        read[Role.GATHER], written[Role.GATHER] = updates, whole
+        read[Role.OPEN], written[Role.OPEN] = 0, 2 * whole
+        read[Role.AGGREGATE] = 3 * whole + _base_bytes(model, spec, number)
+    has_alone = "Alone" in spec.baselines and number == spec.rounds
+    for role, names in (
+        (Role.EVALUATE, run.evaluated.get(number, ())),
+        (
+            Role.PERSONALIZE,
+            tuple(p.name for p in spec.participants) if _has_fine_tuning(spec, number) else (),
+        ),
+        (Role.ALONE, tuple(p.name for p in spec.participants) if has_alone else ()),
+    ):
+        parties = [p for name in names if (p := spec.party(name)) is not None]
+        if parties:
+            read[role] = whole * sum(spec.trainer_for(p).nodes or 1 for p in parties)
+            written[role] = file_sizes.RECEIPT_BYTES * len(parties)
+    return Traffic(read=read, written=written)
+
+
+def _has_fine_tuning(spec: TrainingSpec, number: int) -> bool:
+    return spec.fine_tune is not None and number == spec.rounds
+
+
+def _base_bytes(model: ModelSize, spec: TrainingSpec, number: int) -> int:
+    """Bytes that an aggregation reads of the previous round's model."""
+    return file_sizes.file_bytes(model.tensors) + file_sizes.state_bytes(model, spec, number - 1)
+
+
+def estimate_disk_usage(spec: TrainingSpec, run: DryRun, model: ModelSize) -> tuple[int, int]:
+    """The maximum number of bytes on the exchange volume at one time, and the number of bytes there
+    after the training."""
+    globals_ = {0: file_sizes.global_bytes(model, spec, 0, 0)}
+    updates: dict[int, int] = {}
+    receipts: dict[int, int] = {}
+    peak = sum(globals_.values())
+    for number in sorted(run.invited):
+        written = estimate_traffic(spec, run, model, number).written
+        globals_[number] = written[Role.AGGREGATE]
+        updates[number] = written[Role.TRAIN]
+        # An aggregation deletes old files after it has written the new model.
+        peak = max(peak, _sum(globals_, updates, receipts))
+        kept = (number - 1, 0) if "Alone" in spec.baselines else (number - 1,)
+        globals_ = {
+            n: size for n, size in globals_.items() if n > number - spec.keep.last or n in kept
+        }
+        last = number - spec.keep.updates
+        updates = {n: size for n, size in updates.items() if n > last}
+        receipts = {n: size for n, size in receipts.items() if n >= last}
+        receipts[number] = sum(
+            written.get(role, 0) for role in (Role.EVALUATE, Role.PERSONALIZE, Role.ALONE)
+        )
+        peak = max(peak, _sum(globals_, updates, receipts))
+    best = min(spec.keep.best, max(0, spec.rounds - spec.keep.last)) * globals_[max(globals_)]
+    return peak + best, _sum(globals_, updates, receipts) + best
+
+
+def _sum(*parts: Mapping[int, int]) -> int:
+    return sum(sum(part.values()) for part in parts)
+
+
+def total_requests(workloads: Iterable[Workload]) -> dict[str, Decimal]:
+    """The sum of the resources of all pods, by the resource's name: the requests, or the limits of
+    resources without a request."""
+    total: dict[str, Decimal] = {}
+    for workload in workloads:
+        for name, amount in pod_requests(workload).items():
+            total[name] = total.get(name, Decimal()) + amount * workload.nodes
+    return total
+
+
+def pod_requests(workload: Workload) -> dict[str, Decimal]:
+    """Resources that the scheduler reserves for one pod of the workload."""
+    return {**pod_limits(workload), **_parse_amounts(_resources(workload).requests)}
+
+
+def pod_limits(workload: Workload) -> dict[str, Decimal]:
+    return _parse_amounts(_resources(workload).limits)
+
+
+def _resources(workload: Workload) -> Resources:
+    if workload.trainer is not None:
+        return workload.trainer.resources or Resources()
+    own = workload.training.spec.aggregation.resources
+    return own or Resources.model_validate(jobs.DEFAULT_RESOURCES)
+
+
+def _parse_amounts(given: Mapping[str, str | int] | None) -> dict[str, Decimal]:
+    return {name: parse_quantity(amount) for name, amount in (given or {}).items()}
+
+
+def _first_per_participant(workloads: Iterable[Workload]) -> tuple[Workload, ...]:
+    """The first workload for each role and participant; the cluster must have enough resources for
+    each of these workloads."""
+    found: dict[tuple[Role, str], Workload] = {}
+    for workload in workloads:
+        found.setdefault((workload.key.role, workload.key.participant), workload)
+    return tuple(found.values())
+
+
+def parse_quantity(text: str | int) -> Decimal:
+    """Convert a valid Kubernetes quantity, such as 100m, 1.5Gi or 2e3, to a number."""
+    given = str(text)
+    if given.endswith("i"):
+        return Decimal(given[:-2]) * Decimal(1024) ** "_KMGTPE".index(given[-2])
+    if given[-1:].isdigit() or given[-1:] == ".":
+        return Decimal(given)
+    thousands: Decimal = Decimal(given[:-1]) * Decimal(1000) ** _SUFFIXES[given[-1]]
+    return thousands

@@ -1,0 +1,283 @@
+"""The loop of `fedtrain run`: observe the processes, call `decide`, carry out its plan, wait."""
+
+import math
+import os
+import signal
+import time
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+from fedoperator.api.round import FederatedRound, round_name
+from fedoperator.api.training import Training
+from fedoperator.local import base_model, console, validation
+from fedoperator.local.console import Console
+from fedoperator.local.tracker_process import TrackerProcess
+from fedoperator.rounds.decide import decide
+from fedoperator.rounds.observed import Failure
+from fedoperator.rounds.plan import Plan
+from fedoperator.runtime import site_offers
+from fedoperator.runtime.executor import Executor
+from fedoperator.runtime.gateway_process import GatewayAddress, GatewayProcess
+from fedoperator.runtime.machine import Machine
+from fedoperator.runtime.run_directory import RunDir, UsageError
+from fedoperator.runtime.signals import Signals
+from fedtrain.contract import Role
+
+RESUME_HINT = "run the same command again to go on"
+_BUSY_INTERVAL = 0.01
+"""Seconds between two reconciliations while each reconciliation changes the training or its
+workloads."""
+_MIN_INTERVAL = 0.05
+"""Minimum seconds between reconciliations that change nothing."""
+_REFRESH_INTERVAL = 0.5
+"""Seconds between reconciliations that only update the clock on a terminal."""
+_DRAIN_SECONDS = 10.0
+"""Seconds that the scripts of resident processes get to exit after the training has ended."""
+EXIT_UNFINISHED = 3
+"""Exit code if a training neither succeeds nor fails: it is suspended, or blocked for too long."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RunOptions:
+    """The options of `fedtrain run`. document, sites: the training and the FederatedSites in its
+    file, not validated. scripts: the working folder of the trainers' commands. jobs: number of
+    ranks that run at a time, by default the number of cores. give_up_after: time after which
+    `fedtrain run` gives up a blocked training, or None to wait for ever. gateway: where the gateway
+    listens for sites, or None if all participants train on this machine.
+    """
+
+    document: dict[str, Any]
+    scripts: Path
+    out: Path
+    sites: Sequence[dict[str, Any]] = ()
+    gateway: GatewayAddress | None = None
+    jobs: int | None = None
+    quiet: bool = False
+    claims: Mapping[str, Path] = field(default_factory=dict)
+    secrets: Mapping[str, Path] = field(default_factory=dict)
+    give_up_after: timedelta | None = timedelta(minutes=10)
+
+
+def run(options: RunOptions) -> int:
+    """Run the training to its end; returns the exit code. Raises Refused."""
+    folder = RunDir(options.out.resolve())
+    machine = Machine(
+        folder=folder, scripts=options.scripts, claims=options.claims, secrets=options.secrets
+    )
+    # Refuse an invalid training file before making the --out folder.
+    spec, keys = (
+        validation.validate_training(options.document, None).spec,
+        validation.read_site_keys(options.sites),
+    )
+    if options.gateway is not None:
+        validation.check_sites(spec, keys)
+    with folder.lock():
+        training = validation.validate_training(options.document, folder.read_training())
+        here = (
+            training.spec if options.gateway is None else site_offers.without_sites(training.spec)
+        )
+        problems = list(machine.find_problems(here))
+        if problems:
+            raise UsageError("\n".join(problems))
+        gateway = None
+        if options.gateway is not None:
+            gateway = GatewayProcess(folder, options.gateway, keys)
+        if training.spec.model.hub is not None and not training.status.terminal:
+            training = _fetch_base_model(training, folder, options)
+        folder.write_training(training)
+        children = Executor(folder, machine, options.jobs or os.cpu_count() or 1, gateway)
+        children.recover()
+        output = console.create(quiet=options.quiet)
+        if gateway is not None:
+            gateway.console = output
+        for warning in (
+            *site_offers.describe_placement(training.spec, options.gateway),
+            *machine.find_warnings(here),
+        ):
+            output.info(warning)
+        with Signals() as signals:
+            children.on_hub_report = signals.wake
+            tracking = TrackerProcess(folder, training, output)
+            try:
+                return Runner(folder, training, children, tracking, output).run(options, signals)
+            finally:
+                children.stop(should_kill=lambda: len(signals.received) > 1)
+                output.close()
+                tracking.stop(should_kill=lambda: bool(signals.received))
+
+
+def _fetch_base_model(training: Training, folder: RunDir, options: RunOptions) -> Training:
+    """Fetch the base model, and return the training with its commit and digest in the status.
+    They are saved with the first status, from which on spec.model is fixed."""
+    say = console.Console(quiet=options.quiet).info
+    base = base_model.fetch_and_link(training, folder, options.claims, quiet=options.quiet)
+    say(f"base model {base.hub} at commit {base.commit}")
+    return training.model_copy(update={"status": training.status.model_copy(update={"base": base})})
+
+
+class Runner:
+    """Runs one training in its folder, which is locked against other runs."""
+
+    def __init__(
+        self,
+        folder: RunDir,
+        training: Training,
+        children: Executor,
+        tracking: TrackerProcess,
+        output: Console,
+    ) -> None:
+        self._run_dir = folder
+        self._training = training
+        self._executor = children
+        self._tracker = tracking
+        self._console = output
+        self._rounds: dict[int, FederatedRound] = {}
+        self._deleted_before = 0
+        """Number of the round before which all FederatedRounds are deleted."""
+        self._blocked_since: float | None = None
+        self._has_tried = False
+        """Whether this run has created a workload other than the preparation or the hub; failures
+        of an earlier run do not end this run."""
+
+    def run(self, options: RunOptions, signals: Signals) -> int:
+        """Run until the training is over or cannot continue, or until a signal asks to stop.
+        Returns the exit code."""
+        if self._training.status.round and not self._training.status.terminal:
+            self._console.info(f"goes on with round {self._training.status.round}")
+        if self._training.status.terminal:
+            self._console.info(
+                "this training is over and is not run again; use another --out for that"
+            )
+        while not signals.received:
+            changed = self._executor.poll()
+            plan = self._decide()
+            changed |= self._commit(plan)
+            self._console.refresh(self._training, self._get_round(self._training.status.round))
+            self._tracker.forward_output()
+            if changed:
+                signals.wait(_BUSY_INTERVAL)
+                continue
+            code = self._exit_code(options.give_up_after)
+            if code is not None:
+                return code
+            signals.wait(self._next_timeout(plan))
+        self._console.close()
+        name = signal.Signals(signals.received[0]).name
+        self._console.warn(f"stopped by {name}; {RESUME_HINT}")
+        return 128 + signals.received[0]
+
+    def _decide(self) -> Plan:
+        number = self._training.status.round
+        records = [self._get_round(n) for n in (number - 1, number, number + 1) if n >= 0]
+        known = [record for record in records if record is not None]
+        return decide(self._training, known, self._executor.observe(), datetime.now(UTC))
+
+    def _get_round(self, number: int) -> FederatedRound | None:
+        if number not in self._rounds:
+            record = self._run_dir.read_round(round_name(self._training.name, number))
+            if record is None:
+                return None
+            self._rounds[number] = record
+        return self._rounds[number]
+
+    def _commit(self, plan: Plan) -> bool:
+        """Write the FederatedRounds and the status in `plan`, then create and delete its workloads.
+        Returns whether the plan changed a FederatedRound or a workload."""
+        for record in plan.rounds:
+            number = record.spec.round
+            before = self._get_round(number)
+            self._rounds[number] = self._run_dir.write_round(record, self._training)
+            if console.is_round_complete(record) and not console.is_round_complete(before):
+                self._console.info(console.format_round(record, self._training.spec.rounds))
+        if plan.status != self._training.status:
+            if plan.status.global_model != self._training.status.global_model:
+                self._blocked_since = None
+            self._run_dir.write_status(plan.status)
+            self._training = self._training.model_copy(update={"status": plan.status})
+        for event in plan.events:
+            # The last line of `fedtrain run` gives the cause of the failure; do not print the cause
+            # twice.
+            why = plan.status.message if plan.status.phase == "Failed" else ""
+            if (event.cause or event.message) not in why:
+                self._console.print_event(event)
+        for workload in plan.create:
+            self._executor.create(workload)
+            self._has_tried |= workload.key.role is not Role.PREPARE
+        self._executor.dispatch_tasks(plan)
+        for child in plan.delete:
+            self._executor.delete(child)
+        if plan.prune_before is not None and plan.prune_before > self._deleted_before:
+            self._delete_old_rounds(plan.prune_before)
+        return bool(plan.rounds or plan.create or plan.delete)
+
+    def _delete_old_rounds(self, before: int) -> None:
+        """Delete the FederatedRounds of all rounds before `before`, also those of an earlier
+        run."""
+        self._run_dir.delete_rounds({round_name(self._training.name, n) for n in range(before)})
+        self._rounds = {n: record for n, record in self._rounds.items() if n >= before}
+        self._deleted_before = before
+
+    def _exit_code(self, give_up_after: timedelta | None) -> int | None:
+        """If the training is over or cannot continue, print the last line and return the exit code;
+        otherwise return None."""
+        status = self._training.status
+        if status.terminal:
+            self._executor.drain(_DRAIN_SECONDS)
+        if status.phase == "Succeeded":
+            self._console.close()
+            self._console.print_result(
+                console.format_result(self._training, self._run_dir.exchange)
+            )
+            return 0
+        if status.phase == "Failed":
+            self._console.close()
+            self._console.warn(f"Failed: {status.reason}: {status.message}")
+            return 1
+        if status.phase == "Suspended" and self._executor.is_idle:
+            self._console.close()
+            self._console.warn(f"Suspended: {status.message}, and {RESUME_HINT}")
+            return EXIT_UNFINISHED
+        if status.phase == "Blocked" and self._blocked_since is None:
+            self._blocked_since = time.monotonic()
+        # A blocked training leaves the phase Blocked while it retries, so only a new global model
+        # resets `_blocked_since`.
+        if self._blocked_since is None or status.phase != "Blocked":
+            return None
+        unrecoverable = self._has_tried and self._is_unrecoverable()
+        timeout = math.inf if give_up_after is None else give_up_after.total_seconds()
+        if time.monotonic() - self._blocked_since < (0.0 if unrecoverable else timeout):
+            return None
+        self._console.close()
+        self._console.warn(f"Blocked: {status.reason}: {status.message}; {RESUME_HINT}")
+        return EXIT_UNFINISHED
+
+    def _is_unrecoverable(self) -> bool:
+        """Whether a blocked training cannot continue by itself. A training cannot continue if all
+        remaining scripts or all attempts to make the initial model have failed, or if the user's
+        checkpoint is invalid."""
+        record = self._get_round(self._training.status.round)
+        if record is None:
+            return False
+        status = record.status
+        work = status.participants or [one for one in (status.prepare, status.init) if one]
+        last = [one for one in work if one.state != "Accepted"]
+        if (init := status.init) is not None and init.state == "Retrying":
+            # `fedtrain run`, unlike a cluster, waits for no new checkpoint and no new image.
+            retries = self._training.spec.retries
+            retries_used_up = init.failure == Failure.COUNTED and init.failures > retries
+            return retries_used_up or init.failure == Failure.DATA
+        return bool(last) and all(
+            one.state == "Failed" and one.failure not in ("", Failure.FREE) for one in last
+        )
+
+    def _next_timeout(self, plan: Plan) -> float | None:
+        """Maximum seconds until the next reconciliation, or None to wait until a process ends."""
+        timeouts = [_REFRESH_INTERVAL] if self._console.is_animated else []
+        if plan.wake_at is not None:
+            timeouts.append((plan.wake_at - datetime.now(UTC)).total_seconds())
+        if self._executor.next_poll_at is not None:
+            timeouts.append(self._executor.next_poll_at - time.monotonic())
+        return max(min(timeouts), _MIN_INTERVAL) if timeouts else None

@@ -1,0 +1,106 @@
+"""Does for `fedtrain run` what the API server does on a cluster: validates the training's YAML
+document, then creates or changes the training."""
+
+import uuid
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from fedoperator.api import site
+from fedoperator.api.training import Training, TrainingSpec
+from fedoperator.api.validation import validate
+from fedoperator.api.validation.immutability import IMMUTABLE
+from fedoperator.runtime.machine import NO_IMAGE
+from fedoperator.runtime.run_directory import NAMESPACE, UsageError
+
+
+def validate_training(document: dict[str, Any], old: Training | None) -> Training:
+    """Validate a training's YAML document, and return the new or changed training. old: the
+    existing training in --out. Raises Refused.
+
+    The document may lack the fields `exchange` and `trainer.image`, and with a recipe all of
+    `trainer`. `fedtrain run` uses a folder in --out as the exchange, and needs no image.
+    """
+    if isinstance(document.get("spec"), dict):
+        given = {"exchange": _default_exchange(document["spec"]), **document["spec"]}
+        if "recipe" in given and given.get("trainer") is None:
+            given["trainer"] = {}
+        if isinstance(given.get("trainer"), dict):
+            given["trainer"] = {"image": NO_IMAGE, **given["trainer"]}
+        document = {**document, "spec": given}
+    problems = validate.check_training(_previous_document(old, document), document)
+    if problems:
+        lines = [str(problem) for problem in problems]
+        if any(IMMUTABLE.partition(";")[0] in line for line in lines):
+            lines.append("use another --out for a new training")
+        raise UsageError("\n".join(lines))
+    name = document["metadata"].get("name")
+    if name is None:
+        raise UsageError("metadata.name: is missing; generateName is for clusters only")
+    spec = TrainingSpec.model_validate(document["spec"])
+    if old is None:
+        uid = str(uuid.uuid4())
+        return Training(name=name, namespace=NAMESPACE, uid=uid, generation=1, spec=spec)
+    if old.name != name:
+        raise UsageError(f"--out holds the training {old.name}; use another folder for {name}")
+    if old.spec.to_dict() == spec.to_dict():
+        return old
+    if old.status.terminal:
+        end = f"has {old.status.phase.lower()} after {old.status.progress} rounds"
+        remedy = "use another --out; a new training can begin with this model, see spec.model"
+        raise UsageError(f"--out holds the training {name}, which {end}; {remedy}")
+    return old.model_copy(update={"spec": spec, "generation": old.generation + 1})
+
+
+def _previous_document(old: Training | None, new: dict[str, Any]) -> dict[str, Any] | None:
+    """The existing training as a document, to find changed fields that are fixed, or None if the
+    training has not started. The document has the exchange volume of `new`, because `fedtrain run`
+    allows any change of this volume. `fedtrain run` always keeps the exchange in --out."""
+    if old is None or old.status.started_at is None:
+        return None
+    spec, patterns = old.spec.to_dict(), ("include", "exclude")
+    given = new["spec"].get("exchange") if isinstance(new.get("spec"), dict) else None
+    if isinstance(given, dict):
+        volume = {name: value for name, value in given.items() if name not in patterns}
+        kept = {name: value for name, value in spec["exchange"].items() if name in patterns}
+        spec["exchange"] = volume | kept
+    return {"spec": spec, "status": old.status.to_dict()}
+
+
+def _default_exchange(spec: dict[str, Any]) -> dict[str, str]:
+    """The default of the field `exchange`, for a spec that leaves the field out. If participants
+    train at sites, the exchange must be the gateway's volume claim."""
+    participants = spec.get("participants")
+    sites = isinstance(participants, list) and any(
+        isinstance(p, dict) and p.get("site") for p in participants
+    )
+    return {"claimName": "fedtrain-sites"} if sites else {"size": "1Gi"}
+
+
+def read_site_keys(sites: Sequence[dict[str, Any]]) -> dict[str, list[str]]:
+    """Name of each FederatedSite in the training's file → the digests of the site's keys. Raises
+    Refused."""
+    keys: dict[str, list[str]] = {}
+    for document in sites:
+        problems = validate.check_site(document)
+        if problems:
+            raise UsageError("\n".join(f"{site.KIND}: {problem}" for problem in problems))
+        name = document["metadata"]["name"]
+        if name in keys:
+            raise UsageError(f"{site.KIND}: {name} is in the file twice; remove one of them")
+        keys[name] = document["spec"]["keys"]
+    return keys
+
+
+def check_sites(spec: TrainingSpec, keys: Mapping[str, Sequence[str]]) -> None:
+    """Raise Refused if no participant has a site, or a site has no key."""
+    if all(participant.site is None for participant in spec.participants):
+        remedy = "name the site of a participant in spec.participants[].site, or leave --listen out"
+        raise UsageError(f"--listen: no participant has a site; {remedy}")
+    missing = [
+        f"spec.participants[{index}].site: the file has no FederatedSite {participant.site}; add "
+        "the one that `fedtrain site run` prints, after a line ---"
+        for index, participant in enumerate(spec.participants)
+        if participant.site not in (None, *keys)
+    ]
+    if missing:
+        raise UsageError("\n".join(missing))

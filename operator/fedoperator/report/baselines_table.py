@@ -1,0 +1,73 @@
+"""Lays out status.baselines as a table, for `fedtrain run`, `fedtrain describe` and the report."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from fedoperator.api.baselines import COLUMNS, Baselines, Scores
+from fedoperator.api.training import Training
+
+MEAN = "(mean)"
+"""Name of the row with the means; no participant can have this name."""
+
+TERMINAL_ROWS = 20
+"""Number of participants that a terminal lists by name."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BaselinesTable:
+    """A row for each metric and participant. notes: what is missing, and why."""
+
+    title: str
+    headers: tuple[str, ...]
+    rows: list[tuple[str, ...]]
+    notes: list[str]
+
+
+def tabulate(training: Training, limit: int = 1000) -> BaselinesTable | None:
+    """The table, or None if there is nothing to show yet. most: participants to list by name."""
+    baselines, spec = training.status.baselines, training.spec
+    if baselines is None:
+        return None
+    columns = [c for c in COLUMNS if c == "together" or c.capitalize() in spec.baselines]
+    participants = baselines.participants
+    listed: list[tuple[str, Scores]] = [(row.name, row) for row in participants[:limit]]
+    if len(participants) > 1:
+        listed.append((MEAN, baselines.mean))
+    metrics = sorted({name for row in participants for c in columns for name in getattr(row, c)})
+    rows = [
+        (metric, name, *(_format(getattr(scores, c).get(metric)) for c in columns))
+        for metric in metrics
+        for name, scores in listed
+    ]
+    notes = list(_explain_gaps(baselines, columns, limit))
+    if "alone" in columns and training.status.abandoned_rounds:
+        notes.append("Training alone includes the rounds that the federation abandoned.")
+    if not rows and not notes and baselines.round:
+        cause = "no evaluation reported a metric"
+        if spec.budget is not None and spec.evaluator is None:
+            cause = "with a privacy budget, metrics stay on each participant's scratch volume"
+        notes.append(f"There is nothing to compare: {cause}.")
+    if not rows and not notes:
+        return None
+    count = "1 round" if baselines.round == 1 else f"{baselines.round} rounds"
+    title = f"Baselines after {count}" if baselines.round else "Baselines"
+    return BaselinesTable(
+        title=title, headers=("metric", "participant", *columns), rows=rows, notes=notes
+    )
+
+
+def _format(value: float | None) -> str:
+    return "-" if value is None else f"{value:.4g}"
+
+
+def _explain_gaps(baselines: Baselines, columns: list[str], limit: int) -> Iterator[str]:
+    participants = baselines.participants
+    for row in participants[:limit]:
+        for column in columns:
+            if column in row.missing:
+                yield f"{row.name} has no result for {column}: {row.missing[column]}"
+    if len(participants) > limit:
+        yield f"{len(participants) - limit} more participants are in status.baselines."
+    counts = {sum(len(getattr(row, column)) for column in columns) for row in participants}
+    if len(counts) > 1:
+        yield "The means leave out participants with a gap in their row."

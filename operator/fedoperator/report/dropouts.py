@@ -1,0 +1,80 @@
+"""Lists participants without an accepted update in a round, with reasons, and retried attempts."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+
+from fedoperator.api.round import FederatedRound
+from fedoperator.rounds import quarantine
+
+MAX_ROWS = 300
+"""Maximum number of rows in the report's table of failures."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Dropout:
+    """A problem that a participant had in one or more rounds. said: the problem's last message."""
+
+    name: str
+    kind: str
+    """The kind of problem: failed, late, rejected, dropped or quarantined; or retried if the
+    participant needed another attempt."""
+    reason: str
+    message: str
+    rounds: tuple[int, ...]
+
+
+def collect(records: Sequence[FederatedRound]) -> list[Dropout]:
+    """One `Dropout` for each participant, kind of problem and reason. Problems in many rounds come
+    first, and retried attempts come last."""
+    found: dict[tuple[str, str, str], Dropout] = {}
+    for record in records:
+        for dropout in _round_dropouts(record):
+            key = (dropout.name, dropout.kind, dropout.reason)
+            before = found.get(key)
+            rounds = (*before.rounds, *dropout.rounds) if before else dropout.rounds
+            found[key] = replace(dropout, rounds=rounds)
+    return sorted(
+        found.values(),
+        key=lambda dropout: (
+            dropout.kind == "retried",
+            -len(dropout.rounds),
+            dropout.name,
+            dropout.reason,
+        ),
+    )
+
+
+def _round_dropouts(record: FederatedRound) -> Iterator[Dropout]:
+    number = (record.spec.round,)
+    for p in record.status.participants:
+        if p.is_lost:
+            what, reason = p.state.lower(), p.reason or p.state
+            message = p.message or p.last_failure
+            yield Dropout(name=p.name, kind=what, reason=reason, message=message, rounds=number)
+        elif p.last_failure or p.failures:
+            reason, message = _split_failure(p.last_failure)
+            yield Dropout(
+                name=p.name, kind="retried", reason=reason, message=message, rounds=number
+            )
+    for name, until in quarantine.list_excluded(record).items():
+        message = f"lost too many rounds; left out up to round {until}"
+        yield Dropout(
+            name=name, kind="quarantined", reason="Quarantined", message=message, rounds=number
+        )
+
+
+def _split_failure(failure: str) -> tuple[str, str]:
+    """Split a failure like `NoSubmit: the script ended` into its reason and its message."""
+    reason, colon, message = failure.partition(": ")
+    return (reason, message) if colon and reason.isalnum() else ("Failed", failure)
+
+
+def format_ranges(rounds: Sequence[int]) -> str:
+    """The numbers of rounds as text, like `3, 5-7`."""
+    parts: list[list[int]] = []
+    for number in rounds:
+        if parts and parts[-1][-1] == number - 1:
+            parts[-1] = [parts[-1][0], number]
+        else:
+            parts.append([number])
+    return ", ".join("-".join(str(n) for n in part) for part in parts)

@@ -1,0 +1,168 @@
+"""Collects all values that a training's HTML report shows, from the training and its
+FederatedRounds."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from fedoperator.api.round import FederatedRound, TaskStatus
+from fedoperator.api.training import Training
+from fedoperator.report import curves, dropouts, participants, timing
+from fedoperator.report.curves import Curve
+from fedoperator.report.dropouts import Dropout
+from fedoperator.report.participants import Row
+
+MAX_ROUNDS = 1000
+"""Maximum number of rounds on the report's page; the page leaves out earlier rounds."""
+MAX_VALUES = 200_000
+"""Maximum number of values of single participants on the report's page, over all rounds."""
+_MIN_PARTICIPANTS = 5
+_MAX_MESSAGE = 400
+"""Maximum number of characters of a message in the JSON of a round; the table of failures has the
+whole text."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReportData:
+    """All values that a training's report shows. records: the latest FederatedRounds, in order,
+    with round 0 if it is known."""
+
+    training: Training
+    records: tuple[FederatedRound, ...]
+    omitted_rounds: int
+    """Number of recorded rounds that the report's page leaves out."""
+    score: str
+    """Name of the first metric, which stands for the model's quality; empty if there is none."""
+    curves: tuple[Curve, ...]
+    omitted_metrics: int
+    updates: tuple[Curve, ...]
+    rows: tuple[Row, ...]
+    dropouts: tuple[Dropout, ...]
+    max_participants: int
+    """Maximum number of participants that the page shows one by one for a round."""
+
+    @property
+    def trained(self) -> tuple[FederatedRound, ...]:
+        """The FederatedRounds of all rounds except round 0, which has no training."""
+        return tuple(record for record in self.records if record.spec.round)
+
+
+def collect(training: Training, records: Sequence[FederatedRound]) -> ReportData:
+    """Collect all values of a training's report. records: the training's FederatedRounds in any
+    order."""
+    ordered = sorted(records, key=lambda record: record.spec.round)
+    shown = tuple(ordered[-MAX_ROUNDS:])
+    trained = [record for record in shown if record.spec.round]
+    spec = training.spec
+    names = curves.metric_names(spec, trained)
+    measured, left_out = curves.metric_curves(spec, trained)
+    score = names[0] if names else ""
+    each = 12 + 2 * len(names)
+    return ReportData(
+        training=training,
+        records=shown,
+        omitted_rounds=len(ordered) - len(shown),
+        score=score,
+        curves=tuple(measured),
+        omitted_metrics=left_out,
+        updates=tuple(curves.update_curves(trained)),
+        rows=tuple(participants.build_rows(spec, trained, score)),
+        dropouts=tuple(dropouts.collect(trained)),
+        max_participants=max(_MIN_PARTICIPANTS, MAX_VALUES // (each * max(len(shown), 1))),
+    )
+
+
+def to_json(figures: ReportData) -> dict[str, Any]:
+    """The data of the page's plots, as plain JSON values."""
+    everything = (*figures.curves, *figures.updates)
+    return {
+        "rounds": [_round_json(record, figures) for record in figures.records],
+        "trained": [record.spec.round for record in figures.trained],
+        "curves": {one.key: _curve_json(one) for one in everything},
+        "strips": [[row.name, row.strip] for row in figures.rows],
+        "words": participants.LEGEND,
+        "phases": list(timing.PHASES),
+    }
+
+
+def _curve_json(one: Curve) -> dict[str, Any]:
+    return {
+        "title": one.title,
+        "centreName": one.center_name,
+        "centre": list(one.center),
+        "own": [[name, list(values)] for name, values in one.by_participant.items()],
+        "least": [e and [e.name, e.value] for e in one.minimum],
+        "greatest": [e and [e.name, e.value] for e in one.maximum],
+        "leftOut": one.omitted,
+    }
+
+
+def _round_json(record: FederatedRound, figures: ReportData) -> dict[str, Any]:
+    status = record.status
+    first = figures.records[0].status.started_at
+    offset = None
+    if first is not None and status.started_at is not None:
+        offset = round((status.started_at - first).total_seconds(), 3)
+    shown = _select_tasks(status.participants, figures.max_participants)
+    names = {p.name for p in shown}
+    evaluations = [e for e in status.evaluation if e.name in names]
+    others = [e for e in status.evaluation if e.name not in names]
+    evaluations += others[: max(0, figures.max_participants - len(evaluations))]
+    return {
+        "round": record.spec.round,
+        "phase": status.phase,
+        "offset": offset,
+        "spans": [[s.phase, s.start, s.end] for s in timing.spans(record)],
+        "quorum": timing.seconds_since_start(record, status.quorum_at),
+        "published": timing.seconds_since_start(record, status.published_at),
+        "invited": len(status.participants),
+        "accepted": sum(p.state == "Accepted" for p in status.participants),
+        "leftOut": len(status.participants) - len(shown),
+        "participants": [_task_json(record, p) for p in shown],
+        "steps": [
+            [what, _task_json(record, step)]
+            for what, step in (
+                ("preparation", status.prepare),
+                ("initial model", status.init),
+                ("aggregation", status.aggregation),
+            )
+            if step is not None
+        ],
+        "evaluation": [_task_json(record, e) for e in evaluations],
+    }
+
+
+def _select_tasks(tasks: Sequence[TaskStatus], limit: int) -> list[TaskStatus]:
+    """Choose at most `limit` participants of a round: first those without an accepted update, then
+    the slowest. The chosen participants keep the order of the FederatedRound."""
+    if len(tasks) <= limit:
+        return list(tasks)
+    ranked = sorted(tasks, key=lambda a: (a.state == "Accepted", -(a.seconds or 0.0), a.name))
+    names = {a.name for a in ranked[:limit]}
+    return [a for a in tasks if a.name in names]
+
+
+def _task_json(record: FederatedRound, task: TaskStatus) -> dict[str, Any]:
+    """The values of one participant's task as JSON, without unknown values."""
+    values: Mapping[str, object] = {
+        "name": task.name,
+        "state": task.state,
+        "attempt": task.attempt,
+        "failures": task.failures,
+        "start": timing.seconds_since_start(record, task.started_at),
+        "samples": task.samples,
+        "weight": curves.finite(task.weight),
+        "seconds": curves.finite(task.seconds),
+        "metrics": {k: v for k, v in sorted(task.metrics.items()) if curves.finite(v) is not None},
+        "norm": curves.finite(task.norm),
+        "cosine": curves.finite(task.cosine),
+        "epsilon": curves.finite(task.epsilon),
+        "digest": task.digest,
+        "reason": task.reason,
+        "message": _truncate(task.message or task.last_failure),
+    }
+    return {key: value for key, value in values.items() if value not in (None, "", {})}
+
+
+def _truncate(text: str) -> str:
+    return text if len(text) <= _MAX_MESSAGE else text[: _MAX_MESSAGE - 4] + " ..."

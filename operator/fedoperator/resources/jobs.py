@@ -1,0 +1,525 @@
+"""Makes the Kubernetes objects of a workload: an Indexed Job, and the objects that its pods need.
+
+The operator creates each object once and never applies it again. Every pod passes the Pod Security
+Standard *restricted*."""
+
+import json
+from collections.abc import Sequence
+from typing import Any
+
+from fedoperator.api import API_VERSION
+from fedoperator.api import training as training_api
+from fedoperator.api.base import parse_duration
+from fedoperator.api.field_types import SCRATCH_PATH
+from fedoperator.api.scheduling import QUEUE_LABEL
+from fedoperator.api.trainer import TrainerFields
+from fedoperator.api.training import Training
+from fedoperator.resources import network_policies, volumes
+from fedoperator.resources.labels import (
+    ATTEMPT_LABEL,
+    INDEX_ANNOTATION,
+    JOB_UID_LABEL,
+    OFFER_ANNOTATION,
+    PARTICIPANT_LABEL,
+    REMOTE_MANAGED_BY,
+    RESIDENT_LABEL,
+    ROLE_LABEL,
+    ROUND_LABEL,
+    SITE_LABEL,
+    SPEC_HASH_ANNOTATION,
+    TRAINING_LABEL,
+)
+from fedoperator.resources.site_protocol import Offer
+from fedoperator.rounds import resident_pods
+from fedoperator.rounds.workloads import JOB_TIME_LIMIT, Workload
+from fedtrain import contract
+from fedtrain.contract import Exit, Role
+
+RENDEZVOUS_PORT = 29500
+"""Port of the torchrun rendezvous; the default of PyTorch."""
+
+DEFAULT_RESOURCES = {"requests": {"cpu": "100m", "memory": "256Mi"}}
+"""Resource requests of pods with the controller's image, unless spec.aggregation.resources is set.
+By default, pods that open a sealed sum of updates have the same requests."""
+
+REMOTE_SCHEDULING_GATE = "fedtrain.dev/at-a-site"
+"""The scheduling gate in the pod template of a remote Job, whose work is done at a site outside
+this cluster."""
+
+Object = dict[str, Any]
+
+POD_SECURITY_CONTEXT: Object = {"runAsNonRoot": True, "seccompProfile": {"type": "RuntimeDefault"}}
+CONTAINER_SECURITY_CONTEXT: Object = {
+    "allowPrivilegeEscalation": False,
+    "capabilities": {"drop": ["ALL"]},
+}
+"""The settings that the Pod Security Standard *restricted* requires of a pod and of a container."""
+
+
+def build_shared_objects(
+    workload: Workload, operator_namespace: str, name_servers: Sequence[str] = ()
+) -> list[Object]:
+    """The objects that a workload's pods need besides their Job, and share with other workloads."""
+    if workload.site is not None:
+        return []
+    training, prepares = workload.training, workload.key.role is Role.PREPARE
+    owned = network_policies.build_policies(workload, operator_namespace, name_servers)
+    if workload.trainer is not None:
+        owned.append(_headless_service(workload))
+    if workload.resident and prepares:
+        owned.append(_hub_service(training))
+    for document in owned:
+        document["metadata"]["ownerReferences"] = [owner_reference(training)]
+    claimed = prepares and training.spec.exchange.size is not None
+    return [*owned, *([_exchange_claim(training)] if claimed else [])]
+
+
+def owner_reference(training: Training) -> Object:
+    return {
+        "apiVersion": API_VERSION,
+        "kind": training_api.KIND,
+        "name": training.name,
+        "uid": training.uid,
+        "controller": True,
+    }
+
+
+def _core_object(training: Training, kind: str, name: str, spec: Object) -> Object:
+    labels = {TRAINING_LABEL: training.name}
+    metadata = {"name": name, "namespace": training.namespace, "labels": labels}
+    return {"apiVersion": "v1", "kind": kind, "metadata": metadata, "spec": spec}
+
+
+def _exchange_claim(training: Training) -> Object:
+    """The PersistentVolumeClaim for models and updates. It has no owner, so it stays when the
+    training is deleted."""
+    exchange = training.spec.exchange
+    spec: Object = {
+        "accessModes": list(exchange.access_modes),
+        "resources": {"requests": {"storage": exchange.size}},
+    }
+    if exchange.storage_class_name is not None:
+        spec["storageClassName"] = exchange.storage_class_name
+    return _core_object(training, "PersistentVolumeClaim", volumes.claim_name(training), spec)
+
+
+def _headless_service(workload: Workload) -> Object:
+    """A headless Service, which gives the participants' pods their DNS names."""
+    training = workload.training
+    spec = {
+        "clusterIP": "None",
+        "publishNotReadyAddresses": True,
+        "selector": {TRAINING_LABEL: training.name},
+        "ports": [{"name": "rendezvous", "port": RENDEZVOUS_PORT}],
+    }
+    return _core_object(training, "Service", workload.service, spec)
+
+
+def hub_name(training: Training) -> str:
+    return f"{training.name}-hub"
+
+
+def _hub_service(training: Training) -> Object:
+    """The Service that gives the hub the same address after another pod has become the hub."""
+    hub_labels = {ROLE_LABEL: str(Role.PREPARE), RESIDENT_LABEL: "true"}
+    selector = {TRAINING_LABEL: training.name, **hub_labels}
+    spec = {"selector": selector, "ports": [{"name": "hub", "port": contract.HUB_PORT}]}
+    return _core_object(training, "Service", hub_name(training), spec)
+
+
+def set_hub_token(job: Object, token: str) -> None:
+    """Give a hub the token that it shares with the operator. An environment variable is safe enough
+    for the token: a user who can read it could also mount the exchange and write to it."""
+    environment = job["spec"]["template"]["spec"]["containers"][0]["env"]
+    environment.append({"name": contract.HUB_TOKEN_ENV, "value": token})
+
+
+def build_job(workload: Workload, controller_image: str) -> Object:
+    """The Job of a workload. A participant at a site gets a remote Job, for which Kubernetes starts
+    no pods. The gateway offers the work of a remote Job to the site, and writes the Job's
+    status."""
+    training, identity = workload.training, workload.key
+    labels = {
+        "app.kubernetes.io/managed-by": "fedtrain",
+        TRAINING_LABEL: training.name,
+        ROLE_LABEL: str(identity.role),
+        ROUND_LABEL: str(identity.round),
+        ATTEMPT_LABEL: str(identity.attempt),
+    }
+    if identity.participant:
+        labels[PARTICIPANT_LABEL] = identity.participant
+    if workload.resident:
+        labels[RESIDENT_LABEL] = "true"
+    document: Object = {
+        "apiVersion": "batch/v1",
+        "kind": "Job",
+        "metadata": {
+            "name": workload.name,
+            "namespace": training.namespace,
+            "labels": dict(labels),
+            "annotations": {SPEC_HASH_ANNOTATION: resident_pods.hash_spec(training.spec, identity)},
+            "ownerReferences": [owner_reference(training)],
+        },
+    }
+    if workload.site is not None:
+        offer = json.dumps(Offer.from_workload(workload).to_document(), separators=(",", ":"))
+        document["metadata"]["labels"][SITE_LABEL] = workload.site
+        document["metadata"]["annotations"][OFFER_ANNOTATION] = offer
+        return {**document, "spec": _remote_job_spec(workload)}
+    queue = training.spec.scheduling.queue_name if training.spec.scheduling else None
+    if queue is not None:
+        # Set the label of the Kueue queue only on the Job, because Kueue would also admit each
+        # labelled pod.
+        document["metadata"]["labels"][QUEUE_LABEL] = queue
+    return {
+        **document,
+        "spec": {
+            # Create a queued Job suspended. Kueue resumes the Job, as the operator never changes an
+            # existing Job.
+            **({"suspend": True} if queue is not None else {}),
+            "completionMode": "Indexed",
+            "completions": workload.nodes,
+            "parallelism": workload.nodes,
+            "backoffLimit": 0,
+            "podReplacementPolicy": "Failed",
+            "activeDeadlineSeconds": int(JOB_TIME_LIMIT.total_seconds()),
+            "podFailurePolicy": {"rules": _failure_rules(identity.role)},
+            "template": {
+                "metadata": {"labels": labels} | _kueue_topology_annotation(workload),
+                "spec": {
+                    **_pod_spec(workload, controller_image),
+                    **_topology_spread(workload, labels),
+                    **_pod_affinity(workload, labels),
+                    **_scheduling_group(workload),
+                },
+            },
+        },
+    }
+
+
+def _remote_job_spec(workload: Workload) -> Object:
+    """The spec of a remote Job. The API server requires a pod template in every Job, but Kubernetes
+    makes no pod for a remote Job."""
+    assert workload.trainer is not None, "only participants have a site"
+    pod: Object = {
+        "restartPolicy": "Never",
+        # If the API server does not know `managedBy`, Kubernetes makes the pod, but this gate keeps
+        # the pod from starting.
+        "schedulingGates": [{"name": REMOTE_SCHEDULING_GATE}],
+        "securityContext": POD_SECURITY_CONTEXT,
+        "containers": [
+            {
+                "name": str(workload.key.role),
+                "image": workload.trainer.image,
+                "securityContext": CONTAINER_SECURITY_CONTEXT,
+            }
+        ],
+    }
+    return {"managedBy": REMOTE_MANAGED_BY, "backoffLimit": 0, "template": {"spec": pod}}
+
+
+def _topology_spread(workload: Workload, labels: Object) -> Object:
+    """Spread the pods of a sharded aggregation over nodes if possible, to use the nodes'
+    bandwidth."""
+    if workload.key.role is not Role.AGGREGATE or workload.nodes == 1:
+        return {}
+    constraint = {
+        "maxSkew": 1,
+        "topologyKey": "kubernetes.io/hostname",
+        "whenUnsatisfiable": "ScheduleAnyway",
+        "labelSelector": {"matchLabels": labels},
+    }
+    return {"topologySpreadConstraints": [constraint]}
+
+
+def _pod_affinity(workload: Workload, labels: Object) -> Object:
+    """The affinity that places all pods of one attempt on nodes with the same value of the label
+    topology.key."""
+    topology = workload.trainer.topology if workload.trainer is not None else None
+    if topology is None or topology.by != "Scheduler" or workload.nodes == 1:
+        return {}
+    # The first pod matches its own affinity term, so any node may get it (InterPodAffinity).
+    term = {"topologyKey": topology.key, "labelSelector": {"matchLabels": labels}}
+    kind = "requiredDuringSchedulingIgnoredDuringExecution"
+    terms: list[Object] = [term]
+    if topology.mode == "Preferred":
+        kind = "preferredDuringSchedulingIgnoredDuringExecution"
+        terms = [{"weight": 100, "podAffinityTerm": term}]
+    return {"affinity": {"podAffinity": {kind: terms}}}
+
+
+def _scheduling_group(workload: Workload) -> Object:
+    scheduling = workload.training.spec.scheduling
+    if scheduling is None or not scheduling.gang or workload.nodes == 1:
+        return {}
+    return {"schedulingGroup": {"podGroupName": workload.name}}
+
+
+def has_pod_group(job: Object) -> bool:
+    return "schedulingGroup" in job["spec"]["template"]["spec"]
+
+
+def remove_pod_group(job: Object) -> None:
+    """Let the pods of a Job start one by one, because the cluster has no PodGroups."""
+    del job["spec"]["template"]["spec"]["schedulingGroup"]
+
+
+def strip_large_fields(job: Object) -> None:
+    """Remove the pod template and the annotation OFFER from a listed Job, as they may have
+    megabytes. Keep the fields that `build_pod_group` reads."""
+    (job["metadata"].get("annotations") or {}).pop(OFFER_ANNOTATION, None)
+    pod = job["spec"]["template"]["spec"]
+    kept = {name: pod[name] for name in ("schedulingGroup", "priorityClassName") if name in pod}
+    job["spec"]["template"] = {"spec": kept}
+
+
+def build_pod_group(job: Object) -> Object | None:
+    """The PodGroup for which the pods of a listed Job wait, or None if the pods have no PodGroup.
+
+    The Job owns the PodGroup, so the operator creates the PodGroup after the Job."""
+    if not has_pod_group(job):
+        return None
+    pod = job["spec"]["template"]["spec"]
+    priority = pod.get("priorityClassName")
+    return {
+        "apiVersion": "scheduling.k8s.io/v1beta1",
+        "kind": "PodGroup",
+        "metadata": {
+            "name": pod["schedulingGroup"]["podGroupName"],
+            "namespace": job["metadata"]["namespace"],
+            "labels": {TRAINING_LABEL: job["metadata"]["labels"][TRAINING_LABEL]},
+            "ownerReferences": [
+                {
+                    "apiVersion": "batch/v1",
+                    "kind": "Job",
+                    "name": job["metadata"]["name"],
+                    "uid": job["metadata"]["uid"],
+                    "controller": True,
+                }
+            ],
+        },
+        "spec": {
+            "schedulingPolicy": {"gang": {"minCount": job["spec"]["completions"]}},
+            # torchrun cannot continue if one of its pods is lost.
+            "disruptionMode": {"all": {}},
+            **({"priorityClassName": priority} if priority is not None else {}),
+        },
+    }
+
+
+def _kueue_topology_annotation(workload: Workload) -> Object:
+    """The annotation by which Kueue places the pods of a Job near each other (KEP-2724)."""
+    topology = workload.trainer.topology if workload.trainer is not None else None
+    if topology is None or topology.by != "Queue":
+        return {}
+    name = f"kueue.x-k8s.io/podset-{topology.mode.lower()}-topology"
+    return {"annotations": {name: topology.key}}
+
+
+def _failure_rules(role: Role) -> list[Object]:
+    """The rules of a Job's pod failure policy. The condition of a failed Job names the rule that
+    applied, even if the pods are gone.
+
+    The exit code TRY_AGAIN has no rule. A trainer exits with TRY_AGAIN after SIGTERM, so a rule
+    would fail the Job whenever a queue evicts it."""
+    fatal = [int(Exit.CONTRACT), int(Exit.DATA)]
+    if role in (Role.GATHER, Role.OPEN, Role.AGGREGATE):
+        fatal.append(int(Exit.VERDICTS))
+    free = [int(Exit.EXCHANGE)]
+    return [
+        {
+            "action": "FailJob",
+            "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}],
+        },
+        *(
+            {
+                "action": "FailJob",
+                "onExitCodes": {"containerName": str(role), "operator": "In", "values": codes},
+            }
+            for codes in (fatal, free)
+        ),
+    ]
+
+
+def _pod_spec(workload: Workload, controller_image: str) -> Object:
+    security = workload.training.spec.security
+    trainer = workload.trainer or TrainerFields()
+    context: Object = dict(POD_SECURITY_CONTEXT)
+    for name, value in (
+        ("runAsUser", security.run_as_user),
+        ("runAsGroup", security.run_as_group),
+        ("fsGroup", security.fs_group),
+    ):
+        if value is not None:
+            context[name] = value
+    if security.fs_group is not None:
+        context["fsGroupChangePolicy"] = "OnRootMismatch"
+    sources, mounts = volumes.build_volumes(workload)
+    pod: Object = {
+        "restartPolicy": "Never",
+        "automountServiceAccountToken": False,
+        "enableServiceLinks": False,
+        "subdomain": workload.service,
+        "securityContext": context,
+        "containers": [_container(workload, controller_image, mounts)],
+        "volumes": sources,
+    }
+    scheduling = workload.training.spec.scheduling
+    defaults = {} if scheduling is None else scheduling.to_dict()
+    given = defaults | trainer.to_dict()
+    for name in (
+        "imagePullSecrets",
+        "nodeSelector",
+        "tolerations",
+        "runtimeClassName",
+        "priorityClassName",
+        "schedulerName",
+    ):
+        if given.get(name):
+            pod[name] = given[name]
+    if "tolerations" in pod:
+        pod["tolerations"] = [*_lost_node_tolerations(pod["tolerations"]), *pod["tolerations"]]
+    if trainer.termination_grace_period_seconds is not None:
+        pod["terminationGracePeriodSeconds"] = trainer.termination_grace_period_seconds
+    return pod
+
+
+def _lost_node_tolerations(given: list[Object]) -> list[Object]:
+    """Tolerations that end pods on a lost node after 300 s, even if the user tolerates every taint.
+
+    For each taint, only the first toleration counts. So fedtrain adds no toleration for a taint
+    that the user names."""
+    wildcards = [t for t in given if not t.get("key") and t.get("effect") in (None, "NoExecute")]
+    if not any("tolerationSeconds" not in t for t in wildcards):
+        return []
+    lost = {"operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 300}
+    keys = ("node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable")
+    named = {t.get("key") for t in given}
+    return [{"key": key, **lost} for key in keys if key not in named]
+
+
+def _container(workload: Workload, controller_image: str, mounts: list[Object]) -> Object:
+    trainer = workload.trainer
+    container: Object = {
+        "name": str(workload.key.role),
+        "env": _container_env(workload),
+        "volumeMounts": mounts,
+        "securityContext": dict(CONTAINER_SECURITY_CONTEXT),
+        "terminationMessagePolicy": "File",
+    }
+    if trainer is None:
+        container["image"] = controller_image
+        container["command"] = ["python", "-m", "fedtrain.aggregation"]
+        container["securityContext"]["readOnlyRootFilesystem"] = True
+        resources = workload.training.spec.aggregation.resources
+        container["resources"] = DEFAULT_RESOURCES if resources is None else resources.to_dict()
+        return container
+    given = trainer.to_dict()
+    container["image"] = trainer.image
+    container["command"] = ["python", "-m", *entrypoint(workload), *(trainer.command or [])]
+    if trainer.args:
+        container["args"] = list(trainer.args)
+    if trainer.image_pull_policy is not None:
+        container["imagePullPolicy"] = trainer.image_pull_policy
+    if "resources" in given:
+        container["resources"] = given["resources"]
+    elif workload.key.role is Role.OPEN:
+        container["resources"] = DEFAULT_RESOURCES
+    return container
+
+
+def entrypoint(workload: Workload) -> list[str]:
+    """The module of fedtrain that a participant's pods run, and its arguments before the trainer's
+    command."""
+    opens = workload.key.role is Role.OPEN
+    return ["fedtrain.sealing"] if opens else ["fedtrain.launch", "--"]
+
+
+def environment(workload: Workload, root: str) -> dict[str, str]:
+    """The environment variables of a workload's processes, the same on a cluster and on a
+    laptop."""
+    variables = {
+        "HOME": "/tmp",  # noqa: S108 - /tmp is an emptyDir of the pod
+        contract.TASK_ENV: contract.encode_task(workload.task),
+        contract.ROOT_ENV: root,
+        contract.DIGESTS_ENV: "blake3",
+    }
+    if workload.trainer is not None:
+        variables |= {
+            "PET_NNODES": str(workload.nodes),
+            "PET_NPROC_PER_NODE": str(workload.processes_per_node),
+        }
+        if workload.trainer.termination_grace_period_seconds is not None:
+            grace = workload.trainer.termination_grace_period_seconds
+            variables[contract.GRACE_ENV] = str(grace)
+        if workload.trainer.hang_timeout is not None:
+            timeout = parse_duration(workload.trainer.hang_timeout)
+            variables[contract.HANG_ENV] = f"{timeout.total_seconds():g}"
+    if workload.has_scratch:
+        variables[contract.SCRATCH_ENV] = SCRATCH_PATH
+        if workload.ledger is not None:
+            part = workload.ledger.rpartition("/")[2]
+            variables[contract.LEDGER_ENV] = f"{contract.LEDGER_MOUNT}/{part}"
+    if workload.data is not None:
+        variables[contract.DATA_CLAIM_ENV] = workload.data.mount_path
+    if workload.fetched is not None:
+        variables[contract.BASE_ENV] = contract.BASE_MOUNT
+        variables[contract.BASE_NAME_ENV] = workload.fetched.hub
+        variables[contract.BASE_REVISION_ENV] = workload.fetched.commit
+    if workload.base is not None:
+        variables[contract.BASE_ENV] = workload.base.folder
+    if workload.secret is not None:
+        variables[contract.IDENTITY_ENV] = contract.IDENTITY_MOUNT
+    return variables
+
+
+def _field_ref(name: str, path: str) -> Object:
+    return {"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}}
+
+
+def _container_env(workload: Workload) -> list[Object]:
+    # The pod that prepares a training makes the training's folder on the exchange, so this pod
+    # mounts the volume's root.
+    below = f"/{workload.folder}" if workload.key.role is Role.PREPARE else ""
+    own = environment(workload, contract.MOUNT + below)
+    if workload.resident:
+        host = f"{hub_name(workload.training)}.{workload.training.namespace}.svc"
+        own[contract.HUB_ENV] = f"{host}:{contract.HUB_PORT}"
+    if workload.trainer is not None:
+        training = workload.training
+        service = f"{workload.service}.{training.namespace}.svc"
+        own["PET_MASTER_ADDR"] = f"{workload.name}-0.{service}"
+        own["PET_MASTER_PORT"] = str(RENDEZVOUS_PORT)
+    # Escape each $, or Kubernetes would expand $(NAME) in a value, also within the user's
+    # parameters.
+    variables: list[Object] = [
+        {"name": name, "value": value.replace("$", "$$")} for name, value in own.items()
+    ]
+    if workload.resident:
+        uid = f"metadata.labels['{JOB_UID_LABEL}']"
+        variables.append(_field_ref(contract.CARRIER_ENV, uid))
+    if workload.trainer is not None:
+        index = f"metadata.annotations['{INDEX_ANNOTATION}']"
+        variables.append(_field_ref("PET_NODE_RANK", index))
+        variables.extend(workload.trainer.to_dict().get("env", []))
+    if isinstance(workload.task, contract.FetchTask):
+        variables.extend(_fetch_env(workload.task.secret))
+    return variables
+
+
+def _fetch_env(secret: str | None) -> list[Object]:
+    """The settings of huggingface_hub. Only known keys are taken from the Secret, because others,
+    such as PYTHONPATH or LD_PRELOAD, could change what the pod runs."""
+    settings = {
+        "HF_HUB_DISABLE_PROGRESS_BARS": "1",
+        "HF_HUB_DISABLE_TELEMETRY": "1",
+        # Plain HTTP needs little memory, and has the same time limit as the other requests.
+        "HF_HUB_DISABLE_XET": "1",
+        # Its warnings quote addresses, and more users may read logs than Secrets.
+        "HF_HUB_VERBOSITY": "critical",
+    }
+    variables: list[Object] = [{"name": name, "value": value} for name, value in settings.items()]
+    for key in contract.FETCH_KEYS if secret is not None else ():
+        source = {"secretKeyRef": {"name": secret, "key": key, "optional": True}}
+        variables.append({"name": key, "valueFrom": source})
+    return variables

@@ -1,0 +1,182 @@
+"""Makes the NetworkPolicies of a training, which exist before its first pod.
+
+Shards of an aggregation need no connections to each other: they exchange only files. The kubelet
+mounts volumes, so NetworkPolicies do not affect volumes."""
+
+from collections.abc import Sequence
+from ipaddress import ip_network
+from typing import Any
+
+from fedoperator.api.network import Egress
+from fedoperator.api.training import Training
+from fedoperator.resources.labels import (
+    PARTICIPANT_LABEL,
+    RESIDENT_LABEL,
+    ROLE_LABEL,
+    TRAINING_LABEL,
+)
+from fedoperator.rounds.workloads import Workload
+from fedtrain import contract
+from fedtrain.contract import Role
+
+OPERATOR_LABELS = {"fedtrain.dev/component": "operator"}
+"""The label that the chart gives to the operator's own pods."""
+
+Object = dict[str, Any]
+
+_DNS_PORTS = (53, 5353)
+"""Ports of DNS servers; 5353 is the port of OpenShift's DNS pods."""
+
+_LINK_LOCAL = "169.254.0.0/16"
+"""Addresses of name servers that are no pods, such as NodeLocal DNSCache (169.254.20.10), Cloud DNS
+of GKE (169.254.169.254) and LocalDNS of AKS (169.254.10.11)."""
+
+_INTERNET = {
+    "0.0.0.0/0": (
+        *("0.0.0.0/8", "10.0.0.0/8", "100.64.0.0/10", "127.0.0.0/8", _LINK_LOCAL),
+        *("172.16.0.0/12", "192.168.0.0/16", "198.18.0.0/15", "224.0.0.0/3"),
+    ),
+    "2000::/3": (),
+}
+"""The internet's addresses, each range with those parts of it that clusters, private networks and
+the metadata services of clouds use."""
+
+
+def build_policies(
+    workload: Workload, operator_namespace: str, name_servers: Sequence[str] = ()
+) -> list[Object]:
+    """The NetworkPolicies that must exist before a workload's pods; the caller adds the
+    ownerReferences."""
+    training = workload.training
+    if training.spec.network.policy == "None":
+        return []
+    found = []
+    if workload.key.role is Role.PREPARE:  # the first task of every training
+        found.append(_default_deny(training, name_servers))
+        if training.spec.network.egress:
+            found.append(_allow_user_egress(training))
+        if workload.resident:
+            found += [_allow_hub_ingress(training, operator_namespace), _allow_hub_egress(training)]
+    elif workload.key.role is Role.FETCH:
+        found.append(_allow_model_fetch(training))
+    elif workload.trainer is not None and workload.nodes > 1:
+        found.append(_allow_participant_peers(training, workload.key.participant))
+    return found
+
+
+def _default_deny(training: Training, name_servers: Sequence[str]) -> Object:
+    """Forbid all connections of a training's pods except DNS; other policies allow more."""
+    # NodeLocal DNSCache, which is no pod, answers at the address of the Service kube-dns.
+    ranges = [_LINK_LOCAL, *(str(ip_network(address)) for address in name_servers)]
+    to = [{"namespaceSelector": {}}, *({"ipBlock": {"cidr": cidr}} for cidr in ranges)]
+    ports = [{"protocol": p, "port": n} for p in ("UDP", "TCP") for n in _DNS_PORTS]
+    return _policy(
+        training, "pods", _training_pods(training), egress=[{"to": to, "ports": ports}], ingress=[]
+    )
+
+
+def _allow_user_egress(training: Training) -> Object:
+    rules = _egress_rules(training.spec.network.egress)
+    return _policy(training, "outside", _participant_pods(training), egress=rules)
+
+
+def _allow_model_fetch(training: Training) -> Object:
+    """Let the pod that fetches the base model reach the hub. Its addresses change, and a
+    NetworkPolicy knows no host names, so by default the pod may use HTTPS to the whole internet."""
+    rules = _egress_rules(training.spec.network.fetch_egress or ())
+    if not rules:
+        to = [
+            {"ipBlock": {"cidr": cidr, **({"except": list(private)} if private else {})}}
+            for cidr, private in _INTERNET.items()
+        ]
+        rules = [{"to": to, "ports": [{"protocol": "TCP", "port": 443}]}]
+    return _policy(
+        training, "fetch", _training_pods(training, {ROLE_LABEL: str(Role.FETCH)}), egress=rules
+    )
+
+
+def _egress_rules(egress: Sequence[Egress]) -> list[Object]:
+    rules = []
+    for allowed in egress:
+        rule: Object = {"to": [{"ipBlock": {"cidr": allowed.cidr}}]}
+        protocol = {"protocol": allowed.protocol or "TCP"}
+        if allowed.ports:
+            rule["ports"] = [{**protocol, "port": port} for port in allowed.ports]
+        elif allowed.protocol is not None:
+            rule["ports"] = [protocol]
+        rules.append(rule)
+    return rules
+
+
+def _allow_participant_peers(training: Training, participant: str) -> Object:
+    """Allow connections among the pods of one participant. Each participant needs a NetworkPolicy
+    of its own, as a selector cannot say "the same participant"."""
+    same = _training_pods(training, {PARTICIPANT_LABEL: participant})
+    peers = [{"podSelector": same}]
+    return _policy(
+        training,
+        f"nodes.{participant}",
+        same,
+        egress=[{"to": peers}],
+        ingress=[{"from": peers}],
+    )
+
+
+def _allow_hub_ingress(training: Training, operator_namespace: str) -> Object:
+    namespace = {"matchLabels": {"kubernetes.io/metadata.name": operator_namespace}}
+    operator = {"namespaceSelector": namespace, "podSelector": {"matchLabels": OPERATOR_LABELS}}
+    clients = [{"podSelector": _participant_pods(training)}, operator]
+    return _policy(
+        training, "hub", _hub_pods(training), ingress=[{"from": clients, "ports": [_HUB_PORT]}]
+    )
+
+
+def _allow_hub_egress(training: Training) -> Object:
+    to = [{"podSelector": _hub_pods(training)}]
+    return _policy(
+        training, "callers", _participant_pods(training), egress=[{"to": to, "ports": [_HUB_PORT]}]
+    )
+
+
+_HUB_PORT = {"protocol": "TCP", "port": contract.HUB_PORT}
+
+
+def _training_pods(training: Training, more: Object | None = None) -> Object:
+    return {"matchLabels": {TRAINING_LABEL: training.name, **(more or {})}}
+
+
+def _participant_pods(training: Training) -> Object:
+    exists = {"key": PARTICIPANT_LABEL, "operator": "Exists"}
+    return {**_training_pods(training), "matchExpressions": [exists]}
+
+
+def _hub_pods(training: Training) -> Object:
+    hub_labels = {ROLE_LABEL: str(Role.PREPARE), RESIDENT_LABEL: "true"}
+    return _training_pods(training, hub_labels)
+
+
+def _policy(
+    training: Training,
+    name: str,
+    pods: Object,
+    *,
+    egress: Sequence[Object] | None = None,
+    ingress: Sequence[Object] | None = None,
+) -> Object:
+    """The NetworkPolicy named `<training>.<name>`. No other training has a policy of this name, as
+    the names of trainings have no dots."""
+    spec: Object = {"podSelector": pods, "policyTypes": []}
+    for kind, rules in (("Ingress", ingress), ("Egress", egress)):
+        if rules is not None:
+            spec["policyTypes"].append(kind)
+            spec[kind.lower()] = list(rules)
+    return {
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "NetworkPolicy",
+        "metadata": {
+            "name": f"{training.name}.{name}",
+            "namespace": training.namespace,
+            "labels": {TRAINING_LABEL: training.name},
+        },
+        "spec": spec,
+    }

@@ -1,0 +1,135 @@
+"""Makes the volumes of a workload's pods: the exchange with models and updates, and the
+participant's own volumes."""
+
+from typing import Any
+
+from fedoperator.api.field_types import SCRATCH_PATH
+from fedoperator.api.training import Training
+from fedoperator.rounds.workloads import Workload
+from fedtrain import contract
+from fedtrain.contract import Role
+
+Object = dict[str, Any]
+
+
+def claim_name(training: Training) -> str:
+    return training.spec.exchange.claim_for(training.name)
+
+
+def build_volumes(workload: Workload) -> tuple[list[Object], list[Object]]:
+    """The volumes of a workload's pods, and the mounts of their container."""
+    return _merge_duplicate_claims(*_required_volumes(workload))
+
+
+def _merge_duplicate_claims(
+    volumes: list[Object], mounts: list[Object]
+) -> tuple[list[Object], list[Object]]:
+    """Use one volume for each claim. If two volumes had the same claim, the kubelet would mount
+    only one, and the pod would wait (kubernetes/kubernetes#132921)."""
+    first: dict[str, Object] = {}
+    names: dict[str, str] = {}
+    for volume in volumes:
+        claim = volume.get("persistentVolumeClaim")
+        if claim is None:
+            continue
+        kept = first.setdefault(claim["claimName"], volume)
+        names[volume["name"]] = kept["name"]
+        # If one of the volumes is writable, the common volume is writable, too. Each mount still
+        # says whether it is read-only itself.
+        if "readOnly" not in claim:
+            kept["persistentVolumeClaim"].pop("readOnly", None)
+    left = [volume for volume in volumes if names.get(volume["name"]) in (None, volume["name"])]
+    return left, [{**mount, "name": names.get(mount["name"], mount["name"])} for mount in mounts]
+
+
+def _required_volumes(workload: Workload) -> tuple[list[Object], list[Object]]:
+    training, role, folder = workload.training, workload.key.role, workload.folder
+    claim = {"persistentVolumeClaim": {"claimName": claim_name(training)}}
+    volumes: list[Object] = [
+        {"name": "exchange", **claim},
+        {"name": "tmp", "emptyDir": {}},
+    ]
+    mounts: list[Object] = [{"name": "tmp", "mountPath": "/tmp"}]  # noqa: S108
+
+    def exchange(path: str, read_only: bool) -> None:
+        mount = {"name": "exchange", "mountPath": f"{contract.MOUNT}/{path}".rstrip("/")}
+        if role is not Role.PREPARE:
+            mount["subPath"] = f"{folder}/{path}".rstrip("/")
+        mounts.append({**mount, "readOnly": True} if read_only else mount)
+
+    if role is Role.FETCH:
+        # The one pod that may leave the cluster sees neither models nor updates.
+        exchange(contract.BASE_FOLDER.partition("/")[0], read_only=False)
+        return volumes, mounts
+    if workload.trainer is None:
+        exchange("", read_only=False)
+        if isinstance(workload.task, contract.ImportTask):
+            source = training.spec.model.claim_name
+            volumes.append(
+                {
+                    "name": "model",
+                    "persistentVolumeClaim": {"claimName": source, "readOnly": True},
+                }
+            )
+            mounts.append({"name": "model", "mountPath": contract.IMPORT_MOUNT, "readOnly": True})
+        return volumes, mounts
+    if role is Role.INIT:
+        exchange("global/0", read_only=False)
+    else:
+        exchange("global", read_only=True)
+        exchange(f"updates/{workload.key.participant}", read_only=False)
+    _add_participant_volumes(workload, volumes, mounts)
+    return volumes, mounts
+
+
+def _add_participant_volumes(
+    workload: Workload, volumes: list[Object], mounts: list[Object]
+) -> None:
+    trainer, data = workload.trainer, workload.data
+    assert trainer is not None, "only a participant's pods have volumes of their own"
+    if data is not None:
+        claim = {"claimName": data.claim_name, "readOnly": True}
+        volumes.append({"name": "data", "persistentVolumeClaim": claim})
+        mounts.append({"name": "data", "mountPath": data.mount_path, "readOnly": True})
+    if workload.base is not None:
+        claim = {"claimName": workload.base.claim_name, "readOnly": True}
+        volumes.append({"name": "base", "persistentVolumeClaim": claim})
+        mounts.append({"name": "base", "mountPath": contract.BASE_MOUNT, "readOnly": True})
+    elif workload.fetched is not None:
+        fetched = {"name": "exchange", "subPath": workload.base_path, "readOnly": True}
+        mounts.append({**fetched, "mountPath": contract.BASE_MOUNT})
+    if workload.secret is not None:
+        secret = {"secretName": workload.secret}
+        volumes.append({"name": "identity", "secret": secret})
+        path = contract.IDENTITY_MOUNT
+        mounts.append({"name": "identity", "mountPath": path, "readOnly": True})
+    if workload.has_scratch:
+        scratch: Object = {"emptyDir": {}}
+        if workload.scratch is not None:
+            scratch = {"persistentVolumeClaim": {"claimName": workload.scratch.claim_name}}
+        volumes.append({"name": "scratch", **scratch})
+        mounts.append({"name": "scratch", "mountPath": SCRATCH_PATH})
+        if workload.ledger is not None:
+            # The parts of all participants count towards the limit, so the pod needs them all.
+            whole = workload.ledger.rpartition("/")[0]
+            mounts.append(
+                {"name": "exchange", "mountPath": contract.LEDGER_MOUNT, "subPath": whole}
+            )
+    for volume in trainer.to_dict().get("volumes", []):
+        name = f"user-{volume['name']}"
+        source = {
+            key: volume[key]
+            for key in ("persistentVolumeClaim", "configMap", "secret", "emptyDir")
+            if key in volume
+        }
+        mount = {"name": name, "mountPath": volume["mountPath"]}
+        if "emptyDir" not in source:
+            mount["readOnly"] = volume["readOnly"]
+        if "subPath" in volume:
+            mount["subPath"] = volume["subPath"]
+        volumes.append({"name": name, **source})
+        mounts.append(mount)
+    if trainer.shared_memory is not None:
+        memory = {"medium": "Memory", "sizeLimit": trainer.shared_memory}
+        volumes.append({"name": "shm", "emptyDir": memory})
+        mounts.append({"name": "shm", "mountPath": "/dev/shm"})  # noqa: S108

@@ -1,0 +1,98 @@
+"""Applies spec.stop and spec.keep.best: ends a training early, and finds its best models."""
+
+from collections.abc import Mapping
+
+from fedoperator.api.base import GlobalModel
+from fedoperator.api.round import FederatedRound, RoundStatus
+from fedoperator.api.status import BestModel
+from fedoperator.api.training import Stop, Training, TrainingSpec
+
+
+def is_last_round(training: Training, current: FederatedRound) -> bool:
+    """Whether a published round is the last round of the training."""
+    number, criterion = current.spec.round, training.spec.stopping
+    # A round is not the last one if the next round had begun before the user lowered spec.rounds.
+    if number == 0 or number < training.status.round:
+        return False
+    if number >= training.spec.rounds:
+        return True
+    if criterion is None:
+        return False
+    _, since_best = track_best(training, {number: current})
+    return should_stop(training.spec, since_best, metric_value(criterion, current.status))
+
+
+def metric_value(criterion: Stop, status: RoundStatus) -> float | None:
+    """The metric's value by which spec.stop or spec.keep compares a round's model; None if nobody
+    has measured the metric."""
+    if criterion.of == "Mean":
+        return status.metrics.get(criterion.metric)
+    spread = status.spread.get(criterion.metric)
+    if spread is None:
+        return None
+    return (spread.worst if criterion.of == "Worst" else spread.best).value
+
+
+def _is_better(stop: Stop, value: float, best: BestModel | None) -> bool:
+    assert stop.mode is not None, "spec.stopping and spec.ranking say the mode"
+    if best is None or not _is_comparable(stop, best):
+        return True  # values of different metrics cannot be compared
+    return value > best.value if stop.mode == "Max" else value < best.value
+
+
+def track_best(
+    training: Training, rounds: Mapping[int, FederatedRound]
+) -> tuple[BestModel | None, int]:
+    """The best model for `spec.stop`, and the number of evaluations since the best one. `spec.stop`
+    counts evaluations instead of rounds, because not every round has an evaluation."""
+    criterion, status = training.spec.stopping, training.status
+    found, count = status.best, status.since_best
+    for number, rnd in _list_trained(rounds):
+        measured = None if criterion is None else metric_value(criterion, rnd.status)
+        if criterion is None or measured is None:
+            continue
+        if _is_better(criterion, measured, found):
+            found, count = _as_best(criterion, number, measured, rnd.status.global_model), 0
+        elif number > (status.evaluated_round or 0):  # count each evaluation once
+            count += 1
+    return found, count
+
+
+def rank_best(training: Training, rounds: Mapping[int, FederatedRound]) -> list[BestModel]:
+    """The models that `spec.keep.best` keeps, the best first; of equal models the earlier first."""
+    criterion, count = training.spec.ranking, training.spec.keep.best
+    if criterion is None or not count:
+        return []
+    ranked = {b.round: b for b in training.status.kept if _is_comparable(criterion, b)}
+    for number, rnd in _list_trained(rounds):
+        measured = metric_value(criterion, rnd.status)
+        if measured is not None:
+            ranked[number] = _as_best(criterion, number, measured, rnd.status.global_model)
+    sign = -1 if criterion.mode == "Max" else 1
+    return sorted(ranked.values(), key=lambda b: (sign * b.value, b.round))[:count]
+
+
+def _list_trained(rounds: Mapping[int, FederatedRound]) -> list[tuple[int, FederatedRound]]:
+    """The rounds in order, without round 0: the baseline Initial must not change the training."""
+    return [(number, rnd) for number, rnd in sorted(rounds.items()) if number > 0]
+
+
+def _is_comparable(stop: Stop, best: BestModel) -> bool:
+    return (best.metric, best.mode, best.of) == (stop.metric, stop.mode, stop.of)
+
+
+def _as_best(stop: Stop, number: int, value: float, model: GlobalModel | None) -> BestModel:
+    of_stop = {"metric": stop.metric, "mode": stop.mode, "of": stop.of}
+    return BestModel(round=number, value=value, model=model, **of_stop)
+
+
+def should_stop(spec: TrainingSpec, since_best: int, value: float | None) -> bool:
+    """Whether the metric of an evaluated round ends the training."""
+    stop = spec.stopping
+    if stop is None or value is None:
+        return False
+    if stop.target is not None:
+        reached = value >= stop.target if stop.mode == "Max" else value <= stop.target
+        if reached:
+            return True
+    return stop.patience is not None and since_best >= stop.patience

@@ -1,0 +1,64 @@
+"""Finds the participants with the worst and the best value of each metric."""
+
+from collections.abc import Sequence
+
+from fedoperator.api.round import FineTuneStatus, TaskStatus
+from fedoperator.api.status import ParticipantValue, PersonalizedMetric, Spread
+from fedoperator.api.training import TrainingSpec
+from fedoperator.rounds import result_parsing, size_limit
+from fedtrain import contract
+
+
+def compute(spec: TrainingSpec, evaluations: Sequence[TaskStatus]) -> dict[str, Spread]:
+    """For each metric of `result_parsing.mean_metrics`, the evaluators with the worst and the best value."""
+    done = [e for e in evaluations if e.state == "Reported"]
+    names = result_parsing.mean_metrics(spec, evaluations)
+    return {name: _metric_spread(spec, name, done) for name in names}
+
+
+def compare_fine_tuning(
+    spec: TrainingSpec, tuned: Sequence[FineTuneStatus]
+) -> dict[str, PersonalizedMetric]:
+    """The mean, worst and best value of each metric measured before and after fine-tuning."""
+    done = [t for t in tuned if t.state == "Reported"]
+    before = result_parsing.mean_metrics(
+        spec, [t.model_copy(update={"metrics": _common_metrics(t, t.before)}) for t in done]
+    )
+    after = result_parsing.mean_metrics(
+        spec, [t.model_copy(update={"metrics": _common_metrics(t, t.metrics)}) for t in done]
+    )
+    found = {}
+    for name in after:
+        spread = _metric_spread(spec, name, [t for t in done if name in t.before])
+        found[name] = PersonalizedMetric(
+            before=before[name], after=after[name], worst=spread.worst, best=spread.best
+        )
+    return size_limit.select_metrics(spec, found, contract.METRICS_LIMIT)
+
+
+def format_worst(spec: TrainingSpec, score: str, evaluations: Sequence[TaskStatus]) -> str:
+    """The evaluator with the worst value of a metric, such as `south accuracy=0.81`, for a column
+    of kubectl; empty if only one participant evaluated."""
+    name = score.partition("=")[0]
+    done = [e for e in evaluations if e.state == "Reported" and name in e.metrics]
+    if len(done) < 2:
+        return ""
+    extreme = _metric_spread(spec, name, done).worst
+    return f"{extreme.name} {name}={extreme.value:.4g}"
+
+
+def _common_metrics(tuned: FineTuneStatus, metrics: dict[str, float]) -> dict[str, float]:
+    return {
+        name: value for name, value in metrics.items() if name in {*tuned.before} & {*tuned.metrics}
+    }
+
+
+def _metric_spread(spec: TrainingSpec, metric: str, done: Sequence[TaskStatus]) -> Spread:
+    rising = [
+        ParticipantValue(name=e.name, value=e.metrics[metric])
+        for e in sorted(done, key=lambda e: (e.metrics.get(metric, 0.0), e.name))
+        if metric in e.metrics
+    ]
+    low, high = rising[0], next(e for e in rising if e.value == rising[-1].value)
+    less = spec.less_is_better(metric)
+    return Spread(worst=high, best=low) if less else Spread(worst=low, best=high)

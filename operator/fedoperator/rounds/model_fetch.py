@@ -1,0 +1,65 @@
+"""Has the base model of `spec.model.base.hub` fetched, once the training's folders exist.
+
+No participant's pod starts before status.base has the model's commit and digest. `fedtrain run`
+fetches the model itself and sets status.base beforehand, so only a cluster has this task.
+"""
+
+import re
+from collections.abc import Iterable
+
+from fedoperator.api.round import FederatedRound, FetchStatus, TaskStatus
+from fedoperator.api.status import FetchedModel
+from fedoperator.api.training import Training
+from fedoperator.rounds import retry
+from fedoperator.rounds.context import Context
+from fedoperator.rounds.observed import AttemptKey, Failure, Problem
+from fedtrain.contract import Role
+
+_LOST = Problem(reason="ResultLost", message="the pod's result was lost; tried again")
+
+
+def find_base(training: Training, rounds: Iterable[FederatedRound]) -> FetchedModel | None:
+    """The fetched model. The one in the training's status is never replaced."""
+    name = training.spec.model.hub
+    if name is None or training.status.base is not None:
+        return training.status.base
+    for task in (rnd.status.fetch for rnd in rounds):
+        if task is not None and task.commit is not None and task.digest is not None:
+            return FetchedModel(hub=name, commit=task.commit, digest=task.digest)
+    return None
+
+
+def is_missing(training: Training, rounds: Iterable[FederatedRound]) -> bool:
+    """Whether the training names a model on the hub that is not fetched yet."""
+    return training.spec.model.hub is not None and find_base(training, rounds) is None
+
+
+def request(rnd: FederatedRound, orphan: TaskStatus | None) -> FederatedRound:
+    """Add the task `fetch` to a round's record, unless it has one.
+
+    forgotten: the last attempt that still has a Job, if somebody has deleted the record.
+    """
+    if rnd.status.fetch is not None:
+        return rnd
+    return rnd.with_status(fetch=FetchStatus(attempt=orphan.attempt + 1 if orphan else 1))
+
+
+def record_commit(context: Context, rnd: FederatedRound) -> FederatedRound:
+    """Add the commit to a fetch that has just succeeded, or retry it if its result is lost."""
+    task = rnd.status.fetch
+    if task is None or task.state != "Reported" or task.commit is not None:
+        return rnd
+    job = context.workloads.get(AttemptKey(Role.FETCH, rnd.spec.round, "", task.attempt))
+    commit = (job.result or {}).get("commit") if job is not None else None
+    if task.digest is not None and isinstance(commit, str) and re.fullmatch("[0-9a-f]{40}", commit):
+        return rnd.with_status(fetch=task.model_copy(update={"commit": commit}))
+    lost, retries = (job and job.problem) or _LOST, context.training.spec.retries
+    again = retry.record_failure(task, Role.FETCH, Failure.FREE, lost, retries, context.now)
+    return rnd.with_status(fetch=again)
+
+
+def describe_wait(training: Training, rnd: FederatedRound) -> Problem | None:
+    """What the training's status says while the model is being fetched."""
+    if rnd.status.fetch is None or not rnd.status.fetch.is_open:
+        return None
+    return Problem(reason="Fetching", message=f"fetching the base model {training.spec.model.hub}")

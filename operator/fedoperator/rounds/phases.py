@@ -1,0 +1,243 @@
+"""Begins rounds, and moves them through their phases: Preparing, Initialising or Training,
+Aggregating, Published. Sealed rounds also have the phases Gathering and Opening, and may end as
+Abandoned."""
+
+from collections.abc import Mapping
+from functools import partial
+
+from fedoperator.api.round import (
+    Candidate,
+    FederatedRound,
+    RoundSpec,
+    RoundStatus,
+    TaskStatus,
+    round_name,
+)
+from fedoperator.api.training import Training
+from fedoperator.rounds import (
+    abandonment,
+    baseline_alone,
+    deadline,
+    early_stopping,
+    evaluation,
+    job_results,
+    metric_spread,
+    personalization,
+    preparation,
+    privacy_budget,
+    quarantine,
+    quorum,
+    quorum_retry,
+    result_parsing,
+    retry,
+    secagg,
+    selection,
+    size_limit,
+    training_status,
+)
+from fedoperator.rounds.context import Context
+from fedoperator.rounds.quorum import QuorumState
+from fedtrain import contract
+from fedtrain.contract import Role
+
+
+def begin_round(
+    context: Context, number: int, previous: FederatedRound | None = None
+) -> FederatedRound:
+    """The record of a new round. before: the record of the previous round, if known."""
+    spec, history = (
+        context.training.spec,
+        quarantine.update_history(context.training.spec, previous),
+    )
+    invited: tuple[str, ...] = (spec.participants[0].name,)
+    spent, names = privacy_budget.list_spent(spec, previous), [p.name for p in spec.participants]
+    if number > 0:
+        invited = selection.select(
+            [name for name in names if name not in spent] or names,
+            spec.selection,
+            number,
+            at_least=spec.quorum.minimum,
+            quarantined=history.quarantined,
+        )
+    rnd = FederatedRound(
+        name=round_name(context.training.name, number),
+        spec=RoundSpec(
+            training=context.training.name,
+            round=number,
+            generation=context.training.generation,
+            invited=list(invited),
+            losing=dict(history.losing),
+            quarantined=dict(history.quarantined),
+            epsilon=privacy_budget.epsilons(spec, previous),
+            spent=spent,
+        ),
+    )
+    return init_status(context, rnd)
+
+
+def create_missing_round(context: Context, previous: FederatedRound | None) -> FederatedRound:
+    """Make the record of a round that has none: the first round, or a round whose record was
+    deleted. If the round's model is published already, the record has only this model."""
+    status = context.training.status
+    rnd, model = begin_round(context, status.round, previous), status.global_model
+    if model is None or model.round < status.round:
+        return rnd
+    rnd = rnd.with_status(phase="Published", published_at=context.now, global_model=model)
+    return rnd.with_status(participants=[], aggregation=None)
+
+
+def init_status(context: Context, rnd: FederatedRound) -> FederatedRound:
+    """Give a round's record its first status, if the operator has not written a status yet."""
+    if rnd.status.started_at is not None:
+        return rnd
+    number = rnd.spec.round
+    return rnd.with_status(
+        started_at=context.now,
+        participants=[TaskStatus(name=name) for name in rnd.spec.invited if number > 0],
+        prepare=preparation.find_orphan(context, Role.PREPARE, number),
+        aggregation=preparation.find_orphan(context, Role.AGGREGATE, number),
+    )
+
+
+def can_begin_next(context: Context, rounds: Mapping[int, FederatedRound]) -> bool:
+    """Whether the round after the newest one may begin. The evaluation of a global model may
+    overlap one later round, but not two."""
+    training, current = context.training, rounds[max(rounds)]
+    waits = training.spec.suspend or not context.prepared
+    if not current.status.is_over or waits or early_stopping.is_last_round(training, current):
+        return False
+    if abandonment.find_failure(training, rounds) is not None:
+        return False
+    previous = rounds.get(current.spec.round - 1)
+    awaited = [previous, current if training.spec.stop is not None else None]
+    return not any(
+        evaluation.is_pending(training, rnd.spec.round, rnd.status.evaluation)
+        for rnd in awaited
+        if rnd is not None and rnd.status.phase != "Abandoned"
+    )
+
+
+def advance_round(context: Context, rnd: FederatedRound) -> FederatedRound:
+    """End all phases of a round that can end now."""
+    steps = {
+        "Preparing": _advance_preparing,
+        "Initialising": _advance_initializing,
+        "Training": _advance_training,
+        "Opening": _advance_opening,
+    }
+    while rnd.status.phase in steps:
+        before = rnd.status.phase
+        status = steps[before](context, rnd)
+        rnd = rnd.model_copy(update={"status": status})
+        if status.phase == before:
+            break
+    return advance_evaluation(context, rnd)
+
+
+def _advance_preparing(context: Context, rnd: FederatedRound) -> RoundStatus:
+    phase = "Training" if rnd.spec.round else "Initialising"
+    return rnd.status.model_copy(update={"phase": phase} if context.prepared else {})
+
+
+def _advance_initializing(context: Context, rnd: FederatedRound) -> RoundStatus:
+    status, spec = rnd.status, context.training.spec
+    # If spec.model names no claim, the first participant's script makes the initial model.
+    name = "" if spec.model.claim_name is not None else spec.participants[0].name
+    init = status.init or TaskStatus(name=name)
+    if init.state == "Reported":
+        folder = contract.global_folder(rnd.spec.round, init.attempt)
+        declared = spec.model.base.digest if spec.model.base is not None else None
+        base = init.base_model or declared
+        model = job_results.build_global_model(
+            context.training, 0, folder, init.digest, base_model=base
+        )
+        update = {"phase": "Published", "published_at": context.now, "global_model": model}
+        return status.model_copy(update=update)
+    if spec.suspend:
+        return status
+    # If the first participant changed, the new one makes the initial model, unless the old one
+    # already runs.
+    if init.name != name and (init.state != "Running" or spec.participant(init.name) is None):
+        init = retry.reinvite(init).model_copy(update={"name": name})
+    return status.model_copy(update={"init": init})
+
+
+def _advance_training(context: Context, rnd: FederatedRound) -> RoundStatus:
+    spec = context.training.spec
+    if privacy_budget.is_exhausted(spec, rnd):
+        return privacy_budget.give_up_round(rnd.status)
+    status = deadline.enforce(context, rnd.status)
+    state = quorum.check(status.participants, spec.quorum)
+    if state is QuorumState.MISSED:
+        return quorum_retry.invite_more(context, rnd.model_copy(update={"status": status}))
+    update: dict[str, object] = {"not_before": None}
+    if state is QuorumState.CLOSED and not spec.suspend:
+        reported = {p.name: p.attempt for p in status.participants if p.state == "Reported"}
+        phase, task = ("Gathering", "gathering") if spec.key_holders else _AGGREGATION
+        last = getattr(status, task)
+        update |= {
+            "phase": phase,
+            "candidates": [Candidate(name=n, attempt=a) for n, a in sorted(reported.items())],
+            task: TaskStatus() if last is None else retry.next_attempt(last),
+        }
+    return status.model_copy(update=update)
+
+
+_AGGREGATION = "Aggregating", "aggregation"
+
+
+def _advance_opening(context: Context, rnd: FederatedRound) -> RoundStatus:
+    status = deadline.enforce(context, rnd.status)
+    return secagg.advance_opening(context, rnd.model_copy(update={"status": status}))
+
+
+def advance_evaluation(
+    context: Context, rnd: FederatedRound, *, is_result: bool = False
+) -> FederatedRound:
+    """Begin a published round's evaluation, fine-tuning and baseline Alone if they are due.
+    is_result: whether the round's model is the training's result, as in `evaluation.is_due`."""
+    if rnd.status.phase != "Published":
+        return rnd
+    # Shorten the round's record first, so that every reconciliation computes the means of the same
+    # metrics.
+    rnd = size_limit.truncate_round(context.training.spec, rnd)
+    evaluate = partial(evaluation.begin, is_result=is_result)
+    for begin in (evaluate, personalization.begin, baseline_alone.begin):
+        rnd = begin(context.training, rnd)
+        rnd = rnd.model_copy(update={"status": deadline.enforce(context, rnd.status)})
+        rnd = _summarize(context.training, rnd)
+    return rnd
+
+
+def _summarize(training: Training, rnd: FederatedRound) -> FederatedRound:
+    """Add the mean results of the evaluation and of the fine-tuning to the round's record, once
+    each is over."""
+    spec, status = training.spec, rnd.status
+    done = not any(task.is_open for task in status.evaluation)
+    tuned = status.personalization
+    over = bool(tuned) and not any(task.is_open for task in tuned)
+    metrics = status.metrics or (
+        result_parsing.mean_metrics(spec, status.evaluation) if done else {}
+    )
+    score = training_status.format_score(training, metrics)
+    return rnd.with_status(
+        metrics=metrics,
+        spread=status.spread or (metric_spread.compute(spec, status.evaluation) if done else {}),
+        accepted=training_status.format_accepted(status.participants),
+        shares=training_status.format_shares(status.participants),
+        score=score,
+        worst=metric_spread.format_worst(spec, score, status.evaluation),
+        personalized=metric_spread.compare_fine_tuning(spec, tuned) if over else {},
+    )
+
+
+def drop_unfinished(training: Training, rnd: FederatedRound) -> FederatedRound:
+    """Drop all unfinished tasks of a round after the end of the training."""
+
+    def ended(_: Role, task: TaskStatus) -> TaskStatus:
+        over = (quorum.TRAINING_OVER, "the training is over")
+        return task.with_state("Dropped", *over) if task.is_open else task
+
+    rnd = rnd.with_status(evaluating_since=None, personalizing_since=None, alone_since=None)
+    rnd = rnd.model_copy(update={"status": rnd.status.map_tasks(ended)})
+    return _summarize(training, rnd) if rnd.status.phase == "Published" else rnd

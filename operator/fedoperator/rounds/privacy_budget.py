@@ -1,0 +1,109 @@
+"""Decides what happens when the participants' patients have spent their privacy budget.
+
+Each participant itself counts how much of the privacy budget its patients have spent. If one more
+round would exceed the privacy budget, a participant trains nothing and reports BudgetSpent. The
+operator does not count the report BudgetSpent as a failure, and no later round invites a
+participant that has sent it. If fewer participants than quorum.minimum have budget left, the
+training ends with the last published model.
+"""
+
+import decimal
+
+from fedoperator.api.privacy import Budget
+from fedoperator.api.round import FederatedRound, RoundStatus, TaskStatus
+from fedoperator.api.training import Training, TrainingSpec
+from fedoperator.rounds.observed import Failure, Problem
+from fedtrain.contract import BUDGET_SPENT, Role
+
+_TWO_DIGITS = decimal.Context(prec=2, rounding=decimal.ROUND_CEILING)
+_GIVEN_UP = "RoundGivenUp", "too few participants have privacy budget left for this round"
+
+
+def task_budget(spec: TrainingSpec, role: Role, name: str) -> Budget | None:
+    """The privacy budget that a task carries, which also keeps its metrics at the participant.
+
+    Only the evaluator works without it, because nobody trains on its patients.
+    """
+    is_evaluator = spec.evaluator is not None and spec.evaluator.name == name
+    return None if role is Role.EVALUATE and is_evaluator else spec.budget
+
+
+def is_spent_failure(spec: TrainingSpec, role: Role, failure: Failure, problem: Problem) -> bool:
+    """Whether an attempt failed because its participant's patients have no budget left."""
+    trains = spec.budget is not None and role is Role.TRAIN
+    return trains and failure is Failure.DATA and problem.reason == BUDGET_SPENT
+
+
+def drop_task(spec: TrainingSpec, task: TaskStatus, problem: Problem) -> TaskStatus:
+    """Drop the task of a participant whose patients have too little privacy budget left."""
+    message = problem.message
+    if spec.site_for(task.name) is not None:  # a script's messages do not leave its site
+        assert spec.budget is not None, "only a training with a budget can spend it"
+        message = (
+            f"the patients of {task.name} have too little privacy budget left for this training's "
+            f"epsilon of {spec.budget.epsilon:g}; ask the owner of the data"
+        )
+    return task.with_state("Dropped", BUDGET_SPENT, message)
+
+
+def is_spent(task: TaskStatus) -> bool:
+    return task.state == "Dropped" and task.reason == BUDGET_SPENT
+
+
+def list_spent(spec: TrainingSpec, rnd: FederatedRound | None) -> list[str]:
+    """The participants whose patients have no privacy budget left after the round of `rnd`,
+    which may be unfinished."""
+    if spec.budget is None or rnd is None:
+        return []
+    names = {p.name for p in rnd.status.participants if is_spent(p)} | {*rnd.spec.spent}
+    return sorted(name for name in names if spec.participant(name) is not None)
+
+
+def epsilons(spec: TrainingSpec, rnd: FederatedRound | None) -> dict[str, float]:
+    """Participant → the epsilon (privacy budget) that each of its patients has spent. Participants
+    that were removed from the spec are missing."""
+    known = {} if rnd is None else rnd.epsilons
+    return {name: epsilon for name, epsilon in known.items() if spec.participant(name) is not None}
+
+
+def format_spent(spec: TrainingSpec, rnd: FederatedRound) -> str:
+    """`2.0 / 3`: the largest epsilon that a participant's patients have spent, and the budget."""
+    most = max(epsilons(spec, rnd).values(), default=None)
+    if spec.budget is None or most is None:
+        return ""
+    return f"{format_epsilon(most)} / {spec.budget.epsilon:g}"
+
+
+def format_epsilon(epsilon: float) -> str:
+    """An epsilon with two digits, such as 2.0 or 0.75; rounded up, so that it never looks smaller
+    than it is."""
+    return f"{_TWO_DIGITS.create_decimal(repr(epsilon)):f}"
+
+
+def is_exhausted(spec: TrainingSpec, rnd: FederatedRound) -> bool:
+    """Whether a round can never reach its quorum, because too few participants have budget left."""
+    if rnd.status.phase != "Training" or spec.budget is None:
+        return False
+    # A training with too few participants waits for more participants, with or without a privacy
+    # budget.
+    total = len(spec.participants)
+    return total >= spec.quorum.minimum > total - len(list_spent(spec, rnd))
+
+
+def give_up_round(status: RoundStatus) -> RoundStatus:
+    """Drop the round's unfinished tasks, which would spend privacy budget for nothing."""
+    ended = [p.with_state("Dropped", *_GIVEN_UP) if p.is_open else p for p in status.participants]
+    return status.model_copy(update={"participants": ended, "not_before": None})
+
+
+def describe_end(training: Training, rnd: FederatedRound, newest: int) -> Problem:
+    """Why the training ends for lack of privacy budget during the round of `rnd`, and which
+    model is the training's result. newest: the round of the last published model."""
+    spec, number = training.spec, rnd.spec.round - 1
+    messages = [p.message for p in rnd.status.participants if is_spent(p)]
+    left = len(spec.participants) - len(list_spent(spec, rnd))
+    few = f"{left} participants have privacy budget left, and quorum.minimum is"
+    cause = messages[0] if messages else f"{few} {spec.quorum.minimum}"
+    result = f"the model of round {newest} is the result" if newest else "no round was published"
+    text = f"stopped after round {number} of {spec.rounds}: {cause}; {result}"
+    return Problem(reason=BUDGET_SPENT, message=text)

@@ -1,0 +1,223 @@
+"""Reads the results that pods report. A pod that reports a false result must harm only its own
+participant."""
+
+import math
+import re
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, TypeVar
+
+from fedoperator.api.privacy import Budget
+from fedoperator.api.round import AggregationStats, Candidate, FineTuneStatus, Range, TaskStatus
+from fedoperator.api.training import TrainingSpec
+from fedoperator.rounds import size_limit
+from fedoperator.rounds.observed import Problem
+from fedtrain import contract
+from fedtrain.contract import Role
+
+A = TypeVar("A", bound=TaskStatus)
+_DIGEST = re.compile(r"(sha256|blake3):[0-9a-f]{64}([+]\1:[0-9a-f]{64})?")
+_LARGEST = 1e300
+
+
+def mark_reported(task: A, result: Mapping[str, Any], budget: Budget | None = None) -> A:
+    """Mark a task as Reported, with the valid fields of its pod's result. budget: the privacy
+    budget, if the task is a training with such a budget; the task's metrics and duration are then
+    left out."""
+    tuned = isinstance(task, FineTuneStatus)
+    before = {"before": parse_metrics(result.get("before"))} if tuned else {}
+    return task.model_copy(
+        update=before
+        | {
+            "state": "Reported",
+            "reason": "",
+            "message": "",
+            "samples": parse_count(result.get("samples")),
+            "seconds": parse_number(result.get("seconds")) if budget is None else None,
+            "digest": parse_digest(result),
+            "base_model": parse_digest({"digest": result.get("base_model")}),
+            "metrics": {} if budget is not None else parse_metrics(result.get("metrics")),
+            "epsilon": parse_epsilon(result, budget) or task.epsilon,
+        }
+    )
+
+
+def trim_result(role: Role, result: Mapping[str, Any] | None) -> Mapping[str, Any] | None:
+    """Keep only the fields of a result that the operator uses, to save memory while resident pods
+    run. The result of an aggregation comes from fedtrain's own code and stays as it is."""
+    if result is None or role in (Role.AGGREGATE, Role.GATHER):
+        return result
+    readers: Mapping[str, Callable[[Any], object]] = {
+        "digest": lambda given: parse_digest({"digest": given}),
+        "base_model": lambda given: parse_digest({"digest": given}),
+        "samples": parse_count,
+        "seconds": parse_number,
+        "metrics": parse_metrics,
+        "before": parse_metrics,
+        "epsilon": parse_number,
+    }
+    return {name: read(result[name]) for name, read in readers.items() if name in result}
+
+
+def parse_digest(result: Mapping[str, Any]) -> str | None:
+    text = result.get("digest")
+    return text if isinstance(text, str) and _DIGEST.fullmatch(text) else None
+
+
+def parse_count(value: object) -> int | None:
+    return value if type(value) is int and 0 <= value < 2**53 else None
+
+
+def parse_number(value: object) -> float | None:
+    """The value if it is a number whose sum over a thousand participants is finite, else None."""
+    if not isinstance(value, int | float) or isinstance(value, bool):
+        return None
+    return float(value) if -_LARGEST < value < _LARGEST else None
+
+
+def parse_epsilon(result: Mapping[str, Any], budget: Budget | None) -> float | None:
+    """The epsilon that a participant's patients have spent. A participant never spends more than
+    the budget, so a larger reported epsilon is false."""
+    spent = parse_number(result.get("epsilon"))
+    fits = budget is not None and spent is not None and 0 < spent <= budget.epsilon
+    return float(f"{spent:.4g}") if fits else None
+
+
+def parse_metrics(value: object) -> dict[str, float]:
+    """At most METRICS_LIMIT metrics with valid names and finite values, in order of name."""
+    if not isinstance(value, Mapping):
+        return {}
+    named = {
+        name: measured
+        for name, raw in sorted(value.items(), key=lambda item: str(item[0]))
+        if isinstance(name, str)
+        and re.fullmatch(contract.METRIC_NAME.rstrip("$"), name)
+        and (measured := parse_number(raw)) is not None
+    }
+    return dict(list(named.items())[: contract.METRICS_LIMIT])
+
+
+def parse_rejections(
+    candidates: Sequence[Candidate], result: Mapping[str, Any]
+) -> dict[str, Problem]:
+    """Participant → why its update was not accepted, from the aggregation's verdicts."""
+    verdicts, reasons = result.get("verdicts"), result.get("reasons")
+    if not isinstance(verdicts, str) or not isinstance(reasons, Mapping):
+        return {}
+    details = result.get("details")
+    details = details if isinstance(details, Mapping) else {}
+    return {
+        candidate.name: Problem(
+            reason=str(reasons.get(verdict, "Rejected"))[:80],
+            message=str(details.get(candidate.name, ""))[:2048],
+        )
+        for candidate, verdict in zip(candidates, verdicts, strict=False)
+        if verdict != "."
+    }
+
+
+def parse_unsigned(
+    candidates: Sequence[Candidate], result: Mapping[str, Any]
+) -> dict[str, Problem]:
+    """Participant → why a key holder has refused the signature of the participant's update."""
+    names = result.get("unsigned")
+    named = names if isinstance(names, list) else []
+    message = "a key holder found another signature than that of the key in the roster"
+    return {
+        candidate.name: Problem(reason="NotSigned", message=message)
+        for candidate in candidates
+        if candidate.name in named
+    }
+
+
+def fill_from_receipt(
+    task: TaskStatus, result: Mapping[str, Any], budget: Budget | None = None
+) -> TaskStatus:
+    """Add to a task the values that the aggregation read from the update's receipt."""
+    known = result.get("filled")
+    own = known.get(task.name) if isinstance(known, Mapping) else None
+    if not isinstance(own, Mapping):
+        return task
+    samples = parse_count(own.get("samples"))
+    return task.model_copy(
+        update={
+            "samples": task.samples if samples is None else samples,
+            "digest": parse_digest(own) or task.digest,
+            "epsilon": parse_epsilon(own, budget) or task.epsilon,
+        }
+    )
+
+
+def parse_stats(result: Mapping[str, Any]) -> AggregationStats:
+    return AggregationStats(
+        bytes=parse_count(result.get("bytes")) or 0,
+        seconds=parse_number(result.get("seconds")) or 0.0,
+        peak_memory=parse_count(result.get("peakMemory")) or 0,
+        residual=parse_number(result.get("residual")),
+        norms=_parse_range(result, "norms"),
+        cosines=_parse_range(result, "cosines"),
+        exchange_free=parse_count(result.get("exchangeFree")),
+        exchange_size=parse_count(result.get("exchangeSize")),
+    )
+
+
+def parse_sealed_stats(
+    spec: TrainingSpec, result: Mapping[str, Any], updates: int
+) -> AggregationStats:
+    """The measurements of an aggregation that has opened the mean of `updates` sealed updates.
+
+    Participants round each value to a multiple of normBound · participants / 2^30, see
+    `fedtrain.sealing.fixed_point`. Each rounding has a variance of 1/12 of that step squared.
+    """
+    bound, elements = spec.strategy.norm_bound, parse_count(result.get("elements"))
+    assert bound is not None, "sealed updates have a bound"
+    step = bound * len(spec.participants) / 2**30
+    error = float(f"{step * math.sqrt(elements / (12 * updates)):.3g}") if elements else None
+    mean = parse_number(result.get("meanNorm"))
+    update = {"mean_norm": mean, "norm_bound": bound, "rounding_error": error}
+    return parse_stats(result).model_copy(update=update)
+
+
+def _parse_range(result: Mapping[str, Any], name: str) -> Range | None:
+    spread = result.get("spread")
+    values = spread.get(name) if isinstance(spread, Mapping) else None
+    numbers = [parse_number(v) for v in values] if isinstance(values, list) else []
+    match numbers:
+        case [float() as least, float() as median, float() as most]:
+            return Range(least=least, median=median, most=most)
+    return None
+
+
+def add_norms(accepted: Sequence[TaskStatus], result: Mapping[str, Any]) -> list[TaskStatus]:
+    """Add to each accepted participant the norm and the cosine of its update, if the result has
+    them for all participants."""
+    columns = [result.get(name) for name in ("norms", "cosines")]
+    norms, cosines = (
+        c if isinstance(c, list) and len(c) == len(accepted) else [None] * len(accepted)
+        for c in columns
+    )
+    return [
+        p.model_copy(update={"norm": parse_number(norm), "cosine": parse_number(cosine)})
+        for p, norm, cosine in zip(accepted, norms, cosines, strict=True)
+    ]
+
+
+def apply_rejection(task: A, rejected: Mapping[str, Problem]) -> A:
+    """Mark the task of a participant as Rejected if its reported update is among `rejected`."""
+    problem = rejected.get(task.name)
+    if problem is None or task.state != "Reported":
+        return task
+    return task.with_state("Rejected", problem.reason, problem.message)
+
+
+def mean_metrics(spec: TrainingSpec, evaluations: Sequence[TaskStatus]) -> dict[str, float]:
+    """The mean of each metric over the evaluators that reported it, weighted by spec.weight with
+    its limit, as in training. All weights are equal if an evaluator reported no samples."""
+    done = [e for e in evaluations if e.state == "Reported"]
+    by = spec.weight.by if all(e.samples for e in done) else "Uniform"
+    weights = {e.name: contract.compute_weight(e.samples or 0, by, spec.weight.max) for e in done}
+    result = {}
+    for name in {name for e in done for name in e.metrics}:
+        values = [(e.metrics[name], weights[e.name]) for e in done if name in e.metrics]
+        total = sum(weight for _, weight in values)
+        result[name] = sum(value * (weight / total) for value, weight in values)
+    return size_limit.select_metrics(spec, dict(sorted(result.items())), contract.METRICS_LIMIT)

@@ -1,0 +1,220 @@
+"""Runs the extra phases of rounds with sealed updates: the aggregator adds the updates up, and key
+holders open the sum.
+
+A round with sealed updates has two extra phases, Gathering and Opening. In the phase Gathering, the
+aggregator adds up the masked updates. In the phase Opening, key holders sum the masks. With two key
+holders, each knows one mask, so the round waits for both. With three, each mask is known to two of
+them, so one may be missing.
+"""
+
+from collections.abc import Container, Mapping, Sequence
+
+from fedoperator.api.base import truncate_time
+from fedoperator.api.round import FederatedRound, OpeningStatus, RoundStatus, TaskStatus
+from fedoperator.api.training import TrainingSpec
+from fedoperator.rounds import abandonment, result_parsing, retry
+from fedoperator.rounds.context import Context
+from fedoperator.rounds.observed import AttemptKey, Failure, Problem
+from fedtrain.contract import Role
+
+KEY_HOLDERS_AWAY = "KeyHoldersAway"
+"""The reason that a training shows while its round waits for missing key holders."""
+
+_SUPERSEDED = "Superseded", "the updates are added up again"
+
+_REFUSALS = {
+    "SetChanged": "has already opened another set of updates in this round, as happens after the "
+    "coordinator was restored from a backup",
+    "TasksDiffer": "found that the participants signed different tasks",
+    "TooFewUpdates": "found fewer updates than the roster's minimum, to which you should raise "
+    "spec.quorum.minimum",
+    "SetInvalid": "found the list of the round's updates invalid",
+}
+"""Why a key holder refuses a set of updates for good. The texts are the operator's own, because
+sites send only the reason."""
+
+_FINAL = frozenset({"SetChanged", "TasksDiffer"})
+"""Refusals after which no other key holder is asked: its opening could help to read an update."""
+
+
+def apply_gathering(context: Context, number: int, status: RoundStatus) -> RoundStatus:
+    """The round's status after its updates were added up: the phase is Opening, or again Training
+    if too many updates were invalid."""
+    task = status.gathering
+    assert task is not None, "asked only while gathering"
+    result = _result(context, AttemptKey(Role.GATHER, number, "", task.attempt))
+    refused = result_parsing.parse_rejections(status.candidates, result)
+    short = task.state == "Retrying" and task.failure == Failure.VERDICTS and refused
+    if task.state != "Reported" and not short:
+        return status
+    # Take the receipts' epsilons now, because an abandoned round has no aggregation to tell them.
+    budget = context.training.spec.budget
+    participants = [
+        result_parsing.fill_from_receipt(p, result, budget) for p in status.participants
+    ]
+    update = {
+        "phase": "Training" if short else "Opening",
+        "participants": [result_parsing.apply_rejection(p, refused) for p in participants],
+        "candidates": [one for one in status.candidates if one.name not in refused],
+    }
+    return status.model_copy(update=update)
+
+
+def apply_refusals(context: Context, number: int, status: RoundStatus) -> RoundStatus:
+    """Act on the refusals of key holders: abandon a round that can never be opened, or set it back
+    to the phase Training if an update is not signed by its participant."""
+    refused: dict[str, Problem] = {}
+    for task in status.openings:
+        if task.state == "Retrying" and task.failure == Failure.VERDICTS:
+            result = _result(context, AttemptKey(Role.OPEN, number, task.name, task.attempt))
+            refused |= result_parsing.parse_unsigned(status.candidates, result)
+    if refused:
+        participants = [result_parsing.apply_rejection(p, refused) for p in status.participants]
+        status = status.model_copy(update={"participants": participants})
+    cause = _find_refusal(context.training.spec, status.openings)
+    if cause is None and refused and any(is_done(task) for task in status.openings):
+        text = f"the update of {min(refused)} was refused after a key holder had opened the set"
+        cause = Problem(reason="SetChanged", message=text)
+    if cause is not None:
+        return abandonment.abandon(status, cause)
+    if not refused:
+        return status
+    # Keep the key holders' old tasks, so that the key holders' next tasks get higher attempt
+    # numbers.
+    openings = [task.with_state("Dropped", *_SUPERSEDED) for task in status.openings]
+    return status.model_copy(update={"phase": "Training", "openings": openings})
+
+
+def _find_refusal(spec: TrainingSpec, openings: Sequence[OpeningStatus]) -> Problem | None:
+    """The refusal because of which the round's set can never be opened, if there is one."""
+    refusals = [task for task in openings if task.state == "Failed" and task.reason in _REFUSALS]
+    refusing = {task.name for task in refusals}
+    unsummed = (seed for seed in spec.key_holders if not _is_covered(openings, seed))
+    if not any(_mask_holders(spec, seed) <= refusing for seed in unsummed):
+        refusals = [task for task in refusals if task.reason in _FINAL]
+    if not refusals:
+        return None
+    task = refusals[0]
+    return Problem(reason=task.reason, message=f"key holder {task.name} {_REFUSALS[task.reason]}")
+
+
+def reject_openings(status: RoundStatus, result: Mapping[str, object]) -> RoundStatus:
+    """Set the round back to the phase Opening if the aggregator could not use the output of a key
+    holder."""
+    used = sorted((task.name, task.attempt) for task in status.openings if is_done(task))
+    verdicts = result.get("verdicts")
+    if not isinstance(verdicts, str) or len(verdicts) != len(used):
+        return status
+    wrong = {one for one, verdict in zip(used, verdicts, strict=True) if verdict != "."}
+    openings = [
+        task.with_state("Rejected", "OpeningInvalid", "the aggregator could not use the opening")
+        if (task.name, task.attempt) in wrong
+        else task
+        for task in status.openings
+    ]
+    return status.model_copy(update={"phase": "Opening", "openings": openings})
+
+
+def advance_opening(context: Context, rnd: FederatedRound) -> RoundStatus:
+    """Ask key holders to sum the masks that no key holder is summing yet. Begin the aggregation
+    once all masks are summed."""
+    spec, status = context.training.spec, rnd.status
+    if spec.suspend:
+        return status
+    # As in fedoperator.rounds.deadline, no deadline runs while the hub of resident pods is missing.
+    now = context.now if context.prepared else None
+    lost = {task.name for task in status.openings if _is_missing(task)}
+    new = _assign_masks(spec, status.openings, lost)
+    openings = [*status.openings, *new]
+    if all(_is_covered(openings, seed, done=True) for seed in spec.key_holders):
+        last = status.aggregation
+        task = TaskStatus() if last is None else retry.next_attempt(last)
+        return status.model_copy(update={"phase": "Aggregating", "aggregation": task})
+    if any(task.is_open for task in openings):
+        since = now if new else status.opening_since
+        update = {"openings": openings, "opening_since": since, "not_before": None}
+        return status.model_copy(update=update)
+    if status.not_before is None:
+        misses = status.misses + 1
+        wait = truncate_time(context.now + retry.backoff(misses))
+        return status.model_copy(update={"misses": misses, "not_before": wait})
+    if not context.is_past(status.not_before):
+        return status
+    new = _assign_masks(spec, status.openings, ())
+    names = {task.name for task in new}
+    kept = [t for t in status.openings if not (_is_missing(t) and t.name in names)]
+    update = {"openings": [*kept, *new], "opening_since": now, "not_before": None}
+    return status.model_copy(update=update)
+
+
+def find_missing_holders(spec: TrainingSpec, status: RoundStatus) -> Problem | None:
+    """Why the round waits for key holders, or None if the remaining key holders can sum all
+    masks."""
+    lost = {task.name: task for task in status.openings if _is_missing(task)}
+    able = set(spec.key_holders) - lost.keys()
+    unsummed = (seed for seed in spec.key_holders if not _is_covered(status.openings, seed))
+    if status.phase != "Opening" or all(able & _mask_holders(spec, seed) for seed in unsummed):
+        return None
+    names = ", ".join(f"{name} ({task.reason})" for name, task in sorted(lost.items()))
+    verb = "is" if len(lost) == 1 else "are"
+    text = f"{len(lost)} of {len(spec.key_holders)} key holders {verb} missing: {names}"
+    who = "both" if len(spec.key_holders) == 2 else "two of them"
+    return Problem(
+        reason=KEY_HOLDERS_AWAY, message=f"{text}; the round needs {who}, and keeps asking"
+    )
+
+
+def required_holders(spec: TrainingSpec) -> int:
+    """How many of the key holders that were asked must be able to work, or the round is blocked.
+    With three key holders one is enough, because the third replaces the other."""
+    return 2 if len(spec.key_holders) == 2 else 1
+
+
+def _mask_holders(spec: TrainingSpec, seed: str) -> set[str]:
+    """The key holders that know the mask named `seed`."""
+    return {seed} if len(spec.key_holders) == 2 else set(spec.key_holders) - {seed}
+
+
+def _is_missing(task: OpeningStatus) -> bool:
+    """Whether a key holder could not open the sum."""
+    return task.is_lost and task.reason != _SUPERSEDED[0]
+
+
+def is_done(task: OpeningStatus) -> bool:
+    return task.state == "Reported"
+
+
+def _assign_masks(
+    spec: TrainingSpec, openings: Sequence[OpeningStatus], excluded: Container[str]
+) -> list[OpeningStatus]:
+    """A task for each key holder that must sum further masks. out: the key holders that get no
+    task. A key holder gets its next task only after its last task has ended, because two unfinished
+    tasks could get the same attempt number."""
+    # Ask the key holders in turn, as some of them may be gone for good.
+    able = [name for name in spec.key_holders if name not in excluded]
+    able.sort(key=lambda name: _last_attempt(openings, name))
+    seeds: dict[str, list[str]] = {name: [] for name in able}
+    for seed in spec.key_holders:
+        holder = next((name for name in able if name in _mask_holders(spec, seed)), None)
+        if holder is not None and not _is_covered(openings, seed):
+            seeds[holder].append(seed)
+    return [
+        OpeningStatus(name=holder, seeds=own, attempt=1 + _last_attempt(openings, holder))
+        for holder, own in seeds.items()
+        if own and not any(task.is_open and task.name == holder for task in openings)
+    ]
+
+
+def _is_covered(openings: Sequence[OpeningStatus], seed: str, *, done: bool = False) -> bool:
+    """Whether any key holder is summing the mask `seed`, or has summed the mask."""
+    kept = (task for task in openings if (is_done(task) if done else not task.is_lost))
+    return any(seed in task.seeds for task in kept)
+
+
+def _last_attempt(openings: Sequence[OpeningStatus], holder: str) -> int:
+    return max((task.attempt for task in openings if task.name == holder), default=0)
+
+
+def _result(context: Context, key: AttemptKey) -> Mapping[str, object]:
+    child = context.workloads.get(key)
+    return (child.result if child is not None else None) or {}

@@ -1,0 +1,33 @@
+"""Changes a task between its attempts: drops, suspends, resumes or retries it."""
+
+from fedoperator.api.round import TaskStatus
+from fedoperator.rounds import evaluation, retry
+from fedoperator.rounds.context import Context
+from fedoperator.rounds.observed import Failure
+from fedtrain.contract import Role
+
+
+def advance_task(context: Context, role: Role, task: TaskStatus) -> TaskStatus:
+    """Drop, suspend, resume or retry a task after an edit of the spec or after its back-off."""
+    spec = context.training.spec
+    trains = role in (Role.TRAIN, Role.PERSONALIZE, Role.ALONE)
+    if task.is_open and trains and spec.party(task.name) is None:
+        return task.with_state("Dropped", "Removed", "removed from the spec")
+    if task.is_open and role is Role.EVALUATE and task.name not in evaluation.list_evaluators(spec):
+        return task.with_state("Dropped", "Removed", "spec.evaluation asks others now")
+    if spec.suspend:
+        return _suspend_task(context, role, task)
+    waited = task.state == "Retrying" and context.is_past(task.not_before)
+    return retry.next_attempt(task) if waited or task.state == "Suspended" else task
+
+
+def _suspend_task(context: Context, role: Role, task: TaskStatus) -> TaskStatus:
+    if task.state == "Failed" and task.failure == Failure.CONTRACT:
+        # The user may correct the script during a suspension, so retry tasks that failed because of
+        # the script.
+        fixable = role in (Role.INIT, Role.TRAIN)
+        return task.with_state("Retrying", not_before=context.now) if fixable else task
+    # An aggregation finishes although the training is suspended, unless the hub, which aggregates
+    # for resident pods, is gone.
+    finishes = role is Role.AGGREGATE and context.has_hub
+    return task.with_state("Suspended", started_at=None) if task.is_live and not finishes else task

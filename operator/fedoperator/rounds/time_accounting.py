@@ -1,0 +1,95 @@
+"""Measures how long each phase of a round takes, and how long the round's pods hold accelerators.
+The operator bases no decision on the measured times."""
+
+from datetime import datetime
+
+from fedoperator.api import trainer
+from fedoperator.api.round import Accelerators, FederatedRound, RoundStatus
+from fedoperator.api.status import TrainingStatus
+from fedoperator.rounds.context import Context
+from fedoperator.rounds.observed import AttemptKey
+from fedtrain.contract import Role
+
+
+def record_times(
+    context: Context, after: TrainingStatus, before: FederatedRound | None, rnd: FederatedRound
+) -> FederatedRound:
+    """Add to a round's record its accelerator time and the durations of its phases up to now.
+    before: the round's record as the API server stores it, or None for a new round."""
+    old = before.status if before is not None else RoundStatus()
+    return rnd.with_status(
+        **_update_durations(context, after, old, rnd.status),
+        accelerators=_update_accelerator_time(context, rnd.spec.round, old, rnd.status),
+    )
+
+
+def _update_durations(
+    context: Context, after: TrainingStatus, old: RoundStatus, new: RoundStatus
+) -> dict[str, object]:
+    was, now_is = _effective_phase(context.training.status, old), _effective_phase(after, new)
+    since = context.clamp(old.phase_since or new.started_at)
+    over = {was: since} if was != now_is else {}
+    if old.evaluating_since is not None and new.evaluating_since is None:
+        over["Evaluating"] = context.clamp(old.evaluating_since)
+    durations = dict(new.durations)
+    for phase, start in over.items():
+        if start < context.now:
+            durations[phase] = round(durations.get(phase, 0.0) + _elapsed(context, start), 3)
+    return {"durations": durations, "phase_since": since if was == now_is else context.now}
+
+
+def _effective_phase(training: TrainingStatus, status: RoundStatus) -> str:
+    suspended = training.phase == "Suspended" and not status.is_over
+    return "Suspended" if suspended else status.phase
+
+
+def _elapsed(context: Context, since: datetime, until: datetime | None = None) -> float:
+    return max(0.0, (context.clamp(until) - context.clamp(since)).total_seconds())
+
+
+def _update_accelerator_time(
+    context: Context, number: int, old: RoundStatus, new: RoundStatus
+) -> Accelerators | None:
+    """The round's accelerator time so far, including attempts that ended since the last
+    reconciliation."""
+    is_resident = context.training.spec.pods == "Resident"
+    held = used = 0.0
+    later = {(role, task.name): task for role, task in new.tasks()}
+    for role, before in old.tasks():
+        after = later.get((role, before.name), before)
+        same = (after.state, after.attempt) == (before.state, before.attempt)
+        if same or not before.is_open or role in (Role.INIT, Role.OPEN):
+            continue
+        reported = after.state in ("Reported", "Accepted", "Rejected")
+        measured, ran = (after.seconds or 0.0) if reported else 0.0, 0.0
+        if before.state == "Running" and before.started_at is not None:
+            job = context.workloads.get(AttemptKey(role, number, before.name, before.attempt))
+            # Pods that ended while no operator ran held accelerators only until their end.
+            ran = _elapsed(context, before.started_at, job.ended_at if job else None)
+        used += _count_accelerators(context, after.name) * measured
+        in_resident_pods = is_resident and context.training.spec.site_for(after.name) is None
+        held += (
+            0.0
+            if in_resident_pods
+            else _count_accelerators(context, after.name) * max(ran, measured)
+        )
+    if is_resident and new.is_over and not old.is_over and new.started_at is not None:
+        for name, resident in context.resident_jobs.items():
+            start = max(new.started_at, resident.job.created_at)
+            held += _count_accelerators(context, name) * _elapsed(context, start)
+    known = new.accelerators or Accelerators()
+    total = Accelerators(held=round(known.held + held, 3), used=round(known.used + used, 3))
+    return total if held or used else new.accelerators
+
+
+def _count_accelerators(context: Context, name: str) -> int:
+    """Number of accelerators of a participant's pods; 0 for the hub, and for participants that were
+    removed from the spec."""
+    spec = context.training.spec
+    party = spec.party(name)
+    party_trainer = spec.trainer_for(party) if party is not None else None
+    return (
+        0
+        if party_trainer is None
+        else trainer.count_accelerators(party_trainer) * (party_trainer.nodes or 1)
+    )

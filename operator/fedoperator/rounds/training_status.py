@@ -1,0 +1,401 @@
+"""Computes the status of a training from its rounds: progress, metrics, and why it waits."""
+
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import datetime
+
+from fedoperator.api.base import Condition, GlobalModel
+from fedoperator.api.round import FederatedRound, RoundStatus, TaskStatus
+from fedoperator.api.status import ParticipantCounts, Phase, TrainingStatus
+from fedoperator.api.training import Training
+from fedoperator.rounds import (
+    abandonment,
+    baseline_alone,
+    baselines,
+    early_stopping,
+    evaluation,
+    model_fetch,
+    personalization,
+    preparation,
+    privacy_budget,
+    quarantine,
+    quorum,
+    retry,
+    secagg,
+)
+from fedoperator.rounds.context import Context
+from fedoperator.rounds.observed import SIDECAR_RUNS, SITE_AWAY, AttemptKey, Problem
+from fedoperator.rounds.quorum import QuorumState
+from fedtrain.contract import Role
+
+_TRANSIENT = frozenset({"Disrupted", "NodeLost", "PodRejected", "ResultLost"})
+"""Reasons of failures that usually do not happen again in the next attempt, and so do not block a
+training."""
+
+_WAITING_FOR_CAPACITY = frozenset({"Queued", "Unschedulable", "FailedCreate"})
+"""Reasons of pods that wait for resources, which other pods may free when they end."""
+
+_CANNOT_FINISH = frozenset(
+    {SIDECAR_RUNS, SITE_AWAY, "ConsentWithdrawn", "ExchangeFull", "ExchangeFailed"}
+)
+"""Reasons why a task that has run cannot end. A full exchange volume holds up only tasks at sites,
+because the gateway cannot store their output."""
+
+_ROLE_PREFIX = {
+    Role.EVALUATE: "evaluation: ",
+    Role.PERSONALIZE: "personalization: ",
+    Role.ALONE: "baseline Alone (remove it from spec.evaluation.baselines to finish without it): ",
+}
+_NO_PROBLEM = Problem(reason="", message="")
+_SUSPENDED = Problem(
+    reason="Suspended", message="set spec.suspend to false to go on with the same round"
+)
+
+CAUSE_LIMIT = (
+    250  # limit for each failure's cause, in characters, if a message has several failures
+)
+
+
+def build(context: Context, rounds: Mapping[int, FederatedRound]) -> TrainingStatus:
+    """The new status of the training; equal to the old status if nothing changed."""
+    training, now = context.training, context.now
+    old, spec = training.status, training.spec
+    current = rounds[max(rounds)]
+    names = {p.name for p in spec.participants}
+    out = {n: until for n, until in quarantine.list_excluded(current).items() if n in names}
+    update: dict[str, object] = {
+        "observed_generation": training.generation,
+        "round": max(old.round, current.spec.round),
+        "started_at": old.started_at or now,
+        "base": model_fetch.find_base(training, rounds.values()),
+        "participants": _count_participants(current.status.participants, len(out)),
+        "quarantine": _format_quarantine(out),
+        "personalized": current.status.personalized,
+    }
+    update |= _folder_fields(training, rounds.values()) | _metric_fields(training, rounds)
+    update |= _model_fields(training, rounds)
+    new = old.model_copy(update=update)
+    phase, problem = _determine_phase(context, rounds)
+    settled = sum(p.state in ("Reported", "Accepted") for p in current.status.participants)
+    return new.model_copy(
+        update={
+            "phase": phase,
+            "reason": problem.reason[:80],
+            "message": problem.message[:2048],
+            "progress": f"{new.published_rounds}/{spec.rounds}",
+            "reported": f"{settled}/{len(current.status.participants)}",
+            "score": format_score(training, new.metrics),
+            "epsilon": privacy_budget.format_spent(spec, current) or old.epsilon,
+            "finished_at": now if phase in ("Succeeded", "Failed") else None,
+            "conditions": _build_conditions(training, phase, problem, now),
+        }
+    )
+
+
+def restore(training: Training, rnd: FederatedRound) -> Training:
+    """The training with its status rebuilt from a round's record, after somebody erased the
+    status."""
+    number = rnd.spec.round
+    update = {
+        "round": number,
+        **_folder_fields(training, [rnd]),
+        **_metric_fields(training, {number: rnd}),
+        **_model_fields(training, {number: rnd}),
+    }
+    return training.model_copy(update={"status": training.status.model_copy(update=update)})
+
+
+def _folder_fields(training: Training, rounds: Iterable[FederatedRound]) -> dict[str, object]:
+    """The status fields which say that all participants have folders on the exchange volume; empty
+    if a folder is missing."""
+    if not preparation.has_folders(training, rounds):
+        return {}
+    names = preparation.hash_participants(training.spec)
+    return {"folders": names, "prepared_generation": training.generation}
+
+
+def _published(rounds: Mapping[int, FederatedRound]) -> list[FederatedRound]:
+    return [r for _, r in sorted(rounds.items()) if r.status.global_model is not None]
+
+
+def _newest_model(training: Training, rounds: Mapping[int, FederatedRound]) -> GlobalModel | None:
+    published = _published(rounds)
+    return published[-1].status.global_model if published else training.status.global_model
+
+
+def _model_fields(training: Training, rounds: Mapping[int, FederatedRound]) -> dict[str, object]:
+    """The status fields for the newest model, and for the rounds that made none."""
+    abandoned = abandonment.list_rounds(training, rounds)
+    return {"global_model": _newest_model(training, rounds), "abandoned_rounds": abandoned or None}
+
+
+def _metric_fields(training: Training, rounds: Mapping[int, FederatedRound]) -> dict[str, object]:
+    """The status fields for the metrics of the last evaluated model, and for the best models."""
+    best, since_best = early_stopping.track_best(training, rounds)
+    kept = early_stopping.rank_best(training, rounds)
+    found: dict[str, object] = {"best": best, "since_best": since_best, "kept": kept}
+    found["baselines"] = baselines.compare(training, rounds)
+    evaluated = [r for r in _published(rounds) if r.status.metrics and r.spec.round > 0]
+    # A round's record that was deleted and made again has no metrics, so keep the metrics in the
+    # training's status.
+    if evaluated and evaluated[-1].spec.round >= (training.status.evaluated_round or 0):
+        found["evaluated_round"] = evaluated[-1].spec.round
+        found["metrics"] = evaluated[-1].status.metrics
+        found["spread"] = evaluated[-1].status.spread
+    return found
+
+
+def format_score(training: Training, metrics: Mapping[str, float]) -> str:
+    """One metric for a column of kubectl: the metric of spec.stop, or accuracy, or the first metric
+    by name."""
+    wanted = training.spec.stop.metric if training.spec.stop else "accuracy"
+    name = wanted if wanted in metrics else min(metrics, default="")
+    return f"{name}={metrics[name]:.4g}" if name else ""
+
+
+def format_accepted(participants: Sequence[TaskStatus]) -> str:
+    """`2/3`: the numbers of accepted and invited participants; empty for the initial model."""
+    count = sum(p.state == "Accepted" for p in participants)
+    return f"{count}/{len(participants)}" if participants else ""
+
+
+def format_shares(participants: Sequence[TaskStatus]) -> str:
+    """`north 159 (0.249), south 479 (0.751)`: samples and shares, in at most 250 characters."""
+    parts = [
+        f"{p.name} {p.samples if p.samples is not None else '?'} ({p.weight:.3f})"
+        for p in participants
+        if p.state == "Accepted" and p.weight is not None
+    ]
+    return _join_truncated(parts)
+
+
+def _format_quarantine(left_out: Mapping[str, int]) -> str:
+    """`north up to round 8`: the participants in quarantine, in at most 250 characters."""
+    return _join_truncated([f"{name} up to round {until}" for name, until in left_out.items()])
+
+
+def _join_truncated(parts: Sequence[str]) -> str:
+    text = ", ".join(parts)
+    return text if len(text) <= 250 else text[:247].rpartition(",")[0] + " ..."
+
+
+def _count_participants(participants: Sequence[TaskStatus], quarantined: int) -> ParticipantCounts:
+    states = [p.state for p in participants]
+    return ParticipantCounts(
+        invited=len(states),
+        running=states.count("Running"),
+        reported=states.count("Reported") + states.count("Accepted"),
+        failed=sum(p.is_lost for p in participants),
+        quarantined=quarantined,
+    )
+
+
+def _determine_phase(
+    context: Context, rounds: Mapping[int, FederatedRound]
+) -> tuple[Phase, Problem]:
+    training, current = context.training, rounds[max(rounds)]
+    spec = training.spec
+    failed = _find_fatal_problem(training, current.status)
+    if failed is not None:
+        return "Failed", failed
+    if privacy_budget.is_exhausted(spec, current):
+        return _phase_without_budget(context, rounds)
+    evaluating = _is_evaluating(training, rounds, is_result=current.status.phase == "Abandoned")
+    if not evaluating and (failure := abandonment.find_failure(training, rounds)) is not None:
+        return "Failed", failure
+    last = current.status.phase == "Published" and early_stopping.is_last_round(training, current)
+    personalizing = personalization.is_pending(training, current)
+    evaluating = evaluating or baseline_alone.is_pending(training, current)
+    if last and not evaluating and not personalizing:
+        return "Succeeded", _describe_success(training, rounds)
+    aggregating = current.status.aggregation
+    is_aggregating = current.status.phase == "Aggregating" and aggregating and aggregating.is_live
+    away = secagg.find_missing_holders(spec, current.status)
+    if spec.suspend and not is_aggregating:
+        return "Suspended", _SUSPENDED
+    if away is not None:
+        return "Blocked", away
+    problem, blocked = _find_blocker(context, rounds)
+    if blocked:
+        return "Blocked", problem
+    if current.status.phase == "Preparing":
+        if not problem.reason:
+            problem = model_fetch.describe_wait(training, current) or problem
+        return ("Training" if current.spec.round else "Pending"), problem
+    if current.status.phase == "Published" and personalizing:
+        return "Personalizing", problem
+    phase = current.status.phase
+    if phase == "Published" or phase == "Abandoned":
+        return "Evaluating" if evaluating else "Training", problem
+    return "Aggregating" if phase == "Gathering" or phase == "Opening" else phase, problem
+
+
+def _describe_success(training: Training, rounds: Mapping[int, FederatedRound]) -> Problem:
+    spec, abandoned = training.spec, len(abandonment.list_rounds(training, rounds))
+    count, early = max(rounds) - abandoned, max(rounds) < spec.rounds
+    text = "1 round published" if count == 1 else f"{count} rounds published"
+    text += f", {abandoned} abandoned" if abandoned else ""
+    text += f"; spec.stop on {spec.stop.metric} was met" if early and spec.stop else ""
+    text += baselines.describe_missing(baselines.compare(training, rounds))
+    return Problem(reason="StoppedEarly" if early else "AllRoundsDone", message=text)
+
+
+def _is_evaluating(
+    training: Training, rounds: Mapping[int, FederatedRound], *, is_result: bool = False
+) -> bool:
+    return any(
+        evaluation.is_pending(training, number, rnd.status.evaluation, is_result=is_result)
+        for number, rnd in rounds.items()
+        if rnd.status.phase == "Published"
+    )
+
+
+def _phase_without_budget(
+    context: Context, rounds: Mapping[int, FederatedRound]
+) -> tuple[Phase, Problem]:
+    """The phase of a training whose participants have too little privacy budget for the current
+    round. The last published model is the result of the training, and may still be evaluated."""
+    training, number = context.training, max(rounds)
+    before = {n: rnd for n, rnd in rounds.items() if n == number - 1}
+    if not _is_evaluating(training, before, is_result=True):
+        model = _newest_model(training, rounds)
+        newest = model.round if model else 0
+        return "Succeeded" if newest else "Failed", privacy_budget.describe_end(
+            training, rounds[number], newest
+        )
+    if training.spec.suspend:
+        return "Suspended", _SUSPENDED
+    problem, blocked = _find_blocker(context, before)
+    return "Blocked" if blocked else "Evaluating", problem
+
+
+def _find_fatal_problem(training: Training, status: RoundStatus) -> Problem | None:
+    """The failure that ends the training, if there is one."""
+    for task in (status.fetch, status.init):
+        if task is not None and task.state == "Failed":
+            return Problem(reason=task.reason, message=_describe_task(task))
+    if status.phase != "Training":
+        return None
+    broken = quorum.find_fatal_failure(status.participants, training.spec.participants)
+    if broken is not None:
+        return Problem(reason=broken.reason, message=_describe_task(broken))
+    missed = quorum.check(status.participants, training.spec.quorum) is QuorumState.MISSED
+    if missed and quorum.ends_training(status.participants, training.spec.quorum):
+        return Problem(reason="QuorumMissed", message=_describe_missed_quorum(training, status))
+    return None
+
+
+def _find_blocker(context: Context, rounds: Mapping[int, FederatedRound]) -> tuple[Problem, bool]:
+    """Why the round waits for tasks that cannot start, and whether these tasks block the round. The
+    round is blocked if the tasks that succeeded, run or can start are too few. Without a deadline
+    the round is also blocked if only tasks that cannot start are left."""
+    training, current = context.training, rounds[max(rounds)].status
+    quorum_, resident = training.spec.quorum, training.spec.pods == "Resident"
+    prepare = None if context.prepared and not resident else _find_stuck_preparation(rounds)
+    groups: dict[Role, list[TaskStatus]] = {}
+    # A round waits for the evaluation of the previous round only after it is over itself.
+    for rnd in rounds.values() if current.is_over else [rounds[max(rounds)]]:
+        for role, task in rnd.status.tasks():
+            key = AttemptKey(role, rnd.spec.round, task.name, task.attempt)
+            waits = task.state == "Invited" and key not in context.workloads
+            if role is not Role.PREPARE:
+                task = prepare if prepare is not None and waits else task
+                groups.setdefault(role, []).append(task)
+    idle = not any(task.is_open for tasks in groups.values() for task in tasks)
+    if prepare is not None and (resident or idle):
+        return Problem(reason=prepare.reason, message=_describe_task(prepare)), True
+    missed = current.phase == "Training" and (
+        quorum.check(current.participants, quorum_) is QuorumState.MISSED
+    )
+    for role, tasks in groups.items():
+        if missed and role is Role.TRAIN:
+            return _quorum_problem(training, current), True
+        stuck = [task for task in tasks if _is_stuck(role, task)]
+        able = sum(task.is_open or task.state == "Reported" for task in tasks) - len(stuck)
+        working = sum(task.is_open for task in tasks) - len(stuck)
+        least = {Role.TRAIN: quorum_.minimum, Role.OPEN: secagg.required_holders(training.spec)}
+        needed = least.get(role, 1)
+        if stuck and (able < needed or not working):
+            worst = min(stuck, key=lambda task: task.reason in _WAITING_FOR_CAPACITY)
+            endless = quorum_.deadline is None and worst.reason not in _WAITING_FOR_CAPACITY
+            text = (
+                _ROLE_PREFIX.get(role, "")
+                + _describe_task(worst)
+                + _describe_other_away_sites(worst, stuck)
+            )
+            problem = Problem(reason=worst.reason, message=text)
+            return problem, able < needed or endless
+    return _NO_PROBLEM, False
+
+
+def _find_stuck_preparation(rounds: Mapping[int, FederatedRound]) -> TaskStatus | None:
+    """The task `prepare`, which makes folders and the hub of resident pods, if it cannot start or
+    keeps failing."""
+    tasks = (rnd.status.prepare for rnd in rounds.values())
+    return next((t for t in tasks if t is not None and _is_stuck(Role.PREPARE, t)), None)
+
+
+def _is_stuck(role: Role, task: TaskStatus) -> bool:
+    """Whether the task cannot start, cannot end, or keeps failing by no fault of its script."""
+    if task.state == "Running":
+        return task.reason in _CANNOT_FINISH
+    if task.state == "Retrying" and role not in retry.UNLIMITED_ROLES and task.failure != "Free":
+        return False
+    return task.state in ("Retrying", "Invited") and task.reason not in {"", *_TRANSIENT}
+
+
+def _describe_task(task: TaskStatus) -> str:
+    who = f"participant {task.name}: " if task.name else ""
+    return who + (task.message or task.reason)
+
+
+def _describe_other_away_sites(worst: TaskStatus, stuck: Sequence[TaskStatus]) -> str:
+    """A text that names the other participants whose sites are away, if the round waits for sites
+    that are away."""
+    names = [task.name for task in stuck if task.reason == SITE_AWAY and task is not worst]
+    return f"; also away: {_join_truncated(names)}" if names and worst.reason == SITE_AWAY else ""
+
+
+def _quorum_problem(training: Training, status: RoundStatus) -> Problem:
+    """Why a round in which too few participants can still report is blocked."""
+    minimum, count = training.spec.quorum.minimum, len(training.spec.participants)
+    if count >= minimum:
+        return Problem(reason="QuorumMissed", message=_describe_missed_quorum(training, status))
+    message = (
+        f"spec.quorum.minimum asks for {minimum} updates, but spec.participants has only {count}; "
+        "add participants, or lower spec.quorum.minimum"
+    )
+    return Problem(reason="NotEnoughParticipants", message=message)
+
+
+def _describe_missed_quorum(training: Training, status: RoundStatus) -> str:
+    reported = sum(p.state == "Reported" for p in status.participants)
+    text = f"{reported} updates of the {training.spec.quorum.minimum} that spec.quorum.minimum asks"
+    gone = [p for p in status.participants if p.is_lost and p.reason != quorum.TRAINING_OVER]
+    if not gone:
+        return f"{text} for, and only {len(status.participants)} were invited; others follow"
+    causes = "; ".join(f"{p.name}: {p.reason}: {p.message[:CAUSE_LIMIT]}" for p in gone[:3])
+    remedy = "mend the cause, or lower spec.quorum.minimum; reported updates are kept"
+    return f"{text} for; {causes}; {remedy}"
+
+
+def _build_conditions(
+    training: Training, phase: Phase, problem: Problem, now: datetime
+) -> list[Condition]:
+    old = {c.type: c for c in training.status.conditions}
+    conditions = []
+    for kind in ("Complete", "Failed", "Suspended", "Blocked"):
+        of_phase = "Succeeded" if kind == "Complete" else kind
+        is_true, before = phase == of_phase, old.get(kind)
+        condition = Condition(
+            type=kind,
+            status="True" if is_true else "False",
+            reason=(problem.reason[:80] or phase) if is_true else f"Not{of_phase}",
+            message=problem.message[:2048] if is_true else "",
+            last_transition_time=now,
+            observed_generation=training.generation,
+        )
+        if before is not None and before.status == condition.status:
+            since = {"last_transition_time": before.last_transition_time}
+            condition = condition.model_copy(update=since)
+        conditions.append(condition)
+    return conditions

@@ -1,0 +1,307 @@
+"""Queues, starts and ends the workloads of `fedtrain run` (its children), as the Job controller and
+kubelets do on a cluster.
+
+A finished workload's file child.json stays on disk until `decide` asks to delete the workload. When
+`fedtrain run` ends, it deletes unfinished workloads on this machine. In the next `fedtrain run`,
+`decide` asks for the deleted attempts again. If an unfinished attempt has published a result, the
+next `fedtrain run` uses the result.
+"""
+
+import contextlib
+import os
+import signal
+import subprocess
+import time
+import uuid
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime
+
+from fedoperator.api.base import truncate_time
+from fedoperator.hub_client import HubClient
+from fedoperator.rounds.observed import Observed, WorkloadState, WorkloadStatus
+from fedoperator.rounds.plan import Plan
+from fedoperator.rounds.workloads import Workload
+from fedoperator.runtime import machine, processes, site_offers, status_file
+from fedoperator.runtime.gateway_process import GatewayProcess
+from fedoperator.runtime.machine import Machine
+from fedoperator.runtime.run_directory import RunDir
+from fedtrain.contract import Exit, Role
+
+
+@dataclass(slots=True, kw_only=True)
+class RunningWorkload:
+    """A workload whose processes have started. ended: (node, exit code) of each ended process, in
+    the order in which the processes ended."""
+
+    status: WorkloadStatus
+    nodes: Sequence[subprocess.Popen[bytes]]
+    ranks: int
+    grace: float
+    exit_codes: list[tuple[int, int]] = field(default_factory=list)
+    kill_at: float | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class QueuedWorkload:
+    """A workload that waits until --jobs allows its start. machine: the object that makes the
+    workload's commands."""
+
+    status: WorkloadStatus
+    workload: Workload
+    machine: Machine
+
+
+class Executor:
+    """All workloads of a local run, by name. jobs: how many ranks may run at a time. gateway: the
+    gateway through which sites do the work of their participants, or None if all work runs on this
+    machine."""
+
+    def __init__(
+        self, run_dir: RunDir, machine: Machine, jobs: int, gateway: GatewayProcess | None = None
+    ) -> None:
+        self._run_dir = run_dir
+        self._machine = machine
+        self._jobs = jobs
+        self._gateway = gateway
+        self._queued: dict[str, QueuedWorkload] = {}
+        self._running: dict[str, RunningWorkload] = {}
+        self._remote: dict[str, WorkloadStatus] = {}
+        self._finished: dict[str, WorkloadStatus] = {}
+        self._hub: tuple[str, HubClient] | None = None
+        self.on_hub_report: Callable[[], None] = lambda: None
+        """Function that a thread calls when the hub has a new report."""
+
+    def recover(self) -> None:
+        """Kill processes that an earlier `fedtrain run` left behind. Read the state of the earlier
+        run's finished workloads, and of its workloads at sites, which still run."""
+        processes.kill(self._marker())
+        for path in sorted(self._run_dir.children.iterdir()):
+            if (child := status_file.read(path.name, self._run_dir)) is not None:
+                self._finished[child.name] = child
+            elif (
+                self._gateway
+                and (child := site_offers.read_status(path.name, self._run_dir)) is not None
+            ):
+                self._remote[child.name] = child
+            else:
+                self._run_dir.remove_workload(path.name)
+
+    @property
+    def is_idle(self) -> bool:
+        return not self._queued and not self._running
+
+    def observe(self) -> Observed:
+        """The state of all workloads and all reports of the hub, as an argument for `decide`."""
+        waiting = (queued.status for queued in self._queued.values())
+        running = (running.status for running in self._running.values())
+        children = (*self._finished.values(), *running, *waiting, *self._remote.values())
+        if self._hub is None:
+            return Observed(workloads=children)
+        link = self._hub[1]
+        return Observed(
+            workloads=children,
+            reports=link.reports(),
+            reports_since=link.synced_at,
+        )
+
+    def dispatch_tasks(self, plan: Plan) -> None:
+        """Send the tasks in `plan` to the hub, which hands them to the resident processes."""
+        if self._hub is not None:
+            self._hub[1].send_tasks(plan)
+
+    def create(self, workload: Workload, machine: Machine | None = None) -> None:
+        """Queue the workload, or offer it to its participant's site. If a workload of the same name
+        exists, do nothing, because a name stands for a single attempt. machine: the Machine that
+        makes the workload's commands, if the workload needs folders of its own."""
+        name = workload.name
+        if any(
+            name in known for known in (self._queued, self._running, self._remote, self._finished)
+        ):
+            return
+        child = WorkloadStatus(
+            key=workload.key,
+            name=name,
+            uid=str(uuid.uuid4()),
+            nodes=workload.nodes,
+            created_at=truncate_time(datetime.now(UTC)),
+            resident=workload.resident,
+        )
+        if self._gateway is None or workload.site is None:
+            queued = QueuedWorkload(
+                status=child, workload=workload, machine=machine or self._machine
+            )
+            self._queued[name] = queued
+        else:
+            site_offers.write_offer(child, workload, self._run_dir)
+            self._remote[name] = child
+
+    def delete(self, child: WorkloadStatus) -> None:
+        """End the workload's processes without waiting for their end, and delete the workload."""
+        self._queued.pop(child.name, None)
+        self._remote.pop(child.name, None)
+        running = self._running.get(child.name)
+        if running is None:
+            self._finished.pop(child.name, None)
+            self._run_dir.remove_workload(child.name)
+        elif not running.status.deleting:
+            running.status = replace(running.status, deleting=True)
+            self._terminate(running)
+
+    def poll(self) -> bool:
+        """Reap ended processes, kill processes that ignore SIGTERM, and start queued workloads.
+        Read the progress of the workloads at sites. Returns whether a workload changed."""
+        changed = self._poll_sites()
+        for running in list(self._running.values()):
+            changed |= self._reap(running)
+        for queued in list(self._queued.values()):
+            ranks = queued.workload.nodes * queued.workload.processes_per_node
+            non_resident = (r for r in self._running.values() if not r.status.resident)
+            busy = sum(running.ranks for running in non_resident)
+            if busy and busy + ranks > self._jobs and not queued.status.resident:
+                break  # small workloads must not delay a large workload for ever
+            del self._queued[queued.status.name]
+            self._start(queued, ranks)
+            changed = True
+        return changed
+
+    def _poll_sites(self) -> bool:
+        """Start the gateway again if it has ended. Read the progress of the workloads at sites,
+        which the gateway writes into files."""
+        if self._gateway is None:
+            return False
+        self._gateway.poll()
+        before = list(self._remote.values())
+        for child in before:
+            self._remote[child.name] = now = site_offers.with_progress(child, self._run_dir)
+            if now.finished:
+                status_file.write(now, self._run_dir)
+                self._finished[now.name] = self._remote.pop(now.name)
+        return before != list(self._remote.values())
+
+    @property
+    def next_poll_at(self) -> float | None:
+        """Time (monotonic clock) at which `poll` must kill processes that ignore SIGTERM, or start
+        the gateway again."""
+        times = [running.kill_at for running in self._running.values()]
+        times.append(self._gateway.next_poll_at if self._gateway else None)
+        return min((time for time in times if time is not None), default=None)
+
+    def stop(self, should_kill: Callable[[], bool] = lambda: False) -> None:
+        """End all processes, wait for their end, and delete unfinished workloads, but not those at
+        sites. hurry: a function that returns whether to kill the processes at once."""
+        self._queued.clear()
+        if self._hub is not None:
+            self._hub[1].close()
+        for running in self._running.values():
+            self._terminate(running)
+        until = max((r.kill_at for r in self._running.values() if r.kill_at), default=0.0)
+        while self._running and time.monotonic() < until and not should_kill():
+            time.sleep(0.02)
+            for running in list(self._running.values()):
+                self._reap(running, keep=False)
+        processes.kill(self._marker())
+        for name, running in self._running.items():
+            for node in running.nodes:
+                node.kill()
+                node.wait()
+            self._run_dir.remove_workload(name)
+        self._running.clear()
+        if self._gateway is not None:
+            self._gateway.stop(should_kill)
+
+    def _start(self, queued: QueuedWorkload, ranks: int) -> None:
+        workload, child = queued.workload, queued.status
+        self._run_dir.remove_workload(child.name)
+        (self._run_dir.children / child.name).mkdir(parents=True)
+        nodes: list[subprocess.Popen[bytes]] = []
+        running = RunningWorkload(
+            status=child, nodes=nodes, ranks=ranks, grace=machine.grace_period(workload)
+        )
+        self._running[child.name] = running
+        try:
+            for command in queued.machine.build_commands(workload, child.uid):
+                nodes.append(processes.start(command, self._marker(child.name)))
+        except OSError as error:
+            processes.kill(self._marker(child.name))
+            self._finish(running, Exit.TRY_AGAIN, f"cannot start a process: {error}")
+            return
+        running.status = replace(child, state=WorkloadState.READY)
+        if child.resident and child.key.role is Role.PREPARE:
+            self._connect_to_hub(child.name)
+        status_file.write(running.status, self._run_dir, [node.pid for node in nodes])
+
+    def _connect_to_hub(self, name: str) -> None:
+        hub = self._machine.hub
+        if self._hub is not None:
+            self._hub[1].close()
+        self._hub = (
+            name,
+            HubClient(("127.0.0.1", hub.port), hub.token, lambda: self.on_hub_report()),
+        )
+
+    def drain(self, seconds: float) -> None:
+        """After the training, withdraw the offers of work to sites. Wait up to `seconds` until the
+        resident processes exit; the hub has told them to stop."""
+        if self._gateway is not None:
+            site_offers.withdraw_all(self._run_dir)
+        until = time.monotonic() + seconds
+        while self._running and time.monotonic() < until:
+            time.sleep(0.02)
+            for running in list(self._running.values()):
+                self._reap(running)
+
+    def _reap(self, running: RunningWorkload, *, keep: bool = True) -> bool:
+        """Record the exit codes of a workload's ended processes; returns whether all its processes
+        have ended. keep: whether to keep the state of a failed workload; `stop` causes failures
+        that say nothing about the workload."""
+        known = {node for node, _ in running.exit_codes}
+        new = [
+            (index, code)
+            for index, node in enumerate(running.nodes)
+            if index not in known and (code := node.poll()) is not None
+        ]
+        running.exit_codes.extend(new)
+        if running.kill_at is not None and time.monotonic() >= running.kill_at:
+            processes.kill(self._marker(running.status.name))
+        if len(running.exit_codes) < len(running.nodes):
+            if any(code != 0 for _, code in new):
+                # When one process of a workload fails, end the workload's other processes, as
+                # Kubernetes' Job controller does.
+                self._terminate(running)
+            return False
+        failed = next(((node, code) for node, code in running.exit_codes if code != 0), None)
+        if running.status.deleting or (failed and not keep):
+            del self._running[running.status.name]
+            self._run_dir.remove_workload(running.status.name)
+        elif failed:
+            self._finish(running, failed[1], "", failed[0])
+        else:
+            self._finish(running, Exit.OK)
+        return True
+
+    def _finish(
+        self, running: RunningWorkload, code: int, message: str = "", node: int = 0
+    ) -> None:
+        """Record that a workload has ended, with the exit code and the termination message of one
+        of its nodes."""
+        name = running.status.name
+        path = self._machine.message_path(name, node)
+        log = self._machine.log_paths(name, max(len(running.nodes), 1))[node]
+        child = status_file.finished_status(running.status, code, path, f"logs/{log.name}", message)
+        status_file.write(child, self._run_dir)
+        del self._running[name]
+        self._finished[name] = child
+
+    def _terminate(self, running: RunningWorkload) -> None:
+        """Send SIGTERM once to a workload's processes; `poll` kills processes that do not end."""
+        if running.kill_at is not None:
+            return
+        running.kill_at = time.monotonic() + running.grace
+        for node in running.nodes:
+            if node.poll() is None:
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(node.pid, signal.SIGTERM)
+
+    def _marker(self, name: str = "") -> str:
+        return f"{self._run_dir.children}/{name}".rstrip("/")

@@ -1,0 +1,154 @@
+"""Runs the gateway, the server to which sites connect, beside `fedtrain run --listen`. If the
+gateway ends, this module starts it again.
+
+`fedtrain run` itself holds the listening socket. A site that connects while the gateway starts
+again therefore has to wait, but is not refused.
+"""
+
+import errno
+import ipaddress
+import json
+import signal
+import socket
+import ssl
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from fedoperator.local.console import Console
+from fedoperator.runtime import machine, processes, run_directory
+from fedoperator.runtime.log_tail import LogTail
+from fedoperator.runtime.run_directory import RunDir, UsageError
+
+KEYS_FILE = "sites.json"
+"""File with the digests of the keys of all sites, which the gateway reads."""
+
+_RESTART_DELAY = 5.0
+"""Minimum seconds between two starts of the gateway."""
+_GRACE = 10.0
+"""Seconds between SIGTERM and SIGKILL for the gateway, which continues open transfers for 5 s."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GatewayAddress:
+    """Where the gateway listens: the options --listen, --tls-cert and --tls-key."""
+
+    host: str
+    port: int
+    tls: tuple[Path, Path] | None = None
+    """The files of the TLS certificate and of its key, or None without TLS."""
+
+    def __str__(self) -> str:
+        host = f"[{self.host}]" if ":" in self.host else self.host
+        return f"{'https' if self.tls else 'http'}://{host}:{self.port}"
+
+
+def listen(address: GatewayAddress) -> socket.socket:
+    """A socket that listens at the gateway's address. Raises Refused."""
+    try:
+        found = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
+    except OSError as error:
+        raise UsageError(f"--listen: {address.host} is no address of this machine") from error
+    family, _, _, _, sockaddr = found[0]
+    if address.tls is not None:
+        _check_certificate(*address.tls)
+    elif not ipaddress.ip_address(str(sockaddr[0]).partition("%")[0]).is_loopback:
+        what = "sites would send keys and updates without encryption"
+        raise UsageError(f"--listen: {what}; add --tls-cert and --tls-key, or listen on 127.0.0.1")
+    try:
+        return socket.create_server(sockaddr[:2], family=family, backlog=1024)
+    except OSError as error:
+        why = f"{address.host}:{address.port}: {error.strerror}"
+        if error.errno == errno.EADDRINUSE:
+            why = f"another program uses port {address.port}; end it, or use another port"
+        raise UsageError(f"--listen: {why}") from error
+
+
+def _check_certificate(certificate: Path, key: Path) -> None:
+    """Raise Refused if the gateway could not use the files of --tls-cert and --tls-key."""
+    for option, path in (("--tls-cert", certificate), ("--tls-key", key)):
+        try:
+            path.read_bytes()
+        except OSError as error:
+            raise UsageError(f"{option} {path}: {error.strerror}") from error
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    try:
+        context.load_cert_chain(certificate, key, password="")
+    except ssl.SSLError as error:
+        what = "is no certificate for the key in --tls-key"
+        remedy = "use PEM files that belong together, and a key without a password"
+        raise UsageError(f"--tls-cert {certificate}: {what}; {remedy}") from error
+
+
+class GatewayProcess:
+    """The gateway's process, which `poll` starts. keys: name of each site that may connect → the
+    digests of its keys. Raises Refused if the gateway cannot listen at `address`."""
+
+    def __init__(
+        self, run_dir: RunDir, address: GatewayAddress, keys: Mapping[str, Sequence[str]]
+    ) -> None:
+        self._run_dir = run_dir
+        self._tls = address.tls
+        self._marker = str(run_dir.root / "gateway")
+        processes.kill(self._marker)  # an earlier run's gateway may still use the address
+        self._socket = listen(address)
+        run_directory.write_atomic(run_dir.root / KEYS_FILE, json.dumps(keys, indent=1) + "\n")
+        self._process: subprocess.Popen[bytes] | None = None
+        self._started = -_RESTART_DELAY
+        self._reported_codes: set[int] = set()
+        """Exit codes of the gateway that `poll` has reported; `poll` reports each code once."""
+        self._log = run_dir.logs / "gateway.log"
+        self._lines = LogTail(self._log)
+        self.console = Console()
+        """Prints the lines of the gateway's log; `fedtrain run` replaces this default output."""
+
+    @property
+    def next_poll_at(self) -> float | None:
+        """Time (monotonic clock) at which `poll` can start the gateway again, or None."""
+        return None if self._process is not None else self._started + _RESTART_DELAY
+
+    def poll(self) -> None:
+        """Start the gateway if it does not run, but wait some seconds if it has just started. Print
+        the lines that the gateway has logged, such as the sites that have connected."""
+        for line in self._lines.read_new_lines():
+            self.console.info(line)
+        if self._process is not None and (code := self._process.poll()) is not None:
+            self._process = None
+            if code not in self._reported_codes:
+                self._reported_codes.add(code)
+                how = f"exit code {code}" if code >= 0 else signal.Signals(-code).name
+                self.console.warn(f"the gateway ended with {how} and starts again")
+        if self._process is None and time.monotonic() >= self._started + _RESTART_DELAY:
+            self._start()
+
+    def _start(self) -> None:
+        self._started = time.monotonic()
+        fd, tls = self._socket.fileno(), self._tls
+        module = ["-P", "-m", "fedoperator.sites.gateway", str(self._run_dir.root), "--fd", str(fd)]
+        files = ["--tls-cert", str(tls[0]), "--tls-key", str(tls[1])] if tls else []
+        command = processes.Command(
+            arguments=[sys.executable, *module, *files],
+            environment=machine.inherited_env(),
+            folder=self._run_dir.root,
+            log=self._log,
+        )
+        try:
+            self._process = processes.start(command, self._marker, pass_fds=(fd,))
+        except OSError as error:
+            self.console.warn(f"the gateway cannot be started: {error.strerror}")
+
+    def stop(self, should_kill: Callable[[], bool]) -> None:
+        """Send the gateway SIGTERM and wait for its end. hurry: a function that returns whether to
+        kill the gateway at once."""
+        self._socket.close()
+        if self._process is None:
+            return
+        self._process.terminate()
+        until = time.monotonic() + _GRACE
+        while self._process.poll() is None and time.monotonic() < until and not should_kill():
+            time.sleep(0.02)
+        self._process.kill()
+        self._process.wait()

@@ -1,0 +1,289 @@
+"""Makes the commands that run workloads on this machine instead of a cluster, and reports fields of
+a spec that this machine does not support."""
+
+import contextlib
+import os
+import secrets
+import socket
+import sys
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+from fedoperator.api.trainer import EnvVar, TrainerFields
+from fedoperator.api.training import TrainingSpec
+from fedoperator.resources import jobs
+from fedoperator.rounds.workloads import Workload
+from fedoperator.runtime import scratch
+from fedoperator.runtime.processes import Command
+from fedoperator.runtime.run_directory import RunDir
+from fedtrain import contract
+
+_SUPPORTED_FIELDS = frozenset(
+    {"command", "args", "env", "nodes", "processesPerNode"}
+    | {"terminationGracePeriodSeconds", "hangTimeout"}
+)
+"""The fields of a trainer that have an effect on this machine."""
+
+NO_IMAGE = "none"
+"""The value of the required field `image` if a trainer of `fedtrain run` names no image."""
+
+GRACE_SECONDS = 10.0
+"""Seconds from SIGTERM to SIGKILL, unless the trainer sets another time. In 10 s, torchrun can end
+its workers and a script can save a small model."""
+
+_PORTS = range(20_000, 30_000)
+
+LOOPBACK = "lo" if sys.platform == "linux" else "lo0"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HubAddress:
+    """Address of a local run's hub, and the token that the hub and `fedtrain run` share."""
+
+    port: int
+    token: str = field(default_factory=lambda: secrets.token_hex(16), repr=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Machine:
+    """The machine that `fedtrain run` runs on. scripts: working folder of the trainers' commands,
+    which is the folder of the training's file. claims: name of a volume claim → the folder that
+    --claim gives for it. secrets: name of a Secret → the folder that --secret gives for it.
+    whole: whether the machine runs the whole training, and not only a site's participants.
+    base: at a site, the folder with the base model from the hub."""
+
+    folder: RunDir
+    scripts: Path
+    claims: Mapping[str, Path]
+    secrets: Mapping[str, Path] = field(default_factory=dict)
+    hub: HubAddress = field(default_factory=lambda: HubAddress(port=free_port()))
+    runs_whole_training: bool = True
+    base: Path | None = None
+
+    def build_commands(self, workload: Workload, uid: str) -> list[Command]:
+        """The commands that start the workload's processes, one for each node. uid: the workload's
+        id, in place of the uid of a Job."""
+        root = str(self.folder.exchange / workload.folder)
+        logs = self.log_paths(workload.name, workload.nodes)
+        trainer = workload.trainer
+        if trainer is None:
+            workload = replace(workload, task=self._localize_task(workload))
+            arguments = [sys.executable, "-P", "-m", "fedtrain.aggregation"]
+            environment = inherited_env()
+        else:
+            command = [*(trainer.command or []), *(trainer.args or [])]
+            if command[:1] in (["python"], ["python3"]):
+                command[0] = sys.executable
+            arguments = [sys.executable, "-P", "-m", *jobs.entrypoint(workload), *command]
+            environment = inherited_env() | _literal_env(trainer) | _rendezvous_env()
+        environment |= jobs.environment(workload, root) | {"HOME": os.path.expanduser("~")}
+        if workload.resident:
+            environment[contract.CARRIER_ENV] = uid
+            environment[contract.HUB_ENV] = f"127.0.0.1:{self.hub.port}"
+            if workload.key.role is contract.Role.PREPARE:
+                environment[contract.HUB_TOKEN_ENV] = self.hub.token
+        environment[contract.GRACE_ENV] = f"{grace_period(workload):g}"
+        if self.runs_whole_training:
+            environment[contract.FLUSH_ENV] = "0"
+        if workload.has_scratch:
+            name = workload.key.participant
+            own = scratch.create(self.folder, name, workload.scratch, self.claims)
+            environment[contract.SCRATCH_ENV] = str(own)
+            if workload.ledger is not None:
+                environment[contract.LEDGER_ENV] = str(self.folder.root / workload.ledger)
+        self._set_data_env(workload, environment)
+        environment |= self._base_model_env(workload)
+        if workload.secret is not None:
+            environment[contract.IDENTITY_ENV] = str(self.secrets[workload.secret])
+        return [
+            Command(
+                arguments=arguments,
+                environment=environment
+                | {
+                    "PET_NODE_RANK": str(node),
+                    contract.SHARD_ENV: str(node),
+                    contract.MESSAGE_ENV: str(self.message_path(workload.name, node)),
+                },
+                folder=self.scripts if trainer is not None else self.folder.root,
+                log=logs[node],
+            )
+            for node in range(workload.nodes)
+        ]
+
+    def message_path(self, name: str, node: int) -> Path:
+        """The file for the termination message of one node of a workload."""
+        return self.folder.children / name / f"message-{node}"
+
+    def log_paths(self, name: str, nodes: int) -> list[Path]:
+        """The log files of a workload's nodes."""
+        if nodes == 1:
+            return [self.folder.logs / f"{name}.log"]
+        return [self.folder.logs / f"{name}-{node}.log" for node in range(nodes)]
+
+    def find_problems(self, spec: TrainingSpec) -> Iterator[str]:
+        """The reasons why a training cannot run on this machine, each with its remedy."""
+        yield from scratch.find_problems(self.folder, spec, self.claims)
+        for name, claim in _model_claims(spec):
+            if claim not in self.claims:
+                yield f"{name}: {claim} is not on this machine; add --claim {claim}=FOLDER"
+        for party in spec.parties if spec.recipe else ():
+            variables = {variable.name for variable in spec.trainer_for(party).env or []}
+            if party.data is None or contract.DATA_ENV in variables:
+                continue
+            if (claim := party.data.claim_name) not in self.claims:
+                yield f"the recipe needs the data of {party.name}; add --claim {claim}=FOLDER"
+        for index, participant in enumerate(spec.participants):
+            if participant.site and spec.roster is not None:
+                where = f"participants[{index}].site"
+                yield f"{where}: only {participant.site} can sign its updates; add --listen"
+            if participant.identity and participant.identity.secret_name not in self.secrets:
+                secret = participant.identity.secret_name
+                where = f"participants[{index}].identity.secretName"
+                yield f"{where}: {secret} is not on this machine; add --secret {secret}=FOLDER"
+        for name, trainer in _trainers(spec):
+            for variable in trainer.env or []:
+                missing = variable.value_from is not None and variable.name not in os.environ
+                if missing and not _is_optional(variable):
+                    yield (
+                        f"{name}.env: {variable.name} comes from a Secret or ConfigMap, and this "
+                        f"machine has none; set {variable.name} in your shell"
+                    )
+
+    def find_warnings(self, spec: TrainingSpec) -> Iterator[str]:
+        """Notes about fields of the spec that have no effect on this machine."""
+        ignored = {
+            f"trainer.{name}"
+            for _, trainer in _trainers(spec)
+            for name, value in trainer.to_dict().items()
+            if name not in _SUPPORTED_FIELDS and value != NO_IMAGE
+        }
+        if spec.aggregation.resources is not None:
+            ignored.add("aggregation.resources")
+        if ignored:
+            names = ", ".join(sorted(ignored))
+            yield f"these fields have no effect on this machine: {names}"
+        claims = {party.data.claim_name for party in spec.parties if party.data}
+        if missing := sorted(claims - set(self.claims)):
+            options = " ".join(f"--claim {claim}=FOLDER" for claim in missing)
+            yield f"data claims without a folder; if your script calls data_dir(), add {options}"
+        yield from scratch.find_warnings(self.folder, spec, self.claims)
+
+    def _base_model_env(self, workload: Workload) -> dict[str, str]:
+        """The variables that tell a script where its base model is, and where it came from."""
+        copy, fetched = workload.base, workload.training.status.base
+        if fetched is not None and workload.trainer is not None:
+            owner = None if copy is None else workload.key.participant
+            return {
+                contract.BASE_ENV: str(self.base or self.folder.base(owner)),
+                contract.BASE_NAME_ENV: fetched.hub,
+                contract.BASE_REVISION_ENV: fetched.commit,
+            }
+        if copy is None:
+            return {}
+        return {contract.BASE_ENV: str(self.claims[copy.claim_name] / (copy.path or ""))}
+
+    def _set_data_env(self, workload: Workload, environment: dict[str, str]) -> None:
+        """Replace the mount path of the workload's data claim by its folder on this machine."""
+        if workload.data is None or workload.trainer is None:
+            return
+        folder = self.claims.get(workload.data.claim_name)
+        sets_data = any(one.name == contract.DATA_ENV for one in workload.trainer.env or [])
+        if folder is not None:
+            environment[contract.DATA_CLAIM_ENV] = str(folder)
+            if not sets_data:
+                environment[contract.DATA_ENV] = str(folder)  # in place of the shell's
+        elif sets_data:
+            del environment[contract.DATA_CLAIM_ENV]
+        else:
+            environment[contract.DATA_CLAIM_ENV] = ""
+
+    def _localize_task(self, workload: Workload) -> contract.Task:
+        """The workload's task. If the task imports a checkpoint, it gets the checkpoint's path on
+        this machine."""
+        task, model = workload.task, workload.training.spec.model
+        if not isinstance(task, contract.ImportTask) or model.claim_name is None:
+            return task
+        return replace(task, source=str(self.claims[model.claim_name] / (model.path or "")))
+
+
+def grace_period(workload: Workload) -> float:
+    """Seconds from SIGTERM to SIGKILL for the workload's processes."""
+    given = workload.trainer.termination_grace_period_seconds if workload.trainer else None
+    return float(given or GRACE_SECONDS)
+
+
+def inherited_env() -> dict[str, str]:
+    """The environment variables that a workload inherits from `fedtrain run`, without those that
+    fedtrain sets for each workload. PATH begins with the folder of the Python that runs `fedtrain
+    run`."""
+    environment = {
+        name: value
+        for name, value in os.environ.items()
+        if not name.startswith(contract.RESERVED_ENV_PREFIXES) and name not in contract.RESERVED_ENV
+    }
+    # With the folder of this Python in PATH, scripts find its torchrun, even if its venv is not
+    # activated.
+    bin_dir = os.path.dirname(sys.executable)
+    environment["PATH"] = os.pathsep.join([bin_dir, environment.get("PATH", os.defpath)])
+    # Scripts run in another folder, so relative paths in PYTHONPATH have to become absolute.
+    if "PYTHONPATH" in environment:
+        paths = environment["PYTHONPATH"].split(os.pathsep)
+        environment["PYTHONPATH"] = os.pathsep.join(os.path.abspath(path) for path in paths)
+    return environment
+
+
+def free_port() -> int:
+    """A free TCP port for a server that starts seconds later, such as torchrun.
+
+    The port is below 32768, because the kernel gives later ports to connections.
+    """
+    for port in (secrets.choice(_PORTS) for _ in _PORTS):
+        with socket.socket() as probe, contextlib.suppress(OSError):
+            probe.bind(("127.0.0.1", port))
+            return port
+    raise OSError(f"the ports from {_PORTS.start} to {_PORTS.stop - 1} are in use")
+
+
+def _rendezvous_env() -> dict[str, str]:
+    return {
+        "PET_MASTER_ADDR": "127.0.0.1",
+        "PET_MASTER_PORT": str(free_port()),
+        # Without GLOO_SOCKET_IFNAME, gloo uses the interface of the address to which this machine's
+        # name resolves.
+        "GLOO_SOCKET_IFNAME": os.environ.get("GLOO_SOCKET_IFNAME", LOOPBACK),
+    }
+
+
+def _literal_env(trainer: TrainerFields) -> dict[str, str]:
+    """The environment variables whose values are in spec.trainer.env. The result lacks variables
+    from a Secret or ConfigMap, because their values come from the user's shell."""
+    given = trainer.env or []
+    return {variable.name: variable.value or "" for variable in given if not variable.value_from}
+
+
+def _is_optional(variable: EnvVar) -> bool:
+    source = variable.value_from
+    references = (source.secret_key_ref, source.config_map_key_ref) if source else ()
+    return any(reference is not None and reference.optional for reference in references)
+
+
+def _model_claims(spec: TrainingSpec) -> Iterator[tuple[str, str]]:
+    """(field, claim) of each model that a training reads from a claim."""
+    if spec.model.claim_name is not None:
+        yield "model.claimName", spec.model.claim_name
+    shared = spec.model.base.claim_name if spec.model.base else None
+    if shared is not None and any(p.base is None for p in spec.parties):
+        yield "model.base.claimName", shared
+    for index, participant in enumerate(spec.participants):
+        if participant.base is not None:
+            yield f"participants[{index}].base.claimName", participant.base.claim_name
+
+
+def _trainers(spec: TrainingSpec) -> Iterator[tuple[str, TrainerFields]]:
+    yield "trainer", spec.trainer
+    for index, participant in enumerate(spec.participants):
+        if participant.trainer is not None:
+            yield f"participants[{index}].trainer", participant.trainer
+    if spec.evaluator is not None and spec.evaluator.trainer is not None:
+        yield "evaluation.evaluator.trainer", spec.evaluator.trainer

@@ -1,0 +1,96 @@
+"""Starts and ends processes as a kubelet would: a process ends with all its descendants.
+
+Each process has a mark, an environment variable that its child processes inherit. After a
+SIGKILL of `fedtrain run`, the next `fedtrain run` finds the remaining processes by their mark, in
+any session and under any parent. Unlike a pid, a mark never belongs to an unrelated process.
+Without /proc (macOS), `fedtrain run` can only signal the processes that it started itself.
+"""
+
+import contextlib
+import ctypes
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+MARKER_ENV = "FEDTRAIN_LOCAL"
+_PR_SET_PDEATHSIG = 1  # <linux/prctl.h>
+_LIBC = ctypes.CDLL(None) if sys.platform == "linux" else None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Command:
+    """A process to start: its arguments, environment, working folder, and the file for its
+    output."""
+
+    arguments: Sequence[str]
+    environment: dict[str, str]
+    folder: Path
+    log: Path
+
+
+def start(command: Command, marker: str, pass_fds: Sequence[int] = ()) -> subprocess.Popen[bytes]:
+    """Start the process in a session of its own. keep: the file descriptors that the process
+    inherits, besides its output. Raises OSError.
+
+    Only the main thread may call `start`: when a thread ends, the kernel signals the processes that
+    *this thread* has started. The Python code between fork and exec takes no lock that another
+    thread may hold.
+    """
+    with command.log.open("ab") as log:
+        return subprocess.Popen(
+            command.arguments,
+            env={**command.environment, MARKER_ENV: marker},
+            cwd=command.folder,
+            stdin=subprocess.DEVNULL,
+            stdout=log,
+            stderr=subprocess.STDOUT,
+            start_new_session=True,
+            pass_fds=pass_fds,
+            preexec_fn=_terminate_with_parent(os.getpid()),
+        )
+
+
+def _terminate_with_parent(parent: int) -> Callable[[], None] | None:
+    """On Linux, have the kernel send a child process SIGTERM when `fedtrain run` dies. The program
+    `fedtrain.launch` forwards this SIGTERM to the training script."""
+    libc = _LIBC
+    if libc is None:
+        return None
+
+    def ask() -> None:
+        libc.prctl(_PR_SET_PDEATHSIG, signal.SIGTERM, 0, 0, 0)
+        if os.getppid() != parent:
+            os._exit(1)
+
+    return ask
+
+
+def find_marked(marker: str) -> list[int]:
+    """Pids of all processes, except this one, whose mark is `marker` or begins with `mark/`."""
+    wanted = f"{MARKER_ENV}={marker}".encode()
+    found = []
+    for path in Path("/proc").glob("[0-9]*/environ"):
+        with contextlib.suppress(OSError):
+            for variable in path.read_bytes().split(b"\0"):
+                if variable == wanted or variable.startswith(wanted + b"/"):
+                    found.append(int(path.parent.name))
+    return [pid for pid in found if pid != os.getpid()]
+
+
+def kill(marker: str, wait: float = 5.0) -> int:
+    """Send SIGKILL to all processes with the mark `marker` until none is left or `wait` seconds have
+    passed. Returns the number of processes that got the signal."""
+    signaled: set[int] = set()
+    until = time.monotonic() + wait
+    while (pids := find_marked(marker)) and time.monotonic() < until:
+        for pid in pids:
+            with contextlib.suppress(OSError):
+                os.kill(pid, signal.SIGKILL)
+        signaled |= set(pids)
+        time.sleep(0.02)
+    return len(signaled)

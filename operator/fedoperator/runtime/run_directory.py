@@ -1,0 +1,224 @@
+"""The files in DIR of `fedtrain run --out DIR`, from which an interrupted run continues.
+
+`training.yaml` has the uid, generation and spec of the training.
+`status.yaml` has the status of the training, where globalModel.path is relative to exchange/.
+`rounds/<name>.yaml` has a FederatedRound.
+`exchange/` has the models and updates, in place of the exchange volume of a cluster.
+`scratch/<participant>/` has the files that a participant keeps between rounds, and its ledger.
+`base/` has links to the files of a base model from the Hugging Face Hub.
+`children/<workload>/` has child.json and the termination messages of the workload's nodes.
+`logs/<workload>.log` has the output of the workload's processes.
+
+With --listen, `sites.json` has the keys of the sites. `children/<workload>/` of a participant at a
+site has offer.json for the site, and state.json with the site's progress.
+"""
+
+import contextlib
+import errno
+import fcntl
+import os
+import shutil
+import stat
+import time
+from collections.abc import Iterator, Set
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, BinaryIO
+
+import pydantic
+import yaml
+
+from fedoperator.api import API_VERSION
+from fedoperator.api import round as round_api
+from fedoperator.api import training as training_api
+from fedoperator.api.round import FederatedRound
+from fedoperator.api.status import TrainingStatus
+from fedoperator.api.training import Training
+
+NAMESPACE = "local"
+_Dumper: Any = getattr(yaml, "CSafeDumper", yaml.SafeDumper)
+_Loader: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
+
+
+class UsageError(Exception):
+    """A `fedtrain` command cannot do what the user asked for; the error's text has one or more
+    lines for the user."""
+
+
+@dataclass(frozen=True, slots=True)
+class RunDir:
+    """The folder of `fedtrain run --out DIR`. root: the absolute path of DIR."""
+
+    root: Path
+
+    @property
+    def exchange(self) -> Path:
+        return self.root / "exchange"
+
+    @property
+    def children(self) -> Path:
+        return self.root / "children"
+
+    def base(self, participant: str | None = None) -> Path:
+        """The links to the fetched base model, or to a participant's own copy of it."""
+        return self.root / "base" / ("hub" if participant is None else f"copy-{participant}")
+
+    def scratch(self, participant: str) -> Path:
+        return self.root / "scratch" / participant
+
+    @property
+    def logs(self) -> Path:
+        return self.root / "logs"
+
+    @property
+    def rounds(self) -> Path:
+        return self.root / "rounds"
+
+    @contextlib.contextmanager
+    def lock(self, command: str = "fedtrain run") -> Iterator[None]:
+        """Make the folders in DIR and lock DIR against every other run of `command`. Raises
+        Refused."""
+        try:
+            for folder in (self.exchange, self.children, self.logs, self.rounds):
+                folder.mkdir(parents=True, exist_ok=True)
+            lock = os.open(self.root / ".lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
+        except OSError as error:
+            raise UsageError(f"--out {self.root}: {error.strerror}: {error.filename}") from error
+        try:
+            _lock(lock)
+        except OSError as error:
+            os.close(lock)
+            message = f"another `{command}` uses {self.root}; wait until it ends, or stop it"
+            raise UsageError(message) from error
+        try:
+            yield
+        finally:
+            os.close(lock)
+
+    @property
+    def is_locked(self) -> bool:
+        """Whether a `fedtrain run` uses DIR now. `is_locked` is False if the file system has no
+        locks."""
+        try:
+            lock = os.open(self.root / ".lock", os.O_RDONLY | os.O_CLOEXEC)
+        except OSError:
+            return False
+        try:
+            fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except OSError as error:
+            return error.errno == errno.EWOULDBLOCK
+        finally:
+            os.close(lock)
+        return False
+
+    def read_training(self) -> Training | None:
+        """The training in DIR, or None if DIR is new. Raises Refused."""
+        document = self._load(self.root / "training.yaml")
+        if document is None:
+            return None
+        status = self._load(self.root / "status.yaml")
+        with self._parsing("training.yaml"):
+            return Training.from_object({**document, "status": status})
+
+    def write_training(self, training: Training) -> None:
+        document = {
+            "apiVersion": API_VERSION,
+            "kind": training_api.KIND,
+            "metadata": {
+                "name": training.name,
+                "namespace": training.namespace,
+                "uid": training.uid,
+                "generation": training.generation,
+            },
+            "spec": training.spec.to_dict(),
+        }
+        write_atomic(self.root / "training.yaml", dump_yaml(document))
+
+    def write_status(self, status: TrainingStatus) -> None:
+        write_atomic(self.root / "status.yaml", dump_yaml(status.to_dict()))
+
+    def read_round(self, name: str) -> FederatedRound | None:
+        document = self._load(self.rounds / f"{name}.yaml")
+        if document is None:
+            return None
+        with self._parsing(f"rounds/{name}.yaml"):
+            return FederatedRound.from_object(document)
+
+    def write_round(self, record: FederatedRound, training: Training) -> FederatedRound:
+        """Write the FederatedRound, and return it with a new resourceVersion."""
+        version = str(int(record.resource_version or 0) + 1)
+        written = record.model_copy(
+            update={"uid": record.uid or record.name, "resource_version": version}
+        )
+        document = {
+            "apiVersion": API_VERSION,
+            "kind": round_api.KIND,
+            "metadata": {
+                "name": written.name,
+                "namespace": training.namespace,
+                "uid": written.uid,
+                "resourceVersion": version,
+            },
+            "spec": written.spec.to_dict(),
+            "status": written.status.to_dict(),
+        }
+        write_atomic(self.rounds / f"{record.name}.yaml", dump_yaml(document))
+        return written
+
+    def delete_rounds(self, names: Set[str]) -> None:
+        for path in self.rounds.glob("*.yaml"):
+            if path.stem in names:
+                path.unlink()
+
+    def remove_workload(self, name: str) -> None:
+        shutil.rmtree(self.children / name, ignore_errors=True)
+
+    def _load(self, path: Path) -> Any:
+        try:
+            with open_regular(path) as file:
+                text = file.read().decode()
+            return yaml.load(text, Loader=_Loader)  # noqa: S506 - _Loader is a safe loader
+        except FileNotFoundError:
+            return None
+        except (OSError, ValueError, yaml.YAMLError) as error:
+            raise UsageError(f"{path} cannot be read: {error}; use another --out") from error
+
+    @contextlib.contextmanager
+    def _parsing(self, name: str) -> Iterator[None]:
+        try:
+            yield
+        except (pydantic.ValidationError, KeyError, TypeError) as error:
+            message = f"{self.root / name} was written by another version; use another --out"
+            raise UsageError(f"{message} ({error})") from error
+
+
+def open_regular(path: Path) -> BinaryIO:
+    """Open a file for reading. Raises OSError if the file cannot be read, or if it is a pipe, which
+    could block for ever."""
+    file = os.fdopen(os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC), "rb")
+    if not stat.S_ISREG(os.fstat(file.fileno()).st_mode):
+        file.close()
+        raise OSError(errno.EINVAL, "not a regular file", str(path))
+    return file
+
+
+def dump_yaml(document: Any) -> str:
+    text: str = yaml.dump(document, Dumper=_Dumper, sort_keys=False, allow_unicode=True, width=100)
+    return text
+
+
+def write_atomic(path: Path, text: str) -> None:
+    """Replace a file atomically: readers see the old or the new text, even after a SIGKILL."""
+    unfinished = path.with_name(f".{path.name}.tmp")
+    unfinished.write_text(text)
+    unfinished.replace(path)
+
+
+def _lock(file: int) -> None:
+    """Lock a file, or raise OSError if another process holds the lock. `_lock` tries twice, because
+    `RunDir.is_locked` of another process takes the lock for a moment."""
+    try:
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        time.sleep(0.2)
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -1,0 +1,73 @@
+"""The scratch folders of `fedtrain run`, which stand for the participants' scratch claims.
+
+A participant's scratch is `scratch/<participant>` in --out. If --claim names a folder for its
+claim, that path is a link to the folder. So several runs can share a privacy ledger, and a run that
+is continued without the option keeps its ledger and a key holder's record of opened sums.
+"""
+
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+
+from fedoperator.api.training import Scratch, TrainingSpec
+from fedoperator.runtime.run_directory import RunDir
+from fedtrain.privacy import ledger
+
+Claims = Mapping[str, Path]
+
+
+def create(folder: RunDir, participant: str, claim: Scratch | None, claims: Claims) -> Path:
+    """Make a participant's scratch folder or its link, unless it exists."""
+    path, target = folder.scratch(participant), _target(claim, claims)
+    if target is not None and path.resolve() != target:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        if path.exists():
+            path.rmdir()  # `find_problems` has checked that it is empty
+        path.symlink_to(target)
+    path.mkdir(parents=True, exist_ok=True)
+    return path
+
+
+def find_problems(folder: RunDir, spec: TrainingSpec, claims: Claims) -> Iterator[str]:
+    """Why a run would lose a scratch or overlook a privacy limit."""
+    for party in spec.parties:
+        path, target = folder.scratch(party.name), _target(party.scratch, claims)
+        if path.is_symlink() and not path.exists():
+            yield f"{path} links to {path.readlink()}, which is gone; restore that folder"
+        elif target is not None and path.resolve() != target and _is_used(path):
+            yield (
+                f"--claim: {party.name} already has its scratch in {path.resolve()}; leave out the "
+                f"option, or move the files to {target} and remove {path}"
+            )
+    common = folder.root / "scratch" / ledger.FOLDER
+    if (common / ledger.LIMIT_FILE).exists():
+        yield (
+            f"{common} has a privacy limit, but each participant of a run has a ledger of its own; "
+            f"remove the folder, and set the limit in {folder.scratch('PARTICIPANT')}"
+        )
+
+
+def find_warnings(folder: RunDir, spec: TrainingSpec, claims: Claims) -> Iterator[str]:
+    """Say which privacy ledgers start at zero, and which limits no participant reads."""
+    paths = {p.name: _target(p.scratch, claims) or folder.scratch(p.name) for p in spec.parties}
+    new = [
+        participant.name
+        for participant in spec.participants
+        if not (paths[participant.name] / ledger.FOLDER / ledger.LEDGER_FILE).exists()
+    ]
+    if spec.budget is not None and new:
+        yield (
+            f"new privacy ledger for {', '.join(new)}: to count earlier trainings with the same "
+            "patients, pass their scratch folder with --claim CLAIM=FOLDER"
+        )
+    for limit in sorted(folder.root.glob(f"scratch/*/{ledger.FOLDER}/{ledger.LIMIT_FILE}")):
+        if (unread := limit.parent.parent).name not in paths:
+            yield f"the privacy limit in {unread} has no effect: no such participant trains here"
+
+
+def _target(claim: Scratch | None, claims: Claims) -> Path | None:
+    target = None if claim is None else claims.get(claim.claim_name)
+    return None if target is None else target.resolve()
+
+
+def _is_used(path: Path) -> bool:
+    return path.is_symlink() or (path.exists() and any(path.iterdir()))

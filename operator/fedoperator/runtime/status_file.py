@@ -1,0 +1,118 @@
+"""Stores in a file how a workload of `fedtrain run` ended, in place of the conditions of a Job."""
+
+import json
+import signal
+from collections.abc import Sequence
+from dataclasses import replace
+from datetime import datetime
+from pathlib import Path
+
+from fedoperator.resources import job_status
+from fedoperator.rounds import observed
+from fedoperator.rounds.observed import AttemptKey, Problem, WorkloadState, WorkloadStatus
+from fedoperator.runtime import run_directory
+from fedoperator.runtime.run_directory import RunDir
+from fedtrain.contract import Exit, Message, Role
+
+_MESSAGE_LIMIT = 2**20
+
+
+def finished_status(
+    child: WorkloadStatus, code: int, path: Path, log: str, error: str = ""
+) -> WorkloadStatus:
+    """The state of a workload after its processes have ended, with the result or the failure.
+
+    code: exit code of the first node that failed, or 0; negative for a signal. path: file with the
+    termination message of the node that ended with `code`. log: name of the node's log file, which
+    the failure's message names. sentence: the error if no process could start.
+    """
+    message = _read_termination_message(path)
+    if code == Exit.OK:
+        result = message.result if message is not None and message.result else None
+        return replace(child, state=WorkloadState.SUCCEEDED, result=result)
+    termination = message or Message(
+        reason=_exit_reason(code), message=error or _describe_exit(code)
+    )
+    where = "" if code == Exit.VERDICTS else f" ({log})"
+    return replace(
+        child,
+        state=WorkloadState.FAILED,
+        failure=job_status.failure_for_exit_code(code),
+        problem=Problem(reason=termination.reason, message=f"{termination.message}{where}"),
+        result=termination.result,
+    )
+
+
+def write(child: WorkloadStatus, run_dir: RunDir, pids: Sequence[int] = ()) -> None:
+    """Write the state of a workload to its child.json. pids: the ids of the workload's running
+    processes, for users only."""
+    identity, problem = child.key, child.problem
+    document = {
+        "uid": child.uid,
+        "role": str(identity.role),
+        "round": identity.round,
+        "participant": identity.participant,
+        "attempt": identity.attempt,
+        "state": child.state.value,
+        "nodes": child.nodes,
+        "resident": child.resident,
+        "createdAt": child.created_at.isoformat(),
+        "pids": list(pids),
+        "failure": child.failure.value if child.failure else None,
+        "reason": problem.reason if problem else "",
+        "message": problem.message if problem else "",
+        "result": None if child.result is None else dict(child.result),
+    }
+    path = run_dir.children / child.name / "child.json"
+    run_directory.write_atomic(path, json.dumps(document, indent=1, sort_keys=True) + "\n")
+
+
+def read(name: str, run_dir: RunDir) -> WorkloadStatus | None:
+    """The state of the workload `name`, or None if the workload is unfinished or its child.json is
+    missing or invalid."""
+    try:
+        document = json.loads((run_dir.children / name / "child.json").read_text())
+        failure = observed.Failure(document["failure"]) if document["failure"] else None
+        child = WorkloadStatus(
+            key=AttemptKey(
+                Role(document["role"]),
+                document["round"],
+                document["participant"],
+                document["attempt"],
+            ),
+            name=name,
+            uid=document["uid"],
+            state=WorkloadState(document["state"]),
+            nodes=document.get("nodes", 1),
+            resident=document.get("resident", False),
+            created_at=datetime.fromisoformat(document["createdAt"]),
+            failure=failure,
+            problem=Problem(reason=document["reason"], message=document["message"])
+            if failure
+            else None,
+            result=document["result"],
+        )
+    except (OSError, ValueError, KeyError, TypeError):
+        return None
+    return child if child.finished else None
+
+
+def _read_termination_message(path: Path) -> Message | None:
+    try:
+        with run_directory.open_regular(
+            path
+        ) as file:  # the script may have left a FIFO, which would block
+            return Message.decode(file.read(_MESSAGE_LIMIT).decode(errors="replace"))
+    except OSError:
+        return None
+
+
+def _exit_reason(code: int) -> str:
+    return "Killed" if code < 0 else job_status.reason_for_exit_code(code)
+
+
+def _describe_exit(code: int) -> str:
+    if code < 0:
+        hint = " (out of memory?)" if code == -signal.SIGKILL else ""
+        return f"the process was killed by {signal.Signals(-code).name}{hint}"
+    return f"the process ended with exit code {code}"

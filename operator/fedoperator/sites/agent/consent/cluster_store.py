@@ -1,0 +1,118 @@
+"""Reads the FederatedConsents of a site on a cluster, whose spec only the owner of the data
+writes."""
+
+from collections.abc import Iterator
+from datetime import datetime
+
+from fedoperator.api import API_VERSION
+from fedoperator.api.consent import KIND, ConsentSpec, ConsentStatus
+from fedoperator.kube.api_session import Object
+from fedoperator.resources.site_protocol import InvalidOffer, Offer
+from fedoperator.runtime.machine import NO_IMAGE
+from fedoperator.runtime.run_directory import RunDir, UsageError
+from fedoperator.sites import allowlist
+from fedoperator.sites.agent import privacy_ledgers
+from fedoperator.sites.agent.namespace_cache import NamespaceCache
+from fedoperator.sites.agent.runner.base import ConsentDecision, check_base_copy
+from fedoperator.sites.consent import consent_name, find_violations, parse_consent
+from fedtrain.contract import Role
+
+
+class ClusterConsentStore:
+    """The FederatedConsents in the agent's namespace. The agent makes a FederatedConsent for each
+    participant, and writes its status."""
+
+    def __init__(self, namespace: NamespaceCache, folder: RunDir) -> None:
+        self._namespace = namespace
+        self._folder = folder
+
+    def check(self, offer: Offer, now: datetime, *, is_newest: bool = True) -> ConsentDecision:
+        name = consent_name(offer)
+        document = self._namespace.consents.get(name)
+        if document is None:
+            self._create(name)
+            return ConsentDecision(None, ["the owner of the data has not answered this request"])
+        if "deletionTimestamp" in document["metadata"]:
+            return ConsentDecision(None, ["the owner of the data has withdrawn the consent"])
+        consent, errors = parse_consent(name, document)
+        if errors:
+            return ConsentDecision(None, ["the owner's consent has a mistake", *map(str, errors)])
+        try:
+            images = self._check_image(offer.trainer.image)
+            violations = find_violations(consent, offer, now) or images
+            unmet = [] if violations else list(_unmet_requirements(offer, consent.spec))
+            unmet += [] if violations else self._check_allowlist(document, consent.spec)
+            if not violations:
+                everyone = (parse_consent(*item)[0] for item in self._namespace.consents.items())
+                unmet += privacy_ledgers.check_start(
+                    self._folder, offer, consent.spec.give, everyone
+                )
+            new = consent.with_request(offer, now, [*violations, *unmet])
+            new = new.with_ledgers(privacy_ledgers.describe(self._folder))
+        except InvalidOffer as invalid:
+            return ConsentDecision(consent, [str(invalid)])
+        if is_newest and new.status != consent.status:
+            self._write(document, new.status)
+        return ConsentDecision(new, violations, unmet, has_base_copy=new.spec.give.base is not None)
+
+    def prompt(self, offer: Offer) -> None:
+        """Do nothing: an agent on a cluster has no terminal, so the owner answers with `fedtrain
+        consent`."""
+
+    def answer_command(self, offer: Offer) -> str:
+        return f"fedtrain consent {consent_name(offer)} -n {self._namespace.name}"
+
+    def count_upload(self, offer: Offer, size: int, now: datetime) -> None:
+        name = consent_name(offer)
+        latest = self._namespace.cluster.get_object(KIND, self._namespace.name, name)
+        document = self._namespace.call(latest)
+        if document is None:
+            raise UsageError(f"the consent {name} was deleted")
+        consent, errors = parse_consent(name, document)
+        if errors:
+            raise UsageError(f"the consent {name} has a mistake: {errors[0]}")
+        self._write(document, consent.status_after_upload(size, now))
+
+    def _check_image(self, image: str | None) -> list[str]:
+        """Why the site's cluster would refuse a Job with this image."""
+        if image in (None, NO_IMAGE):
+            return ["image: the request has none, and this site runs containers"]
+        return []
+
+    def _check_allowlist(self, document: Object, spec: ConsentSpec) -> list[str]:
+        """Why the API server would refuse the consent's Jobs. This ends no running Job, because the
+        allowlist is written a moment after the consent, or after the upgrade that brings it."""
+        if allowlist.is_listed(self._namespace.allowlist, document["metadata"], spec):
+            return []
+        return ["the site's allowlist does not match the consent; run `fedtrain allowlist`"]
+
+    def _create(self, name: str) -> None:
+        metadata = {"name": name, "namespace": self._namespace.name}
+        document = {"apiVersion": API_VERSION, "kind": KIND, "metadata": metadata}
+        self._namespace.call(self._namespace.cluster.create(document, ""), is_write=True)
+
+    def _write(self, document: Object, status: ConsentStatus) -> None:
+        request = self._namespace.cluster.put_status(KIND, document, status.to_dict())
+        written = self._namespace.call(request, is_write=True)
+        self._namespace.consents[document["metadata"]["name"]] = written
+
+
+def _unmet_requirements(offer: Offer, spec: ConsentSpec) -> Iterator[str]:
+    """What the owner must still add to a consent that covers the request."""
+    task = offer.task
+    if task.roster is not None and spec.give.identity is None:
+        yield (
+            "the training needs signed updates; name the site's Secret with "
+            "`fedtrain consent --identity`"
+        )
+    if task.roster is None and spec.give.identity is not None:
+        yield (
+            "the training has no roster, and the consent names an identity; add "
+            "spec.privacy.roster, or delete the consent and answer again"
+        )
+    if spec.give.base is None:
+        yield from check_base_copy(offer)
+    holders = (task.sealing or {}).get("holders")
+    is_holder = isinstance(holders, list) and task.participant in holders
+    if (task.budget is not None or is_holder or task.role is Role.OPEN) and not spec.give.scratch:
+        yield "the work needs a scratch volume; name its claim with `fedtrain consent --scratch`"

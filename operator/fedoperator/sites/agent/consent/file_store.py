@@ -1,0 +1,172 @@
+"""The consents of a site without Kubernetes, one for each participant of a training.
+
+The agent writes the coordinator's request into the status of the consent. The owner of the data
+answers on the agent's terminal, by `fedtrain consent`, or with an editor.
+"""
+
+import contextlib
+import shlex
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from pathlib import Path
+
+from fedoperator.api.consent import ConsentSpec, Permissions
+from fedoperator.common import escape
+from fedoperator.resources.site_protocol import InvalidOffer, Offer
+from fedoperator.runtime.run_directory import RunDir, UsageError
+from fedoperator.sites.agent import privacy_ledgers
+from fedoperator.sites.agent.consent import prompt, yaml_file
+from fedoperator.sites.agent.consent.yaml_file import ConsentFile
+from fedoperator.sites.agent.runner.base import ConsentDecision, check_base_copy
+from fedoperator.sites.consent import Consent, consent_name, find_violations
+
+EDIT_GRACE = 2.0
+"""Seconds until the agent treats a consent's file as deleted or broken, because editors write a
+file in several steps."""
+
+
+@dataclass(slots=True)
+class FileConsentStore:
+    """The consents of a site, as files in a folder, which is made for the first request. site: name
+    of the site in questions to the owner. allows_all: whether the owner allows all requests without
+    being asked. roster: fingerprint of the list of participants' keys that the site has accepted,
+    or None if the site signs nothing. _declined: name of a consent → the last request that the
+    owner has not allowed; the agent does not ask about this request again."""
+
+    folder: Path
+    site: str = "this site"
+    allow_all: bool = False
+    roster: str | None = None
+    _files: dict[str, ConsentFile] = field(default_factory=dict)
+    _broken_since: dict[str, float] = field(default_factory=dict)
+    _declined: dict[str, Permissions] = field(default_factory=dict)
+
+    def check(self, offer: Offer, now: datetime, *, is_newest: bool = True) -> ConsentDecision:
+        decision = self._evaluate(offer, now, is_newest)
+        if self.allow_all and decision.violations and not decision.is_final:
+            # `allow` raises Refused if the consent's file has a mistake, which `check` names.
+            with contextlib.suppress(UsageError):
+                self.allow(offer)
+                return self._evaluate(offer, now, is_newest)
+        return decision
+
+    def _evaluate(self, offer: Offer, now: datetime, is_newest: bool) -> ConsentDecision:
+        name = consent_name(offer)
+        file, site = self._load_stable(name), RunDir(self.folder.parent)
+        if file.errors:
+            first = "the file with the owner's consent has a mistake"
+            return ConsentDecision(file.consent, [first, *file.errors])
+        try:
+            refused = find_violations(file.consent, offer, now)
+            unmet = [] if refused else list(self._check_roster(offer))
+            if not refused and file.consent.spec.give.base_folder is None:
+                unmet += check_base_copy(offer)
+            if not refused:
+                unmet += privacy_ledgers.check_start(site, offer, file.consent.spec.give)
+            consent = file.consent.with_request(offer, now, [*refused, *unmet])
+            consent = consent.with_ledgers(privacy_ledgers.describe(site))
+        except InvalidOffer as invalid:
+            return ConsentDecision(file.consent, [str(invalid)])
+        has_new_status = is_newest and consent.status != file.consent.status
+        if has_new_status and name not in self._broken_since:
+            # If an editor has just broken the file, the agent reports the mistake when it next
+            # reads the file.
+            with contextlib.suppress(UsageError):
+                yaml_file.update(self._path(name), status=consent.status)
+        return ConsentDecision(
+            consent, refused, unmet, has_base_copy=consent.spec.give.base_folder is not None
+        )
+
+    def prompt(self, offer: Offer) -> None:
+        name = consent_name(offer)
+        file = yaml_file.load(self._path(name))
+        consent, asked = file.consent, file.consent.status.asked
+        if not file.is_usable or asked is None or self._declined.get(name) == asked:
+            return
+        spec = prompt.allow_spec(consent, datetime.now(UTC) + prompt.DEFAULT_VALIDITY)
+
+        def has_changed() -> bool:
+            current = yaml_file.load(self._path(name), file)
+            return current.is_usable and current.consent.spec != consent.spec
+
+        try:
+            agreed = prompt.ask(consent, spec, self.site, has_changed)
+            if yaml_file.load(self._path(name)).consent.spec != consent.spec:
+                print(f"the consent {name} has a newer answer; yours is not saved")
+                return
+            self.save(name, spec if agreed else prompt.decline_spec(consent))
+        except prompt.AnsweredElsewhere:
+            print(f"the question about {name} was answered elsewhere", flush=True)
+            return
+        except EOFError:  # the terminal was closed; the owner can still run `fedtrain consent`
+            agreed = False
+        except UsageError as refused:  # the owner has just broken the consent's file
+            print(escape.lines(str(refused)))
+            return
+        if not agreed:
+            self._declined[name] = asked
+
+    def _check_roster(self, offer: Offer) -> Iterator[str]:
+        """Why the agent cannot start work that the owner allows: the training and the site do not
+        have the same roster."""
+        wanted = offer.task.roster
+        if wanted == self.roster:
+            return
+        if self.roster is None:
+            yield "the training needs signed updates; start the agent with --identity"
+        elif wanted is None:
+            yield (
+                "the training has no roster, and this site has an identity; add the roster, or "
+                "start the agent without --identity"
+            )
+        else:
+            message = f"the training has the roster {wanted}, and the site accepted {self.roster}"
+            yield f"{message}; correct the training, or run `fedtrain keys accept` and start again"
+
+    def answer_command(self, offer: Offer) -> str:
+        out, here = self.folder.parent, Path.cwd()
+        shown = out.relative_to(here) if out.is_relative_to(here) else out
+        return f"fedtrain consent {consent_name(offer)} --out {shlex.quote(str(shown))}"
+
+    def allow(self, offer: Offer) -> None:
+        """Change the consent for the offer, so that it allows the coordinator's last request."""
+        name = consent_name(offer)
+        self.save(
+            name, prompt.allow_spec(self.read(name), datetime.now(UTC) + prompt.DEFAULT_VALIDITY)
+        )
+
+    def count_upload(self, offer: Offer, size: int, now: datetime) -> None:
+        name = consent_name(offer)
+        yaml_file.update(self._path(name), status=self.read(name).status_after_upload(size, now))
+
+    def read(self, name: str) -> Consent:
+        """The consent named `name`. Raises Refused if the file is missing or has a mistake."""
+        found = yaml_file.load(self._path(name))
+        if found.version is None:
+            cached = ", ".join(sorted(path.stem for path in self.folder.glob("*.yaml"))) or "none"
+            raise UsageError(f"{self.folder} has no request {name[:90]!r}; its requests: {cached}")
+        if found.errors:
+            raise UsageError("\n".join(found.errors))
+        return found.consent
+
+    def save(self, name: str, spec: ConsentSpec) -> None:
+        """Write the owner's answer into the file of the consent. Raises Refused if the file has a
+        mistake."""
+        yaml_file.update(self._path(name), spec=spec)
+
+    def _path(self, name: str) -> Path:
+        return self.folder / f"{name}.yaml"
+
+    def _load_stable(self, name: str) -> ConsentFile:
+        """The consent's file as it is now, or as it was before an editor began to replace it."""
+        cached = self._files.get(name)
+        found = yaml_file.load(self._path(name), cached)
+        if cached is not None and cached.is_usable and not found.is_usable:
+            since = self._broken_since.setdefault(name, time.monotonic())
+            if time.monotonic() - since < EDIT_GRACE:
+                return cached
+        self._broken_since.pop(name, None)
+        self._files[name] = found
+        return found

@@ -1,0 +1,134 @@
+"""Asks the owner of the data on a terminal, and makes the spec of a consent from the answer."""
+
+import json
+import select
+import sys
+import termios
+from collections.abc import Callable
+from datetime import datetime, timedelta
+
+from fedoperator.api.consent import DEFAULT_LEDGER, ConsentSpec, Permissions
+from fedoperator.common import escape
+from fedoperator.report import markup
+from fedoperator.runtime.run_directory import UsageError
+from fedoperator.sites.consent import Consent
+
+DEFAULT_VALIDITY = timedelta(days=365)
+"""Time until a consent ends, unless the owner chooses another time."""
+
+_PROMPT = "Allow? [y/N] "
+_POLL_INTERVAL = 0.2
+"""Seconds between two checks whether an open question was answered elsewhere."""
+
+_ALONE_NOTE = (
+    "Alone: the site may repeat all rounds on its own data, and send that model's metrics."
+)
+
+_IF_ABSENT = {
+    "tensors": "all tensors of the model may leave the site",
+    "budget": "no privacy budget protects the patients",
+    "roster": "the updates are neither signed nor sealed",
+    "until": "no end",
+}
+"""For each field that a request may leave out: what its absence means for the owner of the data."""
+
+
+class AnsweredElsewhere(Exception):
+    """The consent changed while the question was open."""
+
+
+def ask(
+    consent: Consent, spec: ConsentSpec, site: str, has_changed: Callable[[], bool] | None = None
+) -> bool:
+    """Ask the owner of the data whether `spec`, which allows the last request, may replace the
+    consent's spec. Raises EOFError if the terminal is closed, and AnsweredElsewhere if
+    `has_changed` returns True before the owner answers."""
+    try:
+        _discard_input()
+        print("\n".join(format_request(consent, spec, site)), flush=True)
+        return _read_answer(has_changed).strip().lower() in ("y", "yes")
+    except (OSError, termios.error) as error:
+        raise EOFError("the terminal does not answer") from error
+
+
+def _read_answer(has_changed: Callable[[], bool] | None) -> str:
+    if has_changed is None or not sys.stdin.isatty():
+        return input(_PROMPT)
+    print(_PROMPT, end="", flush=True)
+    while not select.select([sys.stdin], [], [], _POLL_INTERVAL)[0]:
+        if has_changed():
+            print(flush=True)
+            raise AnsweredElsewhere
+    return input()
+
+
+def _discard_input() -> None:
+    """Drop the keys that were pressed before the question, so that they cannot answer it. An answer
+    from a pipe or a file stays, because whoever redirects the input means it."""
+    if sys.stdin.isatty():
+        termios.tcflush(sys.stdin, termios.TCIFLUSH)
+
+
+def format_request(consent: Consent, spec: ConsentSpec, site: str) -> list[str]:
+    """The question to the owner of the data, as lines without control characters. Each field is one
+    line of JSON, so no text of the coordinator can look like another field."""
+    lines = [f"The coordinator asks {site} for the consent {consent.name}:", ""]
+    assert spec.allow is not None
+    values = spec.allow.to_dict()
+    names = [field.alias or name for name, field in Permissions.model_fields.items()]
+    width = max(map(len, names))
+    for name in names:
+        if name == "base" and name not in values:
+            continue
+        text = json.dumps(values[name], ensure_ascii=False) if name in values else _IF_ABSENT[name]
+        lines.append(f"  {name:{width}}  {text}")
+    if "Alone" in spec.allow.roles:
+        lines += ["", _ALONE_NOTE]
+    if spec.allow.base is not None and not (spec.give.base or spec.give.base_folder):
+        size = markup.format_bytes(spec.allow.base.size)
+        lines += ["", f"The site downloads the base model ({size}) once, and keeps it."]
+    if spec.allow.roster is not None:
+        lines += ["", "Updates are signed. They are sealed only if this roster names key holders."]
+    if consent.status.ledgers:
+        ledger = spec.give.ledger or DEFAULT_LEDGER
+        spent = consent.status.ledgers.get(
+            ledger, "The ledger does not exist until it has a limit."
+        )
+        lines += ["", f'This training counts in the privacy ledger "{ledger}".', spent]
+    if consent.spec.allow is not None and not consent.status.refusals:
+        lines += ["", "The present consent covers this request."]
+    elif consent.spec.allow is not None:
+        lines += ["", "The work cannot start with the present consent:"]
+        lines += [f"  {sentence}" for sentence in consent.status.refusals]
+    return [escape.line(line) for line in [*lines, ""]]
+
+
+def allow_spec(consent: Consent, until: datetime) -> ConsentSpec:
+    """The consent's spec, changed so that it allows exactly the coordinator's last request. The
+    fields that only the site decides, such as spec.give, keep their values."""
+    allow = _last_request(consent).model_copy(update={"until": until.replace(microsecond=0)})
+    return consent.spec.model_copy(update={"allow": allow, "refuse": None})
+
+
+def refuse_spec(consent: Consent) -> ConsentSpec:
+    """The consent's spec, changed so that it refuses the whole training of the coordinator's last
+    request."""
+    refuse = _last_request(consent).training
+    return consent.spec.model_copy(update={"allow": None, "refuse": refuse})
+
+
+def decline_spec(consent: Consent) -> ConsentSpec:
+    """The consent's spec after the owner of the data has answered "no" to the last request. If the
+    spec allows an earlier request of the training, it stays unchanged; else it refuses the
+    training."""
+    allow = consent.spec.allow
+    stays = allow is not None and allow.training == _last_request(consent).training
+    return consent.spec if stays else refuse_spec(consent)
+
+
+def _last_request(consent: Consent) -> Permissions:
+    """The coordinator's last request, from the consent's status. Raises Refused if the status has
+    no request."""
+    if consent.status.asked is None:
+        raise UsageError(f"{consent.name} has no request yet; wait until the coordinator asks")
+    return consent.status.asked

@@ -1,0 +1,138 @@
+"""Reads and writes the YAML file of a consent, which the owner of the data may edit at any time."""
+
+import contextlib
+import errno
+import fcntl
+import os
+import shlex
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from fedoperator.api.consent import ConsentSpec, ConsentStatus
+from fedoperator.common import yaml_text
+from fedoperator.runtime.run_directory import UsageError, dump_yaml, open_regular
+from fedoperator.sites.consent import Consent, parse_consent
+
+SIZE_LIMIT = 2**22
+"""Largest size of a consent's file in bytes. The file repeats the request in the coordinator's
+offer, which has at most some hundred KiB."""
+
+_HEADER = """\
+# To answer the request, run:
+#   fedtrain consent {name} --out {out}
+# Or copy the fields of status.asked to spec.allow; the agent reads each change of this file.
+"""
+
+Version = tuple[int, int, int]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ConsentFile:
+    """The content of a consent's file, as it was last read. consent: empty if the file is missing
+    or has mistakes. version: a value that changes with each write of the file, or None if the file
+    is missing. mistakes: why the file cannot be used."""
+
+    consent: Consent
+    version: Version | None = None
+    errors: tuple[str, ...] = ()
+
+    @property
+    def is_usable(self) -> bool:
+        return self.version is not None and not self.errors
+
+
+def load(path: Path, cached: ConsentFile | None = None) -> ConsentFile:
+    """Read the file of a consent, or return `cached` if the file has not changed."""
+    empty = Consent(name=path.stem)
+    try:
+        with open_regular(path) as file:
+            stat = os.fstat(file.fileno())
+            version = (stat.st_mtime_ns, stat.st_size, stat.st_ino)
+            if cached is not None and cached.version == version:
+                return cached
+            data = file.read(SIZE_LIMIT + 1)
+    except (FileNotFoundError, NotADirectoryError):
+        return ConsentFile(consent=empty)
+    except (OSError, ValueError) as error:  # ValueError: the path has a NUL byte
+        return ConsentFile(consent=empty, version=(0, 0, 0), errors=(f"{path.name}: {error}",))
+    try:
+        consent, errors = _parse(path, data)
+    except yaml_text.UnreadableError as error:
+        consent, errors = empty, (f"{path.name} {error}",)
+    return ConsentFile(consent=consent, version=version, errors=errors)
+
+
+def _parse(path: Path, data: bytes) -> tuple[Consent, tuple[str, ...]]:
+    """The consent in a file, and for each mistake a sentence that names its line. Raises
+    Unreadable."""
+    if len(data) > SIZE_LIMIT:
+        raise yaml_text.UnreadableError(
+            f"has more than {SIZE_LIMIT} bytes; remove what is not needed"
+        )
+    try:
+        text = data.decode("utf-8-sig")
+    except UnicodeDecodeError as error:
+        raise yaml_text.UnreadableError("is not UTF-8 text; save it as UTF-8") from error
+    documents = yaml_text.read(text)
+    if len(documents) != 1 or not isinstance(documents[0], dict):
+        raise yaml_text.UnreadableError(
+            "is not one FederatedConsent; delete it to get the request again"
+        )
+    (document,) = documents
+    consent, problems = parse_consent(path.stem, document)
+    return consent, tuple(
+        f"{path.name}, line {yaml_text.find_line(text, problem.field)}: {problem}"
+        for problem in problems
+    )
+
+
+def update(
+    path: Path, *, spec: ConsentSpec | None = None, status: ConsentStatus | None = None
+) -> None:
+    """Replace the spec or the status in the file of a consent, or make the file. The file's
+    comments stay, except those within the replaced field. Raises Refused if the file has mistakes,
+    and OSError if it cannot be written."""
+    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    with _lock(path.parent):
+        found = load(path)
+        if found.errors:
+            raise UsageError("\n".join(found.errors))
+        old = found.consent
+        consent = replace(old, spec=spec or old.spec, status=status or old.status)
+        document = consent.to_object()
+        if found.version is None:
+            out = shlex.quote(str(path.parent.parent))
+            text = _HEADER.format(name=path.stem, out=out) + dump_yaml(document)
+        else:
+            field = "status" if spec is None else "spec"
+            text = yaml_text.replace_field(
+                path.read_text(encoding="utf-8-sig"), field, document[field]
+            )
+        _write_durably(path, text)
+
+
+def _write_durably(path: Path, text: str) -> None:
+    """Replace a file so that a power cut undoes neither a refusal nor a count in status.sent."""
+    unfinished = path.with_name(f".{path.name}.tmp")
+    with unfinished.open("w", encoding="utf-8") as file:
+        file.write(text)
+        file.flush()
+        os.fsync(file.fileno())
+    unfinished.replace(path)
+    folder = os.open(path.parent, os.O_RDONLY)
+    try:
+        os.fsync(folder)
+    except OSError as error:
+        if error.errno not in (errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP):
+            raise
+    finally:
+        os.close(folder)
+
+
+@contextlib.contextmanager
+def _lock(folder: Path) -> Iterator[None]:
+    """Lock the folder, because the agent and `fedtrain consent` change the same files."""
+    with (folder / ".lock").open("a") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield

@@ -1,0 +1,61 @@
+"""Keeps the agent's requests in progress: the main thread begins a request, and handles its result
+later."""
+
+import time
+from collections.abc import Callable
+from concurrent.futures import Future
+from dataclasses import dataclass
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PendingRequest:
+    """A request in progress. then: called with the request's result. failed: called with the
+    request's error."""
+
+    future: Future[Any]
+    on_success: Callable[[Any], object]
+    on_error: Callable[[BaseException], None]
+
+
+class PendingRequests:
+    """The agent's requests in progress; no two of them have the same name. wake: wakes the main
+    thread; any thread may call it."""
+
+    def __init__(self, wake: Callable[[], None]) -> None:
+        self._wake = wake
+        self._pending: dict[str, PendingRequest] = {}
+        self._not_before: dict[str, float] = {}
+
+    def can_start(self, name: str) -> bool:
+        """Whether a request named `name` may begin now."""
+        return name not in self._pending and self._not_before.get(name, 0.0) <= time.monotonic()
+
+    def add(
+        self,
+        name: str,
+        future: Future[T],
+        on_success: Callable[[T], object],
+        on_error: Callable[[BaseException], None],
+    ) -> None:
+        self._pending[name] = PendingRequest(
+            future=future, on_success=on_success, on_error=on_error
+        )
+        future.add_done_callback(lambda _: self._wake())
+
+    def delay(self, name: str, seconds: float) -> None:
+        """Let no request named `name` begin for some seconds."""
+        self._not_before[name] = time.monotonic() + seconds
+
+    def run_callbacks(self) -> None:
+        """Call `on_success` or `on_error` of each request that has ended."""
+        for name, pending in list(self._pending.items()):
+            if pending.future.done():
+                del self._pending[name]
+                error = pending.future.exception()
+                if error is None:
+                    pending.on_success(pending.future.result())
+                else:
+                    pending.on_error(error)

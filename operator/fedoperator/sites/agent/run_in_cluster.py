@@ -1,0 +1,79 @@
+"""Prepares the agent of a site on a cluster, and runs it until a signal asks it to stop."""
+
+import logging
+import signal
+from dataclasses import dataclass
+from pathlib import Path
+
+from fedoperator.api.training import Security
+from fedoperator.runtime.run_directory import RunDir, UsageError
+from fedoperator.runtime.signals import Signals
+from fedoperator.sites import keys
+from fedoperator.sites.agent import key_file, storage
+from fedoperator.sites.agent.consent.cluster_store import ClusterConsentStore
+from fedoperator.sites.agent.loop import Agent
+from fedoperator.sites.agent.namespace_cache import NamespaceCache
+from fedoperator.sites.agent.pending_requests import PendingRequests
+from fedoperator.sites.agent.runner.kube_jobs import JobRunner
+from fedoperator.sites.agent.terminal import Terminal
+from fedoperator.sites.agent.transport.client import GatewayClient
+from fedoperator.sites.agent.transport.transfers import Transfers
+
+_log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClusterOptions:
+    """The settings of a site whose agent runs on a cluster.
+
+    url: address of the gateway. name: name of the site. namespace: the namespace of the agent, its
+    consents and its Jobs. folder: where the agent's PersistentVolumeClaim is mounted. secret: the
+    mounted Secret, whose file `key` is the site's key; its file `ca.crt`, if there is one, has the
+    only CAs to trust. security: user and groups of the pods that the agent starts.
+    """
+
+    url: str
+    name: str
+    namespace: str
+    folder: Path
+    secret: Path
+    security: Security
+
+
+class LogTerminal(Terminal):
+    """Writes the agent's messages to the log, because the agent on a cluster has no terminal."""
+
+    def log(self, text: str) -> None:
+        _log.info(text)
+
+
+def run(options: ClusterOptions) -> None:
+    """Do the work of the site until a signal asks to stop. Raises Refused."""
+    folder = RunDir(options.folder)
+    with folder.lock("agent"), Signals() as signals:
+        storage.prepare(folder)
+        remedy = "write 64 random hexadecimal digits into `key` of the site's Secret"
+        key, authorities = key_file.read(options.secret / "key", remedy), options.secret / "ca.crt"
+        if key is None:
+            raise UsageError(f"{options.secret}/key does not exist; {remedy}")
+        client = GatewayClient(
+            options.url, options.name, key, authorities if authorities.exists() else None
+        )
+        namespace = NamespaceCache(options.namespace, options.name)
+        add_command = f"fedtrain site add {options.name} --key {keys.hash_key(key)}"
+        agent = Agent(
+            folder=folder,
+            runner=JobRunner(namespace, options.name, options.security),
+            client=client,
+            consents=ClusterConsentStore(namespace, folder),
+            terminal=LogTerminal(),
+            requests=PendingRequests(signals.wake),
+            transfers=Transfers(client, folder),
+            registration_hint=f"the coordinator's cluster does not know this site; run there: {add_command}",
+        )
+        try:
+            agent.run(signals)
+        finally:
+            client.stop()
+            namespace.close()
+        _log.info("stopped", extra={"signal": signal.Signals(signals.received[0]).name})

@@ -1,0 +1,123 @@
+"""Prepares the folder of `fedtrain site run`, and runs the agent until a signal asks it to stop."""
+
+import contextlib
+import os
+import signal
+import subprocess
+import sys
+from dataclasses import dataclass
+from pathlib import Path
+
+from fedoperator.runtime.executor import Executor
+from fedoperator.runtime.machine import Machine
+from fedoperator.runtime.run_directory import RunDir, UsageError
+from fedoperator.runtime.signals import Signals
+from fedoperator.sites import keys
+from fedoperator.sites.agent import key_file, storage
+from fedoperator.sites.agent.consent.file_store import FileConsentStore
+from fedoperator.sites.agent.loop import Agent
+from fedoperator.sites.agent.pending_requests import PendingRequests
+from fedoperator.sites.agent.runner.base import ProcessRunner
+from fedoperator.sites.agent.runner.workloads import IDENTITY_SECRET
+from fedoperator.sites.agent.terminal import Terminal
+from fedoperator.sites.agent.transport.client import GatewayClient
+from fedoperator.sites.agent.transport.transfers import Transfers
+from fedtrain import contract
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SiteOptions:
+    """The options of `fedtrain site run`.
+
+    url: address of the gateway. name: name of the site. scripts: folder in which the trainers'
+    commands run, unless a consent names another folder. ca: file with the only CAs to trust, or
+    None for the system's CAs. jobs: number of ranks that run at the same time, or None for the
+    number of cores. allows_all: whether the owner allows all requests without being asked.
+    identity: folder with the site's secret key and the list of participants' keys, or None if the
+    site signs nothing.
+    """
+
+    url: str
+    name: str
+    scripts: Path
+    out: Path
+    ca: Path | None = None
+    jobs: int | None = None
+    allow_all: bool = False
+    identity: Path | None = None
+
+
+def run(options: SiteOptions) -> int:
+    """Do the work of the site until a signal asks to stop; returns the exit code. Raises
+    Refused."""
+    folder = RunDir(options.out.resolve())
+    with contextlib.suppress(OSError):  # `folder.held` reports a folder that cannot be made
+        # Logs quote data, so only this user may read a new folder.
+        folder.root.mkdir(mode=0o700, parents=True, exist_ok=True)
+    with folder.lock("fedtrain site run"):
+        if folder.read_training() is not None:
+            raise UsageError(
+                f"--out {folder.root} holds a run of `fedtrain run`; use another folder"
+            )
+        roster = None if options.identity is None else _roster_fingerprint(options.identity)
+        storage.prepare(folder)
+        terminal = Terminal()
+        known = key_file.read(folder.root / "key", "remove it, and the next start makes a new one")
+        key = known or keys.generate_key()
+        client = GatewayClient(options.url, options.name, key, options.ca)
+        introduction = (
+            f"add this site to the training's file:\n{key_file.site_manifest(options.name, key)}"
+        )
+        if known is None:
+            key_file.write(folder.root / "key", key)
+            terminal.log(introduction)
+            introduction = ""
+        own = {} if options.identity is None else {IDENTITY_SECRET: options.identity.resolve()}
+        machine = Machine(
+            folder=folder,
+            scripts=options.scripts.resolve(),
+            claims={},
+            secrets=own,
+            runs_whole_training=False,
+        )
+        children = Executor(folder, machine, options.jobs or os.cpu_count() or 1)
+        children.recover()
+        with Signals() as signals:
+            agent = Agent(
+                folder=folder,
+                runner=ProcessRunner(machine, children),
+                client=client,
+                consents=FileConsentStore(
+                    folder.root / "consents",
+                    options.name,
+                    allow_all=options.allow_all,
+                    roster=roster,
+                ),
+                terminal=terminal,
+                requests=PendingRequests(signals.wake),
+                transfers=Transfers(client, folder),
+                registration_hint=introduction,
+            )
+            try:
+                agent.run(signals)
+            except OSError as error:
+                if not contract.is_disk_full(error):
+                    raise
+                remedy = "make room, and run the same command again"
+                raise UsageError(f"no space is left in {folder.root}; {remedy}") from error
+            finally:
+                client.stop()
+                children.stop(should_kill=lambda: len(signals.received) > 1)
+            name = signal.Signals(signals.received[0]).name
+            terminal.log(f"stopped by {name}; run the same command again to go on")
+            return 128 + signals.received[0]
+
+
+def _roster_fingerprint(identity: Path) -> str:
+    """The fingerprint of the roster, the list of participants' keys, in the folder of the site's
+    identity. Raises Refused."""
+    command = [sys.executable, "-P", "-m", "fedtrain.identity", "fingerprint", "--"]
+    found = subprocess.run([*command, identity / "roster.json"], capture_output=True, text=True)
+    if found.returncode != os.EX_OK:
+        raise UsageError(f"--identity {identity}: {found.stderr.strip().splitlines()[-1]}")
+    return found.stdout.strip()

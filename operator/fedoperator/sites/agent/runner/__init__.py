@@ -1,0 +1,1 @@
+"""The package fedoperator.sites.agent.runner."""

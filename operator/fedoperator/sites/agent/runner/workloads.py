@@ -1,0 +1,140 @@
+"""Makes a `Workload`, which describes a task and its processes or pods, from the coordinator's
+offer and the owner's consent."""
+
+from dataclasses import replace
+from pathlib import Path
+
+from fedoperator.api.adapters import BaseCopy
+from fedoperator.api.consent import SiteSettings
+from fedoperator.api.status import FetchedModel, TrainingStatus
+from fedoperator.api.trainer import EnvVar, TrainerFields
+from fedoperator.api.training import Security, Training, TrainingSpec
+from fedoperator.resources.site_protocol import Offer
+from fedoperator.rounds.workloads import Workload, strip_script
+from fedoperator.runtime.machine import Machine
+from fedoperator.runtime.run_directory import NAMESPACE
+from fedoperator.sites.agent import privacy_ledgers
+from fedoperator.sites.agent.transport import base_models
+
+CLAIM = "fedtrain-site"
+"""Name of the PersistentVolumeClaim with the agent's folder; the Helm chart makes the claim."""
+
+SERVICE = "fedtrain-site-pods"
+"""Name of the Service that gives a site's pods their DNS names; the Helm chart makes the
+Service."""
+
+_BASE_CLAIM = "base"
+"""Name of a claim that does not exist: on a machine without Kubernetes, it stands for the folder of
+the base model."""
+
+IDENTITY_SECRET = "identity"  # noqa: S105 (the name of a Secret)
+"""Name of a Secret that does not exist: on a machine without Kubernetes, it stands for the folder
+with the site's identity."""
+
+
+class ProcessWorkload(Workload):
+    """A task that runs as processes of this machine. Its name is the id of its offer, because a
+    site may work for several trainings of the same name."""
+
+    __slots__ = ()
+
+    @property
+    def name(self) -> str:
+        return f"{self.training.uid}.{super().name}"
+
+
+class PodWorkload(Workload):
+    """A task that runs as a Job in the site's cluster. Its models and updates are in a folder of
+    the agent's PersistentVolumeClaim."""
+
+    __slots__ = ()
+
+    @property
+    def folder(self) -> str:
+        return f"exchange/{super().folder}"
+
+    @property
+    def base_path(self) -> str:
+        assert self.fetched is not None
+        return base_models.subpath(self.fetched.digest)
+
+    @property
+    def service(self) -> str:
+        return SERVICE
+
+
+def build_process_workload(offer: Offer, given: SiteSettings) -> ProcessWorkload:
+    """The workload that does the offer's task on this machine. given: spec.give of the consent,
+    with the settings that the site adds to the offer."""
+    workload = ProcessWorkload(
+        training=_stand_in_training(offer, NAMESPACE, Security()),
+        key=offer.key,
+        task=offer.task,
+        trainer=_merge_trainer(offer, given),
+        base=None if given.base_folder is None else BaseCopy(claim_name=_BASE_CLAIM),
+        secret=None if offer.task.roster is None else IDENTITY_SECRET,
+        ledger=str(privacy_ledgers.participant_path(offer, given)),
+    )
+    return strip_script(workload)
+
+
+def build_pod_workload(
+    offer: Offer, given: SiteSettings, namespace: str, security: Security
+) -> PodWorkload:
+    """The workload that does the offer's task as a Job in the namespace. given: spec.give of the
+    consent, with the settings that the site adds to the offer."""
+    workload = PodWorkload(
+        training=_stand_in_training(offer, namespace, security),
+        key=offer.key,
+        task=offer.task,
+        trainer=_merge_trainer(offer, given),
+        data=given.data,
+        scratch=given.scratch,
+        base=given.base,
+        secret=None if given.identity is None else given.identity.secret_name,
+        ledger=str(privacy_ledgers.participant_path(offer, given)),
+    )
+    return strip_script(workload)
+
+
+def machine_for(offer: Offer, given: SiteSettings, machine: Machine) -> Machine:
+    """A copy of `machine` with the folders that the owner of the data chose for a participant, and
+    with the base model that the offer names."""
+    claims = {} if given.base_folder is None else {_BASE_CLAIM: Path(given.base_folder)}
+    scripts = machine.scripts if given.folder is None else Path(given.folder)
+    base = claims.get(_BASE_CLAIM)
+    if base is None and offer.base is not None:
+        base = machine.folder.root / base_models.subpath(offer.base.digest)
+    return replace(machine, scripts=scripts, claims=claims, base=base)
+
+
+def _stand_in_training(offer: Offer, namespace: str, security: Security) -> Training:
+    """A training whose only participant is the offer's, because every `Workload` needs a
+    training."""
+    task = offer.task
+    spec = {
+        "rounds": 1,
+        "trainer": {},
+        "participants": [{"name": task.participant}],
+        "exchange": {"claimName": CLAIM},
+        "security": security,
+    }
+    base = offer.base and FetchedModel(
+        hub=offer.base.hub, commit=offer.base.commit, digest=offer.base.digest
+    )
+    return Training(
+        name=task.training,
+        namespace=namespace,
+        uid=task.uid,
+        generation=1,
+        spec=TrainingSpec.model_validate(spec),
+        status=TrainingStatus(base=base),
+    )
+
+
+def _merge_trainer(offer: Offer, given: SiteSettings) -> TrainerFields:
+    """The trainer that the offer asks for, with the fields that the site adds or replaces."""
+    own = {name: getattr(given.trainer, name) for name in given.trainer.model_fields_set}
+    requested = [one for one in offer.trainer.env or [] if one.name not in given.env]
+    env = [EnvVar(name=name, value=value) for name, value in given.env.items()]
+    return offer.trainer.model_copy(update={**own, "env": [*requested, *env]})

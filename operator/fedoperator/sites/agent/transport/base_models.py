@@ -1,0 +1,167 @@
+"""Downloads base models from the gateway, and keeps them for later trainings.
+
+A model is in `base/<hex of its digest>/` of the agent's folder, where only the owner of the data
+removes it. It arrives in `base/.tmp-<hex>/`, which is renamed once its files have the digest.
+"""
+
+import hashlib
+import json
+import shutil
+import time
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+
+from fedoperator.api.consent import HubBaseModel
+from fedoperator.resources.site_protocol import InvalidOffer, Offer
+from fedoperator.runtime.run_directory import RunDir
+from fedoperator.sites import base_model_files
+from fedoperator.sites.agent.storage import UNUSED_RETENTION
+from fedoperator.sites.agent.transport import download
+from fedoperator.sites.agent.transport.client import GatewayClient
+from fedoperator.sites.agent.transport.errors import GatewayError
+from fedtrain import contract
+
+FileStats = Mapping[str, tuple[int, int, int]]
+"""Name → size, modification time and inode of each file of a model."""
+
+_FOLDER = "base"
+_SOURCE_FILE = ".source.json"
+"""Says under which name a kept model arrived. The digest leaves out hidden files."""
+_INDEX_LIMIT = 32 * 1024 * 1024
+
+
+class BaseModelDamaged(GatewayError):
+    """The agent has downloaded a base model twice, and neither copy had the offered digest."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CachedModel:
+    """A base model at the site. source: its name, commit and size, or None if that note is lost."""
+
+    path: Path
+    source: HubBaseModel | None
+
+
+def subpath(digest: str) -> str:
+    """The folder of a kept model, relative to the agent's folder."""
+    return f"{_FOLDER}/{digest.removeprefix('sha256:')}"
+
+
+def fetch(
+    client: GatewayClient, offer: Offer, files: Mapping[str, int], folder: RunDir
+) -> FileStats:
+    """Download the offer's base model, or the bytes that an earlier download has left missing.
+
+    files: name → size, as `offered` has checked them. Raises BaseModelDamaged, Unfit if the model's
+    index leads to other files than its safetensors, OSError, GatewayRefuses and AgentStops.
+    """
+    base = offer.base
+    assert base is not None
+    cached = folder.root / subpath(base.digest)
+    staging = _staging_path(cached)
+    for _ in range(2):
+        staging.mkdir(parents=True, exist_ok=True)
+        _remove_unlisted(staging, files)
+        arrived = sum(size for size, _, _ in stat_files(staging).values())
+        download.check_space(staging, base.size - arrived, "the base model")
+        for name, size in files.items():
+            (staging / name).parent.mkdir(parents=True, exist_ok=True)
+            route = ("offers", offer.id, "base", *name.split("/"))
+            download.fetch_file(client, route, staging / name, size)
+        stats, found = stat_files(staging), _compute_digest(staging)
+        if found == base.digest:
+            _check_index(staging)
+            (staging / _SOURCE_FILE).write_text(json.dumps(base.to_dict()) + "\n")
+            staging.rename(cached)
+            return stats
+        shutil.rmtree(staging)  # one digest covers all files, so any of them may be damaged
+    raise BaseModelDamaged(f"the files of {base.hub} have the digest {found}, not {base.digest}")
+
+
+def verify(base: HubBaseModel, folder: RunDir) -> FileStats | None:
+    """Hash the kept model, and return the stamps of its files. If it is damaged, remove it and
+    return None. Raises OSError if it cannot be removed."""
+    cached = folder.root / subpath(base.digest)
+    try:
+        stats = stat_files(cached)
+        is_intact = _compute_digest(cached) == base.digest
+    except OSError:  # an unreadable file is as bad as a wrong one
+        is_intact = False
+    if is_intact:
+        return stats
+    if cached.exists():
+        shutil.rmtree(cached)
+    return None
+
+
+def stat_files(path: Path) -> FileStats:
+    """The stamps of the files below `path`, which change when somebody writes to one."""
+    found = ((name, file.stat()) for name, file in base_model_files.find_files(path).items())
+    return {name: (one.st_size, one.st_mtime_ns, one.st_ino) for name, one in found}
+
+
+def list_cached(folder: RunDir) -> Iterator[CachedModel]:
+    """The base models that the site keeps."""
+    for path in sorted((folder.root / _FOLDER).glob("[0-9a-f]" * 64)):
+        try:
+            source = HubBaseModel.model_validate_json((path / _SOURCE_FILE).read_bytes())
+        except (OSError, ValueError):
+            source = None
+        yield CachedModel(path=path, source=source)
+
+
+def remove_abandoned(folder: RunDir, offers: Collection[Offer]) -> None:
+    """Delete unfinished downloads that no offer has needed for a day. They stay that long because a
+    large model may take longer to arrive than a task may last."""
+    wanted = {_staging_path(folder.root / subpath(one.base.digest)) for one in offers if one.base}
+    for path in (folder.root / _FOLDER).glob(f"{contract.TEMPORARY_PREFIX}*"):
+        try:
+            written = max(one.stat().st_mtime for one in (path, *path.rglob("*")))
+        except FileNotFoundError:  # the download has just ended
+            continue
+        if path not in wanted and time.time() - written > UNUSED_RETENTION:
+            shutil.rmtree(path, ignore_errors=True)
+
+
+def _staging_path(cached: Path) -> Path:
+    return cached.with_name(contract.TEMPORARY_PREFIX + cached.name)
+
+
+def _remove_unlisted(path: Path, files: Mapping[str, int]) -> None:
+    """Delete what earlier downloads have left beyond `files`. A gateway could otherwise fill the
+    disk by listing other files for each attempt."""
+    for name, one in base_model_files.find_files(path).items():
+        if one.stat().st_size > files.get(name, -1):
+            one.unlink()
+
+
+def _compute_digest(path: Path) -> str:
+    hashes = {}
+    for name, one in base_model_files.find_files(path).items():
+        with one.open("rb") as file:
+            hashes[name] = hashlib.file_digest(file, "sha256").hexdigest()
+    return contract.base_digest(hashes)
+
+
+def _check_index(path: Path) -> None:
+    """Raise Unfit unless a sharded model's index names only its own safetensors.
+
+    Transformers opens whatever path the index names, and unpickles it if it has another ending. The
+    coordinator could thus pass off a pickle as vocab.txt.
+    """
+    files = base_model_files.find_files(path)
+    if (index := files.get(contract.MODEL_INDEX_FILE)) is None:
+        return
+    try:
+        with index.open("rb") as file:
+            shards = set(json.loads(file.read(_INDEX_LIMIT))["weight_map"].values())
+    except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
+        raise InvalidOffer(
+            "OfferInvalid", f"base: {index.name} is not an index of shards"
+        ) from error
+    # Some models have all weights in one file beside an index whose shards are not there.
+    for shard in map(str, shards):
+        if not (base_model_files.is_base_file(shard) and shard.endswith(".safetensors")):
+            message = f"base: {index.name} names {shard[:120]!r}, which is not a shard"
+            raise InvalidOffer("OfferInvalid", message)

@@ -1,0 +1,65 @@
+"""Reads the gateway's answers, and distinguishes the gateway's refusals from the error pages of
+proxies."""
+
+import json
+import re
+from datetime import datetime
+from typing import Any
+
+import urllib3
+
+from fedoperator.sites.agent.transport.errors import (
+    GatewayAway,
+    GatewayError,
+    GatewayRejected,
+    KeyRefused,
+    SecondAgent,
+)
+
+Response = urllib3.BaseHTTPResponse
+
+MAX_JSON_BYTES = 32 * 1024 * 1024
+"""Longest JSON document that the agent reads, in bytes."""
+
+_PROXY_STATUSES = frozenset({404, 408, 429})
+"""HTTP statuses, besides 3xx and 5xx, with which a proxy says that it cannot reach the gateway."""
+
+
+def read_json(response: Response) -> Any:
+    """The JSON document in the gateway's answer, or None if the answer is empty. Raises
+    ValueError."""
+    text = response.read(MAX_JSON_BYTES + 1)
+    if len(text) > MAX_JSON_BYTES:
+        raise ValueError(f"it has more than {MAX_JSON_BYTES} bytes")
+    try:
+        return json.loads(text) if text else None
+    except RecursionError:
+        raise ValueError("it is nested too deeply") from None
+
+
+def parse_error(
+    response: Response, address: str, last_response_at: datetime | None
+) -> GatewayError:
+    """The error that describes an answer with an HTTP status of 300 or more.
+
+    address: the gateway's address. heard: time of the gateway's last answer, or None.
+    """
+    status = response.status
+    summary = f"answers {status} {response.reason or ''}".rstrip()
+    try:
+        document = read_json(response)
+        reason, message = str(document["reason"]), str(document["message"])
+        if not re.fullmatch("[A-Z][A-Za-z0-9]{0,79}", reason):
+            # The agent reports the reason to the coordinator, so it must not be a proxy's text.
+            raise ValueError(reason)
+    except (ValueError, TypeError, KeyError):
+        if not 400 <= status < 500 or status in _PROXY_STATUSES:
+            return GatewayAway(address, summary, last_response_at)
+        reason, message = "ProxyRefuses", f"a proxy before {address} {summary}"
+    if status == 401:
+        return KeyRefused(f"{address} refuses the site's key: {message}")
+    if reason == SecondAgent.reason:
+        return SecondAgent(f"{address} refuses this agent: {message}")
+    if status == 503:
+        return GatewayAway(address, f"is not ready: {message}", last_response_at)
+    return GatewayRejected(status, reason, message)

@@ -1,0 +1,89 @@
+"""Moves the files of a piece of work between the site's folder and the gateway."""
+
+import threading
+from collections.abc import Mapping
+from concurrent.futures import Future
+
+from fedoperator.api.consent import HubBaseModel
+from fedoperator.resources.site_protocol import InvalidOffer, Offer
+from fedoperator.rounds.observed import Problem
+from fedoperator.runtime.run_directory import RunDir
+from fedoperator.sites.agent import nofollow, storage
+from fedoperator.sites.agent.output import Output
+from fedoperator.sites.agent.transport import base_models, download, upload
+from fedoperator.sites.agent.transport.client import GatewayClient
+from fedoperator.sites.agent.transport.errors import GatewayError
+from fedtrain.contract import Role
+
+MAX_CONCURRENT_TRANSFERS = 4
+"""Maximum number of models and outputs that the agent transfers at the same time; others wait."""
+
+
+class Transfers:
+    """Fetches models from the gateway and sends outputs to it, in threads of the client."""
+
+    def __init__(self, client: GatewayClient, folder: RunDir) -> None:
+        self._client = client
+        self._folder = folder
+        self._slots = threading.BoundedSemaphore(MAX_CONCURRENT_TRANSFERS)
+        self._uploads: dict[str, GatewayClient] = {}
+
+    def fetch_model(self, offer: Offer, files: Mapping[str, int]) -> Future[None]:
+        """Fetch the global model that the work needs. files: name → size of each file."""
+        path, model = storage.model_folder(self._folder, offer), offer.task.model
+        assert path is not None
+        assert model is not None
+
+        def fetch() -> None:
+            with self._slots:
+                # A set of updates has no digest: the key holder checks the signatures in the set.
+                digest = None if offer.task.role is Role.OPEN else model.digest
+                staged = storage.staging_folder(self._folder, offer)
+                download.fetch_model(self._client, offer.id, files, staged, digest)
+                storage.remove_model(self._folder, offer)  # it may have another digest
+                nofollow.move(staged, self._folder.exchange, path)
+
+        return self._client.run_in_thread(fetch)
+
+    def fetch_base(self, offer: Offer, files: Mapping[str, int]) -> Future[base_models.FileStats]:
+        """Fetch the base model that the offer names. files: name → size of each file."""
+
+        def fetch() -> base_models.FileStats:
+            with self._slots:
+                return base_models.fetch(self._client, offer, files, self._folder)
+
+        return self._client.run_in_thread(fetch)
+
+    def verify_base(self, base: HubBaseModel) -> Future[base_models.FileStats | None]:
+        """Hash the kept copy of a base model, and remove it if it is damaged."""
+        return self._client.run_in_thread(lambda: base_models.verify(base, self._folder))
+
+    def upload(self, offer: Offer, output: Output) -> Future[None]:
+        """Send the output of the work to the gateway."""
+        client = self._uploads[offer.id] = self._client.fork()
+
+        def send() -> None:
+            with self._slots:
+                upload.upload_output(
+                    client, offer.id, output, storage.upload_state_file(self._folder, offer)
+                )
+
+        return self._client.run_in_thread(send)
+
+    def cancel_upload(self, offer_id: str) -> None:
+        """Stop sending the output of a piece of work."""
+        client = self._uploads.pop(offer_id, None)
+        if client is not None:
+            client.cancel()
+
+
+def classify_error(error: BaseException) -> Problem:
+    """Why a transfer failed. The message is for the owner of the data; only the reason leaves the
+    site. Raises `error` if a transfer cannot cause such an error."""
+    if isinstance(error, GatewayError | InvalidOffer):
+        return Problem(reason=error.reason, message=str(error))
+    if isinstance(error, nofollow.NotRegular | ValueError):
+        return Problem(reason="OutputInvalid", message=str(error))
+    if isinstance(error, OSError):
+        return Problem(reason="SiteDiskFailed", message=str(error))
+    raise error

@@ -1,0 +1,83 @@
+"""Says which files travel between a site and the gateway, and divides the files of an output into
+pieces.
+
+A piece is a range of a file's bytes, and travels in one request with the headers `Content-Range`
+and `Fedtrain-CRC32`. Pieces may arrive in any order and more than once.
+"""
+
+import re
+import zlib
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from typing import Self
+
+MAX_CHUNK_BYTES = 32 * 1024 * 1024
+"""Maximum size of a piece in bytes; a piece is smaller if a proxy accepts less."""
+
+CRC_HEADER = "Fedtrain-CRC32"
+"""Header with the CRC-32 of the piece's bytes, as 8 hexadecimal digits."""
+
+_MODEL_FILE = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,127}")
+_MODEL_SUFFIXES = (".safetensors", ".json", ".txt", ".jinja")
+_RANGE = re.compile(r"bytes ([0-9]{1,18})-([0-9]{1,18})/([0-9]{1,18})")
+_EMPTY = "bytes */0"
+
+
+def is_model_file(name: str) -> bool:
+    """Whether a file named `name` travels as a part of a model."""
+    return _MODEL_FILE.fullmatch(name) is not None and name.endswith(_MODEL_SUFFIXES)
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class Chunk:
+    """The bytes [start, stop) of a file with `total` bytes."""
+
+    start: int
+    stop: int
+    total: int
+
+    @property
+    def size(self) -> int:
+        return self.stop - self.start
+
+    @property
+    def content_range(self) -> str:
+        """The value of `Content-Range`; the only piece of an empty file is `bytes */0`."""
+        return f"bytes {self.start}-{self.stop - 1}/{self.total}" if self.total else _EMPTY
+
+    @classmethod
+    def from_content_range(cls, header: str) -> Self:
+        """Read the value of `Content-Range`. Raises ValueError."""
+        if header == _EMPTY:
+            return cls(0, 0, 0)
+        found = _RANGE.fullmatch(header)
+        if found is None:
+            raise ValueError(f"Content-Range: {header[:80]!r} is not like bytes 0-99/1000")
+        first, last, total = map(int, found.groups())
+        if not first <= last < total:
+            raise ValueError(f"Content-Range: {header!r} is not a part of the file")
+        return cls(first, last + 1, total)
+
+
+def crc32(data: bytes | bytearray | memoryview, before: int = 0) -> int:
+    """The CRC-32 of the data. before: the CRC-32 of the file's bytes before `data`."""
+    return zlib.crc32(data, before)
+
+
+def format_crc(crc: int) -> str:
+    """The value of the header `Fedtrain-CRC32`."""
+    return f"{crc:08x}"
+
+
+def missing_chunks(
+    total: int, arrived: Iterable[Chunk], size: int = MAX_CHUNK_BYTES
+) -> Iterator[Chunk]:
+    """The pieces of at most `size` bytes that must still be sent of a file with `total` bytes."""
+    done = sorted(arrived)
+    if total == 0 and not done:
+        yield Chunk(0, 0, 0)
+    at = 0
+    for piece in [*done, Chunk(total, total, total)]:
+        for start in range(at, piece.start, size):
+            yield Chunk(start, min(start + size, piece.start), total)
+        at = max(at, piece.stop)

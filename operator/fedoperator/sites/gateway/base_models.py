@@ -1,0 +1,29 @@
+"""Finds the files of the base model that a training has fetched from the hub, to send to sites."""
+
+from dataclasses import dataclass
+from pathlib import Path
+
+from fedoperator.resources.site_protocol import Offer
+from fedoperator.sites import base_model_files
+from fedtrain.contract import BASE_FOLDER, training_folder
+
+
+@dataclass(frozen=True, slots=True)
+class BaseModels:
+    """The fetched base models of all trainings.
+
+    exchange: the folder of all trainings, each of which has its base model in `base/hub`. only: the
+    folder with the base model under `fedtrain run`, which has a single training.
+    """
+
+    exchange: Path
+    local_folder: Path | None = None
+
+    def find_files(self, offer: Offer) -> dict[str, Path]:
+        """Name → path of each file that the offer's site may download; empty if the offer names no
+        base model, or if its files are gone."""
+        if offer.base is None:
+            return {}
+        training = self.exchange / training_folder(offer.task.training, offer.task.uid)
+        found = base_model_files.find_files(self.local_folder or training / BASE_FOLDER)
+        return {name: path for name, path in found.items() if base_model_files.is_base_file(name)}

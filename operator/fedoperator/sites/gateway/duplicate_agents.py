@@ -1,0 +1,83 @@
+"""Admits one agent for each site, so that a cloned machine cannot mix its data into a training.
+
+Every start of an agent has a random id. When a new id appears, the gateway cannot tell a restart
+from a second agent, so it challenges the agent that it knows: it answers that agent's open request
+for work with a nonce, which a running agent returns in its next request. If the nonce comes back,
+the newcomer is refused. Otherwise the newcomer takes over, at once if the old agent's connection is
+closed, and else after PATIENCE seconds. Nothing is stored, so a new gateway admits the first agent
+that it hears.
+"""
+
+import asyncio
+import contextlib
+import secrets
+from dataclasses import dataclass, field
+
+CHALLENGE_TIMEOUT = 5.0
+"""Seconds in which a running agent must return the nonce."""
+
+
+@dataclass(slots=True)
+class AgentSlot:
+    """The place of a site's one agent.
+
+    Args:
+        agent: The id of the admitted agent, or "" if there is none.
+        nonce: What the admitted agent must return to show that it runs, or "" without a challenge.
+        refused: When a second agent was last refused, or "".
+        news: Set when `nonce` or `duplicate_seen_at` has something new for the admitted agent.
+        polls: How many requests for work the site's agents have begun.
+    """
+
+    agent: str = ""
+    nonce: str = ""
+    duplicate_seen_at: str = ""
+    changed: asyncio.Event = field(default_factory=asyncio.Event)
+    polls: int = 0
+    _decided: asyncio.Event = field(default_factory=asyncio.Event)
+    _lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+    async def admit(self, agent: str) -> bool:
+        """Return whether the agent with this id may work for the site."""
+        if agent == self.agent:
+            return True
+        async with self._lock:
+            if self.agent not in ("", agent) and await self._challenge():
+                return False
+            if agent != self.agent:
+                self.agent, self.duplicate_seen_at = agent, ""
+            return True
+
+    def confirm(self, nonce: str) -> None:
+        """Note that the admitted agent has sent `nonce`."""
+        if self.nonce and nonce == self.nonce:
+            self.nonce = ""
+            self._decided.set()
+
+    def release(self, agent: str, poll: int) -> None:
+        """Free the seat, because the connection of an agent's request for work is closed. If the
+        agent has asked again since, only a proxy has cut that request."""
+        if (agent, poll) == (self.agent, self.polls):
+            self.agent = ""
+            self._decided.set()
+
+    def record_duplicate(self, time: str) -> None:
+        """Tell the admitted agent that a second one was refused."""
+        self.duplicate_seen_at = time
+        self._notify()
+
+    async def _challenge(self) -> bool:
+        self.nonce = secrets.token_hex(8)
+        self._decided.clear()
+        self._notify()
+        try:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(CHALLENGE_TIMEOUT):
+                    await self._decided.wait()
+            return not self.nonce
+        finally:
+            self.nonce = ""
+
+    def _notify(self) -> None:
+        self.changed.set()
+        self.changed = asyncio.Event()

@@ -1,0 +1,77 @@
+"""The errors that the gateway sends to agents, as JSON with a CamelCase `reason` and one sentence
+as `message`."""
+
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from http import HTTPStatus
+
+from aiohttp import web
+from aiohttp.http_exceptions import HttpProcessingError
+
+_log = logging.getLogger(__name__)
+
+
+class RequestError(Exception):
+    """The gateway refuses a request.
+
+    status: HTTP status. reason: a CamelCase word for programs. The error's text is one sentence.
+    missing: names of the files that the site must send again.
+    """
+
+    def __init__(
+        self, status: int, reason: str, message: str, missing: Sequence[str] | None = None
+    ) -> None:
+        super().__init__(message)
+        self.status = status
+        self.reason = reason
+        self.missing = missing
+
+    def to_response(self) -> web.Response:
+        document: dict[str, object] = {"reason": self.reason, "message": str(self)}
+        if self.missing is not None:
+            document["missing"] = self.missing
+        headers = {"WWW-Authenticate": "Bearer"} if self.status == HTTPStatus.UNAUTHORIZED else None
+        return web.json_response(document, status=self.status, headers=headers)
+
+
+def withdrawn_error(offer_id: str) -> RequestError:
+    """The refusal of a request for work that was withdrawn, or that belongs to another site."""
+    return RequestError(410, "WorkNotWanted", f"{offer_id[:200]!r} is not wanted (any more)")
+
+
+def unknown_folder_error() -> RequestError:
+    message = "the folder of this output does not exist (any more); send everything again"
+    return RequestError(404, "FolderUnknown", message)
+
+
+def shorten_parse_errors(record: logging.LogRecord) -> bool:
+    """A filter for aiohttp's log, which shortens the message about a request that is not HTTP."""
+    error = record.exc_info[1] if record.exc_info else None
+    if isinstance(error, HttpProcessingError):
+        record.msg, record.args = "refused a request: %r", (str(error)[:200],)
+        record.exc_info = None
+    return True
+
+
+@web.middleware
+async def error_middleware(
+    request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
+) -> web.StreamResponse:
+    """Answer a failed request with an error in JSON, and write unexpected errors into the log."""
+    try:
+        return await handler(request)
+    except RequestError as error:
+        if error.status == HTTPStatus.BAD_REQUEST:  # the site reports only the reason
+            _log.warning("refused %r: %r", request.path[:200], str(error)[:300])
+        return error.to_response()
+    except web.HTTPException as error:  # aiohttp refuses the path, the method or a large body
+        reason = HTTPStatus(error.status).phrase.title().replace(" ", "")
+        return RequestError(
+            error.status, reason, f"{request.path[:200]!r}: {error.text}"
+        ).to_response()
+    except ConnectionError:  # the site is gone, so nobody receives this answer
+        return RequestError(408, "ConnectionBroken", "the connection broke").to_response()
+    except Exception:
+        _log.exception("%s %r failed", request.method, request.path[:200])
+        message = "the gateway's log has the error; try again later"
+        return RequestError(500, "GatewayFailed", message).to_response()

@@ -1,0 +1,138 @@
+"""The work of `fedtrain run --listen`: files in the folder DIR of `fedtrain run --out DIR`.
+
+`fedtrain run` writes the digests of all sites' keys into sites.json, and each task for a site into
+children/<workload>/offer.json. The gateway writes the progress of the task into state.json beside
+offer.json, and wakes `fedtrain run`.
+"""
+
+import asyncio
+import contextlib
+import json
+import os
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from pathlib import Path
+
+from fedoperator.resources.site_protocol import InvalidOffer, Offer, Progress
+from fedoperator.runtime import run_directory
+from fedoperator.runtime.gateway_process import KEYS_FILE
+from fedoperator.runtime.site_offers import OFFER_FILE, STATE_FILE
+from fedoperator.sites.gateway.task_store import SiteTask, TaskWithdrawn
+
+POLL_INTERVAL = 0.2
+"""Seconds between two looks at the files of `fedtrain run`."""
+
+
+class FileTaskStore:
+    """Implements the protocol `Works` with the files in `out`, the folder of a `fedtrain run`.
+    wake: tells `fedtrain run` that a state.json has changed."""
+
+    def __init__(self, out: Path, wake: Callable[[], None]) -> None:
+        self._out = out
+        self._wake = wake
+        self._stats: Mapping[str, tuple[int, int]] = {}
+        self._keys: Mapping[str, list[str]] = {}
+        self._tasks: dict[Path, SiteTask] = {}
+        self._by_site: dict[str, dict[str, SiteTask]] = {}
+        self._changes: dict[str, asyncio.Event] = {}
+
+    def site_keys(self) -> Mapping[str, list[str]]:
+        return self._keys
+
+    def tasks_by_site(self) -> Mapping[str, Mapping[str, SiteTask]]:
+        return self._by_site
+
+    def change_event(self, site: str) -> asyncio.Event:
+        return self._changes.setdefault(site, asyncio.Event())
+
+    async def write_progress(self, task: SiteTask, progress: Progress) -> None:
+        offer = self._out / "children" / task.offer.workload_name / OFFER_FILE
+        try:
+            offer.stat()
+            self._write(offer, progress)
+        except FileNotFoundError as error:
+            raise TaskWithdrawn(task.offer.id) from error
+        self._update(offer, replace(task, progress=progress))
+
+    async def run(self) -> None:
+        """Read the changed files of `fedtrain run` every LOOK seconds, until the task is
+        cancelled."""
+        while True:
+            await asyncio.sleep(POLL_INTERVAL)
+            await self.refresh()
+
+    async def refresh(self) -> None:
+        """Read the files that `fedtrain run` has changed since the last look."""
+        stats = await asyncio.to_thread(_stat_files, self._out)
+        before, self._stats = self._stats, stats
+        changed = {
+            path for path in before.keys() | stats.keys() if before.get(path) != stats.get(path)
+        }
+        for path in map(Path, changed):
+            if path.name == KEYS_FILE:
+                self._keys = json.loads(path.read_text()) if path.exists() else {}
+            else:
+                self._update(path, self._read(path))
+
+    def _read(self, path: Path) -> SiteTask | None:
+        """The work that an offer.json describes, or None if the file is gone or invalid."""
+        state = path.with_name(STATE_FILE)
+        try:
+            document = json.loads(path.read_text())
+            offer = Offer.from_document(document["offer"])
+            state_document = (
+                json.loads(state.read_text()) if state.exists() else Progress().to_document()
+            )
+        except FileNotFoundError:
+            return None
+        except InvalidOffer as error:
+            # An older version of fedtrain wrote the offer. Let the task fail, because its next
+            # attempt gets a new offer.
+            with contextlib.suppress(FileNotFoundError):  # the offer may have been withdrawn
+                self._write(path, Progress(state="Failed", reason=error.reason, message=str(error)))
+            return None
+        return SiteTask(
+            site=document["site"], offer=offer, progress=Progress.from_document(state_document)
+        )
+
+    def _write(self, offer: Path, progress: Progress) -> None:
+        run_directory.write_atomic(
+            offer.with_name(STATE_FILE), json.dumps(progress.to_document()) + "\n"
+        )
+        self._wake()
+
+    def _update(self, offer: Path, task: SiteTask | None) -> None:
+        """Store the work that an offer.json describes, or remove it if `task` is None. Wake the
+        site's requests that wait for a change.
+
+        Never change the dicts in `_listed`, because other threads read them; replace them by new
+        dicts.
+        """
+        old = self._tasks.pop(offer, None)
+        if old is not None:
+            others = self._by_site[old.site].items()
+            self._by_site[old.site] = {id: one for id, one in others if one is not old}
+        if task is not None:
+            self._tasks[offer] = task
+            self._by_site[task.site] = {**self._by_site.get(task.site, {}), task.offer.id: task}
+        for site in {one.site for one in (old, task) if one is not None}:
+            self._changes.pop(site, asyncio.Event()).set()
+
+
+def _stat_files(out: Path) -> dict[str, tuple[int, int]]:
+    """Path → inode and modification time, for sites.json and each offer.json. These values change
+    when a file is replaced.
+
+    The gateway looks at hundreds of offers five times a second, and `Path` would take four times as
+    long as strings.
+    """
+    children = out / "children"
+    offers = [f"{children}/{name}/{OFFER_FILE}" for name in os.listdir(children)]
+    stats = {}
+    for path in (str(out / KEYS_FILE), *offers):
+        try:
+            status = os.stat(path)
+        except (FileNotFoundError, NotADirectoryError):
+            continue
+        stats[path] = status.st_ino, status.st_mtime_ns
+    return stats

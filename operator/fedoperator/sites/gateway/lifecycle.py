@@ -1,0 +1,62 @@
+"""Runs the gateway's HTTP server until SIGTERM, together with tasks that watch for changes of the
+sites' work."""
+
+import asyncio
+import logging
+import resource
+import signal
+from collections.abc import Awaitable, Callable, Coroutine
+from concurrent.futures import ThreadPoolExecutor
+
+from aiohttp import web
+
+from fedoperator.sites.gateway.errors import shorten_parse_errors
+from fedoperator.sites.gateway.server import Gateway
+
+SHUTDOWN_GRACE = 5.0
+"""Seconds for which open transfers may go on after SIGTERM."""
+
+IO_THREADS = 32
+"""Number of threads that read and write files, so that a slow disk does not stop other requests."""
+
+BACKLOG = 1024
+"""Maximum number of new connections that wait until the gateway accepts them."""
+
+
+async def serve(
+    gateway: Gateway,
+    application: web.Application,
+    listen: Callable[[web.AppRunner], web.BaseSite],
+    *background: Coroutine[None, None, None],
+    on_shutdown: Callable[[], Awaitable[None]] | None = None,
+) -> None:
+    """Answer requests until SIGTERM. application: the HTTP application of `gateway`. follow: tasks
+    that run until SIGTERM; an error of one task ends the gateway. last_look: called after SIGTERM
+    to read the work once more, so that sites learn that the training has ended.
+
+    On SIGTERM the gateway answers the sites that wait for work, and lets transfers go on for GRACE.
+    """
+    loop, stopped = asyncio.get_running_loop(), asyncio.Event()
+    loop.set_default_executor(ThreadPoolExecutor(IO_THREADS))
+    loop.add_signal_handler(signal.SIGTERM, stopped.set)
+    logging.getLogger("aiohttp.server").addFilter(shorten_parse_errors)
+    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(
+        resource.RLIMIT_NOFILE, (hard_limit, hard_limit)
+    )  # each waiting site needs a descriptor
+    runner = web.AppRunner(application, access_log=None, shutdown_timeout=0.1)
+    await runner.setup()
+    server = listen(runner)
+    await server.start()
+    async with asyncio.TaskGroup() as group:
+        tasks = [group.create_task(one) for one in background]
+        await stopped.wait()
+        if on_shutdown is not None:
+            await on_shutdown()
+        await server.stop()
+        await gateway.shut_down(
+            SHUTDOWN_GRACE
+        )  # `cleanup` stops reading the bodies of open requests
+        await runner.cleanup()
+        for task in tasks:
+            task.cancel()

@@ -1,0 +1,89 @@
+"""The files that a site may read of a global model, or of a set of updates that a key holder opens.
+
+A site gets manifest.json without the measurements and rejections of other participants. A site gets
+the strategy's state, server.safetensors, only for SCAFFOLD, whose participants need it. Without the
+state, manifest.json has the digest of the tensors alone, which is the first half of the digest in
+the task.
+"""
+
+import functools
+import json
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+
+from fedoperator.resources.site_protocol import input_path
+from fedoperator.sites.chunks import is_model_file
+from fedtrain.contract import (
+    MANIFEST_FILE,
+    SCHEMA_FILE,
+    SET_FILE,
+    SUM_FILE,
+    ParticipantTask,
+    Role,
+    split_digest,
+    training_folder,
+)
+
+_STATE_FILE = re.compile(r"server(-[0-9]{5}-of-[0-9]{5})?\.safetensors(\.index\.json)?")
+_PUBLIC_MANIFEST_FIELDS = (
+    *("version", "training", "round", "n", "base", "digest", "size", "strategy"),
+    *("last_accepted", "files", "base_model"),
+)
+"""Fields of manifest.json that a site may read. With the field `last_accepted`, participants find
+the state that they saved with their last accepted update."""
+
+
+@dataclass(frozen=True, slots=True)
+class ModelFiles:
+    """A global model as a site sees it. sizes: name → size of each file in bytes. manifest: the
+    content of manifest.json, which differs from the file in `folder`. tensors: size of the model's
+    tensors in bytes."""
+
+    folder: Path
+    sizes: Mapping[str, int]
+    manifest: bytes
+    tensor_bytes: int
+
+
+def find_model(task: ParticipantTask, exchange: Path) -> ModelFiles:
+    """The global model or set of updates that the task reads. A task that makes the initial model
+    reads no files.
+
+    exchange: the folder with the models and updates of all trainings. Raises FileNotFoundError if
+    the model was deleted.
+    """
+    source = input_path(task)
+    if source is None:
+        return ModelFiles(exchange, {}, b"", 0)
+    folder = exchange / training_folder(task.training, task.uid) / source
+    return _read_update_set(folder) if task.role is Role.OPEN else _read_global_model(folder)
+
+
+def _read_update_set(folder: Path) -> ModelFiles:
+    """The set of updates in `folder`, as a key holder reads it: without the sum of the updates."""
+    sizes = {name: (folder / name).stat().st_size for name in (SCHEMA_FILE, SET_FILE)}
+    return ModelFiles(folder, sizes, b"", (folder / SUM_FILE).stat().st_size)
+
+
+@functools.lru_cache(maxsize=16)
+def _read_global_model(folder: Path) -> ModelFiles:
+    """The published global model in `folder`, which never changes."""
+    manifest = json.loads((folder / MANIFEST_FILE).read_text())
+    trimmed = {name: manifest[name] for name in _PUBLIC_MANIFEST_FIELDS if name in manifest}
+    trimmed |= {"accepted": [], "rejected": []}
+    with_state = (manifest.get("strategy") or {}).get("name") == "SCAFFOLD"
+    if not with_state:
+        trimmed["digest"] = split_digest(manifest["digest"])[0]
+    text = json.dumps(trimmed, indent=1, sort_keys=True).encode() + b"\n"
+    sizes = {
+        path.name: path.stat().st_size
+        for path in sorted(folder.iterdir())
+        if is_model_file(path.name)
+        and (with_state or not _STATE_FILE.fullmatch(path.name))
+        and path.is_file()
+        and not path.is_symlink()
+    }
+    tensors = sum(size for name, size in sizes.items() if name.endswith(".safetensors"))
+    return ModelFiles(folder, {**sizes, MANIFEST_FILE: len(text)}, text, tensors)

@@ -1,0 +1,151 @@
+"""Sends the files of global and base models to sites, and receives the outputs of sites."""
+
+import asyncio
+import contextlib
+import logging
+import re
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+from aiohttp import web
+
+from fedoperator.resources.site_protocol import Progress
+from fedoperator.rounds import result_parsing
+from fedoperator.sites.chunks import CRC_HEADER, MAX_CHUNK_BYTES, Chunk, format_crc
+from fedoperator.sites.gateway import request_body, upload_validation
+from fedoperator.sites.gateway.base_models import BaseModels
+from fedoperator.sites.gateway.errors import RequestError, unknown_folder_error, withdrawn_error
+from fedoperator.sites.gateway.model_files import ModelFiles, find_model
+from fedoperator.sites.gateway.output_staging import StagedOutput
+from fedoperator.sites.gateway.task_store import SiteTask, TaskStore, get_task, update_progress
+from fedtrain import contract
+from fedtrain.contract import MANIFEST_FILE
+
+EXCHANGE_FULL, EXCHANGE_FAILED = "ExchangeFull", "ExchangeFailed"
+"""The reasons with which work waits because its output cannot be written to the exchange's
+volume."""
+
+_log = logging.getLogger(__name__)
+
+
+class TransferHandlers:
+    """Answers the requests of sites that fetch or send files. exchange: the folder with the models
+    and updates of all trainings."""
+
+    def __init__(self, store: TaskStore, exchange: Path, base_models: BaseModels) -> None:
+        self._store = store
+        self._exchange = exchange
+        self._base_models = base_models
+
+    async def send_model_file(self, request: web.Request, site: str) -> web.StreamResponse:
+        """Send a file of the global model that the work needs, or only the bytes that the header
+        `Range` names."""
+        work = get_task(self._store, site, request.match_info["id"])
+        model, file = await self._find_model(work), request.match_info["file"]
+        if file not in model.sizes:
+            raise RequestError(404, "FileUnknown", f"{file[:200]!r} is no file of this model")
+        if file == MANIFEST_FILE:
+            return web.Response(body=model.manifest, content_type="application/json")
+        if not await asyncio.to_thread((model.folder / file).is_file):
+            raise withdrawn_error(work.offer.id)  # the aggregator deletes the models of old rounds
+        return web.FileResponse(model.folder / file)
+
+    async def send_base_file(self, request: web.Request, site: str) -> web.StreamResponse:
+        """Send a file of the base model that the work's offer names, or the bytes in `Range`."""
+        work, file = (
+            get_task(self._store, site, request.match_info["id"]),
+            request.match_info["file"],
+        )
+        files = await asyncio.to_thread(self._base_models.find_files, work.offer)
+        if file not in files:
+            raise RequestError(404, "FileUnknown", f"the base model has no file {file[:200]!r}")
+        return web.FileResponse(files[file])
+
+    async def start_upload(self, request: web.Request, site: str) -> web.StreamResponse:
+        """Make a temporary folder for the site's output. If the output is published already, answer
+        with its receipt."""
+        work, output = self._find_output(request, site)
+        async with self._handle_storage_errors(work):
+            receipt = await asyncio.to_thread(output.read_published_receipt)
+            if receipt is not None:
+                return await self._report_success(work, receipt)
+            folder = await asyncio.to_thread(output.create_folder)
+        return web.json_response({"folder": folder}, status=201)
+
+    async def receive_file(self, request: web.Request, site: str) -> web.StreamResponse:
+        """Store a piece of the output, or publish the output when its receipt arrives."""
+        work, output = self._find_output(request, site)
+        folder, file = request.query.get("folder", ""), request.match_info["file"]
+        if file == work.offer.receipt_name:
+            text = await request_body.read_text(request)
+            async with self._handle_storage_errors(work):
+                receipt = await asyncio.to_thread(output.publish, folder, text)
+                return await self._report_success(work, receipt)
+        chunk, crc = _parse_chunk_headers(request)
+        model = await self._find_model(work)
+        upload_validation.check_file(work.offer.task.role, file, chunk.total, model.tensor_bytes)
+        async with self._handle_storage_errors(work):
+            with await asyncio.to_thread(output.open_file, folder, file) as opened:
+                if format_crc(await request_body.receive_chunk(request, opened, chunk)) != crc:
+                    raise request_body.damaged_chunk_error(f"the CRC-32 of the piece is not {crc}")
+        return web.Response(status=204)
+
+    async def _find_model(self, work: SiteTask) -> ModelFiles:
+        try:
+            return await asyncio.to_thread(find_model, work.offer.task, self._exchange)
+        except FileNotFoundError as error:  # the aggregator deletes models of old rounds
+            raise withdrawn_error(work.offer.id) from error
+
+    def _find_output(self, request: web.Request, site: str) -> tuple[SiteTask, StagedOutput]:
+        work = get_task(self._store, site, request.match_info["id"])
+        if work.progress.state == "Failed":
+            raise withdrawn_error(work.offer.id)
+        task = work.offer.task
+        root = self._exchange / contract.training_folder(task.training, task.uid)
+        return work, StagedOutput(root, work.offer)
+
+    async def _report_success(self, work: SiteTask, receipt: str) -> web.Response:
+        """Store the results from a published output's receipt as the work's progress, and answer
+        the site with the receipt."""
+        role = work.offer.task.role
+        result = result_parsing.trim_result(role, contract.parse_result(role, receipt))
+        await update_progress(self._store, work, Progress(state="Succeeded", result=result))
+        return web.json_response({"receipt": receipt})
+
+    @contextlib.asynccontextmanager
+    async def _handle_storage_errors(self, work: SiteTask) -> AsyncIterator[None]:
+        """While the exchange's volume refuses an output, the work waits with the reason
+        ExchangeFull or ExchangeFailed.
+
+        Raises RequestRefused, also if the work was withdrawn in the meantime.
+        """
+        try:
+            yield
+        except ConnectionError:  # the connection to the site broke, not the exchange
+            raise
+        except FileNotFoundError as error:
+            raise unknown_folder_error() from error
+        except OSError as error:
+            _log.exception("%s: the exchange refuses the output", work.offer.id)
+            reason = EXCHANGE_FULL if contract.is_disk_full(error) else EXCHANGE_FAILED
+            message = f"the coordinator's exchange cannot be written: {error.strerror}"
+            current = get_task(self._store, work.site, work.offer.id)
+            await update_progress(self._store, work, current.progress.with_hold(reason, message))
+            raise RequestError(507 if reason == EXCHANGE_FULL else 503, reason, message) from error
+        current = get_task(self._store, work.site, work.offer.id)
+        if current.progress.reason in (EXCHANGE_FULL, EXCHANGE_FAILED):
+            await update_progress(self._store, current, current.progress.without_hold())
+
+
+def _parse_chunk_headers(request: web.Request) -> tuple[Chunk, str]:
+    """The piece that a request carries, and its CRC-32. Raises RequestRefused."""
+    try:
+        chunk = Chunk.from_content_range(request.headers.get("Content-Range", ""))
+    except ValueError as error:
+        raise RequestError(400, "PieceInvalid", str(error)) from error
+    crc = request.headers.get(CRC_HEADER, "")
+    if not re.fullmatch("[0-9a-f]{8}", crc):
+        raise RequestError(400, "PieceInvalid", f"{CRC_HEADER} has no 8 hexadecimal digits")
+    if chunk.size > MAX_CHUNK_BYTES:
+        raise RequestError(413, "PieceTooLarge", f"a piece has at most {MAX_CHUNK_BYTES} bytes")
+    return chunk, crc

@@ -1,0 +1,234 @@
+"""Turns a training into a run of a tracker, such as MLflow, and each round into a step of this run.
+
+The values of a step have names like global/accuracy, which docs/how-to/tracking.md lists.
+"""
+
+import json
+import re
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any, Literal
+
+from pydantic.alias_generators import to_camel
+
+from fedoperator.api import round as round_api
+from fedoperator.api.round import FederatedRound, TaskStatus
+from fedoperator.api.training import Training
+from fedoperator.api.validation import immutability
+from fedoperator.rounds import evaluation, quarantine
+from fedtrain import contract
+
+MAX_PARTICIPANTS = 64
+"""Maximum number of participants that have values of their own; for a larger training, trackers get
+only sums and means."""
+
+MAX_PARAMS = 200
+"""Maximum number of parameters of a run in a tracker. If a training has more parameters, also
+nested ones, the tracker gets only the first 200."""
+
+MAX_TEXT = 500
+"""Maximum number of characters of a parameter or a tag, which every version of MLflow accepts."""
+
+STEP_MARKER = "round/invited"
+"""Name of the value that every step has: the number of invited participants."""
+
+State = Literal["Running", "Succeeded", "Failed", "Abandoned"]
+_NOT_TRACKED = frozenset({"exchange", "security", "network"})
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TrackedRun:
+    """A training as a run of a tracker. uid: the training's uid; params: the fields of the spec
+    that are fixed once the training has started."""
+
+    uid: str
+    name: str
+    namespace: str
+    experiment: str
+    state: State
+    started_at: datetime | None
+    finished_at: datetime | None
+    params: Mapping[str, str]
+    tags: Mapping[str, str]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Step:
+    """A finished round as a step of a tracker's run. at: the time at which the round's model was
+    published."""
+
+    number: int
+    at: datetime
+    values: Mapping[str, float]
+    tags: Mapping[str, str]
+
+
+def build_run(training: Training) -> TrackedRun:
+    status, configured = training.status, training.spec.tracking
+    mlflow = configured.mlflow if configured is not None else None
+    final_state: State = "Succeeded" if status.phase == "Succeeded" else "Failed"
+    return TrackedRun(
+        uid=training.uid,
+        name=training.name,
+        namespace=training.namespace,
+        experiment=(mlflow.experiment if mlflow is not None else None) or training.name,
+        state=final_state if status.terminal else "Running",
+        started_at=status.started_at,
+        finished_at=status.finished_at,
+        params=_params(training),
+        tags={f"fedtrain.{name}": _truncate(value) for name, value in _tags(training).items()},
+    )
+
+
+def is_final(training: Training, record: FederatedRound) -> bool:
+    """Whether the FederatedRound of a round has its final content."""
+    status, number, spec = record.status, record.spec.round, training.spec
+    if training.status.terminal or status.phase == "Abandoned":
+        return True
+    if status.phase != "Published":
+        return False
+    if spec.fine_tune is not None and number >= training.status.round:
+        return False
+    # The evaluation of a model ends during the next round at the latest.
+    if number < training.status.round - 1:
+        return True
+    # A spent privacy budget can end the training early, and the training's last model is always
+    # evaluated.
+    if spec.budget is not None:
+        return False
+    # The model before an abandoned round is always evaluated, too.
+    if spec.key_holders and spec.evaluation is not None and number and not status.evaluation:
+        return False
+    return not evaluation.is_pending(training, number, status.evaluation)
+
+
+def build_step(training: Training, record: FederatedRound) -> Step:
+    """Turn a finished round into a step of a run."""
+    status = record.status
+    abandoned_at = status.phase_since if status.abandoned is not None else None
+    ended = status.published_at or abandoned_at or training.status.finished_at or status.started_at
+    assert ended is not None, "a round that is over has begun"
+    return Step(
+        number=record.spec.round,
+        at=ended,
+        values=dict(_values(training, record)),
+        tags={f"fedtrain.{name}": _truncate(value) for name, value in _lineage(record).items()},
+    )
+
+
+def _values(training: Training, record: FederatedRound) -> Iterator[tuple[str, float]]:
+    status, spec = record.status, training.spec
+    yield from _prefixed("global", status.metrics)
+    yield from _prefixed("worst", {name: s.worst.value for name, s in status.spread.items()})
+    yield from _prefixed("best", {name: s.best.value for name, s in status.spread.items()})
+    accepted = [p for p in status.participants if p.state == "Accepted"]
+    reported = {name for p in accepted for name in p.metrics}
+    trained = {name: status.training_metric(name) for name in reported}
+    yield from _prefixed("train", {name: v for name, v in trained.items() if v is not None})
+    if len(spec.participants) <= MAX_PARTICIPANTS:
+        for p in status.participants:
+            yield from _participant_values(p)
+        for e in status.evaluation:
+            yield from _prefixed(f"evaluation/{e.name}", e.metrics)
+    for name, tuned in status.personalized.items():
+        ends = {"worst": tuned.worst.value, "best": tuned.best.value}
+        yield from _prefixed(
+            f"personalized/{name}", {"before": tuned.before, "after": tuned.after, **ends}
+        )
+    if status.measured is not None:
+        measured = status.measured
+        yield "aggregation/bytes", float(measured.bytes)
+        yield "aggregation/seconds", measured.seconds
+        yield "aggregation/peak_memory", float(measured.peak_memory)
+        if measured.residual is not None:
+            yield "aggregation/residual", measured.residual
+        if measured.mean_norm is not None:
+            yield "aggregation/mean_norm", measured.mean_norm
+    if status.started_at is not None and status.published_at is not None:
+        yield "round/seconds", (status.published_at - status.started_at).total_seconds()
+    states = Counter(p.state for p in status.participants)
+    yield from _prefixed("round", {state.lower(): float(states[state]) for state in round_api.LOST})
+    yield "round/accepted", float(len(accepted))
+    yield "round/samples", float(sum(p.samples or 0 for p in accepted))
+    yield "round/failures", float(sum(p.failures for p in status.participants))
+    yield "round/quarantined", float(len(quarantine.list_excluded(record)))
+    yield "round/misses", float(status.misses)
+    if spec.key_holders:
+        yield "round/abandoned", float(status.abandoned is not None)
+    yield STEP_MARKER, float(len(status.participants))
+
+
+def _participant_values(p: TaskStatus) -> Iterator[tuple[str, float]]:
+    yield from _prefixed(f"participant/{p.name}", p.metrics)
+    yield f"accepted/{p.name}", float(p.state == "Accepted")
+    for name in ("samples", "weight", "seconds", "epsilon"):
+        value = getattr(p, name)
+        if value is not None:
+            yield f"{name}/{p.name}", float(value)
+
+
+def _prefixed(subject: str, values: Mapping[str, float]) -> Iterator[tuple[str, float]]:
+    for name, value in sorted(values.items()):
+        yield f"{subject}/{name}", value
+
+
+def _params(training: Training) -> dict[str, str]:
+    document = training.spec.to_dict()
+    flat: dict[str, str] = {}
+    for field in immutability.IMMUTABLE_FIELDS:
+        path = [to_camel(name) for name in field.split(".")]
+        value: Any = document
+        for name in path:
+            value = value.get(name, {})
+        if path[0] not in _NOT_TRACKED:
+            for key, text in _flatten(".".join(path), value):
+                flat.setdefault(key, text)
+    return dict(list(flat.items())[:MAX_PARAMS])
+
+
+def _flatten(name: str, value: Any) -> Iterator[tuple[str, str]]:
+    """(name, text) of each value in a field: nested keys are joined by dots, and values other than
+    strings are JSON."""
+    if isinstance(value, dict):
+        for key, inner in value.items():
+            yield from _flatten(f"{name}.{key}", inner)
+    elif value is not None:
+        text = value if isinstance(value, str) else json.dumps(value, sort_keys=True)
+        yield re.sub(r"[^A-Za-z0-9_.\- ]", "_", name)[:250], _truncate(text)
+
+
+def _tags(training: Training) -> dict[str, str]:
+    status = training.status
+    model = status.global_model
+    return {
+        "uid": training.uid,
+        "training": f"{training.namespace}/{training.name}",
+        "version": contract.VERSION,
+        "phase": status.phase,
+        "reason": status.reason,
+        "message": status.message,
+        "progress": status.progress,
+        "participants": ", ".join(p.name for p in training.spec.participants),
+        "model.round": str(model.round) if model else "",
+        "model.digest": model.digest if model else "",
+        "model.path": model.path if model else "",
+        "model.base": (model.base_model or "") if model else "",
+    }
+
+
+def _lineage(record: FederatedRound) -> dict[str, str]:
+    """The tags that a round adds to a tracker's run: the digest of the initial model, why the
+    round was abandoned, or the participants without an accepted update."""
+    status, number = record.status, record.spec.round
+    if number == 0:
+        return {"initial.digest": status.global_model.digest if status.global_model else ""}
+    if status.abandoned is not None:
+        return {"abandoned": f"round {number}: {status.abandoned.reason}"}
+    lost = [f"{p.name} ({p.reason or p.state})" for p in status.participants if p.is_lost]
+    return {"missing": f"round {number}: {', '.join(lost)}"} if lost else {}
+
+
+def _truncate(text: str) -> str:
+    return text if len(text) <= MAX_TEXT else text[: MAX_TEXT - 4] + " ..."

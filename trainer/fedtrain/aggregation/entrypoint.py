@@ -1,0 +1,169 @@
+"""Does the task in FEDTRAIN_TASK, writes a termination message, and returns an exit code."""
+
+import contextlib
+import errno
+import os
+import resource
+import signal
+import sys
+import traceback
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from types import FrameType
+from typing import Any, NoReturn
+
+from fedtrain.aggregation import engine
+from fedtrain.aggregation.sharding.peers import Peers, SingleShard
+from fedtrain.aggregation.storage import checkpoint_import, hf_download, prepare
+from fedtrain.aggregation.validate.verdicts import VerdictsError
+from fedtrain.common.job_log import log
+from fedtrain.contract import (
+    DEFAULT_MESSAGE_PATH,
+    DIGESTS_ENV,
+    HUB_ENV,
+    MESSAGE_ENV,
+    MOUNT,
+    ROOT_ENV,
+    SHARD_ENV,
+    TASK_ENV,
+    AggregateTask,
+    Exit,
+    FetchTask,
+    ImportTask,
+    Message,
+    PrepareTask,
+    Role,
+    decode_task,
+)
+from fedtrain.errors import ContractError, FedtrainError, is_disk_full
+from fedtrain.files.digest import algorithm_of
+
+THREADS_ENV = "FEDTRAIN_THREADS"
+MAX_THREADS = 8
+
+
+class Terminated(BaseException):
+    """The process received SIGTERM.
+
+    `Terminated` is no Exception, so that `except Exception` does not treat SIGTERM as a failure.
+    """
+
+
+def main() -> int:
+    """Do the task in FEDTRAIN_TASK; return the exit code that `fedtrain.contract` defines.
+
+    If the environment holds the address of a hub of resident pods, the process keeps running as
+    that hub.
+    """
+    signal.signal(signal.SIGTERM, _terminate)
+    # A thousand open updates or connections may exceed the soft limit for open files, so raise it
+    # to the hard limit.
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    code, message = try_task(os.environ)
+    if code is Exit.OK and os.environ.get(HUB_ENV):
+        from fedtrain.hub import server
+
+        code, message = _catch_errors(lambda: server.run_hub(os.environ, message, try_task))
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    log(f"{message.reason}{': ' if message.message else ''}{message.message} (exit {int(code)})")
+    _write_termination_message(message)
+    return int(code)
+
+
+def try_task(environment: Mapping[str, str]) -> tuple[Exit, Message]:
+    """Do the task in FEDTRAIN_TASK; turn every failure into an exit code and a message."""
+    return _catch_errors(lambda: run_task(environment))
+
+
+def _catch_errors(act: Callable[[], Message]) -> tuple[Exit, Message]:
+    try:
+        return Exit.OK, act()
+    except FedtrainError as error:
+        result = error.result if isinstance(error, VerdictsError) else {}
+        return error.exit, Message(reason=error.reason, message=str(error), result=result)
+    except OSError as error:
+        traceback.print_exc()
+        return _classify_oserror(error)
+    except Terminated:
+        return Exit.TRY_AGAIN, Message(reason="Terminated", message="stopped by SIGTERM")
+    except Exception as error:
+        traceback.print_exc()
+        reason = type(error).__name__
+        return Exit.TRY_AGAIN, Message(reason=reason, message=str(error) or reason)
+
+
+def run_task(environment: Mapping[str, str]) -> Message:
+    """Do the task in FEDTRAIN_TASK, and return its termination message.
+
+    Raises OSError if a volume fails, and for other faults a FedtrainError, which holds the
+    process's exit code.
+    """
+    try:
+        task = decode_task(environment[TASK_ENV])
+    except KeyError as error:
+        raise ContractError(
+            "BadTask", f"cannot read the task: {error.args[0]} is missing"
+        ) from None
+    except ValueError as error:
+        raise ContractError("BadTask", str(error)) from error
+    root = Path(environment.get(ROOT_ENV, MOUNT))
+    match task:
+        case PrepareTask():
+            return prepare.prepare(task, root)
+        case FetchTask():
+            return hf_download.fetch_model(task, root, environment)
+        case ImportTask():
+            algorithm = algorithm_of(environment.get(DIGESTS_ENV, ""))
+            return checkpoint_import.import_model(task, root, algorithm)
+        case AggregateTask(role=Role.GATHER):
+            from fedtrain.aggregation import masked_sum
+
+            return masked_sum.sum_masked_updates(task, root, count_threads(environment))
+        case AggregateTask():
+            with _connect_peers(task, root, environment) as peers:
+                return engine.aggregate(task, root, count_threads(environment), peers)
+    raise ContractError("BadTask", f"{type(task).__name__} in {TASK_ENV} is not for the aggregator")
+
+
+def _connect_peers(task: AggregateTask, root: Path, environment: Mapping[str, str]) -> Peers:
+    """Link this process to the aggregation's other shards; `environment` holds this pod's index."""
+    if task.shards == 1:
+        return SingleShard(task, root)
+    from fedtrain.aggregation.sharding.file_peers import FilePeers
+
+    try:
+        index = int(environment[SHARD_ENV])
+    except (KeyError, ValueError):
+        message = f"{SHARD_ENV} must be a number from 0 to {task.shards - 1}"
+        raise ContractError("BadTask", message) from None
+    return FilePeers(task, root, index)
+
+
+def count_threads(environment: Mapping[str, str]) -> int:
+    """Number of threads and child processes to use; the model's bytes do not depend on it."""
+    wanted = environment.get(THREADS_ENV)
+    return int(wanted) if wanted else min(len(os.sched_getaffinity(0)), MAX_THREADS)
+
+
+def _terminate(_signal: int, _frame: FrameType | None) -> NoReturn:
+    raise Terminated
+
+
+def _classify_oserror(error: OSError) -> tuple[Exit, Message]:
+    """Exit.EXCHANGE and a message if the exchange is full or read-only, else Exit.TRY_AGAIN."""
+    if is_disk_full(error):
+        message = f"the exchange is full: {error}; enlarge its claim or keep fewer rounds"
+        return Exit.EXCHANGE, Message(reason="ExchangeFull", message=message)
+    if error.errno in (errno.EACCES, errno.EPERM, errno.EROFS):
+        message = f"uid {os.getuid()} has no permission to write to the exchange: {error}"
+        return Exit.EXCHANGE, Message(reason="ExchangeNotWritable", message=message)
+    return Exit.TRY_AGAIN, Message(reason=type(error).__name__, message=str(error))
+
+
+def _write_termination_message(
+    message: Message, environment: Mapping[str, Any] = os.environ
+) -> None:
+    with contextlib.suppress(OSError):
+        Path(environment.get(MESSAGE_ENV, DEFAULT_MESSAGE_PATH)).write_bytes(message.encode())
+    sys.stdout.flush()

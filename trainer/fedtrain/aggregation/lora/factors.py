@@ -1,0 +1,186 @@
+"""Reads LoRA adapters in pairs: one thread reads both factors, A and B, of a layer at once.
+
+`ProductPass` sums the products B·A of the participants, if `adapters.aggregation` is Product.
+`ResidualPass` measures how far the new model's product B·A is from the exact weighted sum of the
+participants' products. Each thread holds one layer's factors from all updates in memory: (out + in)
+· Σ rᵢ numbers.
+"""
+
+import math
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+
+import numpy as np
+
+from fedtrain.aggregation.lora import svd
+from fedtrain.aggregation.reduce.passes import Pass
+from fedtrain.aggregation.reduce.report_builder import ReportBuilder
+from fedtrain.aggregation.reduce.stream import OpenModel, check_finite
+from fedtrain.aggregation.reduce.update_reader import BufferPool, UnitReader, Update
+from fedtrain.aggregation.storage.tile_hashes import TileHasher
+from fedtrain.aggregation.work_units import EncodedTensor, Unit, plan_encoding, split_pieces
+from fedtrain.errors import TryAgain
+from fedtrain.files.codecs import Codec
+from fedtrain.files.layout import Array, TensorFileError
+from fedtrain.files.lora_pairs import Pair, narrow_schema
+from fedtrain.files.schema import Schema, TensorSpec
+from fedtrain.files.tensorfile import TensorWriter, bytes_of
+
+PIECE = 128 * 1024
+MAX_PRODUCT_NORM = 2.0**100
+"""Limit for the Frobenius norm of one layer's product B·A in an update.
+
+Sums of products with norms up to 2**100 stay far below the largest fp32 number. Without `MAX_PRODUCT_NORM`,
+a participant could make the next model infinite with factors whose single values are all
+acceptable.
+"""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Factors:
+    """The open model and updates that hold the LoRA factors, and the file of the next global model.
+
+    schema: the tensors of the global model. ranks: the rank of each update's adapter, None for the
+    global model's rank. weights: the updates' weights n_k / n, which sum to 1. model_file: file of
+    the next global model.
+    """
+
+    schema: Schema
+    codec: Codec | None
+    base: OpenModel
+    updates: Sequence[Update]
+    ranks: Sequence[int | None]
+    weights: Sequence[float]
+    model_file: TensorWriter
+
+    def read_base(self, spec: TensorSpec) -> Array:
+        """Read a tensor of the current global model, in fp32 and in its shape."""
+        out = np.empty(math.prod(spec.shape), np.float32)
+        try:
+            self.base.read_into(spec.name, 0, out)
+        except TensorFileError as error:
+            raise TryAgain(
+                "BaseUnreadable", f"tensor {spec.name[:80]!a} of the base: {error}"
+            ) from error
+        return out.reshape(spec.shape)
+
+    def update_layouts(self) -> list[Mapping[str, EncodedTensor]]:
+        """For each update: tensor of the model → the update file's tensors that encode it."""
+        kinds = {
+            rank: {
+                one.spec.name: one
+                for one in plan_encoding(narrow_schema(self.schema, rank), self.codec)
+            }
+            for rank in set(self.ranks)
+        }
+        return [kinds[rank] for rank in self.ranks]
+
+
+class PairPass(Pass[Pair]):
+    """One reading of all participants' LoRA adapters, layer by layer.
+
+    owned: the pairs of factors that this process works on.
+    """
+
+    def __init__(self, owned: Sequence[Pair], factors: Factors, findings: ReportBuilder) -> None:
+        super().__init__(factors.updates, findings)
+        self.factors = factors
+        self._owned = owned
+        self._layouts = factors.update_layouts()
+
+    def units(self) -> Iterator[Pair]:
+        return iter(self._owned)
+
+    def read_trained(
+        self, position: int, spec: TensorSpec, base: Array, buffers: BufferPool
+    ) -> tuple[Array, UnitReader | None]:
+        """A LoRA factor as a participant trained it, base + delta, and the delta's `UnitReader`.
+
+        The factor is fp64, (rank, in) or (out, rank), with the rank of this update. The
+        `UnitReader` is None if the tensor is frozen. If the update is invalid, the factor is
+        useless.
+        """
+        tensor = self._layouts[position].get(spec.name)
+        if tensor is None:
+            return as_matrix(base), None
+        unit = Unit(tensor, 0, tensor.count)
+        reader = UnitReader(unit, [self.updates[position]], buffers, self.findings)
+        shape = tensor.spec.shape
+        flat = base[: shape[0], : shape[1]].astype(np.float64).reshape(-1)
+        for start, stop in split_pieces(unit, PIECE):
+            for _, value in reader.read_values(start, stop):
+                flat[start:stop] += value
+        return as_matrix(flat.reshape(shape)), reader
+
+
+class ProductPass(PairPass):
+    """Writes the weighted sum of all products B·A, cut to the model's rank, into the next model."""
+
+    def process(self, number: int, pair: Pair, buffers: BufferPool) -> None:
+        specs = pair.a, pair.b
+        base = {spec.name: self.factors.read_base(spec) for spec in specs}
+        squares: dict[str, list[float]] = {spec.name: [] for spec in specs}
+        terms: list[svd.Term] = []
+        for position, weight in enumerate(self.factors.weights):
+            if self.interrupted:
+                return
+            read = [self.read_trained(position, spec, base[spec.name], buffers) for spec in specs]
+            for spec, (_, reader) in zip(specs, read, strict=True):
+                assert reader is not None, "Product has no frozen tensors"
+                reader.record_hashes()
+                reader.evict()
+                squares[spec.name] += reader.squares
+            (a, _), (b, _) = read
+            if np.linalg.norm(a) * np.linalg.norm(b) > MAX_PRODUCT_NORM:
+                message = (
+                    f"the product of {pair.a.name[:80]!a} and its B is above {MAX_PRODUCT_NORM:.1e}"
+                )
+                candidate = self.updates[position].candidate
+                self.findings.reject(candidate, "TooLarge", message, (self._schema_index(pair), 0))
+            terms.append((weight, b, a))
+        for spec in specs:
+            tiles = TileHasher(self.findings.algorithm)
+            tiles.update(bytes_of(base[spec.name]))
+            self.findings.add_hashes("base", spec.name, 0, tiles.finish())
+            self.findings.add_measurements(spec.name, 0, squares[spec.name])
+        if self.findings.has_rejections:
+            return
+        b, a = svd.sum_products(terms, as_matrix(base[pair.a.name]))
+        for spec, factor in ((pair.a, a), (pair.b, b)):
+            flat = factor.astype(np.float32).reshape(-1)
+            check_finite(flat, spec.name)
+            self.factors.model_file.write(spec.name, 0, flat)
+
+    def _schema_index(self, pair: Pair) -> int:
+        """The position of an adapter pair's factor A among the schema's tensors."""
+        return self.factors.schema.tensors.index(pair.a)
+
+
+class ResidualPass(PairPass):
+    """Measures ‖W − Σ wᵢ Bᵢ Aᵢ‖ and ‖Σ wᵢ Bᵢ Aᵢ‖ for each pair's product W in the new model."""
+
+    def process(self, number: int, pair: Pair, buffers: BufferPool) -> None:
+        specs = pair.a, pair.b
+        base = {spec.name: self.factors.read_base(spec) for spec in specs}
+        terms: list[svd.Term] = []
+        for position, weight in enumerate(self.factors.weights):
+            if self.interrupted:
+                return
+            a, b = (
+                self.read_trained(position, spec, base[spec.name], buffers)[0] for spec in specs
+            )
+            terms.append((weight, b, a))
+        if self.findings.has_rejections:  # an update was changed after the fold summed it
+            return
+        a, b = (self._read_written(spec) for spec in specs)
+        self.findings.add_residual(pair.a.name, *svd.residual_norms(b, a, terms))
+
+    def _read_written(self, spec: TensorSpec) -> Array:
+        out = np.empty(math.prod(spec.shape), np.float32)
+        self.factors.model_file.read_back(spec.name, out)
+        return as_matrix(out.reshape(spec.shape))
+
+
+def as_matrix(factor: Array) -> Array:
+    """Reshape a factor A to (rank, in), or a factor B to (out, rank), even for convolutions."""
+    return factor.reshape(len(factor), -1)

@@ -1,0 +1,92 @@
+"""Runs a pass over the updates: threads read all tensors that this process works on.
+
+Each thread reads one unit at a time, which is a range of a tensor. In a pass over LoRA adapters, a
+unit is the whole pair of a layer's factors, A and B.
+"""
+
+import threading
+from abc import ABC, abstractmethod
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import Generic, TypeVar
+
+import numpy as np
+
+from fedtrain.aggregation.pass_report import PassReport
+from fedtrain.aggregation.reduce.report_builder import ReportBuilder
+from fedtrain.aggregation.reduce.update_reader import BufferPool, Update
+from fedtrain.aggregation.work_units import EncodedTensor, Unit, split_units
+
+J = TypeVar("J")
+
+
+class Pass(ABC, Generic[J]):
+    """One reading of all updates by several threads.
+
+    updates: the updates that have not been refused, in participant order.
+    """
+
+    def __init__(self, updates: Sequence[Update], findings: ReportBuilder) -> None:
+        self.updates = updates
+        self.findings = findings
+        self._lock = threading.Lock()
+        self._failed = threading.Event()
+
+    @abstractmethod
+    def units(self) -> Iterator[J]:
+        """The ranges or pairs of tensors that threads read independently of each other."""
+
+    @abstractmethod
+    def process(self, number: int, unit: J, buffers: BufferPool) -> None:
+        """Read one unit from all updates; `number` is the unit's position among all units."""
+
+    def run(self, threads: int) -> PassReport:
+        """Read all units in `threads` threads; return a report on the updates.
+
+        Raises the FedtrainError of a thread, and OSError if the exchange volume fails.
+        """
+        units = enumerate(self.units())
+        with ThreadPoolExecutor(max(1, threads), "pass") as pool:
+            workers = [pool.submit(self._run_worker, units) for _ in range(max(1, threads))]
+            try:
+                for worker in workers:
+                    worker.result()
+            finally:
+                self._failed.set()
+        return self.findings.build()
+
+    @property
+    def interrupted(self) -> bool:
+        """Whether another thread has failed, so that this thread's work is useless."""
+        return self._failed.is_set()
+
+    def _run_worker(self, units: Iterator[tuple[int, J]]) -> None:
+        buffers = BufferPool()
+        try:
+            # Suppress numpy's warnings about overflows, because `squares_of` finds overflows itself
+            with np.errstate(over="ignore", invalid="ignore"):
+                while not self._failed.is_set():
+                    with self._lock:
+                        following = next(units, None)
+                    if following is None:
+                        return
+                    self.process(*following, buffers)
+        except BaseException:
+            self._failed.set()
+            raise
+
+
+class UnitPass(Pass[Unit]):
+    """One reading of all updates, one range of a tensor at a time.
+
+    tensors: the tensors that this process works on.
+    """
+
+    def __init__(
+        self, tensors: Sequence[EncodedTensor], updates: Sequence[Update], findings: ReportBuilder
+    ) -> None:
+        super().__init__(updates, findings)
+        self.tensors = tensors
+
+    def units(self) -> Iterator[Unit]:
+        return split_units(self.tensors)

@@ -1,0 +1,290 @@
+"""The fold: sums the accepted updates and writes the next global model, one piece at a time.
+
+The fold adds the updates elementwise, in participant order. The strategy's server step then
+computes the next model's values from the sum and the current model's values. Threads sum separate
+pieces of a tensor, so the model's bytes are the same for any number of threads. If an update proves
+to be invalid, the written model is useless, and the aggregator repeats the fold without that
+update.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Protocol
+
+import numpy as np
+
+from fedtrain.aggregation.reduce.passes import UnitPass
+from fedtrain.aggregation.reduce.report_builder import ReportBuilder
+from fedtrain.aggregation.reduce.sums import Sum
+from fedtrain.aggregation.reduce.update_reader import BufferPool, UnitReader, Update
+from fedtrain.aggregation.storage.strategy_state import StrategyState, tensor_name
+from fedtrain.aggregation.storage.tile_hashes import TileHasher
+from fedtrain.aggregation.work_units import EncodedTensor, Unit, split_pieces
+from fedtrain.errors import DataError, TryAgain
+from fedtrain.files.layout import Array, TensorFileError, TensorInfo, numpy_dtype
+from fedtrain.files.schema import TensorSpec
+from fedtrain.files.tensorfile import TensorWriter, bytes_of
+from fedtrain.strategies import Strategy
+
+BATCH_SIZE = 4
+"""Number of updates that the fold passes to one call of `Sum.add_all`.
+
+A call of `Sum.add_all` reads and writes the running sum only once, however many updates it adds.
+Four updates' pieces of 512 KiB fit into a processor's cache, so the sum finds the values there
+after their check.
+"""
+
+COSINE_SAMPLE = 1024
+"""`ReducePass` computes the updates' cosines from the first `COSINE_SAMPLE` values of each `Unit` only."""
+
+
+class OpenModel(Protocol):
+    """The methods that the aggregator calls on an open global model of one or more files."""
+
+    @property
+    def tensors(self) -> Mapping[str, TensorInfo]: ...
+
+    def read_into(self, name: str, start: int, out: Array) -> None: ...
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Weighting:
+    """The coefficients for the weighted sum of K updates, decided before the sum begins.
+
+    coefficients: for parameters, the coefficient of each update, fp64 (K,). If the strategy adds
+    its own tensor `center` like a last update, `coefficients` is (K+1,). buffers: for floating
+    buffers, the coefficient of each update, fp64 (K,). slots: for each part of the strategy's state
+    that is a weighted sum of updates, the coefficients, fp64 (K+1,). The last coefficient in
+    `slots` is that of the state's previous value. scales: the factors that shorten updates to the
+    norm bound, fp32 (K,), or None. exponents: for the precision "Exact", the exponent e of the
+    scale 2**e of each tensor's fixed-point sum.
+    """
+
+    coefficients: Array
+    buffers: Array
+    slots: Mapping[str, Array]
+    scales: Array | None
+    exponents: Mapping[str, int]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServerStep:
+    """The strategy, and the open files of the current and the next global model and strategy state.
+
+    state_file: file for the strategy's next state, or None if the strategy has no state.
+    """
+
+    strategy: Strategy
+    precision: str
+    base: OpenModel
+    state: StrategyState
+    model_file: TensorWriter
+    state_file: TensorWriter | None
+
+
+class ReducePass(UnitPass):
+    """Reads all updates once, sums them, and writes the next global model."""
+
+    def __init__(
+        self,
+        tensors: Sequence[EncodedTensor],
+        updates: Sequence[Update],
+        findings: ReportBuilder,
+        *,
+        piece: int,
+        weighting: Weighting,
+        server: ServerStep,
+    ) -> None:
+        super().__init__(tensors, updates, findings)
+        self._piece = piece
+        self._weighting = weighting
+        self._server = server
+
+    def process(self, number: int, unit: Unit, buffers: BufferPool) -> None:
+        server, spec = self._server, unit.tensor.spec
+        reader = self._make_reader(unit, buffers)
+        base_tiles = TileHasher(self.findings.algorithm)
+        slots = sorted(server.strategy.slots) if spec.kind == "parameter" else []
+        slot_tiles = {slot: TileHasher(self.findings.algorithm) for slot in slots}
+        for start, stop in split_pieces(unit, self._piece):
+            if self.interrupted:
+                return
+            if self.findings.has_rejections:
+                # Drop the array in `reading.sample`, which was made for the previous piece: it may
+                # be longer than this piece.
+                reader.sample = None
+                for _ in reader.read_values(start, stop):
+                    pass
+                continue
+            base = buffers.array("base", stop - start, numpy_dtype(spec.dtype))
+            self._read_base(spec.name, start, base)
+            base_tiles.update(bytes_of(base))
+            state = {slot: buffers.array(f"slot {slot}", stop - start) for slot in slots}
+            for slot, values in state.items():
+                server.state.read(slot, spec, start, values)
+                slot_tiles[slot].update(bytes_of(values))
+            reader.sample = self._sample_buffer(unit, start, stop, buffers)
+            combined = self._combine(reader, start, stop, state, buffers)
+            if reader.invalid:
+                continue
+            if reader.sample is not None:
+                self._record_alignment(spec.name, start, reader.sample, combined)
+            if spec.kind == "parameter":
+                combined = server.strategy.step(base, combined, state)
+            elif spec.kind == "buffer":
+                np.add(base, combined, out=combined)
+            self._write(unit, start, combined, state)
+        reader.finish()
+        reader.evict()
+        self.findings.add_hashes("base", spec.name, unit.start, base_tiles.finish())
+        for slot, tiles in slot_tiles.items():
+            self.findings.add_hashes(
+                "state", tensor_name(slot, spec.name), unit.start, tiles.finish()
+            )
+        server.model_file.start_writeback(spec.name, unit.start, unit.stop)
+
+    def _make_reader(self, unit: Unit, buffers: BufferPool) -> UnitReader:
+        return UnitReader(unit, self.updates, buffers, self.findings, self._weighting.scales)
+
+    def _sample_buffer(
+        self, unit: Unit, start: int, stop: int, buffers: BufferPool
+    ) -> Array | None:
+        """An array for the sampled values from which the updates' cosines are computed, or None.
+
+        A cosine of all values would need a second pass over the updates.
+        """
+        count = min(stop, unit.start + COSINE_SAMPLE) - start
+        if count <= 0 or unit.tensor.spec.kind != "parameter":
+            return None
+        shape = len(self.updates), count
+        return buffers.array("sample", shape[0] * shape[1]).reshape(shape)
+
+    def _record_alignment(self, name: str, start: int, sample: Array, combined: Array) -> None:
+        wide, whole = sample.astype(np.float64), combined[: sample.shape[1]].astype(np.float64)
+        products, squares = np.einsum("ij,j->i", wide, whole), np.einsum("ij,ij->i", wide, wide)
+        sums = [*products.tolist(), *squares.tolist(), float(np.einsum("i,i->", whole, whole))]
+        self.findings.add_alignment(name, start, sums)
+
+    def _read_base(self, name: str, start: int, out: Array) -> None:
+        try:
+            self._server.base.read_into(name, start, out)
+        except TensorFileError as error:
+            raise TryAgain(
+                "BaseUnreadable", f"tensor {name[:80]!a} of the base: {error}"
+            ) from error
+
+    def _combine(
+        self,
+        reader: UnitReader,
+        start: int,
+        stop: int,
+        state: Mapping[str, Array],
+        buffers: BufferPool,
+    ) -> Array:
+        """Combine all updates in one piece of a tensor.
+
+        The combination is useless if an update is invalid.
+        """
+        spec = reader.unit.tensor.spec
+        if spec.kind == "integer":
+            return _elementwise_max(reader, start, stop, buffers)
+        if self._server.strategy.coordinatewise:
+            return self._combine_coordinatewise(reader, start, stop, buffers)
+        weighting = self._weighting
+        weights = weighting.coefficients if spec.kind == "parameter" else weighting.buffers
+        total = buffers.get_sum(self._server.precision)
+        total.start(stop - start, weighting.exponents.get(spec.name, 0))
+        sums = self._start_slot_sums(spec, stop - start, buffers)
+        for group in _read_batches(reader, start, stop, buffers):
+            counted = [(position, value) for position, value in group if weights[position]]
+            _add_batch(total, counted, weights)
+            for slot, running in sums.items():
+                _add_batch(running, group, weighting.slots[slot])
+        for slot, running in sums.items():
+            running.add(state[slot], float(weighting.slots[slot][-1]))
+            np.copyto(state[slot], running.result())
+        center = self._server.strategy.center
+        if center is not None and spec.kind == "parameter" and weights[-1]:
+            total.add(state[center], float(weights[-1]))
+        return total.result()
+
+    def _start_slot_sums(self, spec: TensorSpec, count: int, buffers: BufferPool) -> dict[str, Sum]:
+        """An empty `Sum` for each part of the strategy's state that is a sum of updates."""
+        sums = {}
+        for slot in self._weighting.slots if spec.kind == "parameter" else ():
+            sums[slot] = buffers.get_sum(self._server.precision, slot)
+            sums[slot].start(count)
+        return sums
+
+    def _combine_coordinatewise(
+        self, reader: UnitReader, start: int, stop: int, buffers: BufferPool
+    ) -> Array:
+        shape = len(self.updates), stop - start
+        stack = buffers.array("stack", shape[0] * shape[1]).reshape(shape)
+        for _ in reader.read_values(start, stop, stack):
+            pass
+        combined: Array = stack[0]
+        if not reader.invalid:
+            combined = self._server.strategy.combine(stack, self._weighting.coefficients)
+        return combined
+
+    def _write(self, unit: Unit, start: int, piece: Array, state: Mapping[str, Array]) -> None:
+        spec = unit.tensor.spec
+        if spec.kind != "integer":
+            check_finite(piece, spec.name)
+        self._server.model_file.write(spec.name, start, piece)
+        for slot, values in state.items():
+            name = tensor_name(slot, spec.name)
+            check_finite(values, name)
+            assert self._server.state_file is not None, "a strategy with slots has a state file"
+            self._server.state_file.write(name, start, values)
+
+
+def _read_batches(
+    reader: UnitReader, start: int, stop: int, buffers: BufferPool
+) -> Iterator[list[tuple[int, Array]]]:
+    """Yield lists of up to `BATCH_SIZE` valid updates, each as (position, values).
+
+    If a codec has encoded the updates, each list holds one update, because keeping decoded values
+    would need a copy. If an update is invalid, later updates may overwrite values in a list, but
+    then the caller does not use the sum.
+    """
+    if reader.unit.tensor.codec is not None:
+        for one in reader.read_values(start, stop):
+            yield [one]
+        return
+    rows = buffers.array("rows", BATCH_SIZE * (stop - start)).reshape(BATCH_SIZE, stop - start)
+    group: list[tuple[int, Array]] = []
+    for one in reader.read_values(start, stop, rows):
+        group.append(one)
+        if one[0] % BATCH_SIZE == BATCH_SIZE - 1:
+            yield group
+            group = []
+    if group:
+        yield group
+
+
+def _add_batch(total: Sum, group: Sequence[tuple[int, Array]], weights: Array) -> None:
+    values = [value for _, value in group]
+    total.add_all(values, [float(weights[position]) for position, _ in group])
+
+
+def _elementwise_max(reader: UnitReader, start: int, stop: int, buffers: BufferPool) -> Array:
+    highest: Array | None = None
+    for _, value in reader.read_values(start, stop):
+        if highest is None:
+            highest = buffers.array("highest", value.size, value.dtype)
+            np.copyto(highest, value)
+        else:
+            np.maximum(highest, value, out=highest)
+    return np.empty(0) if highest is None else highest
+
+
+def check_finite(piece: Array, name: str) -> None:
+    """Raise DataError (ModelNotFinite) unless all values in a piece of the next model are finite.
+
+    A finite sum proves that all values are finite. If the sum is infinite, `check_finite` checks
+    each value, since a sum of finite values may overflow.
+    """
+    if not np.isfinite(piece.sum()) and not np.isfinite(piece).all():
+        raise DataError("ModelNotFinite", f"tensor {name[:80]!a} of the next model is not finite")

@@ -1,0 +1,304 @@
+"""Computes the weighted sum of updates, one piece of a tensor at a time.
+
+A `Sum` adds updates elementwise, in the order of the calls of `add`. The sums' bytes therefore
+depend neither on the size of the pieces nor on the thread or shard that sums a piece. A `Sum` has
+one of three precisions:
+
+- "Float32" adds the values of 16 updates to a partial sum, then the partial sum to the total. For
+  hundreds of participants, the rounding error of "Float32" stays near that of one addition.
+- "Float64" adds the updates in fp64.
+- "Exact" adds fixed-point numbers, so the order and the grouping of the additions change no bit.
+"""
+
+import math
+from collections.abc import Iterator, Sequence
+from typing import Any, Protocol
+
+import numpy as np
+
+from fedtrain.aggregation.kernel import Kernel, load_kernel
+from fedtrain.files.layout import Array
+
+GROUP = 16
+"""Number of updates whose values one partial sum adds up.
+
+Partial sums reduce the relative rounding error at 256 participants from 3.6e-7 to 1.2e-7.
+"""
+
+PIECE_BYTES = 1 << 20
+"""Bytes of each update that a thread adds at once: the fastest size in measurements.
+
+With pieces of 1 MiB, accumulators stay in the processor's caches, and calls are long enough that
+threads seldom wait for the GIL. With pieces of 256 KiB, two threads sum bf16 at half the speed.
+"""
+
+
+class Sum(Protocol):
+    """The weighted sum of all updates in one piece of a tensor.
+
+    Each thread reuses one `Sum` for all its pieces.
+    """
+
+    def start(self, count: int, exponent: int = 0, out: Array | None = None) -> None:
+        """Set the sum to zero.
+
+        exponent: the result of `fixed_point_exponent`, which only "Exact" uses. room: a flat fp32 array,
+        `count` long, in which the sum may be computed. `result` may return this array, which saves
+        the caller a copy.
+        """
+
+    def add(self, value: Array, coefficient: float) -> None:
+        """Add `coefficient * value` to the sum.
+
+        value: flat, `count` long, in fp32, fp16 or the uint16 bits of bf16.
+        """
+
+    def add_all(self, values: Sequence[Array], coefficients: Sequence[float]) -> None:
+        """Add several values in order, with the same bits as a call of `add` for each value."""
+        for value, coefficient in zip(values, coefficients, strict=True):
+            self.add(value, coefficient)
+
+    def result(self) -> Array:
+        """The sum as a flat fp32 array, which is valid until the next call of `start`.
+
+        After `result`, call `start` before `add`.
+        """
+
+
+def create_sum(precision: str) -> Sum:
+    """A new `Sum` with the precision "Float32", "Float64" or "Exact".
+
+    Raises ValueError for an unknown precision.
+    """
+    compiled = load_kernel()
+    if precision == "Float32" and compiled is not None:
+        return CompiledSum(compiled)
+    try:
+        return _SUMS[precision]()
+    except KeyError:
+        known = ", ".join(_SUMS)
+        raise ValueError(f"precision: {precision!r} is not one of {known}") from None
+
+
+def fixed_point_exponent(absmax: float) -> int:
+    """The exponent e for "Exact": scaled by 2**e, means of values up to `absmax` are below 2**62.
+
+    The coefficients' absolute values sum to 1 at most; half of int64's range is left for rounding.
+    """
+    assert 0 <= absmax < math.inf
+    return 62 - math.frexp(absmax)[1] if absmax else 0
+
+
+class Float32Sum(Sum):
+    """Sums in fp32, with a partial sum for every `GROUP` updates.
+
+    `Float32Sum` sums bf16 elements in pairs. The even elements of a piece go into one half of the
+    accumulators, and the odd elements into the other half. One shift or mask of 32-bit words
+    converts each half to fp32. The sum has the same bits as if all elements had been converted to
+    fp32 first.
+    """
+
+    def __init__(self) -> None:
+        self._buffers = np.empty((3, 0), np.float32)
+        self._total: Array
+        self._partial: Array
+        self._scratch: Array
+
+    def start(self, count: int, exponent: int = 0, out: Array | None = None) -> None:
+        if self._buffers.shape[1] < count:
+            self._buffers = np.empty((3, count), np.float32)
+        self._total, self._partial, self._scratch = self._buffers[:, :count]
+        if out is not None:
+            self._partial = out
+        self._added = 0
+        self._paired = False
+
+    def add(self, value: Array, coefficient: float) -> None:
+        if self._added and self._added % GROUP == 0:
+            self._flush_partial()
+        self._arrange(value.dtype == np.uint16)
+        weight = np.float32(coefficient)
+        # Suppress numpy's warnings about infinite sums, because `check_finite` finds such sums
+        # later
+        with np.errstate(over="ignore", invalid="ignore"):
+            if self._paired:
+                self._add_pairs(value, weight)
+            else:
+                self._accumulate(slice(None), to_fp32(value, self._scratch), weight)
+        self._added += 1
+
+    def result(self) -> Array:
+        if not self._added:
+            self._total.fill(0)
+            return self._total
+        self._flush_partial()
+        if self._paired:
+            self._total, self._paired = self._rearrange(self._total), False
+        return self._total
+
+    def _add_pairs(self, value: Array, weight: Any) -> None:
+        half = value.size // 2
+        words, wide = value[: 2 * half].view(np.uint32), self._scratch[:half]
+        np.left_shift(words, np.uint32(16), out=wide.view(np.uint32))
+        self._accumulate(slice(0, half), wide, weight)
+        np.bitwise_and(words, np.uint32(0xFFFF0000), out=wide.view(np.uint32))
+        self._accumulate(slice(half, 2 * half), wide, weight)
+        if value.size % 2:
+            self._accumulate(slice(-1, None), to_fp32(value[-1:], self._scratch), weight)
+
+    def _accumulate(self, where: slice, value: Array, weight: Any) -> None:
+        partial = self._partial[where]
+        if self._added % GROUP == 0:
+            np.multiply(value, weight, out=partial)
+        else:
+            product = np.multiply(value, weight, out=self._scratch[: value.size])
+            np.add(partial, product, out=partial)
+
+    def _flush_partial(self) -> None:
+        """Add the partial sum of up to `GROUP` values to the total."""
+        if self._added <= GROUP:
+            self._total, self._partial = self._partial, self._total
+        else:
+            with np.errstate(over="ignore", invalid="ignore"):
+                np.add(self._total, self._partial, out=self._total)
+
+    def _arrange(self, paired: bool) -> None:
+        """If `paired`, put sums of even elements before those of odd ones; else undo that."""
+        if self._added and paired != self._paired:
+            self._total = self._rearrange(self._total)
+            self._partial = self._rearrange(self._partial)
+        self._paired = paired
+
+    def _rearrange(self, sums: Array) -> Array:
+        """Reorder `sums` from the tensor's order to even elements before odd ones, or back.
+
+        The result lies in the old scratch array, and `sums` becomes the new scratch array.
+        """
+        other, self._scratch = self._scratch, sums
+        half = sums.size // 2
+        for parity, part in enumerate((slice(0, half), slice(half, 2 * half))):
+            alternate = slice(parity, 2 * half, 2)
+            source, target = (part, alternate) if self._paired else (alternate, part)
+            other[target] = sums[source]
+        other[2 * half :] = sums[2 * half :]
+        return other
+
+
+class CompiledSum(Float32Sum):
+    """Sums in fp32 with the compiled C library; the result has the same bits as `Float32Sum`.
+
+    The C library reads each value once, and the partial sum once for all values of a call.
+    """
+
+    def __init__(self, compiled: Kernel) -> None:
+        super().__init__()
+        self._compiled = compiled
+
+    def add(self, value: Array, coefficient: float) -> None:
+        self.add_all((value,), (coefficient,))
+
+    def add_all(self, values: Sequence[Array], coefficients: Sequence[float]) -> None:
+        for start, stop in self._split_runs(values):
+            first = self._added % GROUP == 0
+            if self._added and first:
+                self._flush_partial()
+            run = values[start:stop]
+            if run[0].dtype == np.float16:
+                run = [to_fp32(run[0], self._scratch)]
+            self._compiled.add(self._partial, run, coefficients[start:stop], first)
+            self._added += stop - start
+
+    def _split_runs(self, values: Sequence[Array]) -> Iterator[tuple[int, int]]:
+        """Yield (start, stop) of each part of `values` that the C library can add in one call.
+
+        All values of a part have one dtype and belong to one partial sum. A part has only one fp16
+        array, because the scratch array has room for one conversion.
+        """
+        start = 0
+        while start < len(values):
+            most = 1 if values[start].dtype == np.float16 else GROUP - self._added % GROUP
+            stop = start + 1
+            while (
+                stop < min(len(values), start + most) and values[stop].dtype == values[start].dtype
+            ):
+                stop += 1
+            yield start, stop
+            start = stop
+
+
+class Float64Sum(Sum):
+    """Sums in fp64, with coefficients in fp64, too."""
+
+    def __init__(self) -> None:
+        self._total: Array
+        self._product: Array
+        self._wide = np.empty(0, np.float32)
+
+    def start(self, count: int, exponent: int = 0, out: Array | None = None) -> None:
+        if self._wide.size != count:
+            self._total, self._product = np.empty((2, count))
+            self._wide = np.empty(count, np.float32)
+        self._total.fill(0)
+
+    def add(self, value: Array, coefficient: float) -> None:
+        with np.errstate(over="ignore", invalid="ignore"):
+            value = to_fp32(value, self._wide)
+            np.multiply(value, np.float64(coefficient), out=self._product)
+            np.add(self._total, self._product, out=self._total)
+
+    def result(self) -> Array:
+        with np.errstate(over="ignore", invalid="ignore"):
+            self._wide[:] = self._total
+        return self._wide
+
+
+class ExactSum(Sum):
+    """Sums in int64 fixed point, at the scale 2**exponent; the order of additions changes no bit.
+
+    Each weighted value is rounded on its own, first to fp64 and then to a whole multiple of
+    2**-exponent.
+    """
+
+    def __init__(self) -> None:
+        self._total = np.empty(0, np.int64)
+        self._term = np.empty(0)
+        self._wide = np.empty(0, np.float32)
+
+    def start(self, count: int, exponent: int = 0, out: Array | None = None) -> None:
+        if self._wide.size != count:
+            self._total, self._term = np.empty(count, np.int64), np.empty(count)
+            self._wide = np.empty(count, np.float32)
+        self._total.fill(0)
+        self._exponent = exponent
+
+    def add(self, value: Array, coefficient: float) -> None:
+        scaled = np.float64(math.ldexp(coefficient, self._exponent))
+        with np.errstate(over="ignore", invalid="ignore"):
+            np.multiply(to_fp32(value, self._wide), scaled, out=self._term)
+            np.rint(self._term, out=self._term)
+            np.add(self._total, self._term, out=self._total, dtype=np.int64, casting="unsafe")
+
+    def result(self) -> Array:
+        self._term[:] = self._total
+        with np.errstate(over="ignore"):
+            self._wide[:] = np.ldexp(self._term, -self._exponent, out=self._term)
+        return self._wide
+
+
+def to_fp32(value: Array, out: Array) -> Array:
+    """Convert `value` to fp32 in the array `out`; return `value` itself if it is fp32 already."""
+    if value.dtype == np.float32:
+        return value
+    wide = out[: value.size]
+    if value.dtype == np.uint16:
+        np.left_shift(value, np.uint32(16), out=wide.view(np.uint32), dtype=np.uint32)
+    else:
+        np.copyto(wide, value)
+    return wide
+
+
+_SUMS: dict[str, type[Sum]] = {
+    "Float32": Float32Sum,
+    "Float64": Float64Sum,
+    "Exact": ExactSum,
+}

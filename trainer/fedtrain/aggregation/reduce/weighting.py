@@ -1,0 +1,152 @@
+"""Decides the coefficients with which the aggregator sums the accepted updates."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+import numpy as np
+
+from fedtrain.aggregation.pass_report import PassReport
+from fedtrain.aggregation.reduce.stream import Weighting
+from fedtrain.aggregation.reduce.sums import fixed_point_exponent
+from fedtrain.contract import AggregateTask
+from fedtrain.files.schema import Schema
+from fedtrain.strategies import Needs, Strategy, UpdateStats, norm_bound
+
+
+def needs_measuring(task: AggregateTask, strategy: Strategy) -> bool:
+    """Whether the aggregator must measure the updates before it sums them."""
+    return (
+        strategy.needs is not Needs.NOTHING
+        or task.norm_bound is not None
+        or task.precision == "Exact"
+    )
+
+
+def total_squares(report: PassReport, schema: Schema, count: int) -> list[float]:
+    """For each update, the sum of squares of its parameters, added in the schema's order."""
+    totals = [0.0] * count
+    for spec in schema.tensors:
+        if spec.kind == "frozen":
+            continue
+        for number, value in enumerate(report.squares[spec.name]):
+            totals[number] += value
+    return totals
+
+
+def compute_cosines(report: PassReport, schema: Schema, count: int) -> list[float | None]:
+    """The cosine between each update's parameters and the combined update.
+
+    `compute_cosines` uses only the first 1,024 values of each unit, a range of a tensor. The cosine is None
+    if the update or the combined update is zero.
+    """
+    totals = np.zeros(2 * count + 1)
+    for spec in schema.tensors:
+        if spec.name in report.alignment:
+            totals += report.alignment[spec.name]
+    products, norms = totals[:count], np.sqrt(totals[count:])
+    lengths = norms[:count] * norms[count]
+    return [
+        max(-1.0, min(1.0, float(product / length))) if length > 0 else None
+        for product, length in zip(products, lengths, strict=True)
+    ]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WeightingInputs:
+    """Facts about the accepted updates that decide their coefficients, in participant order.
+
+    weights: the updates' weights n_k / n, which sum to 1. lengths: learning rate times norm of each
+    receipt, see `fedtrain.optim.round_length`. measured: the merged report with norms and inner products,
+    or None if the updates were not measured.
+    """
+
+    weights: Sequence[float]
+    lengths: Sequence[float]
+    measured: PassReport | None
+
+
+def compute_weighting(
+    task: AggregateTask, strategy: Strategy, schema: Schema, inputs: WeightingInputs
+) -> Weighting:
+    """The coefficients with which the aggregator sums the updates.
+
+    Raises ValueError with a one-sentence message if two options exclude each other.
+    """
+    _check_options(task, strategy)
+    shares, measured = np.array(inputs.weights, np.float64), inputs.measured
+    products = scales = None
+    if measured is not None:
+        if task.norm_bound is not None:
+            norms = np.sqrt(np.array(total_squares(measured, schema, len(shares))))
+            scales = norm_bound.scales(norms, task.norm_bound)
+        if Needs.PRODUCTS in strategy.needs:
+            products = _total_products(measured, schema, scales)
+    facts = UpdateStats(
+        weights=shares,
+        products=products,
+        lengths=np.array(inputs.lengths, np.float64) if strategy.counts_steps else None,
+        population=task.population,
+    )
+    coefficients = strategy.coefficients(facts)
+    return Weighting(
+        coefficients=coefficients,
+        buffers=strategy.buffer_weights(facts, coefficients),
+        slots=strategy.slot_sums(facts),
+        scales=scales,
+        exponents={} if measured is None else _compute_exponents(measured, schema, scales),
+    )
+
+
+def _check_options(task: AggregateTask, strategy: Strategy) -> None:
+    if not strategy.counts_steps:
+        return
+    if task.norm_bound is not None:
+        raise ValueError(
+            f"strategy.normBound: has no effect with {strategy.name}, which scales each update "
+            "after the bound; remove it"
+        )
+    if task.precision == "Exact":
+        raise ValueError(
+            f"aggregation.precision: the value Exact does not work with {strategy.name}, whose "
+            "weights may sum to more than 1; use Float32 or Float64"
+        )
+
+
+def _total_products(
+    measured: PassReport,
+    schema: Schema,
+    scales: "np.ndarray[tuple[int], np.dtype[np.float32]] | None",
+) -> "np.ndarray[tuple[int, int], np.dtype[np.float64]]":
+    """The updates' inner products over all parameters, after updates are cut to the norm bound."""
+    parts = [
+        measured.products[name]
+        for name in ("", *(spec.name for spec in schema.tensors))
+        if name in measured.products
+    ]
+    total = np.zeros_like(parts[0])
+    for part in parts:
+        total += part
+    if scales is not None:
+        factors = np.ones(len(total))
+        factors[: len(scales)] = scales
+        total *= factors[:, None] * factors
+    return total
+
+
+def _compute_exponents(
+    measured: PassReport,
+    schema: Schema,
+    scales: "np.ndarray[tuple[int], np.dtype[np.float32]] | None",
+) -> dict[str, int]:
+    """For each floating tensor, the exponent of its fixed-point scale in the precision "Exact".
+
+    The strategy's own tensor `center` is part of the sum, but the norm bound never shortens it.
+    """
+    exponents = {}
+    for spec in schema.tensors:
+        if spec.kind not in ("integer", "frozen"):
+            largest = np.array(measured.largest[spec.name], np.float32)
+            if scales is not None and spec.kind == "parameter":
+                largest[: len(scales)] *= scales
+            exponents[spec.name] = fixed_point_exponent(float(largest.max(initial=0.0)))
+    return exponents

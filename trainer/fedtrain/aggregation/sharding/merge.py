@@ -1,0 +1,53 @@
+"""Combines the files of all shards of an aggregation into one publication."""
+
+import json
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Self
+
+from fedtrain.aggregation.sharding.peers import AlreadyPublished
+from fedtrain.contract import MANIFEST_FILE
+from fedtrain.errors import TryAgain
+from fedtrain.files.modelfiles import INDEX_SUFFIX
+from fedtrain.files.publication import Publication, make_folder, read_receipt
+
+
+class MergedPublication:
+    """Publishes a model whose files several shards have written.
+
+    Each shard writes its files into the folder `path`; the first shard publishes the model.
+
+    The first shard moves the files into the folder to publish. Hard links would not do, because
+    readers refuse files with two names. If two pods of the first shard move files at once, each
+    file reaches only one publication, and no pod publishes an incomplete model.
+    """
+
+    def __init__(self, output: Path, path: Path) -> None:
+        self._output = output
+        self.path = path
+
+    def __enter__(self) -> Self:
+        make_folder(self.path)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        """Keep the shared folder, since other shards may still use it; pruning removes it."""
+
+    def commit(self, text: str, files: dict[str, str] | None = None) -> str:
+        """Publish `files`, the manifest, and the model files that the indexes in `files` name."""
+        with Publication(self._output, MANIFEST_FILE, f"{self._output.name}-") as new:
+            for name in sorted(_list_indexed_files(files or {})):
+                try:
+                    os.rename(self.path / name, new.path / name)
+                except FileNotFoundError:
+                    if read_receipt(self._output, MANIFEST_FILE) is not None:
+                        raise AlreadyPublished from None
+                    message = f"{name} is gone: another instance of the first shard took it"
+                    raise TryAgain("ShardDiffers", message) from None
+            return new.commit(text, files)
+
+
+def _list_indexed_files(files: Mapping[str, str]) -> set[str]:
+    indexes = (text for name, text in files.items() if name.endswith(INDEX_SUFFIX))
+    return {file for text in indexes for file in json.loads(text)["weight_map"].values()}

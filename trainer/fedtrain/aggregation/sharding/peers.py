@@ -1,0 +1,73 @@
+"""Defines how the processes of one aggregation, called shards, exchange their results."""
+
+from contextlib import AbstractContextManager
+from pathlib import Path
+from typing import Protocol, Self
+
+from fedtrain.aggregation.pass_report import PassReport
+from fedtrain.contract import MANIFEST_FILE, AggregateTask
+from fedtrain.files.publication import Publication
+
+
+class UnpublishedFolder(Protocol):
+    """A folder that is about to be published, such as `fedtrain.files.publication.Publication`."""
+
+    path: Path
+
+    def commit(self, text: str, files: dict[str, str] | None = None) -> str:
+        """Write the manifest `text` and `files`, publish the folder, and return its manifest."""
+
+
+class AlreadyPublished(Exception):
+    """The model was published while this process waited: another pod did this shard's work."""
+
+
+class Peers(Protocol):
+    """The link from one process of an aggregation, a shard, to all other shards.
+
+    All shards make the same decisions.
+
+    `Peers` is a context manager around the aggregation, so that other shards learn when this shard
+    ends.
+
+    index: the number of this process; process 0 publishes the model. count: the number of shards.
+    """
+
+    index: int
+    count: int
+
+    def __enter__(self) -> Self: ...
+
+    def __exit__(self, *_: object) -> None: ...
+
+    def all_gather(self, number: int, report: PassReport) -> list[PassReport]:
+        """Share `report` with all shards; return the reports of all shards, in order of index.
+
+        number: the pass over the updates that `report` is about. Raises Over if the model is
+        already published.
+        """
+
+    def publication(self) -> AbstractContextManager[UnpublishedFolder]:
+        """The folder into which all shards write. Raises Over if the model is published."""
+
+
+class SingleShard:
+    """The `Peers` of an aggregation that a single process does."""
+
+    index = 0
+    count = 1
+
+    def __init__(self, task: AggregateTask, root: Path) -> None:
+        self._folder = root / task.output
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        pass
+
+    def all_gather(self, number: int, report: PassReport) -> list[PassReport]:
+        return [report]
+
+    def publication(self) -> AbstractContextManager[UnpublishedFolder]:
+        return Publication(self._folder, MANIFEST_FILE, f"{self._folder.name}-")

@@ -1,0 +1,136 @@
+"""Publishes a checkpoint, in one file or shards, as the first global model, with floats in fp32.
+
+A safetensors file does not say which tensors are parameters and which are buffers. `importing`
+recognises buffers by their names: `running_mean` and `running_var`, the running statistics of
+PyTorch's batch norms.
+"""
+
+from collections.abc import Mapping
+from pathlib import Path
+
+import numpy as np
+
+from fedtrain.aggregation.storage import checkpoint_formats
+from fedtrain.common.job_log import Stopwatch, log
+from fedtrain.contract import MANIFEST_FILE, MODEL_FILE, SCHEMA_FILE, ImportTask, Message
+from fedtrain.errors import DataError
+from fedtrain.files import codecs, name_patterns, text_files
+from fedtrain.files.layout import FLOATING, Array, TensorFileError, TensorInfo, numpy_dtype
+from fedtrain.files.manifest import Manifest
+from fedtrain.files.modelfiles import ModelFiles, open_model
+from fedtrain.files.publication import Publication, read_receipt
+from fedtrain.files.schema import Kind, Schema, TensorSpec
+from fedtrain.files.tensorfile import PIECE_BYTES, TensorWriter
+
+_WRAPPERS = ("module.", "_orig_mod.")
+_BUFFERS = ("running_mean", "running_var")
+
+
+def import_model(task: ImportTask, root: Path, algorithm: str = "sha256") -> Message:
+    """Publish the checkpoint `task.source` as the first global model, in `task.output`.
+
+    algorithm: algorithm of the model's digest. Raises DataError (ModelUnreadable) if the checkpoint
+    cannot be imported, and OSError if a volume fails.
+    """
+    folder = root / task.output
+    text = read_receipt(folder, MANIFEST_FILE)
+    if text is None:
+        text = _publish(task, folder, algorithm)
+    else:
+        log(f"{task.output} is already published; nothing to do")
+    manifest = Manifest.from_json(text)
+    result = {"digest": manifest.digest, "size": manifest.size}
+    return Message(message=f"{task.source} became {task.output}", result=result)
+
+
+def _publish(task: ImportTask, folder: Path, algorithm: str) -> str:
+    stopwatch = Stopwatch()
+    try:
+        # Follow symbolic links, because the cache of Hugging Face consists of them. Following links
+        # is safe: the user who names the checkpoint's path also owns the volume claim that holds
+        # the checkpoint.
+        with open_model(checkpoint_formats.find_model(Path(task.source)), links=True) as model:
+            sources = _strip_wrapper_prefixes(model.tensors)
+            schema = Schema.from_specs(
+                _infer_spec(name, info)
+                for name, info in sources.items()
+                if name_patterns.is_exchanged(name, task.include, task.exclude)
+            )
+            if not any(spec.kind == "parameter" for spec in schema.tensors):
+                what = "" if len(schema.tensors) == len(model.tensors) else " that is exchanged"
+                raise TensorFileError("NoParameters", f"it holds no floating tensor{what}")
+            files = text_files.read_from_checkpoint(Path(task.source))
+            with Publication(folder, MANIFEST_FILE) as publication:
+                path = publication.path / MODEL_FILE
+                layout, metadata = schema.layout(), {"format": "pt"}
+                with TensorWriter(path, layout, metadata, algorithm=algorithm) as writer:
+                    for spec in schema.tensors:
+                        _copy_tensor(model, sources[spec.name], writer, spec.name)
+                    manifest = _build_manifest(task, schema, writer, files)
+                log(f"imported {len(schema.tensors)} tensors: {stopwatch.format_rate(model.size)}")
+                return publication.commit(
+                    manifest.to_json(), {SCHEMA_FILE: schema.to_json(), **files}
+                )
+    except TensorFileError as error:
+        message = f"{task.source}: {checkpoint_formats.explain_error(Path(task.source), error)}"
+        raise DataError("ModelUnreadable", message) from error
+
+
+def _strip_wrapper_prefixes(tensors: Mapping[str, TensorInfo]) -> dict[str, TensorInfo]:
+    """The tensors by name, without the prefixes that DDP and torch.compile put before every name.
+
+    If tensor names kept the prefix `module` or `_orig_mod`, Transformers could not load the
+    exported model.
+    """
+    plain = dict(tensors)
+    while prefix := next(
+        (w for w in _WRAPPERS if plain and all(n.startswith(w) for n in plain)), None
+    ):
+        plain = {name.removeprefix(prefix): info for name, info in plain.items()}
+    return plain
+
+
+def _infer_spec(name: str, info: TensorInfo) -> TensorSpec:
+    kind: Kind = "integer"
+    if info.dtype in FLOATING:
+        kind = "buffer" if name.rpartition(".")[2] in _BUFFERS else "parameter"
+    dtype = "F32" if info.dtype in FLOATING else info.dtype
+    return TensorSpec(name=name, dtype=dtype, shape=info.shape, kind=kind)
+
+
+def _copy_tensor(model: ModelFiles, info: TensorInfo, writer: TensorWriter, name: str) -> None:
+    step = PIECE_BYTES // numpy_dtype(info.dtype).itemsize
+    for start in range(0, info.count, step):
+        piece = model.read(info.name, start, min(start + step, info.count))
+        if info.dtype in FLOATING:
+            piece = _to_fp32(piece, info.dtype)
+            if not np.isfinite(piece).all():
+                message = f"tensor {info.name[:80]!a} holds values that are not finite in fp32"
+                raise TensorFileError("NotFinite", message)
+        writer.write(name, start, piece)
+
+
+def _to_fp32(piece: Array, dtype: str) -> Array:
+    """Convert floating values to fp32: exact for BF16 and F16, rounded to nearest for F64."""
+    if dtype == "BF16":
+        return codecs.to_fp32(piece)
+    with np.errstate(over="ignore"):
+        return piece.astype(np.float32, copy=False)
+
+
+def _build_manifest(
+    task: ImportTask, schema: Schema, writer: TensorWriter, files: Mapping[str, str]
+) -> Manifest:
+    return Manifest(
+        training=task.uid,
+        round=task.round,
+        n=int(Path(task.output).name),
+        base=None,
+        digest=writer.digest(),
+        size=writer.size,
+        counters={
+            "elements": sum(info.count for info in schema.layout()),
+            "tensors": len(schema.tensors),
+        },
+        files=text_files.compute_digests(files),
+    )

@@ -1,0 +1,100 @@
+"""Fetches the base model of a cluster's training from the Hugging Face Hub to the exchange volume.
+
+The first attempt that has all files publishes them with one rename. Later attempts report its
+commit and digest without asking the hub, so a training never has two base models.
+"""
+
+import hashlib
+import json
+import os
+import shutil
+from collections.abc import Mapping
+from pathlib import Path
+
+from fedtrain import contract
+from fedtrain.common.job_log import log
+from fedtrain.contract import FetchTask, Message
+from fedtrain.errors import ContractError, FedtrainError, TryAgain
+from fedtrain.files import hf_hub, publication
+
+RECEIPT = ".receipt.json"
+"""Commit and digest of the published model. It is hidden, so the digest does not cover it."""
+
+
+def fetch_model(task: FetchTask, root: Path, environment: Mapping[str, str]) -> Message:
+    """Publish the model in `contract.BASE_FOLDER`, and report its commit and digest.
+
+    Raises ContractError if only a new training can help, TryAgain if a change of the Secret or the
+    network can, and OSError if the exchange volume fails.
+    """
+    folder = root / contract.BASE_FOLDER
+    # The cache is on the exchange, so that a retry keeps the files that are complete.
+    cache = folder.with_name(".cache")
+    receipt = publication.read_receipt_checked(folder, RECEIPT)
+    if receipt is None:
+        _check_secret(task, environment)
+        log(f"fetching {task.hub} at {task.revision or 'main'}")
+        try:
+            receipt = _publish(task, hf_hub.download(task.hub, task.revision, cache), folder)
+        except hf_hub.FetchError as error:
+            raise _add_remedy(error, task.secret) from error
+    publication.remove(cache)
+    result = json.loads(receipt)
+    return Message(message=f"{task.hub} at commit {result['commit']}", result=result)
+
+
+def _check_secret(task: FetchTask, environment: Mapping[str, str]) -> None:
+    """Every key is optional, so Kubernetes starts the pod even if the Secret does not exist."""
+    if task.secret is not None and not any(map(environment.get, contract.FETCH_KEYS)):
+        raise TryAgain(
+            "SecretMissing",
+            f"spec.model.base.secretName: the Secret {task.secret} does not exist, or has none of "
+            f"the keys {', '.join(contract.FETCH_KEYS)}; create it in the training's namespace",
+        )
+
+
+def _publish(task: FetchTask, snapshot: Path, folder: Path) -> str:
+    with publication.Publication(folder, RECEIPT) as new:
+        names = hf_hub.list_files(snapshot)
+        digest = contract.base_digest({n: _store_file(snapshot / n, new.path / n) for n in names})
+        hf_hub.check_digest(task.hub, snapshot.name, digest, task.digest)
+        return new.commit(json.dumps({"commit": snapshot.name, "digest": digest}))
+
+
+def _store_file(source: Path, target: Path) -> str:
+    """Put a file of the cache at `target`, flush it to the disk, and return its sha256."""
+    publication.make_folder(target.parent)
+    try:
+        os.link(source.resolve(), target)
+    except OSError:  # not every file system has hard links
+        shutil.copyfile(source, target)
+    with target.open("rb") as file:
+        publication.sync(file)
+        publication.sync_folder(target.parent)
+        return hashlib.file_digest(file, "sha256").hexdigest()
+
+
+def _add_remedy(error: hf_hub.FetchError, secret: str | None) -> FedtrainError:
+    if error.reason == hf_hub.FAILED:
+        remedy = (
+            f"check HF_ENDPOINT, HF_TOKEN and the proxy in the Secret {secret}"
+            if secret
+            else "check that pods can reach huggingface.co, or create the training again with "
+            "HF_ENDPOINT or HTTPS_PROXY in a Secret (spec.model.base.secretName)"
+        )
+        network = (
+            "a private address or a port other than 443 needs a new training with "
+            "spec.network.fetchEgress"
+        )
+        return TryAgain(error.reason, f"{error}; {remedy}; {network}")
+    first = {
+        hf_hub.GATED: "ask for access on its page, then",
+        hf_hub.NOT_FOUND: "check the name, or if it is private,",
+    }.get(error.reason)
+    if first is None:
+        return ContractError(error.reason, str(error))
+    if secret is None:  # spec.model is fixed, so this training can never get a token
+        remedy = "create the training again with HF_TOKEN in a Secret (spec.model.base.secretName)"
+        return ContractError(error.reason, f"{error}; {first} {remedy}")
+    remedy = f"put an HF_TOKEN that may read it into the Secret {secret}"
+    return TryAgain(error.reason, f"{error}; {first} {remedy}")

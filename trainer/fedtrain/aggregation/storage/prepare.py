@@ -1,0 +1,109 @@
+"""Creates the folders of a training on the exchange, and checks that pods can write into them.
+
+`prepare` also writes a token into each participant's folder. With the token, the participant proves
+its identity to the hub, which gives tasks to resident pods.
+"""
+
+import contextlib
+import errno
+import os
+import secrets
+import stat
+import uuid
+from pathlib import Path
+
+from fedtrain.common.job_log import log
+from fedtrain.contract import BASE_FOLDER, HUB_FILE, TEMPORARY_PREFIX, Message, PrepareTask
+from fedtrain.errors import ExchangeError, is_disk_full
+from fedtrain.files.publication import make_folder, rename_without_replacing
+
+_DENIED = frozenset({errno.EACCES, errno.EPERM, errno.EROFS})
+
+
+def prepare(task: PrepareTask, root: Path) -> Message:
+    """Create `root` with global/0/ and updates/<participant>/, and write a test file into each.
+
+    If a participant's folder has no token for the hub of resident pods, `prepare` writes a new
+    token into the folder.
+
+    Running `prepare` again is harmless. `prepare` skips a folder that its participant has locked.
+
+    Raises ExchangeError. The error ExchangeNotWritable names the user, the folder, and the folder's
+    owner and mode. The error ExchangeFull says that the exchange volume has no space left.
+    """
+    folders = [root, root / "global", root / "global" / "0", root / "updates"]
+    folders += [root / "updates" / participant for participant in task.participants]
+    if task.fetches:
+        folders.append((root / BASE_FOLDER).parent)
+    for folder in folders:
+        try:
+            make_folder(folder)
+            _probe_writable(folder, durable=folder == root)
+            if folder.parent == root / "updates":
+                write_hub_token(folder)
+        except OSError as error:
+            if not (folder.parent == root / "updates" and is_locked(error, folder)):
+                raise _explain_error(error, folder) from error
+            log(f"{folder} is locked by its participant and was skipped")
+    log(f"{root} is ready for {len(task.participants)} participants")
+    return Message(message=f"{root} can be written by {_describe_user()}")
+
+
+def write_hub_token(folder: Path) -> None:
+    """Write a participant's token for the hub of resident pods into its folder, if none is there.
+
+    `write_hub_token` writes the token to a temporary file, then renames the file. If an interrupted
+    write left an empty token, the participant could never connect to the hub of resident pods.
+    """
+    path = folder / HUB_FILE
+    if os.path.lexists(path):
+        return
+    new = path.with_name(f"{TEMPORARY_PREFIX}token-{secrets.token_hex(8)}")
+    flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
+    try:
+        with open(os.open(new, flags, 0o660), "w", encoding="ascii") as file:
+            file.write(secrets.token_hex(16))
+        with contextlib.suppress(FileExistsError):
+            rename_without_replacing(new, path)
+    finally:
+        new.unlink(missing_ok=True)
+
+
+def is_locked(error: OSError, folder: Path) -> bool:
+    """Whether `error` arose because a participant has taken away the permissions of its folder.
+
+    All pods of a training run as the same user, so a participant may change the mode of its folder.
+    """
+    return error.errno == errno.EACCES and folder.stat().st_uid == os.geteuid()
+
+
+def _probe_writable(folder: Path, *, durable: bool) -> None:
+    """Write and remove a test file; if `durable`, wait for the disk, which reports a full quota."""
+    path = folder / f".tmp-probe-{uuid.uuid4().hex}"
+    fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o660)
+    try:
+        os.write(fd, b"fedtrain" * 512)
+        if durable:
+            os.fsync(fd)
+    finally:
+        os.close(fd)
+        path.unlink()
+
+
+def _explain_error(error: OSError, folder: Path) -> OSError | ExchangeError:
+    if is_disk_full(error):
+        return ExchangeError("ExchangeFull", f"no space is left in {folder}; enlarge the exchange")
+    if error.errno not in _DENIED:
+        return error
+    nearest = next(one for one in (folder, *folder.parents) if one.exists())
+    status = nearest.stat()
+    mode, owner = stat.filemode(status.st_mode), f"{status.st_uid}:{status.st_gid}"
+    message = (
+        f"{_describe_user()} cannot write to {folder}: {nearest} belongs to {owner} with mode {mode}"
+        f" ({os.strerror(error.errno or 0)}); make the volume support fsGroup, or change its owner"
+    )
+    return ExchangeError("ExchangeNotWritable", message)
+
+
+def _describe_user() -> str:
+    return f"uid:gid {os.geteuid()}:{os.getegid()}"

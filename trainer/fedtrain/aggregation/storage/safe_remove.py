@@ -1,0 +1,105 @@
+"""Removes a folder that a participant has filled with any number of files and nested folders.
+
+`remove` opens every path relative to an open descriptor, and follows no link, not even a link that
+appears during the removal. shutil.rmtree follows no links either, but needs a stack frame and a
+descriptor for each level of nested folders. `remove` moves nested folders up into the top folder
+before it empties them, so three descriptors are enough for any depth.
+"""
+
+import contextlib
+import errno
+import os
+import time
+import uuid
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from fedtrain.contract import TEMPORARY_PREFIX
+
+_FOLDER = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+_NOT_EMPTY = frozenset({errno.ENOTEMPTY, errno.EEXIST})
+
+
+@contextlib.contextmanager
+def open_folder(name: str | Path, parent: int | None = None) -> Iterator[int]:
+    """A descriptor of a folder. Raises NotADirectoryError for a file or a link."""
+    fd = os.open(name, _FOLDER, dir_fd=parent)
+    try:
+        yield fd
+    finally:
+        os.close(fd)
+
+
+def list_names(folder: int, deadline: float) -> Iterator[str]:
+    """Yield the names in a folder; raise TimeoutError after `deadline` (monotonic seconds)."""
+    with os.scandir(folder) as entries:
+        for entry in entries:
+            if time.monotonic() > deadline:
+                raise TimeoutError("out of time; the next aggregation removes the rest")
+            yield entry.name
+
+
+def remove(name: str, parent: int, deadline: float) -> None:
+    """Remove the file or folder `name`, with its content, from the open folder `parent`.
+
+    If `name` does not exist, `remove` does nothing.
+
+    If a file cannot be removed, `remove` first removes the other files, and then raises OSError.
+    Raises TimeoutError after the time `deadline` (monotonic seconds).
+    """
+    if not try_remove(name, parent):
+        with open_folder(name, parent) as top:
+            _FolderEmptier(top, deadline).run()
+        try_remove(name, parent)
+
+
+def try_remove(name: str, parent: int) -> bool:
+    """Remove a file, a link or an empty folder; return False if the folder is not empty."""
+    try:
+        os.unlink(name, dir_fd=parent)
+    except FileNotFoundError:
+        return True
+    # If the name is a folder, os.unlink raises EISDIR on Linux, and EPERM on other systems
+    except (IsADirectoryError, PermissionError):
+        try:
+            os.rmdir(name, dir_fd=parent)
+        except FileNotFoundError:
+            return True
+        except OSError as error:
+            if error.errno in _NOT_EMPTY:
+                return False
+            raise
+    return True
+
+
+@dataclass(slots=True)
+class _FolderEmptier:
+    """Empties the folder `top`, in as many passes over its content as are necessary."""
+
+    top: int
+    deadline: float
+    changed: bool = True
+    failed: OSError | None = None
+
+    def run(self) -> None:
+        while self.changed:
+            self.changed, self.failed = False, None
+            self._sweep(self.top)
+        if self.failed is not None:
+            raise self.failed
+
+    def _sweep(self, folder: int) -> None:
+        for name in list_names(folder, self.deadline):
+            try:
+                if try_remove(name, folder):
+                    self.changed = True
+                elif folder == self.top:
+                    with open_folder(name, folder) as inner:
+                        self._sweep(inner)
+                else:
+                    beside = f"{TEMPORARY_PREFIX}{uuid.uuid4().hex}"
+                    os.rename(name, beside, src_dir_fd=folder, dst_dir_fd=self.top)
+                    self.changed = True
+            except OSError as error:
+                self.failed = error

@@ -1,0 +1,58 @@
+"""Hashes tensors in tiles of 16 MiB, while the aggregator reads or writes the bytes."""
+
+from collections.abc import Iterable, Mapping
+
+from fedtrain.contract import TILE_BYTES
+from fedtrain.files.digest import Digest, new_hash, tile_count
+
+
+class TileHasher:
+    """Computes the hash of each 16 MiB tile in a range of a tensor.
+
+    The caller passes the range's bytes to `update` in order; the range begins where a tile begins.
+    """
+
+    def __init__(self, algorithm: str) -> None:
+        self._algorithm = algorithm
+        self._done = bytearray()
+        self._running = new_hash(self._algorithm)
+        self._position = 0
+
+    def update(self, data: memoryview) -> None:
+        """Hash the next bytes of the tensor."""
+        while data:
+            taken = data[: TILE_BYTES - self._position]
+            self._running.update(taken)
+            self._position += len(taken)
+            data = data[len(taken) :]
+            if self._position == TILE_BYTES:
+                self._finish_tile()
+
+    def finish(self) -> bytes:
+        """The hashes of the tiles, 32 bytes each; an empty range counts as one empty tile."""
+        if self._position or not self._done:
+            self._finish_tile()
+        return bytes(self._done)
+
+    def _finish_tile(self) -> None:
+        self._done += self._running.digest()
+        self._running = new_hash(self._algorithm)
+        self._position = 0
+
+
+def digest_from_tiles(
+    algorithm: str, tensors: Iterable[tuple[str, str, tuple[int, ...]]], tiles: Mapping[str, str]
+) -> str | None:
+    """Compute the digest of a model or an update from the hashes of its tensors' tiles.
+
+    tensors: (name, dtype, shape) of each tensor. tiles: tensor name → the hex hashes of its tiles,
+    joined. Returns None if a tile's hash is missing.
+    """
+    whole = Digest(algorithm)
+    for name, dtype, shape in tensors:
+        text = tiles.get(name, "")
+        if len(text) != 64 * tile_count(dtype, shape):
+            return None
+        for index in range(len(text) // 64):
+            whole.update(name, dtype, shape, index, text[64 * index : 64 * index + 64])
+    return whole.hexdigest()

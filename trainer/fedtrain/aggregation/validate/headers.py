@@ -1,0 +1,354 @@
+"""Checks that an update's receipt fits the current round, and that its file fits the global model.
+
+Only the module `inspection` parses files that participants have written, and only in child
+processes. `inspection` reads no tensors: the aggregator hashes and checks the tensors later, while
+it sums them.
+
+The aggregator never repairs a faulty update: it refuses the update for this round, and names the
+reason. If the exchange volume fails (EIO, ESTALE), no participant is at fault, and `inspection`
+raises OSError.
+"""
+
+import dataclasses
+import json
+import os
+import re
+import struct
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+from typing import Any, Self
+
+from fedtrain.aggregation.validate.subprocesses import Crashed, run_in_subprocesses
+from fedtrain.aggregation.validate.values import InvalidUpdate
+from fedtrain.aggregation.work_units import EncodedTensor
+from fedtrain.common.job_log import Stopwatch, log
+from fedtrain.contract import RECEIPT_FILE, STEP_LENGTH_RANGE, UPDATE_FILE, Receipt, update_folder
+from fedtrain.files.codecs import update_schema
+from fedtrain.files.digest import algorithm_of
+from fedtrain.files.layout import TensorFileError, encode_header
+from fedtrain.files.lora_pairs import narrow_schema
+from fedtrain.files.schema import Schema
+from fedtrain.files.tensorfile import TensorFile, open_regular, read_exactly
+from fedtrain.identity.statements import seeds_digest
+
+RECEIPT_LIMIT = 256 * 1024
+CHILD_MEMORY = 256 * 1024 * 1024
+MAX_SAMPLES = MAX_STEPS = 2**53
+MAX_NORM_PER_STEP = 1000.0
+"""Limit for the norm ‖a‖₁ in a receipt, per optimizer step; a momentum of 0.999 reaches 1,000.
+
+`fedtrain.optim.round_length` defines the norm ‖a‖₁.
+"""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Requirements:
+    """The values that each update's receipt and file must match in one round.
+
+    base: digest of the global model that the updates must start from. For key holders' openings,
+    `base` is the digest of set.json, the list of the summed updates. tensors: the tensors that each
+    update must hold. codecs: the settings of the codec that a receipt may name; all of them mean
+    the same. ranks: participant → the rank of its LoRA adapter, if it is lower than the global
+    model's rank. counts_steps: whether receipts must state the optimizer steps, the learning rate
+    and the norm ‖a‖₁. roster: fingerprint of the roster (the list of all participants' public keys)
+    that receipts must name, or None for unsigned updates. bound: the norm bound that the receipts
+    of sealed updates must name, or None. label: prefix of the names of the inspected folders: ""
+    for updates, "opening-" for openings. has_budget: whether the training has a privacy budget.
+    """
+
+    root: Path
+    training: str
+    round: int
+    base: str
+    tensors: tuple[EncodedTensor, ...]
+    codecs: tuple[Mapping[str, Any] | None, ...] = (None,)
+    ranks: Mapping[str, int] = field(default_factory=dict)
+    counts_steps: bool = False
+    has_budget: bool = False
+    roster: str | None = None
+    bound: float | None = None
+    label: str = ""
+
+    def schema(self, participant: str = "") -> Schema:
+        """The tensors of a participant's update file; by default for adapters of full rank."""
+        codec = next((tensor.codec for tensor in self.tensors if tensor.codec), None)
+        whole = Schema.from_specs(tensor.spec for tensor in self.tensors)
+        return update_schema(narrow_schema(whole, self.ranks.get(participant)), codec)
+
+    def folder(self, participant: str, attempt: int) -> str:
+        """The folder, relative to `root`, that the participant publishes in this attempt."""
+        folder = update_folder(participant, self.round, attempt)
+        return f"{Path(folder).parent}/{self.label}{attempt}"
+
+    @property
+    def header_limit(self) -> int:
+        """Limit for an update file's header in bytes: twice what the tensors need, plus 64 KiB."""
+        return 2 * len(encode_header(self.schema().layout(), None)) + 64 * 1024
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Inspection:
+    """The result of checking one update; `reason` is None if its receipt and file header are valid.
+
+    samples, digest and size: the values in the receipt. offsets: the position in bytes of each
+    tensor in the update file, in order, so that the file need not be parsed again. length: the
+    receipt's learning rate times its norm, see `fedtrain.optim.round_length`, if the strategy needs the
+    length. signed: from a signed receipt, the signature, the norm bound, and the digests of the
+    task and of the masks' seeds. boxes: for each key holder, the encrypted seeds of a sealed
+    update's masks. epsilon: the spent privacy budget in the receipt, if the training has one.
+    """
+
+    participant: str
+    attempt: int
+    reason: str | None = None
+    message: str = ""
+    samples: int = 0
+    digest: str = ""
+    size: int = 0
+    epsilon: float | None = None
+    length: float = 0.0
+    signed: Mapping[str, Any] = field(default_factory=dict)
+    encrypted_seeds: Mapping[str, str] = field(default_factory=dict)
+    offsets: tuple[int, ...] = ()
+
+    def encode(self) -> bytes:
+        """Encode the inspection's result as bytes for the parent process, which calls `decode`."""
+        fields = (field.name for field in dataclasses.fields(self))
+        head = {name: getattr(self, name) for name in fields if name != "offsets"}
+        text = json.dumps(head).encode()
+        offsets = struct.pack(f"<{len(self.offsets)}q", *self.offsets)
+        return struct.pack("<Q", len(text)) + text + offsets
+
+    @classmethod
+    def decode(cls, data: bytes) -> Self:
+        end = 8 + int.from_bytes(data[:8], "little")
+        head = json.loads(data[8:end])
+        offsets = struct.unpack(f"<{(len(data) - end) // 8}q", data[end:])
+        return cls(**head, offsets=offsets)
+
+
+def inspect_all(
+    required: Requirements, candidates: Sequence[tuple[str, int]], parallelism: int
+) -> list[Inspection]:
+    """Inspect each update in a child process, `parallelism` at a time; return the results in order.
+
+    If a child process crashes, other child processes may have used up the memory. `inspect_all`
+    then inspects the same update again, with no other child process running. After a second crash,
+    `inspect_all` refuses the update with the reason InspectionCrashed. Raises OSError if the
+    exchange volume fails.
+    """
+    stopwatch = Stopwatch()
+    jobs = [partial(_inspect_in_child, required, *candidate) for candidate in candidates]
+    memory = CHILD_MEMORY + 16 * required.header_limit
+    answers = dict(run_in_subprocesses(jobs, parallelism, memory))
+    for number, answer in answers.items():
+        if isinstance(answer, Crashed):
+            ((_, answers[number]),) = run_in_subprocesses([jobs[number]], 1, memory)
+    inspected = [
+        _decode_result(*candidate, answers[number]) for number, candidate in enumerate(candidates)
+    ]
+    passed = sum(one.reason is None for one in inspected)
+    log(f"inspected {len(inspected)} updates, {passed} are valid: {stopwatch.seconds:.1f} s")
+    return inspected
+
+
+def _inspect_in_child(required: Requirements, participant: str, attempt: int) -> bytes:
+    """Inspect an update in a child process; return the `Inspection` or the OSError as bytes."""
+    try:
+        return b"I" + inspect(required, participant, attempt).encode()
+    except OSError as error:
+        return b"E" + json.dumps([error.errno, error.strerror]).encode()
+
+
+def _decode_result(participant: str, attempt: int, answer: bytes | Crashed) -> Inspection:
+    if isinstance(answer, Crashed):
+        return Inspection(
+            participant=participant,
+            attempt=attempt,
+            reason="InspectionCrashed",
+            message=answer.message,
+        )
+    if answer.startswith(b"E"):
+        code, text = json.loads(answer[1:])
+        raise OSError(code, f"{text} while the update of {participant} was read")
+    return Inspection.decode(answer[1:])
+
+
+def inspect(required: Requirements, participant: str, attempt: int) -> Inspection:
+    """Check an update's receipt, and the header of its safetensors file.
+
+    Raises OSError only if the exchange volume fails.
+    """
+    try:
+        return _inspect(required, participant, attempt)
+    except (InvalidUpdate, TensorFileError) as rejection:
+        return Inspection(
+            participant=participant,
+            attempt=attempt,
+            reason=rejection.reason,
+            message=str(rejection)[:300],
+        )
+
+
+def open_folder(root: Path, relative: str) -> int:
+    """Open a folder under `root` and return its descriptor; no part of the path may be a link.
+
+    A participant writes its own folder, and could place links in it that lead to another
+    participant's folder. Raises UnsoundUpdate if the folder is missing (ReceiptMissing) or may not
+    be read (FileForbidden), and OSError if the exchange volume fails.
+    """
+    flags = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+    fd = os.open(root, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    for part in Path(relative).parts:
+        try:
+            inner = os.open(part, flags, dir_fd=fd)
+        except (FileNotFoundError, NotADirectoryError):
+            raise InvalidUpdate("ReceiptMissing", f"{relative} was not published") from None
+        except PermissionError:
+            raise InvalidUpdate("FileForbidden", f"no permission to read {relative}") from None
+        finally:
+            os.close(fd)
+        fd = inner
+    return fd
+
+
+def _inspect(required: Requirements, participant: str, attempt: int) -> Inspection:
+    folder = open_folder(required.root, required.folder(participant, attempt))
+    try:
+        receipt = _read_receipt(folder)
+        _check_receipt(receipt, required, participant, attempt)
+        with TensorFile.open(UPDATE_FILE, folder, header_limit=required.header_limit) as file:
+            return _check_file(file, receipt, required)
+    finally:
+        os.close(folder)
+
+
+def _read_receipt(folder: int) -> Receipt:
+    try:
+        fd = open_regular(RECEIPT_FILE, folder)
+    except TensorFileError as error:
+        missing = error.reason == "FileMissing"
+        raise InvalidUpdate("ReceiptMissing" if missing else "ReceiptInvalid", str(error)) from None
+    try:
+        size = os.fstat(fd).st_size
+        if size > RECEIPT_LIMIT:
+            raise InvalidUpdate(
+                "ReceiptInvalid", f"{RECEIPT_FILE} has {size} bytes; the limit is {RECEIPT_LIMIT}"
+            )
+        text = bytearray(size)
+        read_exactly(fd, 0, memoryview(text))
+        return Receipt.from_json(text.decode())
+    except ValueError as error:
+        raise InvalidUpdate("ReceiptInvalid", str(error)) from None
+    finally:
+        os.close(fd)
+
+
+def _check_receipt(
+    receipt: Receipt, required: Requirements, participant: str, attempt: int
+) -> None:
+    expected = {
+        "training": required.training,
+        "round": required.round,
+        "participant": participant,
+        "attempt": attempt,
+    }
+    for name, value in expected.items():
+        actual = getattr(receipt, name)
+        if actual != value:
+            raise InvalidUpdate(
+                "ReceiptMismatch", f"the receipt's {name} is {actual!r:.80}, not {value!r}"
+            )
+    if receipt.base != required.base:
+        message = f"the update is based on {receipt.base!r:.80}, but this round's model is {required.base}"
+        raise InvalidUpdate("BaseMismatch", message)
+    if required.roster is not None and (receipt.roster != required.roster or not receipt.signature):
+        message = (
+            f"the update is signed for the roster {receipt.roster!r:.40}, not for {required.roster}"
+        )
+        raise InvalidUpdate("RosterMismatch" if receipt.signature else "NotSigned", message)
+    if receipt.bound != required.bound:
+        message = f"the update was sealed for the bound {receipt.bound}, not for {required.bound}"
+        raise InvalidUpdate("BoundMismatch", message)
+    if receipt.codec not in required.codecs:
+        message = (
+            f"the update is encoded as {receipt.codec!r:.80}, "
+            f"but this round requires {required.codecs[0]!r:.80}"
+        )
+        raise InvalidUpdate("CodecMismatch", message)
+    algorithm = algorithm_of(required.base)
+    if not re.fullmatch(f"{algorithm}:[0-9a-f]{{64}}", str(receipt.digest)):
+        message = f"the receipt's digest is {receipt.digest!r:.80}, not {algorithm}:<64 hex digits>"
+        raise InvalidUpdate("ReceiptInvalid", message)
+    if receipt.samples > MAX_SAMPLES:
+        raise InvalidUpdate("ReceiptInvalid", "the receipt counts more than 2**53 samples")
+    if receipt.steps > MAX_STEPS:
+        raise InvalidUpdate("ReceiptInvalid", "the receipt counts more than 2**53 steps")
+    # Refuse an update with 0 samples: strategies that ignore sample counts would give it the same
+    # weight as other updates. fedtrain's own library never publishes such an update.
+    if receipt.samples == 0:
+        raise InvalidUpdate("SamplesMissing", "the receipt counts no samples")
+    if required.counts_steps:
+        _check_steps(receipt)
+
+
+def _check_steps(receipt: Receipt) -> None:
+    """Check a receipt's steps, learning rate and norm.
+
+    Even if a participant lies in its receipt, the limits in `_check_steps` keep the sum of the
+    updates finite.
+    """
+    if receipt.steps < 1 or receipt.learning_rate is None or receipt.norm is None:
+        message = "the receipt must state the steps, the learning rate and the norm"
+        raise InvalidUpdate("StepsMissing", message)
+    if receipt.norm > MAX_NORM_PER_STEP * receipt.steps:
+        message = f"a norm of {receipt.norm:.3g} is too large for {receipt.steps} steps"
+        raise InvalidUpdate("ReceiptInvalid", message)
+    low, high = STEP_LENGTH_RANGE
+    if not low <= _step_length(receipt) <= high:
+        message = (
+            f"learning rate times norm is {_step_length(receipt):.3g}, not {low:g} to {high:g}"
+        )
+        raise InvalidUpdate("ReceiptInvalid", message)
+
+
+def _signed_fields(receipt: Receipt) -> dict[str, Any]:
+    return {
+        "seeds": seeds_digest(receipt.seeds),
+        "bound": receipt.bound,
+        "signature": receipt.signature,
+        "task": receipt.task,
+    }
+
+
+def _step_length(receipt: Receipt) -> float:
+    return (receipt.learning_rate or 0.0) * (receipt.norm or 0.0)
+
+
+def _check_file(file: TensorFile, receipt: Receipt, required: Requirements) -> Inspection:
+    if file.size != receipt.size:
+        message = f"the receipt says {receipt.size} bytes, but the file has {file.size}"
+        raise InvalidUpdate("ReceiptMismatch", message)
+    assert receipt.digest is not None, "checked with the receipt"
+    difference = required.schema(receipt.participant).find_difference(file.tensors.values())
+    if difference is not None:
+        raise InvalidUpdate("SchemaMismatch", difference)
+    begin = file.data_begin
+    return Inspection(
+        participant=receipt.participant,
+        attempt=receipt.attempt,
+        samples=receipt.samples,
+        digest=receipt.digest,
+        size=file.size,
+        epsilon=receipt.epsilon if required.has_budget else None,
+        length=_step_length(receipt) if required.counts_steps else 0.0,
+        signed=_signed_fields(receipt) if required.roster is not None else {},
+        encrypted_seeds=receipt.seeds or {} if required.bound is not None else {},
+        offsets=tuple(
+            begin + file.tensors[carrier.name].begin
+            for tensor in required.tensors
+            for carrier in tensor.parts
+        ),
+    )

@@ -1,0 +1,149 @@
+"""The state of a torch optimizer as named tensors, for any sharding of its parameters.
+
+The optimizer's tensors are named after the model's parameters. So a saved state fits its parameters
+again under another wrapper, and with another number of ranks. `assign` rebuilds the optimizer's
+state from saved values only. A trial step of the optimizer would create the state's structure, too,
+but would run the script's hooks.
+"""
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+
+from fedtrain.checkpoint.storage import CheckpointError
+from fedtrain.models.tensor_names import named_tensors
+
+
+class NamedOptimizer:
+    """A torch optimizer of a module. part: prefix for the names of the optimizer's tensors."""
+
+    def __init__(self, part: str, optimizer: torch.optim.Optimizer, module: nn.Module) -> None:
+        self._part = part
+        self._optimizer = optimizer
+        self._module = module
+
+    def tensors(self) -> dict[str, Tensor]:
+        """The tensors of the optimizer's state by name, without copies."""
+        return {
+            self._key(name, slot): value.detach()
+            for name, parameter in self._parameters()
+            for slot, value in self._optimizer.state.get(parameter, {}).items()
+            if isinstance(value, Tensor)
+        }
+
+    def metadata(self) -> dict[str, Any]:
+        """The optimizer's state without tensors, for `pickle`: hyperparameters, numbers,
+        placements."""
+        layouts, others = {}, {}
+        for name, parameter in self._parameters():
+            for slot, value in self._optimizer.state.get(parameter, {}).items():
+                if isinstance(value, Tensor):
+                    with_parameter = value.device == parameter.device
+                    layouts[name, slot] = with_parameter, getattr(value, "placements", None)
+                else:
+                    others[name, slot] = value
+        names = tuple(name for name, _ in self._parameters())
+        groups = get_hyperparameters(self._optimizer)
+        return {"names": names, "lies": layouts, "others": others, "groups": groups}
+
+    def allocate(self, metadata: Mapping[str, Any], known: Mapping[str, Any]) -> dict[str, Tensor]:
+        """Create empty tensors for a saved optimizer state. known: the tensors' shapes and dtypes.
+
+        Raises SnapshotError if the saved optimizer had different parameters.
+        """
+        parameters = dict(self._parameters())
+        if set(parameters) != set(metadata["names"]):
+            raise CheckpointError(f"{self._part} has other parameters than the saved optimizer")
+        tensors = {}
+        for (name, slot), (with_parameter, placements) in metadata["lies"].items():
+            key, parameter = self._key(name, slot), parameters[name]
+            if key not in known:
+                raise CheckpointError(f"it has no {key!r}")
+            shape, dtype = known[key]
+            device = parameter.device if with_parameter else torch.device("cpu")
+            tensors[key] = _allocate(parameter, shape, dtype, device, placements)
+        return tensors
+
+    def assign(
+        self, metadata: Mapping[str, Any], tensors: Mapping[str, Tensor], *, groups: bool
+    ) -> None:
+        """Set the optimizer's state from the saved tensors and `metadata`, all other saved values.
+
+        groups: restore the hyperparameters, too. Raises SnapshotError if the number of parameter
+        groups has changed.
+        """
+        parameters = dict(self._parameters())
+        self._optimizer.state.clear()
+        for name, slot in metadata["lies"]:
+            state = self._optimizer.state.setdefault(parameters[name], {})
+            state[slot] = tensors[self._key(name, slot)]
+        for (name, slot), value in metadata["others"].items():
+            self._optimizer.state.setdefault(parameters[name], {})[slot] = value
+        if groups:
+            if len(metadata["groups"]) != len(self._optimizer.param_groups):
+                raise CheckpointError(f"{self._part} has other groups of parameters")
+            set_hyperparameters(self._optimizer, metadata["groups"])
+
+    def _key(self, name: str, slot: Any) -> str:
+        return f"{self._part}/{name}/{slot}"
+
+    def _parameters(self) -> Iterator[tuple[str, Tensor]]:
+        """(name, parameter) pairs; a parameter outside the model gets its position as a name."""
+        names = {id(t): name for name, t, _ in reversed(list(named_tensors(self._module)))}
+        for number, group in enumerate(self._optimizer.param_groups):
+            for index, parameter in enumerate(group["params"]):
+                yield names.get(id(parameter), f"#{number}.{index}"), parameter
+
+
+def get_hyperparameters(optimizer: torch.optim.Optimizer) -> list[dict[str, Any]]:
+    """Copies of the optimizer's hyperparameters (lr ...), for each parameter group."""
+    return [
+        {
+            name: value.detach().cpu().clone() if isinstance(value, Tensor) else value
+            for name, value in group.items()
+            if name != "params"
+        }
+        for group in optimizer.param_groups
+    ]
+
+
+def set_hyperparameters(optimizer: torch.optim.Optimizer, groups: list[dict[str, Any]]) -> None:
+    """Restore hyperparameters; change tensors in place, because a CUDA graph may use them."""
+    for group, wanted in zip(optimizer.param_groups, groups, strict=True):
+        for name in group.keys() - wanted.keys() - {"params"}:
+            del group[name]
+        for name, value in wanted.items():
+            if isinstance(value, Tensor) and isinstance(group.get(name), Tensor):
+                group[name].copy_(value)
+            else:
+                group[name] = value
+
+
+def model_tensors(module: nn.Module) -> dict[str, Tensor]:
+    """A module's parameters and persistent buffers by published name; tied tensors appear once."""
+    seen: set[int] = set()
+    tensors = {}
+    for name, tensor, _ in named_tensors(module):
+        if id(tensor) not in seen:
+            seen.add(id(tensor))
+            tensors[f"model/{name}"] = tensor.detach()
+    return tensors
+
+
+def _allocate(
+    parameter: Tensor, shape: tuple[int, ...], dtype: torch.dtype, device: Any, placements: Any
+) -> Tensor:
+    """An empty tensor for the optimizer's state, sharded like its parameter."""
+    mesh = getattr(parameter, "device_mesh", None)
+    if mesh is None or placements is None:
+        return torch.empty(shape, dtype=dtype, device=device)
+    from torch.distributed import tensor as sharded
+
+    if shape == tuple(parameter.shape):
+        placements = parameter.placements  # type: ignore[attr-defined]
+    elif len(placements) != mesh.ndim:
+        message = f"a state of shape {list(shape)} cannot be sharded over {mesh.ndim} dimensions"
+        raise CheckpointError(message)
+    return sharded.zeros(*shape, dtype=dtype, device_mesh=mesh, placements=placements)

@@ -1,0 +1,320 @@
+"""A participant's memory between rounds: `rnd.state`, error feedback and other kept tensors.
+
+    $FEDTRAIN_SCRATCH/<training>-<uid8>/<participant>/state/<round>-<attempt>/ holds
+        state.json, state.safetensors, residual.safetensors, control.safetensors,
+        layers.safetensors and personal.safetensors.
+
+`rnd.submit` saves the folder <round>-<attempt>, in one rename, before the update is published. A
+round begins with the folder of this participant's last accepted (round, attempt), which the global
+model's manifest names. So the saved state always matches the global model with which the round
+begins. If an update was lost, refused or late, nobody reads the update's folder, and the next round
+removes that folder.
+
+residual.safetensors is error feedback: the part of the update that the codec left out, which is
+added to the next update. Seide and others (2014, "1-bit stochastic gradient descent") and
+Karimireddy and others (2019, "Error feedback fixes SignSGD") describe error feedback. `RoundStateWriter`
+writes error feedback to this file in tiles, like the tensors of the model. control.safetensors is
+SCAFFOLD's control variate, see `fedtrain.participant.scaffold`. layers.safetensors and
+personal.safetensors hold tensors that are never exchanged, see `fedtrain.participant.local_layers`.
+"""
+
+import atexit
+import contextlib
+import json
+import os
+import re
+import shutil
+import tempfile
+import uuid
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Protocol, Self
+
+import numpy as np
+
+from fedtrain.checkpoint.user_state import STATE_FILE, State, read_state
+from fedtrain.contract import ALONE_LABEL, SCRATCH_ENV, ParticipantTask, training_folder
+from fedtrain.distributed.collective import Ranks, SingleRank
+from fedtrain.distributed.shared_file import SharedPublication, SharedWriter
+from fedtrain.errors import TryAgain, is_disk_full
+from fedtrain.files import publication
+from fedtrain.files.layout import Array, plan
+from fedtrain.files.schema import Schema
+from fedtrain.files.tensorfile import TensorFile
+from fedtrain.log import log
+
+RESIDUAL_FILE = "residual.safetensors"
+METRICS_FILE = "metrics.json"
+_ATTEMPT_FOLDER = re.compile(r"(?:\.tmp-)?(\d+)-(\d+)(?:-[0-9a-f]{32})?")
+_temporary_root: Path | None = None
+_logged: set[str] = set()
+
+
+class SavedTensors(Protocol):
+    """Tensors that are saved and restored together with `rnd.state`."""
+
+    def write(self, folder: Path) -> None:
+        """Write the tensors to a file in `folder`.
+
+        Raises OSError or ValueError if writing fails.
+        """
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RoundState:
+    """The folder with one participant's saved states.
+
+    accepted: (round, attempt) of the participant's last update in the global model, or None.
+    lasting: whether the folder outlives this process.
+    """
+
+    folder: Path
+    task: ParticipantTask
+    accepted: tuple[int, int] | None
+    persistent: bool
+
+    @classmethod
+    def from_task(cls, task: ParticipantTask, accepted: tuple[int, int] | None) -> Self:
+        """A participant's saved states, on its scratch volume or else in a temporary folder."""
+        return cls(
+            folder=participant_folder(task) / "state",
+            task=task,
+            accepted=accepted,
+            persistent=is_persistent(),
+        )
+
+    @property
+    def _accepted_folder(self) -> Path | None:
+        """The folder of the last accepted attempt, if that attempt saved anything."""
+        if self.accepted is None:
+            return None
+        folder = self.folder / "{}-{}".format(*self.accepted)
+        return folder if (folder / STATE_FILE).exists() else None
+
+    def load_state(self) -> State:
+        """The `rnd.state` that this round begins with. Raises TryAgain for an unreadable state."""
+        with _scratch_errors("StateUnreadable"):
+            return State(read_state(self._accepted_folder) if self._accepted_folder else None)
+
+    def open_residual(self) -> TensorFile | None:
+        """Open the part that the codec left out of the last accepted update, if it was saved.
+
+        Raises TryAgain (StateUnreadable) if the file cannot be opened.
+        """
+        return self.open_tensors(RESIDUAL_FILE)
+
+    def open_tensors(self, file: str) -> TensorFile | None:
+        """Open a file of the last accepted attempt, or return None if the attempt did not save it.
+
+        Raises TryAgain (StateUnreadable) if the file cannot be opened.
+        """
+        with _scratch_errors("StateUnreadable"):
+            if self._accepted_folder is None or not (self._accepted_folder / file).exists():
+                return None
+            return TensorFile.open(self._accepted_folder / file)
+
+    def read(self, file: TensorFile, name: str, start: int, stop: int) -> Array:
+        """Elements [start, stop) of a tensor in `file`. Raises TryAgain if `file` is unreadable."""
+        with _scratch_errors("StateUnreadable"):
+            return file.read(name, start, stop)
+
+    def publish_personal(
+        self, models: Sequence[SavedTensors], metrics: Mapping[str, Mapping[str, float]]
+    ) -> None:
+        """Save the participant's own models on its scratch volume, and remove older models.
+
+            $FEDTRAIN_SCRATCH/<training>-<uid8>/<participant>/personal/<round>-<attempt>/
+
+        Raises TryAgain (StateNotSaved).
+        """
+        folder = self.folder.parent / "personal" / f"{self.task.round}-{self.task.attempt}"
+        if not self.persistent:
+            _log_once(f"{SCRATCH_ENV} is not set: the personal model is kept for this process only")
+        with _scratch_errors("StateNotSaved"):
+            if folder.exists():
+                # The process that saved this folder died before it published its receipt.
+                shutil.rmtree(folder)
+            with publication.Publication(folder, METRICS_FILE) as new:
+                for model in models:
+                    model.write(new.path)
+                new.commit(json.dumps(metrics, indent=1, sort_keys=True) + "\n")
+            for other in list(folder.parent.iterdir()):
+                if other != folder:
+                    shutil.rmtree(other, ignore_errors=True)
+
+    def prune(self) -> None:
+        """Remove the states of earlier rounds, except the last accepted state.
+
+        Nobody reads the removed states again, because this round's global model already decides
+        which earlier updates were accepted.
+        """
+        if not self.folder.is_dir():
+            return
+        for entry in list(self.folder.iterdir()):
+            named = _ATTEMPT_FOLDER.fullmatch(entry.name)
+            if named is None or int(named[1]) >= self.task.round:
+                continue
+            if self.accepted != (int(named[1]), int(named[2])) or entry.name.startswith(".tmp-"):
+                shutil.rmtree(entry, ignore_errors=True)
+
+
+class RoundStateWriter:
+    """Saves one attempt's state; a context manager.
+
+    Call `write_residual` with the values that the codec left out of the update, then call `commit`.
+    """
+
+    def __init__(
+        self, round_state: RoundState, schema: Schema, *, feedback: bool, ranks: Ranks | None = None
+    ) -> None:
+        task = round_state.task
+        self._ranks = ranks or SingleRank()
+        if feedback and not round_state.persistent and self._ranks.rank == 0:
+            _log_once(
+                f"{SCRATCH_ENV} is not set: values that the codec leaves out of this update are "
+                "lost; give this participant a scratch volume"
+            )
+        self.feedback = feedback and round_state.persistent
+        self._round_state = round_state
+        self._schema = schema
+        self._target = round_state.folder / f"{task.round}-{task.attempt}"
+        self._label = f"{task.round}-{task.attempt}-"
+        self._new = SharedPublication(self._ranks, self._target, STATE_FILE, self._label)
+        self._opened = ExitStack()
+        self._old_residual: TensorFile | None = None
+        self._new_residual: SharedWriter | None = None
+
+    def __enter__(self) -> Self:
+        if self.feedback:
+            parameters = [spec for spec in self._schema.tensors if spec.kind == "parameter"]
+            infos = plan((spec.name, "F32", spec.shape) for spec in parameters)
+            with ExitStack() as opened, _scratch_errors("StateNotSaved"):
+                self._old_residual = self._round_state.open_residual()
+                if self._old_residual is not None:
+                    opened.enter_context(self._old_residual)
+                self._check_shared_volume()
+                path = opened.enter_context(self._new).path / RESIDUAL_FILE
+                residual = SharedWriter(self._ranks, path, infos, algorithm=None)
+                self._new_residual = opened.enter_context(residual)
+                self._opened = opened.pop_all()
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self._opened.__exit__(*exception)  # type: ignore[arg-type]
+
+    def add_residual(self, name: str, start: int, values: Array) -> Array:
+        """Add to `values` what the codec left out of the last accepted update (the residual)."""
+        if self._old_residual is None:
+            return values
+        with _scratch_errors("StateUnreadable"):
+            if name not in self._old_residual.tensors:
+                raise ValueError(f"{RESIDUAL_FILE} has no {name!r}")
+            residual = self._old_residual.read(name, start, start + values.size)
+            if residual.dtype != np.float32 or not np.isfinite(residual).all():
+                raise ValueError(f"{RESIDUAL_FILE} holds damaged values for {name!r}")
+            return np.add(values, residual)
+
+    def write_residual(self, name: str, start: int, residual: Array) -> None:
+        """Save what the codec leaves out of a part of this update, for the next update."""
+        assert self._new_residual is not None
+        with _scratch_errors("StateNotSaved"):
+            self._new_residual.write(name, start, residual)
+
+    def commit(self, state: State, saved: Sequence[SavedTensors] = ()) -> None:
+        """Save the attempt's state under (round, attempt), and remove the states of earlier rounds.
+
+        An existing folder of the same attempt comes from a process that died before it published
+        its update. `commit` replaces that folder, because the state must belong to the update
+        published next.
+        """
+        with _scratch_errors("StateNotSaved"):
+            first = self._ranks.rank == 0
+            if first and self._target.exists():
+                shutil.rmtree(self._target)
+            if first and (state or saved) and not self._round_state.persistent:
+                what = "rnd.state is" if state else "the participant's own tensors are"
+                _log_once(f"{SCRATCH_ENV} is not set: {what} kept for this process only")
+            if self._new_residual is not None:
+                self._new_residual.close()
+                self._new.commit(_write_state(self._new.path, state, saved) if first else "")
+            elif first and (state or saved):
+                with publication.Publication(self._target, STATE_FILE, self._label) as new:
+                    new.commit(_write_state(new.path, state, saved))
+            if first:
+                self._round_state.prune()
+
+    def _check_shared_volume(self) -> None:
+        """Raises TryAgain if only some ranks find the last accepted residual on their volume."""
+        found = self._ranks.gather(self._old_residual is not None)
+        if len(set(found)) > 1:
+            message = f"the state on {SCRATCH_ENV} is missing on rank {found.index(False)}"
+            raise TryAgain("StateUnreadable", f"{message}; give all nodes one ReadWriteMany claim")
+
+
+def _write_state(folder: Path, state: State, saved: Sequence[SavedTensors]) -> str:
+    """Write all files of the state to `folder`, and return the text for state.json."""
+    for one in saved:
+        one.write(folder)
+    return state.write(folder)
+
+
+def participant_folder(task: ParticipantTask) -> Path:
+    """The participant's folder on its scratch volume; without a volume, a temporary folder.
+
+    The baseline Alone has a subfolder, so it neither sees nor changes the federation's files.
+    """
+    root = Path(os.environ[SCRATCH_ENV]) if is_persistent() else _get_temporary_root()
+    folder = root / training_folder(task.training, task.uid) / task.participant
+    output = Path(task.output)
+    is_alone = output.name.startswith(ALONE_LABEL)
+    return folder / f"{ALONE_LABEL}{output.parent.name}" if is_alone else folder
+
+
+def cache_folder(task: ParticipantTask | None) -> Path:
+    """The folder `rnd.scratch`, created if needed. task: the task, or None outside a federation."""
+    folder = (participant_folder(task) if task is not None else _get_temporary_root()) / "scratch"
+    with _scratch_errors("ScratchNotWritable"):
+        publication.make_folder(folder)
+    return folder
+
+
+def append(task: ParticipantTask, name: str, text: str) -> Path:
+    """Append text to a file in the participant's folder, and return the file. Raises TryAgain."""
+    file = participant_folder(task) / name
+    with _scratch_errors("ScratchNotWritable"):
+        publication.make_folder(file.parent)
+        with open(file, "a", encoding="utf-8") as opened:
+            opened.write(text)
+    return file
+
+
+def is_persistent() -> bool:
+    """Whether the participant has a scratch volume, whose files outlive this process."""
+    return bool(os.environ.get(SCRATCH_ENV))
+
+
+def _get_temporary_root() -> Path:
+    global _temporary_root
+    if _temporary_root is None:  # choose a name only: the first save creates the folder
+        _temporary_root = Path(tempfile.gettempdir()) / f"fedtrain-{uuid.uuid4().hex}"
+        atexit.register(shutil.rmtree, _temporary_root, ignore_errors=True)
+    return _temporary_root
+
+
+def _log_once(line: str) -> None:
+    if line not in _logged:
+        _logged.add(line)
+        log(line)
+
+
+@contextlib.contextmanager
+def _scratch_errors(reason: str) -> Iterator[None]:
+    """Turn errors of the scratch volume into TryAgain, not into ExchangeError."""
+    try:
+        yield
+    except (OSError, ValueError) as error:
+        full = isinstance(error, OSError) and is_disk_full(error)
+        word = "ScratchFull" if full else reason
+        raise TryAgain(word, f"the state on {SCRATCH_ENV}: {error}") from error

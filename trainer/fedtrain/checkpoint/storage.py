@@ -1,0 +1,237 @@
+"""A snapshot is a folder that the ranks of one participant save together, and publish as a whole.
+
+    snapshot.json names the snapshot's round, the number of ranks, and each file's size and sha256.
+    rank-<r>.pickle holds the objects that rank <r> saved for itself, such as schedulers.
+    __<r>_0.distcp and .metadata hold the tensors' shards (torch.distributed.checkpoint).
+
+Snapshots lie only on the participant's own scratch volume: pickle runs code from the file, so
+nobody may unpickle files of other parties. All functions of `snapshot` are collective, and return
+or raise on all ranks alike. Without tensors, `snapshot` does not load torch.
+"""
+
+import hashlib
+import json
+import pickle
+import shutil
+import warnings
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, TypeVar, cast
+
+from fedtrain.distributed.collective import Ranks
+from fedtrain.errors import ContractError, FedtrainError
+from fedtrain.files import publication
+from fedtrain.files.tensorfile import PIECE_BYTES, read_text
+
+INDEX_FILE = "snapshot.json"
+VERSION = 1
+T = TypeVar("T")
+
+
+class CheckpointError(Exception):
+    """A snapshot cannot be written or used. All ranks raise this error with the same message."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Checkpoint:
+    """A snapshot whose files have the sizes and hashes in snapshot.json.
+
+    about: identifies the snapshot's round. world: the number of ranks that wrote the snapshot.
+    """
+
+    folder: Path
+    metadata: Mapping[str, Any]
+    world: int
+
+    def load_rank_objects(self, ranks: Ranks) -> Any:
+        """The objects that this rank saved; rank 0's objects if the number of ranks has changed."""
+        rank = ranks.rank if ranks.world == self.world else 0
+        return gather_results(ranks, lambda: _unpickle(self.folder / f"rank-{rank}.pickle"))[
+            ranks.rank
+        ]
+
+    def list_tensors(self) -> dict[str, tuple[tuple[int, ...], Any]]:
+        """Shape and dtype of each tensor in the snapshot, by name."""
+        from torch.distributed.checkpoint.filesystem import FileSystemReader
+        from torch.distributed.checkpoint.metadata import TensorStorageMetadata
+
+        if not (self.folder / ".metadata").exists():
+            return {}
+        found = FileSystemReader(self.folder).read_metadata().state_dict_metadata
+        return {
+            name: (tuple(entry.size), entry.properties.dtype)
+            for name, entry in found.items()
+            if isinstance(entry, TensorStorageMetadata)
+        }
+
+    def load(self, tensors: dict[str, Any], ranks: Ranks) -> None:
+        """Fill the tensors in place, each rank its own shards; the saved sharding may differ.
+
+        Raises SnapshotError, and fills no tensor if a name or a shape is missing in the snapshot.
+        """
+        if not tensors:
+            return
+        from torch.distributed.checkpoint.filesystem import FileSystemReader
+        from torch.distributed.checkpoint.state_dict_loader import load
+
+        known = self.list_tensors()
+        for name, tensor in tensors.items():
+            if name not in known or known[name][0] != tuple(tensor.shape):
+                raise CheckpointError(f"it has no {name!r} of shape {list(tensor.shape)}")
+        reader = FileSystemReader(self.folder)
+        _call_dcp(lambda **how: load(tensors, storage_reader=reader, **how), ranks)
+
+
+def write(
+    folder: Path,
+    ranks: Ranks,
+    *,
+    tensors: dict[str, Any],
+    rank_objects: Any,
+    metadata: Mapping[str, Any],
+) -> None:
+    """Write a snapshot durably, in place of an earlier snapshot in `folder`.
+
+    tensors: tensors by name; rank 0 writes the tensors that are not sharded. own: this rank's own
+    objects, such as schedulers, which pickle must be able to save. Raises SnapshotError, for
+    example if the disk is full, and ContractError if `own` cannot be pickled.
+    """
+    new = publication.Publication(folder, INDEX_FILE, label=f"{folder.name}-")
+    path = folder.parent / ranks.broadcast(new.path.name)
+    try:
+        _on_rank_zero(ranks, lambda: publication.make_folder(path))
+        gather_results(ranks, lambda: _pickle(path / f"rank-{ranks.rank}.pickle", rank_objects))
+        if tensors:
+            _save_tensors(path, tensors, ranks)
+        files: dict[str, Any] = {}
+        for mine in gather_results(ranks, lambda: _hash_rank_files(path, ranks.rank)):
+            files |= mine
+        document = {"version": VERSION, "world": ranks.world, "about": metadata, "files": files}
+
+        def commit() -> None:
+            publication.remove(folder)
+            new.commit(json.dumps(document, indent=1, sort_keys=True) + "\n")
+
+        _on_rank_zero(ranks, commit)
+    finally:
+        if ranks.rank == 0:
+            shutil.rmtree(path, ignore_errors=True)
+
+
+def read(folder: Path, ranks: Ranks) -> Checkpoint:
+    """Open a snapshot after checking every byte of it. Raises SnapshotError."""
+
+    def document() -> Any:
+        index = json.loads(read_text(folder / INDEX_FILE))
+        if (
+            index["version"] != VERSION
+            or index["world"] < 1
+            or not isinstance(index["about"], dict)
+        ):
+            raise ValueError(f"{INDEX_FILE} has another version")
+        return index
+
+    index = _on_rank_zero(ranks, document)
+    files = sorted(index["files"].items())[ranks.rank :: ranks.world]
+
+    def verify() -> None:
+        for name, wanted in files:
+            if _hash_file(folder / name) != wanted:
+                raise ValueError(f"{name} was changed or damaged since it was written")
+
+    gather_results(ranks, verify)
+    return Checkpoint(folder=folder, metadata=index["about"], world=index["world"])
+
+
+def gather_results(ranks: Ranks, act: Callable[[], T]) -> list[T]:
+    """Run `act` on every rank and return all results. All ranks raise a failed rank's error."""
+    failed: Exception | None = None
+    result: Any = None
+    try:
+        result = act()
+    except (FedtrainError, CheckpointError) as error:
+        failed = error
+    except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
+        failed = CheckpointError(f"{type(error).__name__}: {error}")
+    results = ranks.gather((failed, result))
+    for theirs, _ in results:
+        if theirs is not None:
+            raise theirs
+    return [result for _, result in results]
+
+
+def _on_rank_zero(ranks: Ranks, act: Callable[[], T]) -> T:
+    return cast(T, gather_results(ranks, lambda: act() if ranks.rank == 0 else None)[0])
+
+
+def _pickle(path: Path, own: Any) -> None:
+    if not path.parent.is_dir():
+        raise CheckpointError(
+            "the nodes of this participant do not share their scratch; use a claim with "
+            "ReadWriteMany"
+        )
+    with open(path, "xb") as file:
+        try:
+            pickle.dump(own, file, protocol=pickle.HIGHEST_PROTOCOL)
+        except (pickle.PicklingError, TypeError, AttributeError) as error:
+            message = f"a state_dict() cannot be pickled: {error}"
+            raise ContractError("ResumeUnsupported", message) from error
+        file.flush()
+        publication.sync(file)
+
+
+def _unpickle(path: Path) -> Any:
+    with open(path, "rb") as file:
+        try:
+            return pickle.load(file)  # noqa: S301 - fedtrain wrote the file and checked its hash
+        except (pickle.UnpicklingError, EOFError, ImportError, IndexError) as error:
+            raise CheckpointError(f"{path.name}: {error}") from error
+
+
+def _save_tensors(path: Path, tensors: dict[str, Any], ranks: Ranks) -> None:
+    from torch.distributed.checkpoint.default_planner import DefaultSavePlanner
+    from torch.distributed.checkpoint.filesystem import FileSystemWriter
+    from torch.distributed.checkpoint.state_dict_saver import save
+
+    # Rank 0 writes tensors that all ranks have; by default torch spreads DDP's buffers over ranks.
+    planner = DefaultSavePlanner(dedup_save_to_lowest_rank=True)
+    writer = FileSystemWriter(path)
+    _call_dcp(lambda **how: save(tensors, storage_writer=writer, planner=planner, **how), ranks)
+
+
+def _call_dcp(act: Callable[..., Any], ranks: Ranks) -> None:
+    """Save or load a torch checkpoint on all ranks together.
+
+    act: the function of torch.distributed.checkpoint to call. Raises SnapshotError on all ranks if
+    one rank fails.
+    """
+    from torch.distributed.checkpoint.api import CheckpointException
+
+    group = getattr(ranks, "group", None)
+    try:
+        with warnings.catch_warnings():
+            # Ignore torch's warning that it saves in a single process, which is intended.
+            warnings.filterwarnings("ignore", message=".*single process.*")
+            act(process_group=group, no_dist=group is None)
+    except CheckpointException as error:
+        rank, (failure, _) = next(iter(error.failures.items()))
+        raise CheckpointError(f"rank {rank}: {type(failure).__name__}: {failure}") from error
+
+
+def _hash_rank_files(path: Path, rank: int) -> dict[str, Any]:
+    """The hashes of the files that this rank has written."""
+    names = [f"rank-{rank}.pickle", *(file.name for file in path.glob(f"__{rank}_*"))]
+    if rank == 0 and (path / ".metadata").exists():
+        names.append(".metadata")
+    return {name: _hash_file(path / name) for name in names}
+
+
+def _hash_file(path: Path) -> list[Any]:
+    """[number of bytes, sha256] of a file."""
+    digest, size = hashlib.sha256(), 0
+    with open(path, "rb") as file:
+        while piece := file.read(PIECE_BYTES):
+            digest.update(piece)
+            size += len(piece)
+    return [size, digest.hexdigest()]

@@ -1,0 +1,45 @@
+"""Prints the aggregator's log, and measures time and memory for it."""
+
+import contextlib
+import resource
+import time
+from dataclasses import dataclass, field
+from pathlib import Path
+
+
+def log(line: str) -> None:
+    """Print one line of the aggregator's log.
+
+    Text from participants can neither add lines to the log nor make `log` fail.
+    """
+    shown = "".join(c if c.isprintable() else ascii(c)[1:-1] for c in line)
+    print(shown.encode("ascii", "backslashreplace").decode(), flush=True)
+
+
+@dataclass(slots=True)
+class Stopwatch:
+    """A clock that starts when it is created; `format_rate` returns a text with bytes, time and speed."""
+
+    started: float = field(default_factory=time.monotonic)
+
+    @property
+    def seconds(self) -> float:
+        return time.monotonic() - self.started
+
+    def format_rate(self, nbytes: int) -> str:
+        seconds = max(self.seconds, 1e-9)
+        return f"{nbytes / 1e9:.2f} GB in {seconds:.1f} s, {nbytes / 1e9 / seconds:.2f} GB/s"
+
+
+def peak_memory() -> int:
+    """The largest resident memory, in bytes, of this process or of any of its children.
+
+    `peak_memory` reads VmHWM for this process, since ru_maxrss survives an exec and could be the
+    parent's peak.
+    """
+    children = resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss * 1024
+    with contextlib.suppress(OSError):
+        for line in Path("/proc/self/status").read_text(encoding="ascii").splitlines():
+            if line.startswith("VmHWM:"):
+                return max(children, int(line.split()[1]) * 1024)
+    return max(children, resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024)

@@ -1,0 +1,127 @@
+"""Finds and checks the frozen base model of LoRA adapters, which all participants must share.
+
+If `spec.model.base` is set, participants' pods mount the base model's folder read-only. The base
+model's digest is the sha256 over one line per file, sorted by name. For the base model's digest, a
+file's line is the compact JSON list [path below the folder, sha256 of the file]. `compute_digest` leaves
+out hidden files and folders. `compute_digest` follows symbolic links to files, because the cache of Hugging
+Face consists of such links. The participant keeps each file's hash in its scratch folder, and
+reuses the hash while the file's size, time and inode stay the same.
+"""
+
+import contextlib
+import hashlib
+import json
+import os
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+
+from fedtrain.contract import BASE_ENV, SCRATCH_ENV, base_digest
+from fedtrain.errors import ContractError, DataError
+from fedtrain.files import git_lfs
+
+UNREADABLE = "save_pretrained() lets only the owner read its files: run chmod -R a+rX {}"
+"""Remedy for an unreadable base model: pods run as another user than the owner of its files."""
+
+CACHE_FILE = "base-model.json"
+
+
+def base_model(default: str | os.PathLike[str] | None = None) -> Path:
+    """The folder of the frozen base model, from which a script loads the model before `rounds`.
+
+    default: the folder to use if the script runs without fedtrain, or if `spec.model.base` is not
+    set. Raises ContractError (NoBaseModel) if neither `spec.model.base` nor `default` names a
+    folder, and DataError (BaseModelMissing) if its weights are only Git LFS pointers.
+    """
+    folder = os.environ.get(BASE_ENV) or default
+    if folder is None:
+        message = "there is no base model; set spec.model.base, or pass a path to base_model(PATH)"
+        raise ContractError("NoBaseModel", message)
+    if (pointer := git_lfs.find_pointer(Path(folder))) is not None:
+        raise DataError("BaseModelMissing", f"the base model in {folder}: {pointer}")
+    return Path(folder)
+
+
+def check_digest(from_spec: str | None, from_manifest: str | None) -> str | None:
+    """Check this participant's base model; return its digest, or None if there is no base model.
+
+    said: the base model's digest in the spec. learned: the base model's digest in the global
+    model's manifest. Raises DataError if the digests differ (BaseModelMismatch) or the base model
+    is missing or unreadable (BaseModelMissing). Such an error ends only this participant's
+    training, not the whole round.
+    """
+    folder = os.environ.get(BASE_ENV)
+    if folder is None:
+        if from_spec or from_manifest:
+            message = f"the federation uses the base model {from_spec or from_manifest}, and none was given"
+            raise DataError("BaseModelMissing", f"{message}; name your copy in the site's consent")
+        return None
+    scratch = os.environ.get(SCRATCH_ENV)
+    try:
+        found = compute_digest(Path(folder), None if scratch is None else Path(scratch))
+    except OSError as error:
+        message = f"the base model cannot be read: {error}"
+        if isinstance(error, PermissionError):
+            message += f"; {UNREADABLE.format(folder)}"
+        raise DataError("BaseModelMissing", message) from error
+    for wanted in (from_spec, from_manifest):
+        if wanted is not None and found != wanted:
+            raise DataError(
+                "BaseModelMismatch",
+                f"the base model in {folder} has the digest {found}, but the federation uses "
+                f"{wanted}; use the same files, or name another copy in participants[].base",
+            )
+    return found
+
+
+def compute_digest(folder: Path, scratch: Path | None = None) -> str:
+    """Return the base model's digest, `sha256:<hex>`, computed from all files of `folder`.
+
+    scratch: folder for the cache of the files' hashes, or None. Raises DataError (BaseModelMissing)
+    if `folder` has no files, and OSError if a file cannot be read.
+    """
+    known = {} if scratch is None else _read_cache(scratch)
+    hashes: dict[str, tuple[list[int], str]] = {}
+    for name, path in _list_files(folder):
+        status = path.stat()
+        key = [status.st_size, status.st_mtime_ns, status.st_ino]
+        before = known.get(name)
+        sha256 = before[1] if before is not None and before[0] == key else _sha256(path)
+        hashes[name] = key, sha256
+    if not hashes:
+        message = f"{folder} holds no files; set model.base.path to a folder of the claim"
+        raise DataError("BaseModelMissing", message)
+    if scratch is not None and hashes != known:
+        _write_cache(scratch, hashes)
+    return base_digest({name: sha256 for name, (_, sha256) in hashes.items()})
+
+
+def _list_files(folder: Path) -> Iterator[tuple[str, Path]]:
+    """(path below the folder, path) of each file, sorted; nothing if `folder` is not a folder."""
+    found = []
+    for at, folders, files in os.walk(folder):
+        folders[:] = [name for name in folders if not name.startswith(".")]
+        found += [Path(at, name) for name in files if not name.startswith(".")]
+    yield from sorted((path.relative_to(folder).as_posix(), path) for path in found)
+
+
+def _sha256(path: Path) -> str:
+    with open(path, "rb") as file:
+        return hashlib.file_digest(file, "sha256").hexdigest()
+
+
+def _read_cache(scratch: Path) -> Mapping[str, tuple[list[int], str]]:
+    try:
+        document = json.loads((scratch / CACHE_FILE).read_text(encoding="utf-8"))
+        return {name: ([int(n) for n in key], str(sha)) for name, (key, sha) in document.items()}
+    except (OSError, ValueError, TypeError, AttributeError):
+        return {}  # without a valid cache, `compute_digest` hashes the files again
+
+
+def _write_cache(scratch: Path, hashes: Mapping[str, tuple[list[int], str]]) -> None:
+    unfinished = scratch / f".{CACHE_FILE}-{os.getpid()}"
+    with contextlib.suppress(
+        OSError
+    ):  # without the cache the next `check_digest` only takes longer
+        scratch.mkdir(parents=True, exist_ok=True)
+        unfinished.write_text(json.dumps(hashes), encoding="utf-8")
+        unfinished.replace(scratch / CACHE_FILE)

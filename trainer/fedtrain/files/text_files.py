@@ -1,0 +1,108 @@
+"""Small text files that are published with a model: its config, tokenizer and adapter config.
+
+The text files lie beside the tensors of each global model under their usual names, where
+Transformers and PEFT look for them. The manifest holds the sha256 of each text file.
+"""
+
+import hashlib
+import re
+from collections.abc import Mapping
+from pathlib import Path
+
+from fedtrain.contract import MANIFEST_FILE, RECEIPT_FILE, SCHEMA_FILE
+from fedtrain.files import git_lfs
+from fedtrain.files.tensorfile import TensorFileError, read_text
+
+MAX_BYTES = 64 * 1024 * 1024
+"""Limit for a model's text files together, in bytes; a tokenizer of 256,000 tokens takes half."""
+
+MAX_FILES = 32
+SUFFIXES = (".json", ".txt", ".jinja")
+WELL_KNOWN = (
+    "adapter_config.json",
+    "added_tokens.json",
+    "chat_template.jinja",
+    "config.json",
+    "generation_config.json",
+    "merges.txt",
+    "preprocessor_config.json",
+    "processor_config.json",
+    "special_tokens_map.json",
+    "tokenizer.json",
+    "tokenizer_config.json",
+    "video_preprocessor_config.json",
+    "vocab.json",
+    "vocab.txt",
+)
+"""Text files that a checkpoint of Transformers or PEFT has beside its tensors."""
+
+_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
+_RESERVED = frozenset({MANIFEST_FILE, RECEIPT_FILE, SCHEMA_FILE})
+
+
+def check(files: Mapping[str, str]) -> None:
+    """Raise ValueError with a one-sentence message if a file may not be published with a model."""
+    if len(files) > MAX_FILES:
+        raise ValueError(f"files: {len(files)} are too many; {MAX_FILES} is the most")
+    total = 0
+    for name, text in files.items():
+        if not isinstance(name, str) or not _NAME.fullmatch(name) or not name.endswith(SUFFIXES):
+            ends = ", ".join(SUFFIXES)
+            raise ValueError(
+                f"files[{name!r:.120}]: use a plain name of letters, digits, '.', '_' and '-' that "
+                f"ends in one of {ends}"
+            )
+        if name in _RESERVED or name.endswith(".index.json"):
+            raise ValueError(f"files[{name!r}] is a name that fedtrain uses itself; use another")
+        if not isinstance(text, str):
+            raise ValueError(f"files[{name!r}] holds a {type(text).__name__}; use its text")
+        try:
+            total += len(text.encode())
+        except UnicodeEncodeError:
+            raise ValueError(f"files[{name!r}] holds text that UTF-8 cannot encode") from None
+    if total > MAX_BYTES:
+        raise ValueError(f"files: {total} bytes are too much; {MAX_BYTES} is the most")
+
+
+def compute_digests(files: Mapping[str, str]) -> dict[str, str]:
+    """The sha256 of each text, by file name, for the manifest."""
+    return {name: hashlib.sha256(text.encode()).hexdigest() for name, text in files.items()}
+
+
+def read(folder: Path, wanted: Mapping[str, str]) -> dict[str, str]:
+    """Read the texts that a manifest names, and check their sha256. Raises ValueError if a text was
+    changed, and OSError if a file cannot be read.
+    """
+    files = {name: read_text(folder / name, MAX_BYTES) for name in sorted(wanted)}
+    found = compute_digests(files)
+    for name, sha256 in found.items():
+        if sha256 != wanted[name]:
+            changed = f"{name} has the sha256 {sha256}, the manifest says {wanted[name]}"
+            raise ValueError(git_lfs.explain_pointer(folder / name) or changed)
+    check(files)
+    return files
+
+
+def read_from_checkpoint(checkpoint: Path) -> dict[str, str]:
+    """Read the config, tokenizer and other `WELL_KNOWN` text files beside a checkpoint.
+
+    checkpoint: a file or a folder. `read_from_checkpoint` leaves out files that `check` refuses. Raises
+    TensorFileError if a file is a Git LFS pointer.
+    """
+    folder = checkpoint if checkpoint.is_dir() else checkpoint.parent
+    files: dict[str, str] = {}
+    for name in WELL_KNOWN:
+        path = folder / name
+        if not path.exists():
+            continue
+        if (pointer := git_lfs.explain_pointer(path)) is not None:
+            raise TensorFileError("LfsPointer", pointer)
+        try:
+            # Follow symbolic links, because the cache of Hugging Face consists of them. Following
+            # links is safe, since the owner of the volume claim chose the checkpoint's path.
+            text = read_text(path.resolve(), MAX_BYTES)
+            check({**files, name: text})
+        except (ValueError, TensorFileError):  # leave out files that are too long or not text
+            continue
+        files[name] = text
+    return files

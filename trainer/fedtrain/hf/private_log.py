@@ -1,0 +1,51 @@
+"""With a privacy budget, sends the Trainer's log to the participant's scratch volume.
+
+    $FEDTRAIN_SCRATCH/<training>-<uid8>/<participant>/trainer-log.jsonl
+
+Losses and counts have no noise, and the coordinator may be able to read the pod's log.
+"""
+
+import json
+import logging
+import os
+from typing import Any
+
+from transformers import PrinterCallback, ProgressCallback, Trainer, TrainerCallback
+
+from fedtrain.checkpoint import round_state
+from fedtrain.contract import TASK_ENV, ParticipantTask, decode_task
+
+LOG_FILE = "trainer-log.jsonl"
+
+
+def find_private_task() -> ParticipantTask | None:
+    """This process's first task if it has a privacy budget, as its later tasks then have too."""
+    try:
+        task = decode_task(os.environ[TASK_ENV])
+    except (KeyError, ValueError):  # `rounds` trains locally, or reports the bad task
+        return None
+    return task if isinstance(task, ParticipantTask) and task.budget is not None else None
+
+
+def redirect_log(trainer: Trainer, task: ParticipantTask) -> None:
+    """Replace the callbacks that print the log, and the progress bars, which count batches."""
+    for printing in (PrinterCallback, ProgressCallback, ScratchLog):
+        trainer.remove_callback(printing)
+    trainer.add_callback(ScratchLog(task))
+    # At the level INFO, which a script can also set for all of Transformers or only for the other
+    # ranks, `evaluate` logs the number of test records.
+    logger = logging.getLogger(Trainer.__module__)
+    logger.setLevel(max(logger.getEffectiveLevel(), logging.WARNING))
+
+
+class ScratchLog(TrainerCallback):
+    """Appends the Trainer's log to `LOG_FILE`. round: the latest round that this process began."""
+
+    def __init__(self, task: ParticipantTask) -> None:
+        self._task = task
+        self.round = task.round
+
+    def on_log(self, args: Any, state: Any, control: Any, **given: Any) -> None:
+        if state.is_world_process_zero:
+            line = {"round": self.round, "step": state.global_step, **given["logs"]}
+            round_state.append(self._task, LOG_FILE, json.dumps(line, default=str) + "\n")

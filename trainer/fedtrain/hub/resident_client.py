@@ -1,0 +1,106 @@
+"""A resident pod's connection to the hub, from which it gets tasks and to which it reports results.
+
+If `spec.pods` is Resident, a pod keeps running between rounds and has `FEDTRAIN_HUB` in its
+environment. A resident pod does its first task, reports to the hub, and waits for the next task.
+Every rank waits for its next task on a connection of its own, never inside a collective. After a
+reconnect, the pod sends recent reports again; hub and pod recognise a repeated report or task by
+its name. `resident` imports the standard library only. `fedtrain.hub.server` is the hub, the other
+end of the connection.
+"""
+
+import json
+import os
+import queue
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from fedtrain.contract import (
+    CARRIER_ENV,
+    HUB_ENV,
+    HUB_FILE,
+    HUB_SILENCE,
+    ParticipantTask,
+    decode_task,
+    task_id,
+)
+from fedtrain.errors import ContractError, TryAgain
+from fedtrain.hub.client import HubClient
+from fedtrain.log import log
+
+RESENT_REPORTS = 4
+"""Number of latest reports that a pod sends again on a new connection."""
+
+
+class ResidentClient(HubClient):
+    """The connection of one rank to the hub."""
+
+    def __init__(self, address: str, participant: str, carrier: str, token_file: Path) -> None:
+        host, _, port = address.rpartition(":")
+        self._token_file = token_file
+        self._tasks: queue.Queue[ParticipantTask | None] = queue.Queue()
+        self._seen: set[str] = set()
+        self._reports: list[Mapping[str, Any]] = []
+        self._last_error = ""
+        self._ended = False
+        super().__init__((host, int(port)), participant, carrier)
+
+    def report_ready(self, task: ParticipantTask) -> None:
+        """Tell the hub that all ranks have the task, so that the task's deadline starts."""
+        self._report(task, {"state": "Ready"})
+
+    def report_done(self, task: ParticipantTask, result: Mapping[str, Any]) -> None:
+        """Send the hub a published result, and wait until it is sent, as the script may end now."""
+        self._report(task, {"state": "Succeeded", "result": dict(result)}, timeout=HUB_SILENCE)
+
+    def next_task(self) -> ParticipantTask | None:
+        """Wait for the hub's next task; return None if there will be no more tasks."""
+        task = self._tasks.get()
+        if task is None:
+            self.close()  # the hub has no more tasks for this pod
+        return task
+
+    def _report(
+        self, task: ParticipantTask, report: Mapping[str, Any], timeout: float = 0.0
+    ) -> None:
+        name = task_id(task)
+        self._seen.add(name)
+        # Drop the "Ready" reports of earlier tasks: the hub needs them only for running tasks.
+        others = [r for r in self._reports if r["report"] != name and r["state"] != "Ready"]
+        self._reports = [*others, {"report": name, **report}][-RESENT_REPORTS:]
+        self.send(self._reports, timeout)
+
+    def read_token(self) -> bytes:
+        return self._token_file.read_bytes().strip()
+
+    def on_disconnect(self, why: str) -> None:
+        if why != self._last_error and not self._ended:
+            self._last_error = why
+            log(f"no connection to the hub at {self.address[0]}: {why}; tries again")
+
+    def on_message(self, text: bytes) -> None:
+        self._last_error = ""
+        message = json.loads(text)
+        if message.get("end"):
+            self._ended = True
+            self._tasks.put(None)
+        if "task" in message:
+            task = decode_task(message["task"])
+            if not isinstance(task, ParticipantTask):
+                raise ValueError(f"a {type(task).__name__} is not a task for a participant")
+            if task_id(task) not in self._seen:
+                self._seen.add(task_id(task))
+                self._tasks.put(task)
+
+
+def connect(root: Path, task: ParticipantTask) -> ResidentClient | None:
+    """The connection to the hub, or None if this pod is not resident. Raises FedtrainError."""
+    address = os.environ.get(HUB_ENV)
+    if not address:
+        return None
+    if ":" not in address or not address.rpartition(":")[2].isdigit():
+        raise ContractError("BadTask", f"{HUB_ENV} is {address!r}, not host:port")
+    token = root / "updates" / task.participant / HUB_FILE
+    if not token.exists():
+        raise TryAgain("HubUnknown", f"{token} is missing; without it the hub rejects this pod")
+    return ResidentClient(address, task.participant, os.environ.get(CARRIER_ENV, ""), token)

@@ -1,0 +1,73 @@
+"""Refuses embedding rows of added tokens that neither the base model nor the adapter contains.
+
+A fingerprint does not find them if every participant seeds them alike, yet the export lacks them.
+"""
+
+import json
+import sys
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Any
+
+import torch
+
+from fedtrain.errors import ContractError
+from fedtrain.models.frozen_parameters import BaseParameter
+from fedtrain.models.sharding import is_sharded
+
+_MAX_DISTANCE = 0.02
+"""How far a new row may be from the mean of the old rows, relative to their typical length."""
+
+
+def check_added_tokens(model: Any, parameters: Iterable[BaseParameter]) -> None:
+    """Raise ContractError (TokensNotExchanged) if whoever opens the export cannot rebuild a row.
+
+    By default `resize_token_embeddings` sets new rows to the mean of the old ones, which anybody
+    can repeat. Needs the checkpoint's config.json, and does not look at sharded embeddings.
+    """
+    size = _read_vocabulary_size(model)
+    if size is None:
+        return
+    resized = model.config.get_text_config().vocab_size
+    layers = (model.get_input_embeddings(), model.get_output_embeddings()) if resized > size else ()
+    embeddings = {id(part) for layer in layers if layer is not None for part in layer.modules()}
+    for parameter in parameters:
+        weight = parameter.tensor.detach()
+        if id(parameter.layer) not in embeddings or weight.ndim != 2 or is_sharded(weight):
+            continue
+        added = sorted(set(range(size, len(weight))) - set(parameter.replaced_rows))
+        if not (added and parameter.is_used and parameter.is_plain):
+            continue
+        mean = sum(rows.float().sum(dim=0) for rows in weight[:size].split(4096)) / size
+        length = weight[: size : max(1, size // 1024)].float().norm(dim=1).mean()
+        if (
+            torch.linalg.vector_norm(weight[added].float() - mean, dim=1).max()
+            > _MAX_DISTANCE * length
+        ):
+            raise ContractError(
+                "TokensNotExchanged",
+                f"{parameter.name!r} has new rows for tokens {added[0]} to {added[-1]}, which are "
+                "in neither the base model nor the adapter; name them in the adapter's "
+                "trainable_token_indices, or the layer in modules_to_save",
+            )
+
+
+def _read_vocabulary_size(model: Any) -> int | None:
+    """The vocabulary size of the checkpoint that `model` came from, if that is on this machine."""
+    transformers = sys.modules.get("transformers")
+    if transformers is None or not isinstance(model, transformers.PreTrainedModel):
+        return None
+    if not model.name_or_path or not hasattr(model.config.get_text_config(), "vocab_size"):
+        return None
+    revision = getattr(model.config, "_commit_hash", None)
+    try:
+        path = transformers.utils.cached_file(
+            model.name_or_path, "config.json", revision=revision, local_files_only=True
+        )
+    except OSError:  # it came from another cache or subfolder, or the folder is gone
+        return None
+    if path is None:
+        return None
+    config = json.loads(Path(path).read_text(encoding="utf-8"))
+    size = (config.get("text_config") or config).get("vocab_size")
+    return size if isinstance(size, int) else None

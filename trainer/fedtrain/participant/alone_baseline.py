@@ -1,0 +1,172 @@
+"""The baseline Alone: train the initial model on this participant's data only, and evaluate it.
+
+One task plays rounds 1 to `task.round` of a federation with a single participant and FedAvg. Each
+round is an ordinary `Session`, so seeds, `rnd.state`, the optimizer and own layers behave as they
+do in the real federation. Only the exchange differs: the trained model is saved in
+
+    $FEDTRAIN_SCRATCH/<training>-<uid8>/<participant>/alone-<rounds>/
+
+and the next round loads it from there, which also lets a later attempt resume. Nothing outside that
+folder is read or written, and it is removed once the metrics are published.
+"""
+
+import shutil
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, fields, replace
+from pathlib import Path
+
+import numpy as np
+
+from fedtrain.aggregation.lora import svd
+from fedtrain.checkpoint import round_state
+from fedtrain.checkpoint.round_state import RoundState, RoundStateWriter, SavedTensors
+from fedtrain.checkpoint.user_state import STATE_FILE, State
+from fedtrain.contract import ALONE_LABEL, ParticipantTask, Role
+from fedtrain.errors import ContractError, DataError, TryAgain
+from fedtrain.files.layout import Array
+from fedtrain.files.lora_pairs import find_pairs
+from fedtrain.files.schema import TensorSpec
+from fedtrain.log import log
+from fedtrain.models.weights import Weights
+from fedtrain.participant.exchange_store import Store, Submission
+from fedtrain.participant.local_layers import MODEL_FILE, LocalTensors
+from fedtrain.participant.round import Round
+from fedtrain.participant.session import Evaluate, Session
+
+Attempt = tuple[int, int]
+"""A round, and the attempt that trained it."""
+
+
+def train_alone(session: Session, evaluate: Evaluate | None) -> Iterator[Round]:
+    """Yield the rounds of the session's task, then evaluate the model and publish its metrics.
+
+    Raises ContractError if the task has a privacy budget, or the script cannot evaluate.
+    """
+    task, is_first = session.store.task, session.ranks.rank == 0
+    if task.budget is not None:
+        message = "a privacy budget does not work with the baseline Alone, which publishes metrics"
+        raise ContractError("BudgetUnsupported", message)
+    if evaluate is None:
+        raise ContractError("NoEvaluate", "the baseline Alone needs evaluate= in rounds(...)")
+    can_resume = not session.layers.all_weights.sharded
+    previous = session.on_rank_zero(lambda: _find_progress(task, can_resume=can_resume))
+    for number in range(previous[0] + 1 if previous else 1, task.round + 1):
+        if is_first:
+            log(f"training alone: round {number} of {task.round}")
+        yield from _local_session(session, Role.TRAIN, number, previous).run(evaluate)
+        previous = number, task.attempt
+    yield from _local_session(session, Role.EVALUATE, task.round, previous).run(evaluate)
+    if is_first:
+        _remove_progress(task)
+
+
+def _find_progress(task: ParticipantTask, *, can_resume: bool) -> Attempt | None:
+    """The last round that an earlier attempt saved. Without one, clear away all leftovers."""
+    saved = (
+        RoundState.from_task(task, None).folder.glob(f"[0-9]*-[0-9]*/{STATE_FILE}")
+        if can_resume
+        else ()
+    )
+    names = (file.parent.name.partition("-") for file in saved)
+    last = max(((int(number), int(attempt)) for number, _, attempt in names), default=None)
+    if last is None:
+        _remove_progress(task)
+    return last
+
+
+def _remove_progress(task: ParticipantTask) -> None:
+    for folder in round_state.participant_folder(task).parent.glob(f"{ALONE_LABEL}*"):
+        shutil.rmtree(folder, ignore_errors=True)
+
+
+def _local_session(session: Session, role: Role, number: int, previous: Attempt | None) -> Session:
+    """The session that trains round `number`, or evaluates its model."""
+    alone_task = session.store.task
+
+    def report_done(_: ParticipantTask, receipt: str) -> None:
+        if role is Role.EVALUATE:
+            session.report_done(alone_task, receipt)
+
+    task = replace(alone_task, role=role, round=number, roster=None)  # there is no update to sign
+    store = _LocalStore(
+        root=session.store.root,
+        task=task,
+        ranks=session.store.ranks,
+        previous=previous,
+        model=LocalTensors(
+            session.layers.all_weights,
+            [spec.name for spec in session.layers.exchanged.schema.tensors],
+            MODEL_FILE,
+        ),
+    )
+    shared = {field.name: getattr(session, field.name) for field in fields(session)}
+    return _LocalSession(**shared | {"store": store, "done": report_done})
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _LocalStore(Store):
+    """Keeps each round's model on the scratch volume instead of publishing an update."""
+
+    previous: Attempt | None
+    model: LocalTensors
+
+    def round_state(self) -> RoundState:
+        return RoundState.from_task(self.task, self.previous)
+
+    def publish_update(
+        self,
+        weights: Weights,
+        submission: Submission,
+        state: State | None = None,
+        kept: Sequence[SavedTensors] = (),
+    ) -> str:
+        """Save the model and `state`. Raises DataError (NotFinite) and TryAgain."""
+        for spec in weights.schema.tensors:
+            if not all(np.isfinite(tile).all() for _, tile in weights.values(spec.name)):
+                message = f"tensor {spec.name!r} holds NaN or infinite values after round"
+                raise DataError("NotFinite", f"{message} {self.task.round} of training alone")
+        # No rank has all of a sharded model, so it stays in memory for the next round.
+        tensors = kept if weights.sharded else (*kept, self.model)
+        with RoundStateWriter(
+            self.round_state(), weights.schema, feedback=False, ranks=self.ranks
+        ) as writer:
+            writer.commit(State() if state is None else state, tensors)
+        return ""
+
+
+class _LocalSession(Session):
+    """Starts from the model of the previous round, or from the initial model in round 1."""
+
+    store: _LocalStore
+
+    def _load(self) -> None:
+        store = self.store
+        if store.previous is None:
+            super()._load()
+            return
+        if self.layers.saved:
+            self.layers.restore(store.round_state(), self.on_rank_zero)
+        if not self.weights.sharded and not store.model.restore(
+            store.round_state(), self.on_rank_zero
+        ):
+            folder = Path(*store.round_state().folder.parts[-2:])
+            raise TryAgain("StateUnreadable", f"the model in {folder} on the scratch is gone")
+        if (store.task.adapters or {}).get("aggregation") == "Product":
+            self._factorize()
+
+    def _factorize(self) -> None:
+        """Split each product B·A as the aggregator does, because the split affects the training."""
+        for pair in find_pairs(self.weights.schema):
+            a, b = self._gather(pair.a), self._gather(pair.b)
+            b, a = svd.sum_products([(1.0, b, a)], a)
+            for spec, factor in ((pair.a, a), (pair.b, b)):
+                self.weights.fill(spec.name, [(0, factor.astype(np.float32).reshape(-1))])
+
+    def _gather(self, spec: TensorSpec) -> Array:
+        """A LoRA factor as a matrix, from the parts of all ranks if the model is sharded."""
+        own = list(self.weights.values(spec.name))
+        flat = np.empty(np.prod(spec.shape), np.float32)
+        for tiles in self.ranks.gather(own) if self.weights.sharded else [own]:
+            for start, tile in tiles:
+                flat[start : start + tile.size] = tile
+        return flat.reshape(spec.shape[0], -1)

@@ -1,0 +1,179 @@
+"""Reads the global model of a participant's task, to load the model and to compute deltas.
+
+`GlobalModel` hashes the bytes that it reads, and `Base.verify` compares their digest with the digest in
+the task.
+"""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Self
+
+from fedtrain.contract import SCHEMA_FILE, TILE_BYTES, ModelRef, split_digest
+from fedtrain.distributed.collective import Ranks
+from fedtrain.distributed.sharded_digest import ContentMismatch, PieceHashes, joint_digest
+from fedtrain.errors import ContractError, TryAgain
+from fedtrain.files import codecs
+from fedtrain.files.digest import algorithm_of
+from fedtrain.files.layout import Array, TensorFileError, Tiles, item_size
+from fedtrain.files.lora_pairs import narrow_schema, truncate_factor
+from fedtrain.files.modelfiles import ModelFiles, open_model
+from fedtrain.files.schema import Schema
+from fedtrain.files.tensorfile import bytes_of, read_text
+from fedtrain.models.weights import TILE, Weights
+
+
+def open_global_model(
+    root: Path, model: ModelRef, ranks: Ranks, rank: int | None, *, hashed: bool = True
+) -> "GlobalModel":
+    """Open the global model `model` in `root` as a `GlobalModel`.
+
+    Raises TryAgain (BaseUnreadable) if the schema or the tensors cannot be read.
+    """
+    folder = root / model.path
+    try:
+        schema = Schema.from_json(read_text(folder / SCHEMA_FILE))
+        file = open_model(folder)
+    except (OSError, ValueError) as error:
+        raise TryAgain("BaseUnreadable", f"{model.path}: {error}") from error
+    return GlobalModel(file, schema, model, ranks, rank, hashed=hashed)
+
+
+class GlobalModel:
+    """A global model that is open for reading; a context manager.
+
+    rank: the LoRA rank of this participant, to which the global model's LoRA factors are truncated.
+    hashed: whether to hash all bytes that are read; `verify` needs these hashes. schema: the global
+    model's tensors, with LoRA factors of this participant's rank.
+    """
+
+    def __init__(
+        self,
+        file: ModelFiles,
+        schema: Schema,
+        model: ModelRef,
+        ranks: Ranks,
+        rank: int | None,
+        *,
+        hashed: bool = True,
+    ) -> None:
+        self.schema = narrow_schema(schema, rank)
+        self._full_schema = schema
+        self._shapes = {spec.name: spec.shape for spec in self.schema.tensors}
+        self._file = file
+        self._model = model
+        self._ranks = ranks
+        self._pieces = PieceHashes(algorithm_of(model.digest)) if hashed else None
+
+    def __enter__(self) -> Self:
+        message = self._full_schema.find_difference(self._file.tensors.values())
+        if message is not None:
+            self._file.close()
+            raise TryAgain("BaseUnreadable", f"{self._model.path}: {message}")
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._file.close()
+
+    def tiles(self, name: str) -> Tiles:
+        """The values of tensor `name` in tiles, which the caller may read only once.
+
+        bf16 becomes float32, because numpy has no bf16.
+        """
+        whole, own = self._file.tensors[name].shape, self._shapes[name]
+        tiles = GlobalTensor(self, name)
+        return tiles if whole == own else truncate_factor(tiles, whole, own)
+
+    def read_range(self, name: str, start: int, stop: int) -> Iterator[tuple[int, Array]]:
+        """(start, values) pieces of a tensor's elements [start, stop), each within one tile."""
+        info = self._file.tensors[name]
+        tile = TILE_BYTES // item_size(info.dtype)
+        at = start
+        while at < stop:
+            end = min(stop, at + TILE, (at // tile + 1) * tile)
+            piece = self._read(name, at, end)
+            if self._pieces is not None:
+                self._pieces.add(info, at, bytes_of(piece))
+            yield at, codecs.to_fp32(piece) if info.dtype == "BF16" else piece
+            at = end
+
+    def count(self, name: str) -> int:
+        return self._file.tensors[name].count
+
+    def verify(self) -> None:
+        """Compare the digest of the global model's files with the digest in the task; collective.
+
+        Raises TryAgain if the digests differ.
+
+        The digest covers the whole model, so `verify` reads the parts that no rank has read.
+        `verify` also raises TryAgain if the files changed since a rank read them.
+        """
+        assert self._pieces is not None, "opened with hashed=False"
+        try:
+            digest = joint_digest(
+                self._ranks,
+                self._file.tensors,
+                self._pieces,
+                lambda name, start, stop: bytes_of(self._read(name, start, stop)),
+                whole=False,
+            )
+        except ContentMismatch as error:
+            message = f"{self._model.path} was changed while it was read: {error}"
+            raise TryAgain("BaseDigestMismatch", message) from error
+        wanted, _ = split_digest(self._model.digest)
+        if digest != wanted:
+            message = f"{self._model.path} has digest {digest}, not {wanted}"
+            raise TryAgain("BaseDigestMismatch", message)
+
+    def _read(self, name: str, start: int, stop: int) -> Array:
+        try:
+            return self._file.read(name, start, stop)
+        except (OSError, TensorFileError) as error:
+            raise TryAgain("BaseUnreadable", f"{self._model.path}: {error}") from error
+
+
+@dataclass(frozen=True, slots=True)
+class GlobalTensor:
+    """One tensor of the global model, read as a whole or in the range that a rank needs."""
+
+    base: GlobalModel
+    name: str
+
+    def __iter__(self) -> Iterator[tuple[int, Array]]:
+        return self.read_range(0, self.base.count(self.name))
+
+    def read_range(self, start: int, stop: int) -> Iterator[tuple[int, Array]]:
+        return self.base.read_range(self.name, start, stop)
+
+
+def check_schema(schema: Schema, weights: Weights) -> None:
+    """Raises ContractError if the script's model and the global model have different tensors."""
+    names, own = weights.names(), {spec.name: spec for spec in weights.schema.tensors}
+    covered = set()
+    for spec in schema.tensors:
+        if spec.name not in names:
+            message = f"the global model has {spec.name!r}, the script's model has not"
+            raise _mismatch(message, _USE_BASE_MODEL)
+        mine = own[names[spec.name]]
+        if mine.shape != spec.shape:
+            message = f"{list(spec.shape)} in the global model, {list(mine.shape)} in the script's"
+            raise _mismatch(f"{spec.name!r} is {message}", _USE_BASE_MODEL)
+        if (mine.kind == "integer") != (spec.kind == "integer"):
+            message = f"{spec.dtype} in the global model, {mine.dtype} in the script's"
+            raise _mismatch(f"{spec.name!r} is {message}")
+        covered.add(mine.name)
+    missing = sorted(own.keys() - covered)
+    if missing:
+        message = f"the script's model has {missing[0]!r}, the global model has not"
+        raise _mismatch(message, _USE_BASE_MODEL)
+
+
+_SAME_MODEL = "build the same model in every role"
+_USE_BASE_MODEL = (
+    f"{_SAME_MODEL}; for a Hugging Face model, replace spec.model.claimName by spec.model.base with "
+    "init: {}, and load fedtrain.base_model()"
+)
+
+
+def _mismatch(message: str, remedy: str = _SAME_MODEL) -> ContractError:
+    return ContractError("SchemaMismatch", f"{message}: {remedy}")

@@ -1,0 +1,68 @@
+"""The tasks that a process does one after the other, and its reports to the hub."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+from fedtrain.contract import ParticipantTask, Role, parse_result, task_id
+from fedtrain.distributed.collective import Ranks
+from fedtrain.hub import resident_client
+from fedtrain.supervisor import outcome
+
+
+class TaskSource:
+    """The tasks of a process: the task in its environment, and, in a resident pod, the hub's tasks.
+
+    Each rank waits for its next task on a connection of its own, outside of collectives. After
+    every rank has received a task, all ranks agree on the next task.
+    """
+
+    def __init__(self, root: Path, first: ParticipantTask, ranks: Ranks) -> None:
+        self._first = first
+        self._ranks = ranks
+        self._hub = resident_client.connect(root, first)
+        self._received: ParticipantTask | None = first
+        """The last task that the hub sent to this rank, or None if there are no more tasks."""
+        self._done = {task_id(first)}
+
+    @property
+    def is_resident(self) -> bool:
+        """Whether the hub may send more tasks after the first task."""
+        return self._hub is not None
+
+    def tasks(self) -> Iterator[ParticipantTask]:
+        task: ParticipantTask | None = self._first
+        while task is not None:
+            if self._hub is not None and self._ranks.rank == 0:
+                self._hub.report_ready(task)
+            yield task
+            task = self._next_task()
+
+    def report_done(self, task: ParticipantTask, receipt: str) -> None:
+        outcome.mark_published()
+        if self._hub is not None and self._ranks.rank == 0:
+            self._hub.report_done(task, parse_result(task.role, receipt))
+
+    def _next_task(self) -> ParticipantTask | None:
+        """Wait until the hub has given this rank a task, and return the task of rank 0.
+
+        All ranks do the task of rank 0. This rank may have received another task, because the hub
+        may withdraw a task while a connection is broken.
+        """
+        if self._hub is None:
+            return None
+        while self._received is not None and task_id(self._received) in self._done:
+            self._received = self._hub.next_task()
+        task: ParticipantTask | None = self._ranks.broadcast(self._received)
+        if task is None:
+            self._hub.close()
+        else:
+            self._done.add(task_id(task))
+            if self._received is not None and _supersedes(task, self._received):
+                self._done.add(task_id(self._received))
+        return task
+
+
+def _supersedes(task: ParticipantTask, other: ParticipantTask) -> bool:
+    """Whether `task` replaces `other`: a participant has only one training task, the latest."""
+    both = task.role is other.role is Role.TRAIN
+    return both and (other.round, other.attempt) < (task.round, task.attempt)

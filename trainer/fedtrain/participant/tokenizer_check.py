@@ -1,0 +1,40 @@
+"""Checks that the global model can be exported with the tokenizer that the script trains with."""
+
+from collections.abc import Mapping
+
+from fedtrain.errors import ContractError, TryAgain
+from fedtrain.files import config_diff, text_files
+from fedtrain.log import log
+from fedtrain.participant.exchange_store import Store
+
+_REMEDY = (
+    "instead of spec.model.claimName use model: {init: {}, base: ...} and load "
+    "fedtrain.base_model(), and build the same tokenizer and config in every role"
+)
+
+
+def check_exported_files(store: Store, files: Mapping[str, str] | None) -> None:
+    """Compare the script's texts with the global model's, and log settings that would be lost.
+
+    Raises ContractError (TextsMismatch) if the export would be a wrong model, and TryAgain
+    (BaseUnreadable) if the global model's texts cannot be read.
+    """
+    task = store.task
+    # Participants who share only some tensors may each have a vocabulary of their own.
+    if not files or task.model is None or task.include or task.exclude:
+        return
+    manifest = store.read_manifest()
+    if manifest is None:
+        return
+    try:
+        published = text_files.read(store.root / task.model.path, manifest.files)
+    except (OSError, ValueError) as error:
+        raise TryAgain("BaseUnreadable", f"{task.model.path}: {error}") from error
+    if files == published:
+        return
+    conflict = config_diff.find_conflict(files, published)
+    if conflict is not None:
+        problem = f"the global model would be exported without the script's {conflict}"
+        raise ContractError("TextsMismatch", f"{problem}; {_REMEDY}")
+    if lost := config_diff.list_lost_settings(files, published):
+        log(f"the global model will be exported without the script's {', '.join(lost)}; {_REMEDY}")

@@ -1,0 +1,120 @@
+"""The entries of a privacy ledger. Each raises ValueError if a value is out of range."""
+
+import math
+from dataclasses import dataclass
+
+from fedtrain.privacy import accounting
+
+
+@dataclass(frozen=True, slots=True, kw_only=True, order=True)
+class Limit:
+    """The largest epsilon, at `delta`, that all trainings with the same patients may spend."""
+
+    epsilon: float
+    delta: float
+
+    def __post_init__(self) -> None:
+        _check_range("epsilon", self.epsilon, 0, math.inf)
+        _check_range("delta", self.delta, 0, 1)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LedgerLine:
+    """A line of the ledger, for an attempt whose update others may have seen.
+
+    training, uid: the training's name and UID. epsilon, delta, rounds: the training's privacy
+    budget. patients: the participant's noisy patient count. batch, epochs: the arguments of
+    `rnd.private`. noise, rate, steps: the noisy steps of the attempt, see
+    `fedtrain.privacy.accounting`.
+    """
+
+    training: str
+    uid: str
+    round: int
+    attempt: int
+    epsilon: float
+    delta: float
+    rounds: int
+    patients: int
+    batch: int
+    epochs: float
+    noise: float
+    rate: float
+    steps: int
+
+    def __post_init__(self) -> None:
+        _check_strings(self, "training", "uid")
+        _check_positive_ints(self, "round", "attempt", "rounds", "patients", "batch", "steps")
+        for name in ("epsilon", "epochs", "noise"):
+            _check_range(name, getattr(self, name), 0, math.inf)
+        _check_range("delta", self.delta, 0, 1)
+        _check_range("rate", self.rate, 0, 1)
+
+    @property
+    def event(self) -> accounting.Event:
+        return self.noise, self.rate, self.steps
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PatientCount:
+    """The one noisy count of a participant's patients that a training gets.
+
+    epsilon, delta: the training's privacy budget. noise: the standard deviation of the Gaussian
+    noise in `patients`. time: when the patients were counted, in ISO 8601 and UTC.
+    """
+
+    training: str
+    uid: str
+    epsilon: float
+    delta: float
+    patients: int
+    noise: float
+    time: str
+
+    def __post_init__(self) -> None:
+        _check_strings(self, "training", "uid", "time")
+        _check_positive_ints(self, "patients")
+        for name in ("epsilon", "noise"):
+            _check_range(name, getattr(self, name), 0, math.inf)
+        _check_range("delta", self.delta, 0, 1)
+
+    @property
+    def event(self) -> accounting.Event:
+        return self.noise, 1.0, 1
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UnboundedTraining:
+    """A training without a privacy budget, so that no epsilon bounds what it reveals.
+
+    training: its name, once it has begun to work with the patients. allowed: whether the owner
+    lets it work in spite of a limit.
+    """
+
+    uid: str
+    training: str = ""
+    allowed: bool = False
+
+    def __post_init__(self) -> None:
+        _check_strings(self, "training", "uid")
+        if not isinstance(self.allowed, bool):
+            raise ValueError(f"allowed is {self.allowed!r}, not true or false")
+
+
+def _check_range(name: str, value: float, low: float, high: float) -> None:
+    if type(value) not in (int, float) or not low < value < high:
+        upper = "" if high == math.inf else f" and below {high}"
+        raise ValueError(f"{name} is {value!r}; it must be a number above {low}{upper}")
+
+
+def _check_strings(entry: object, *names: str) -> None:
+    for name in names:
+        if not isinstance(getattr(entry, name), str):
+            raise ValueError(f"{name} is not a text")
+
+
+def _check_positive_ints(entry: object, *names: str) -> None:
+    for name in names:
+        value = getattr(entry, name)
+        if type(value) is not int or value < 1:
+            raise ValueError(f"{name} is {value!r}, not a whole number from 1")

@@ -1,0 +1,118 @@
+"""Makes a conversation or a text of a record's values."""
+
+import unicodedata
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+
+from fedtrain.recipes.data.columns import Columns
+from fedtrain.recipes.data.decoding import UNDECODED
+from fedtrain.recipes.data.json_files import parse_json
+from fedtrain.recipes.data.records import UnusableRecord
+
+SPEAKERS = {
+    "system": "system",
+    "developer": "system",
+    "user": "user",
+    "human": "user",
+    "assistant": "assistant",
+    "gpt": "assistant",
+    "model": "assistant",
+}
+# Training on a conversation without these parts would teach something else than its author meant.
+UNSUPPORTED = ("tool calls", "function call", "reasoning content", "thinking")
+
+
+@dataclass(frozen=True, slots=True)
+class Turn:
+    role: str
+    content: str
+    learned: bool = False
+
+
+Example = str | tuple[Turn, ...]  # a text, which is learned whole, or a conversation
+
+
+def build_example(values: Mapping[str, object], columns: Columns) -> Example:
+    """Return the example of a record whose values `Columns` picked.
+
+    Raises:
+        Unusable: A value is missing or of the wrong kind.
+    """
+
+    def text(role: str, *, required: bool = True) -> str:
+        return read_text(values.get(role), f"column {columns.name(role)}", required=required)
+
+    def turns(role: str, speaker: str | None = None) -> list[Turn]:
+        if speaker and not isinstance(values[role], list):
+            return [Turn(speaker, text(role), speaker == "assistant")]
+        return _read_turns(values[role], f"column {columns.name(role)}")
+
+    if "text" in values:
+        return text("text")
+    for role in ("tools", "history"):
+        if values.get(role) not in (None, "", "[]", []):
+            raise UnusableRecord(f"column {role} is not supported")
+    if "prompt" in values:
+        asked = [replace(turn, learned=False) for turn in turns("prompt", "user")]
+        conversation = asked + turns("completion", "assistant")
+    elif "instruction" in values:
+        parts = filter(None, [text("instruction"), text("input", required=False)])
+        conversation = [Turn("user", "\n\n".join(parts)), Turn("assistant", text("output"), True)]
+    else:
+        conversation = turns("messages" if "messages" in values else "conversations")
+    if not any(turn.learned for turn in conversation):
+        raise UnusableRecord("the conversation has no answer of the assistant")
+    return add_system_prompt(tuple(conversation), text("system", required=False))
+
+
+def add_system_prompt(example: Example, prompt: str | None) -> Example:
+    """Put `prompt` before a conversation that has no system message of its own."""
+    if isinstance(example, str) or not prompt or example[0].role == "system":
+        return example
+    return (Turn("system", prompt), *example)
+
+
+def read_text(value: object, what: str, *, required: bool = True) -> str:
+    """Return a value with Unix line ends and composed accents; `what` names it in errors."""
+    if isinstance(value, UnusableRecord):
+        raise UnusableRecord(f"{what} {value}")
+    if isinstance(value, bool):
+        return str(value).lower()
+    if value is not None and not isinstance(value, str):
+        raise UnusableRecord(f"{what} is not text")
+    if not value or value.isspace():
+        if required:
+            raise UnusableRecord(f"{what} is empty")
+        return ""
+    if "\0" in value or UNDECODED.search(value):
+        raise UnusableRecord(f"{what} has bytes that are not text in the file's encoding")
+    return unicodedata.normalize("NFC", value.replace("\r\n", "\n").replace("\r", "\n"))
+
+
+def _read_turns(value: object, what: str) -> list[Turn]:
+    if not isinstance(value, list):  # A table has the messages as JSON in a cell.
+        value = parse_json(read_text(value, what))
+    if isinstance(value, UnusableRecord):
+        raise UnusableRecord(f"{what} {value}")
+    if not isinstance(value, list) or not all(isinstance(message, dict) for message in value):
+        raise UnusableRecord(f"{what} is not a list of messages")
+    if not value:
+        raise UnusableRecord(f"{what} is empty")
+    turns = (_read_turn(message, f"a message in {what}") for message in value)
+    return [turn for turn in turns if turn.content]
+
+
+def _read_turn(message: Mapping[str, object], what: str) -> Turn:
+    speaker = read_text(message.get("role") or message.get("from"), f"the role of {what}")
+    role = SPEAKERS.get(speaker.strip().lower())
+    if role is None:
+        raise UnusableRecord(f"the role of {what} is not system, user or assistant")
+    if any(message.get(key) for key in UNSUPPORTED):
+        raise UnusableRecord(f"{what} has tool calls or reasoning, which are not supported")
+    content = message.get("content") or message.get("value")
+    if isinstance(content, list):
+        if not all(isinstance(part, dict) and part.get("type") == "text" for part in content):
+            raise UnusableRecord(f"{what} has parts that are not text")
+        content = "".join(read_text(part.get("text"), what) for part in content)
+    learned = role == "assistant" and message.get("weight") not in ("0", "0.0")
+    return Turn(role, read_text(content, what, required=role != "system"), learned)

@@ -1,0 +1,159 @@
+"""Reads Parquet and Excel files, whose numbers and dates become the text that a CSV would have."""
+
+import datetime
+import decimal
+import importlib
+import itertools
+import math
+import re
+import warnings
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from fedtrain.recipes.data import tables
+from fedtrain.recipes.data.columns import Columns, normalize_name
+from fedtrain.recipes.data.records import (
+    MAX_RECORD_CHARACTERS,
+    Location,
+    Record,
+    UnusableRecord,
+    too_large_error,
+    unreadable_error,
+)
+
+FIXED_DIGITS = re.compile(r"(0+)(?:\.(0+))?(%?)")
+ESCAPE = re.compile(r"_x(00[01][0-9A-Fa-f])_")  # how Excel stores control characters
+ERROR_CELL = "\0error"
+
+
+def stringify(value: object) -> object:
+    """Return a value with text in place of its numbers, dates and bytes, and with folded keys."""
+    match value:
+        case bool():
+            return str(value).lower()
+        case float() if not math.isfinite(value):
+            return None
+        case float():
+            return str(value).removesuffix(".0")
+        case datetime.datetime():
+            return str(value).removesuffix(" 00:00:00")
+        case int() | decimal.Decimal() | datetime.date() | datetime.time() | datetime.timedelta():
+            return str(value)
+        case bytes():
+            return value.decode(errors="surrogateescape")
+        case list():
+            return [stringify(item) for item in value]
+        case dict():
+            return {normalize_name(key): stringify(item) for key, item in value.items()}
+    return value
+
+
+def _count_characters(value: object) -> int:
+    if isinstance(value, dict):
+        value = list(value.values())
+    if isinstance(value, list):
+        return sum(map(_count_characters, value))
+    return len(value) if isinstance(value, str) else 0
+
+
+def read_parquet(path: Path, columns: Columns, location: Location) -> Iterator[Record]:
+    # PyArrow is slow to import and has no type annotations.
+    arrow, parquet = map(importlib.import_module, ("pyarrow", "pyarrow.parquet"))
+    rows = Location(location.file, unit="row")
+    try:
+        with parquet.ParquetFile(path, buffer_size=1 << 16, pre_buffer=False) as file:
+            header = file.schema_arrow.names
+            names = {role: header[at] for role, at in columns.locate(header, location).items()}
+            batches = file.iter_batches(64, columns=list(set(names.values())), use_threads=False)
+            for number, row in enumerate((r for b in batches for r in b.to_pylist()), 1):
+                values = {role: stringify(row[name]) for role, name in names.items()}
+                if _count_characters(values) > MAX_RECORD_CHARACTERS:
+                    raise too_large_error(rows.at(number))
+                if any(values.values()):
+                    yield Record(rows.at(number), values)
+    except (arrow.ArrowException, OSError, ValueError, OverflowError) as error:
+        raise unreadable_error(
+            location, f"the file is not valid Parquet ({type(error).__name__})"
+        ) from None
+
+
+def read_workbook(
+    path: Path, columns: Columns, location: Location, notes: list[str]
+) -> Iterator[Record]:
+    """Yield the records of every visible sheet that has the columns."""
+    import openpyxl
+
+    found = False
+    with path.open("rb") as file:
+        book = _call_openpyxl(
+            location, openpyxl.load_workbook, file, read_only=True, data_only=True
+        )
+        for number, sheet in enumerate(book.worksheets, 1):
+            here = Location(f"{location.file}, sheet {number}", unit="row")
+            rows = _read_sheet(sheet, here)
+            top = list(itertools.islice(rows, tables.MAX_TITLE_ROWS))
+            header = tables.find_header(top, columns)
+            if header is None or sheet.sheet_state != "visible":
+                if top:
+                    notes.append(f"{here} is left out, because it is hidden or lacks the columns")
+                continue
+            found = True
+            rest = itertools.chain(top, rows)
+            for record in tables.read_rows(rest, header, columns, here, delimited=False):
+                yield _refuse_error_cells(record, columns)
+    if not found:
+        raise columns.missing_error(location)
+
+
+def _refuse_error_cells(record: Record, columns: Columns) -> Record:
+    if not isinstance(record.values, UnusableRecord):
+        for role, value in record.values.items():
+            if value == ERROR_CELL:
+                cause = f"column {columns.name(role)} has the error of a formula"
+                return Record(record.location, UnusableRecord(cause))
+    return record
+
+
+def _read_sheet(sheet: Any, location: Location) -> Iterator[tables.Row]:
+    sheet.reset_dimensions()  # Some programs state a wrong size, which would cut the table off.
+    rows = sheet.iter_rows()
+    for number in itertools.count(1):
+        cells = _call_openpyxl(location.at(number), _read_row, rows)
+        if cells is None:
+            return
+        if _count_characters(cells) > MAX_RECORD_CHARACTERS:
+            raise too_large_error(location.at(number))
+        if any(cells):
+            yield number, cells
+
+
+def _read_row(rows: Iterator[Any]) -> list[str] | None:
+    row = next(rows, None)
+    return None if row is None else [_stringify_cell(cell) for cell in row]
+
+
+def _stringify_cell(cell: Any) -> str:
+    value = cell.value
+    if cell.data_type == "e":
+        return ERROR_CELL
+    if isinstance(value, str):
+        return ESCAPE.sub(lambda match: chr(int(match[1], 16)), value)
+    # A code such as 007 is often stored as the number 7 with the format 000.
+    if type(value) in (int, float) and (shown := FIXED_DIGITS.fullmatch(cell.number_format)):
+        whole, decimals, percent = shown.groups("")
+        width = len(whole) + len(decimals) + bool(decimals)
+        return f"{value * 100 if percent else value:0{width}.{len(decimals)}f}{percent}"
+    return str(stringify(value) or "")
+
+
+def _call_openpyxl(location: Location, function: Any, *args: object, **options: object) -> Any:
+    """Keep openpyxl's warnings and exceptions, which quote cells, out of the log."""
+    try:
+        with warnings.catch_warnings(action="ignore"):
+            return function(*args, **options)
+    except MemoryError:
+        raise
+    except Exception as error:  # It has no class of its own for damaged files.
+        cause = f"the file is damaged, has a password, or is not xlsx ({type(error).__name__})"
+        raise unreadable_error(location, cause) from None

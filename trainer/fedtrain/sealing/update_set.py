@@ -1,0 +1,71 @@
+"""Lists the sealed updates that an aggregator has added up; the key holders check this list.
+
+global/<round>/gathered-<n>/ holds sum.safetensors, set.json and manifest.json.
+"""
+
+import json
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass
+from typing import Any, Self
+
+from fedtrain.files.digest import algorithm_of, new_hash
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Member:
+    """One update in a sealed sum, with the values that the update's participant has signed.
+
+    seeds: for each key holder, the encrypted seeds of the update's masks. task: digest of the
+    participant's task, or None under a roster of version 1.
+    """
+
+    participant: str
+    attempt: int
+    samples: int
+    digest: str
+    signature: str
+    seeds: Mapping[str, str]
+    epsilon: float | None = None
+    task: str | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UpdateSet:
+    """The list of the updates that were added up in a sealed sum.
+
+    base: digest of the global model that the updates started from.
+
+    roster, bound: the roster's fingerprint and the largest norm, which all participants have
+    signed. total: digest of the sealed sum.
+    """
+
+    training: str
+    round: int
+    base: str
+    roster: str
+    bound: float
+    total: str
+    members: tuple[Member, ...]
+
+    def to_json(self) -> str:
+        document = asdict(self)
+        for member in document["members"]:
+            if member["task"] is None:  # key holders of fedtrain 0.1.0 refuse unknown fields
+                del member["task"]
+        return json.dumps(document, indent=1, sort_keys=True) + "\n"
+
+    @classmethod
+    def from_json(cls, text: str) -> Self:
+        """Read the text of set.json. Raises ValueError if the text does not list updates."""
+        try:
+            document: dict[str, Any] = json.loads(text)
+            document["members"] = tuple(Member(**one) for one in document["members"])
+            return cls(**document)
+        except (ValueError, TypeError, KeyError, RecursionError) as error:
+            raise ValueError(f"not a set of updates: {error}") from error
+
+
+def digest_update_set(text: str, base: str) -> str:
+    """The digest of set.json's text, by the algorithm of `base`, the global model's digest."""
+    algorithm = algorithm_of(base)
+    return f"{algorithm}:{new_hash(algorithm, text.encode()).hexdigest()}"
