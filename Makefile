@@ -63,8 +63,7 @@ finetune: .venv/finetune ## Fine-tune a pretrained language model at three hospi
 
 .PHONY: demo
 demo: ## Start a real cluster here, install the chart, and run the first example
-	assets=$$($(PYTHON) -m devcluster assets) && venv=$$($(PYTHON) .ci/venv operator) && \
-		KUBEBUILDER_ASSETS="$$assets" PATH="$$venv/bin:$$PATH" python examples/demo.py
+	venv=$$($(PYTHON) .ci/venv operator) && PATH="$$venv/bin:$$PATH" python examples/demo.py
 
 # Each worker has one thread, and runs whole files, whose tests share fixtures.
 TEST = $(RUN) OMP_NUM_THREADS=1 pytest -q --dist loadfile --no-loadscope-reorder
@@ -100,10 +99,10 @@ test: tools check ## All tests but the nightly ones, on a real API server and a 
 	$(TEST) -n 3 -m "cluster and not nightly"
 
 # On two cores each part takes up to an hour, without building its tools.
-PARTS = tests cluster fuzz lowest newest older crashes mixes outages
+PARTS = tests cluster fuzz lowest newest older newer crashes mixes outages
 PART ?= $(PARTS)
 .PHONY: nightly $(addprefix nightly-,$(PARTS))
-nightly: $(addprefix nightly-,$(PART)) ## The long tests, in nine parts: make nightly PART=crashes
+nightly: $(addprefix nightly-,$(PART)) ## The long tests, in ten parts: make nightly PART=crashes
 nightly-tests: tools # tests that `make test` skips; PART=crashes does what test_crashes.py does
 	$(TEST) -n 2 -m "nightly and not cluster" $(addprefix --ignore=,$(FORKING)) --ignore=tests/faults/test_crashes.py
 nightly-cluster: tools # tests on a real cluster that `make test` skips
@@ -121,9 +120,11 @@ nightly-lowest nightly-newest: nightly-%: tools # with the oldest and the newest
 		pytest -q --dist loadfile -n 2 $(WARNINGS_$*) -m "not apiserver and not cluster and not nightly" \
 		--ignore=tests/strategies/test_against_byzfl.py # byzfl's torchvision needs the pinned torch
 nightly-older: tools # tests with an API server, on the oldest supported Kubernetes
-	FEDTRAIN_KUBERNETES=1.32 $(TEST) -n 4 -m "apiserver and not nightly" tests/api \
-		tests/controller tests/kube tests/resources tests/sites/*/test_kubernetes*.py \
-		--ignore=tests/api/test_random_trainings_finish.py # it would build all controllers of that version
+	FEDTRAIN_KUBERNETES=1.32 $(TEST) -n 4 -m "apiserver and not nightly" tests/api tests/cluster tests/pods \
+		--ignore=tests/api/test_played.py # it would build all controllers of that version
+nightly-newer: tools # tests with an API server and gang scheduling, on the newest Kubernetes
+	FEDTRAIN_KUBERNETES=1.37 $(TEST) -n 0 tests/controller/test_gang.py
+	FEDTRAIN_KUBERNETES=1.37 $(TEST) -n 3 -m "apiserver and not cluster and not nightly"
 nightly-crashes: tools # the operator is killed at every write, in every scenario
 	$(RUN) python -m tests.faults
 nightly-mixes: tools # random double crashes and mixes of faults

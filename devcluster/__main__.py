@@ -5,7 +5,7 @@ import os
 import pathlib
 import sys
 
-from devcluster import binaries, cluster, download, images, network, recipes, report, settings
+from devcluster import binaries, cluster, images, network, recipes, report, settings
 
 
 def main() -> int:
@@ -81,7 +81,8 @@ def _binary(options: argparse.Namespace) -> int:
 
 
 def _assets(options: argparse.Namespace) -> int:
-    print(download.assets() or "")
+    binaries.download_missing(["kube-apiserver"])
+    print(binaries.prebuilt_folder() or "")
     return 0
 
 
@@ -124,7 +125,7 @@ def _parser() -> argparse.ArgumentParser:
     verb.add_argument("command", nargs=argparse.REMAINDER, metavar="-- CMD")
     verb = verbs.add_parser("binary", help="print the path of a program; build it if it is missing")
     verb.add_argument("name", choices=list(recipes.BINARIES))
-    verbs.add_parser("assets", help="download Kubernetes; print a folder for KUBEBUILDER_ASSETS")
+    verbs.add_parser("assets", help="download Kubernetes, and print the folder of its programs")
     return parser
 
 

@@ -1,4 +1,5 @@
-"""Builds the cluster's programs from Go modules, into `<cache>/bin/<module>-<key>/`."""
+"""Provides the cluster's programs: downloads those that it can, and compiles the others from Go
+modules into `<cache>/bin/<module>-<key>/`."""
 
 import collections.abc
 import functools
@@ -8,9 +9,11 @@ import shutil
 import subprocess
 import time
 
-from devcluster import lock, recipes, report, settings
+from devcluster import download, lock, recipes, report, settings
 
 MODULES = settings.HERE / "go"
+NEWEST = "1.37"
+"""The version of Kubernetes that go/kubernetes pins."""
 BUILD_LIMIT = 45 * 60.0
 GARBAGE = "400"
 """GOGC: Go's compiler collects garbage when its memory has grown by 400 %.
@@ -36,20 +39,21 @@ def _go_version() -> str:
 def module(name: str, kubernetes: str = "") -> pathlib.Path:
     """The folder in devcluster/go/ whose go.mod pins the version of a program.
 
-    kubernetes: an older version of Kubernetes, or "" for the default version.
+    kubernetes: a version of Kubernetes, or "" for the newest.
 
     Raises DevclusterError if the program or the version is unknown.
     """
     if name not in recipes.BINARIES:
         raise report.DevclusterError(f"{name} is not one of {', '.join(recipes.BINARIES)}")
     binary = recipes.BINARIES[name]
-    if not (kubernetes and binary.package.startswith("k8s.io/kubernetes/")):
+    if kubernetes in ("", NEWEST) or not binary.package.startswith("k8s.io/kubernetes/"):
         return MODULES / binary.module
     folder = MODULES / f"kubernetes-{kubernetes}"
     if not folder.is_dir():
         others = ", ".join(p.name.partition("-")[2] for p in sorted(MODULES.glob("kubernetes-*")))
         raise report.DevclusterError(
-            f"FEDTRAIN_KUBERNETES={kubernetes}: no such version; leave it out, or use {others}"
+            f"FEDTRAIN_KUBERNETES={kubernetes}: no such version; leave it out, or use {others} or "
+            f"{NEWEST}"
         )
     return folder
 
@@ -64,44 +68,63 @@ def _built_into(pins: pathlib.Path) -> pathlib.Path:
     return settings.settings().cache / "bin" / f"{pins.name}-{key}"
 
 
-@functools.cache
 def path(name: str) -> pathlib.Path:
-    """The path of a program: in KUBEBUILDER_ASSETS if that folder has the program, else in the
-    cache, where the program may not be built yet.
+    """The path of a program, which may not exist yet."""
+    folder = prebuilt_folder()
+    if folder is not None and (folder / name).exists():
+        return folder / name
+    return _built_into(module(name, settings.settings().kubernetes)) / name
 
-    The folder does not count if FEDTRAIN_KUBERNETES selects an older version. Raises
-    DevclusterError if KUBEBUILDER_ASSETS names a folder without kube-apiserver.
+
+def prebuilt_folder() -> pathlib.Path | None:
+    """The folder of programs that need no compiling: KUBEBUILDER_ASSETS, or else the download.
+
+    None if FEDTRAIN_KUBERNETES selects a version to compile. Raises DevclusterError if
+    KUBEBUILDER_ASSETS names a folder without kube-apiserver.
     """
     current = settings.settings()
-    if current.assets is not None and not current.kubernetes:
-        if not (current.assets / "kube-apiserver").exists():
-            raise report.DevclusterError(
-                f"KUBEBUILDER_ASSETS={current.assets} has no kube-apiserver; name a folder with "
-                "Kubernetes' programs, or unset it"
-            )
-        if (current.assets / name).exists():
-            return current.assets / name
-    return _built_into(module(name, current.kubernetes)) / name
+    if current.kubernetes:
+        return None
+    if current.assets is not None and not (current.assets / "kube-apiserver").exists():
+        raise report.DevclusterError(
+            f"KUBEBUILDER_ASSETS={current.assets} has no kube-apiserver; name a folder with "
+            "Kubernetes' programs, or unset it"
+        )
+    return current.assets or download.find()
 
 
 def built(name: str) -> pathlib.Path:
-    """Build a program if it is missing, which takes minutes. Return the program's path."""
+    """Download or compile a program if it is missing, and return its path."""
     build_all([name])
     return path(name)
 
 
 def build_all(names: collections.abc.Collection[str]) -> None:
-    """Build missing programs.
+    """Download or compile the missing programs.
 
-    `build_all` compiles programs of one module together, as they share most packages.
+    Programs of one module are compiled together, because they share most packages.
     """
     if not _missing(names):
         return
+    download_missing(names)
     with lock.alone("programs", seconds=BUILD_LIMIT):
         missing = _missing(names)
         kubernetes = settings.settings().kubernetes
         for pins in dict.fromkeys(module(name, kubernetes) for name in missing):
             _build(pins, [name for name in missing if module(name, kubernetes) == pins])
+
+
+def download_missing(names: collections.abc.Collection[str]) -> None:
+    """Download Kubernetes if it has a missing program and the user has not chosen another one."""
+    with lock.alone("programs", seconds=BUILD_LIMIT):
+        chosen = settings.settings().kubernetes or prebuilt_folder()
+        if chosen or not _missing(download.PROGRAMS.intersection(names)):
+            return
+        try:
+            download.install()
+        except report.DevclusterError as error:
+            report.say(f"cannot download Kubernetes: {error}")
+            report.say("it will be compiled instead, which takes ten to twenty minutes")
 
 
 def _missing(names: collections.abc.Collection[str]) -> list[str]:

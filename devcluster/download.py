@@ -1,14 +1,13 @@
-"""Downloads conda-forge's builds of Kubernetes and helm, so that `make demo` need not compile them.
+"""Downloads conda-forge's Kubernetes and helm, which saves ten to twenty minutes of compiling.
 
-conda-forge's Kubernetes is older than the one in go/. `make test` compiles the newer Kubernetes,
-because the tests of gang scheduling need it.
+This Kubernetes is older than the one in go/, so it has no gang scheduling.
 """
 
 import hashlib
 import pathlib
 import shutil
 
-from devcluster import binaries, lock, report, settings, shell
+from devcluster import report, settings, shell
 
 KUBERNETES = "1.34.3"
 PACKAGES = (
@@ -16,44 +15,24 @@ PACKAGES = (
     f"kubernetes-client=={KUBERNETES}",
     "kubernetes-helm==4.2.0",
 )
+SERVERS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler", "kube-proxy", "kubelet")
+PROGRAMS = frozenset((*SERVERS, "kubectl", "helm"))
 LIMIT = 15 * 60.0
 
 
-def assets() -> pathlib.Path | None:
-    """The folder of ready programs for `make demo`; None if devcluster compiles all programs.
-
-    KUBEBUILDER_ASSETS, FEDTRAIN_KUBERNETES and KUBECONFIG take precedence. A compiled Kubernetes
-    also prevents the download, so that `make demo` can use the cluster of `make test`. Raises
-    DevclusterError if KUBEBUILDER_ASSETS names a folder without kube-apiserver.
-    """
-    current = settings.settings()
-    if current.kubernetes or current.foreign_kubeconfig or binaries.path("kube-apiserver").exists():
-        return current.assets
-    try:
-        return _downloaded()
-    except report.DevclusterError as error:
-        report.say(f"cannot download Kubernetes: {error}")
-        report.say("`up` will compile Kubernetes, which takes ten to twenty minutes")
-        return None
+def find() -> pathlib.Path | None:
+    """The folder of the downloaded programs, or None if no download has finished."""
+    return _prefix() / "bin" if (_prefix() / "complete").exists() else None
 
 
-def _downloaded() -> pathlib.Path:
-    """Install the packages into the cache if they are missing. Return the folder of their programs.
+def install() -> None:
+    """Download the programs into the cache. The caller holds the lock "programs".
 
     Raises DevclusterError if micromamba is missing or fails.
     """
-    key = hashlib.sha256(" ".join(PACKAGES).encode()).hexdigest()[:16]
-    prefix = settings.settings().cache / "bin" / f"conda-forge-{key}"
-    with lock.alone("programs", seconds=binaries.BUILD_LIMIT):
-        if not (prefix / "complete").exists():
-            _install(prefix)
-            (prefix / "complete").touch()
-    return prefix / "bin"
-
-
-def _install(prefix: pathlib.Path) -> None:
     if not shell.has("micromamba"):
         raise report.DevclusterError("micromamba is not installed; install it to save ten minutes")
+    prefix = _prefix()
     # micromamba refuses the folder of an interrupted installation.
     if prefix.exists():
         shutil.rmtree(prefix)
@@ -63,3 +42,9 @@ def _install(prefix: pathlib.Path) -> None:
             *("--override-channels", "--channel", "conda-forge", *PACKAGES),
             seconds=LIMIT,
         )
+    (prefix / "complete").touch()
+
+
+def _prefix() -> pathlib.Path:
+    key = hashlib.sha256(" ".join(PACKAGES).encode()).hexdigest()[:16]
+    return settings.settings().cache / "bin" / f"conda-forge-{key}"

@@ -91,10 +91,7 @@ class Settings:
     assets: pathlib.Path | None
     """KUBEBUILDER_ASSETS: a folder with ready programs, which devcluster need not compile."""
     kubernetes: str = ""
-    """FEDTRAIN_KUBERNETES: an older version of Kubernetes that devcluster/go/ can build, like 1.32.
-
-    An empty string selects the default version of Kubernetes.
-    """
+    """FEDTRAIN_KUBERNETES: a version of Kubernetes to compile from devcluster/go/, like 1.32."""
 
     @property
     def kubeconfig(self) -> pathlib.Path:

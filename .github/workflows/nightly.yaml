@@ -9,7 +9,7 @@ jobs:
   nightly:
     strategy:
       fail-fast: false
-      matrix: {part: [tests, cluster, fuzz, lowest, newest, older, crashes, mixes, outages]}
+      matrix: {part: [tests, cluster, fuzz, lowest, newest, older, newer, crashes, mixes, outages]}
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     container: {image: "python:3.11-bookworm", options: --privileged}
