@@ -101,10 +101,12 @@ test: tools check ## All tests but the nightly ones, on a real API server and a 
 # On two cores each part takes up to an hour, without building its tools.
 PARTS = tests cluster fuzz lowest newest older newer crashes mixes outages
 PART ?= $(PARTS)
+GANG = tests/controller/test_gang_scheduling.py
 .PHONY: nightly $(addprefix nightly-,$(PARTS))
 nightly: $(addprefix nightly-,$(PART)) ## The long tests, in ten parts: make nightly PART=crashes
 nightly-tests: tools # tests that `make test` skips; PART=crashes does what test_crashes.py does
-	$(TEST) -n 2 -m "nightly and not cluster" $(addprefix --ignore=,$(FORKING)) --ignore=tests/faults/test_crashes.py
+	$(TEST) -n 2 -m "nightly and not cluster" $(addprefix --ignore=,$(FORKING)) \
+		--ignore=tests/faults/test_crashes.py --ignore=$(GANG)
 nightly-cluster: tools # tests on a real cluster that `make test` skips
 	$(TEST) -n 2 -m "nightly and cluster"
 nightly-fuzz: tools # the aggregator's long tests, five minutes of fuzzing, new examples for properties
@@ -120,10 +122,11 @@ nightly-lowest nightly-newest: nightly-%: tools # with the oldest and the newest
 		pytest -q --dist loadfile -n 2 $(WARNINGS_$*) -m "not apiserver and not cluster and not nightly" \
 		--ignore=tests/strategies/test_against_byzfl.py # byzfl's torchvision needs the pinned torch
 nightly-older: tools # tests with an API server, on the oldest supported Kubernetes
-	FEDTRAIN_KUBERNETES=1.32 $(TEST) -n 4 -m "apiserver and not nightly" tests/api tests/cluster tests/pods \
-		--ignore=tests/api/test_played.py # it would build all controllers of that version
+	FEDTRAIN_KUBERNETES=1.32 $(TEST) -n 4 -m "apiserver and not nightly" tests/api \
+		tests/controller tests/kube tests/resources tests/sites/*/test_kubernetes*.py \
+		--ignore=tests/api/test_random_trainings_finish.py # it would build all controllers of that version
 nightly-newer: tools # tests with an API server and gang scheduling, on the newest Kubernetes
-	FEDTRAIN_KUBERNETES=1.37 $(TEST) -n 0 tests/controller/test_gang.py
+	FEDTRAIN_KUBERNETES=1.37 $(TEST) -n 0 $(GANG)
 	FEDTRAIN_KUBERNETES=1.37 $(TEST) -n 3 -m "apiserver and not cluster and not nightly"
 nightly-crashes: tools # the operator is killed at every write, in every scenario
 	$(RUN) python -m tests.faults

@@ -16,7 +16,7 @@ import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
-from benchmarks import page
+from benchmarks import page, programs
 from benchmarks.atsites import large, many, small
 
 HOW = """\
@@ -47,6 +47,8 @@ def measure(nbytes: int, sites: int, only: Sequence[str] = ()) -> Iterator[page.
         "small": ("a small model and a script with numpy", small.measure),
         "many": (f"{sites} sites with one gateway", lambda home: many.measure(home, sites)),
     }
+    if "large" in (only or scenarios):
+        programs.require("nginx", "curl", "openssl")
     for name in only or scenarios:
         title, scenario = scenarios[name]
         print(f"{title} ...", file=sys.stderr, flush=True)

@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 
 from benchmarks.operated.world import claim
-from devcluster import played, settings
+from devcluster import played
 from fedoperator.kube import api_session, errors
 from fedoperator.resources import jobs
 from fedtrain.contract import Role
@@ -47,14 +47,19 @@ async def served(stage: Stage) -> bool:
     return True
 
 
+@pytest.fixture
+def podgroups(served: bool) -> None:
+    if not served:
+        pytest.skip("this Kubernetes has no PodGroups; run `make nightly PART=newer`")
+
+
 async def groups(stage: Stage) -> dict[str, dict]:
     found = await stage.api.request("GET", stage.path("podgroups"))
     return {group["metadata"]["name"]: group for group in found["items"]}
 
 
-async def test_every_job_of_several_pods_has_a_podgroup_that_goes_with_it(stage, served):
-    if not served:
-        pytest.skip("this Kubernetes serves no PodGroups")
+@pytest.mark.nightly
+async def test_every_job_of_several_pods_has_a_podgroup_that_goes_with_it(stage, podgroups):
     await stage.apply(with_nodes(2, "north", "south"))
     await to_training(stage)
     there, jobs = await groups(stage), await stage.jobs()
@@ -66,21 +71,19 @@ async def test_every_job_of_several_pods_has_a_podgroup_that_goes_with_it(stage,
     assert (owner["kind"], owner["uid"]) == ("Job", jobs[NORTH]["metadata"]["uid"])
 
 
-async def test_a_single_pod_needs_none(stage, served):
-    if not served:
-        pytest.skip("this Kubernetes serves no PodGroups")
+@pytest.mark.nightly
+async def test_a_single_pod_needs_none(stage, podgroups):
     await stage.apply(with_nodes(1, "north"))
     await to_training(stage)
     assert await groups(stage) == {}
 
 
 @pytest.mark.parametrize("replied", [False, True])
+@pytest.mark.nightly
 async def test_an_operator_that_died_between_the_two_makes_it_at_its_next_look(
-    stage, served, replied
+    stage, podgroups, replied
 ):
     """If the API server's response was lost, the next reconcile finds the existing PodGroup."""
-    if not served:
-        pytest.skip("this Kubernetes serves no PodGroups")
     await stage.apply(with_nodes(2, "north"))
     while NORTH not in await stage.jobs():
         stage.dies_after = stage.writes + 1
@@ -101,9 +104,8 @@ async def test_an_operator_that_died_between_the_two_makes_it_at_its_next_look(
     assert any(v.startswith("GET") and "podgroups" in v for v in stage.tried) is replied
 
 
-async def test_a_podgroup_name_with_another_owner_is_reported_and_retried(stage, served):
-    if not served:
-        pytest.skip("this Kubernetes serves no PodGroups")
+@pytest.mark.nightly
+async def test_a_podgroup_name_with_another_owner_is_reported_and_retried(stage, podgroups):
     foreign = {
         "metadata": {"name": NORTH},
         "spec": {"schedulingPolicy": {"gang": {"minCount": 1}}},
@@ -122,9 +124,7 @@ async def test_a_podgroup_name_with_another_owner_is_reported_and_retried(stage,
 
 async def test_without_podgroups_an_event_says_so_and_the_training_goes_on(stage, served):
     if served:
-        pytest.skip(
-            "this Kubernetes serves PodGroups; `make nightly PART=older` has one that does not"
-        )
+        pytest.skip("this Kubernetes has PodGroups, unlike conda-forge's")
     await stage.apply(with_nodes(2, "north"))
     await to_training(stage)
     await stage.settle()
@@ -133,16 +133,13 @@ async def test_without_podgroups_an_event_says_so_and_the_training_goes_on(stage
     assert "schedulingGroup" not in (await stage.jobs())[NORTH]["spec"]["template"]["spec"]
 
 
-@pytest.mark.parametrize(
-    ("gang", "waiting"), [(True, 2), pytest.param(False, 1, marks=pytest.mark.nightly)]
-)
+@pytest.mark.nightly
+@pytest.mark.parametrize(("gang", "waiting"), [(True, 2), (False, 1)])
 async def test_a_real_scheduler_places_a_whole_participant_or_nothing_of_it(
-    tmp_path, gang, waiting
+    podgroups, tmp_path, gang, waiting
 ):
     """The node has room for three pods, and two participants have two pods each: at least one
     participant waits."""
-    if settings.settings().kubernetes:
-        pytest.skip("this Kubernetes has no scheduler that knows PodGroups")
     audit = {"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": [{"level": "None"}]}
     with played.control_plane([], audit, tmp_path, gangs=True) as cluster:
         session = api_session.ApiSession(await api_session.load_config(cluster.kubeconfig))

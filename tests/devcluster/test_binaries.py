@@ -97,10 +97,8 @@ def ready(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[p
     changed = dataclasses.replace(settings.settings(), cache=tmp_path / "cache", assets=tmp_path)
     monkeypatch.setattr(settings, "settings", lambda: changed)
     monkeypatch.setattr(binaries, "_go_version", lambda: "go1.26.8")
-    binaries.path.cache_clear()
     binaries._built_into.cache_clear()
     yield tmp_path
-    binaries.path.cache_clear()
     binaries._built_into.cache_clear()
 
 
@@ -121,6 +119,12 @@ def test_an_older_kubernetes_is_built(ready: pathlib.Path, monkeypatch: pytest.M
 def test_a_folder_without_kubernetes_is_refused(ready: pathlib.Path) -> None:
     with pytest.raises(report.DevclusterError, match=f"{ready} has no kube-apiserver"):
         binaries.path("kubelet")
+
+
+def test_the_newest_version_can_be_selected_like_an_older_one() -> None:
+    pins = binaries.module("kubelet", binaries.NEWEST)
+    version = recipes.pinned_version((pins / "go.mod").read_text(), "k8s.io/kubernetes")
+    assert "{}.{}".format(*version) == binaries.NEWEST
 
 
 def test_the_tutorial_downloads_the_version_that_is_built() -> None:

@@ -1,4 +1,4 @@
-"""Tests which Kubernetes `make demo` takes: the user's, a compiled one, or conda-forge's."""
+"""Tests which Kubernetes devcluster uses: the user's, a compiled one, or conda-forge's."""
 
 import os
 import pathlib
@@ -16,8 +16,7 @@ pytestmark = pytest.mark.processes
 ROOT = pathlib.Path(download.__file__).parent.parent
 CHOICES = ("KUBEBUILDER_ASSETS", "FEDTRAIN_KUBERNETES", "KUBECONFIG")
 CACHES = ("FEDTRAIN_CACHE", "MAMBA_ROOT_PREFIX", "CONDA_PKGS_DIRS")
-SERVERS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler", "kube-proxy", "kubelet")
-COMPILING = "`up` will compile Kubernetes"
+COMPILING = "it will be compiled instead"
 
 needs_micromamba = pytest.mark.skipif(
     shutil.which("micromamba") is None, reason="micromamba is not installed"
@@ -62,10 +61,22 @@ def test_a_folder_without_kubernetes_is_refused(assets, tmp_path):
     assert f"{tmp_path} has no kube-apiserver" in ended.stderr
 
 
-@pytest.mark.parametrize("choice", [{"FEDTRAIN_KUBERNETES": "1.32"}, {"KUBECONFIG": "/elsewhere"}])
-def test_nothing_is_downloaded_for_another_version_or_another_cluster(assets, choice):
-    ended = assets(**choice)
+def test_nothing_is_downloaded_for_a_chosen_version(assets):
+    ended = assets(FEDTRAIN_KUBERNETES="1.32")
     assert (ended.stdout, ended.stderr) == ("\n", "")
+
+
+def test_a_finished_download_is_used_unless_a_version_is_chosen(python):
+    code = "from devcluster import download; print(download._prefix())"
+    prefix = pathlib.Path(python("-c", code).stdout.strip())
+    (prefix / "bin").mkdir(parents=True)
+    (prefix / "bin" / "kubelet").touch()
+    code = "from devcluster import binaries; print(binaries.path('kubelet'))"
+    downloaded = f"{prefix}/bin/kubelet\n"
+    assert python("-c", code).stdout != downloaded
+    (prefix / "complete").touch()
+    assert python("-c", code).stdout == downloaded
+    assert python("-c", code, FEDTRAIN_KUBERNETES="1.37").stdout != downloaded
 
 
 def test_nothing_is_downloaded_once_kubernetes_is_compiled(python, assets):
@@ -105,7 +116,7 @@ def test_the_download_happens_once_and_is_repeated_if_it_was_interrupted(assets)
     (folder / "kubelet").unlink()
     assert assets().stdout == f"{folder}\n"
 
-    for name in SERVERS:
+    for name in download.SERVERS:
         assert version(folder / name, "--version") == f"Kubernetes v{download.KUBERNETES}"
     assert download.KUBERNETES in version(folder / "kubectl", "version", "--client")
     assert version(folder / "helm", "version", "--short").startswith("v4.")

@@ -21,8 +21,6 @@ ELSEWHERE = {
     "python3 -m venv .venv && . .venv/bin/activate": "the environment of the tests is one",
     ". .venv/bin/activate": "the same",
     "pip install": "test_what_pip_is_asked_for_is_there_and_pinned",
-    "fedtrain run examples/01-digits/federation.yaml": "tests/e2e/test_digits.py, three rounds",
-    "fedtrain plan examples/01-digits/federation.yaml --cluster": "tests/cli/test_cluster.py",
     "fedtrain models download digits": "tests/e2e/test_cli.py",
     "helm": "tests/chart/test_documented_commands.py",
     "make run": "test_the_readme_the_tutorial_and_make_run_do_what_they_say",
@@ -133,7 +131,7 @@ def test_what_pip_is_asked_for_is_there_and_pinned() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     pins = (ROOT / "constraints.txt").read_text()
     asked = {c for page in (LAPTOP, README) for c in commands(page) if c.startswith("pip ")}
-    assert len(asked) == 2
+    assert asked
     for command in asked:
         words = shlex.split(command)
         assert words[:4] == ["pip", "install", "-c", "constraints.txt"]

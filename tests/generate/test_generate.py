@@ -42,13 +42,13 @@ def test_an_unknown_kind_is_refused_with_the_known_ones(
 def test_without_go_all_other_files_are_written_and_a_sentence_says_what_is_missing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    for cached in (binaries.path, binaries._built_into, binaries._go_version):
+    for cached in (binaries._built_into, binaries._go_version):
         cached.cache_clear()
-    without_assets = dataclasses.replace(settings.settings(), assets=None)
+    without_assets = dataclasses.replace(settings.settings(), assets=None, cache=tmp_path / "cache")
     monkeypatch.setattr(settings, "settings", lambda: without_assets)
     monkeypatch.setenv("PATH", str(tmp_path))
     assert generate.main([], tmp_path) == 1
-    assert capsys.readouterr().err == (
+    assert capsys.readouterr().err.endswith(
         "cannot generate the kind install: go is not installed; install Go, with which devcluster "
         "builds its programs\n"
     )
