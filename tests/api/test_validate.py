@@ -10,7 +10,7 @@ from fedoperator.cli import main
 from fedoperator.cli.commands import validate
 from fedoperator.client import manifest
 from fedoperator.common import yaml_text
-from fedoperator.runtime.run_directory import UsageError
+from fedoperator.common.errors import UsageError
 from tests.support.api.mistakes.sites import with_a_site
 
 

@@ -16,7 +16,7 @@ from fedoperator.api.base import GlobalModel
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.cli.commands.models import download
-from fedoperator.runtime.run_directory import UsageError
+from fedoperator.common.errors import UsageError
 from tests.support.resources.pod_security import offences
 
 

@@ -4,7 +4,7 @@ import pytest
 
 from fedoperator.api.training import TrainingSpec
 from fedoperator.cli.commands.plan import model_size
-from fedoperator.runtime.run_directory import UsageError
+from fedoperator.common.errors import UsageError
 from tests.support.rounds.world import a_spec
 
 

@@ -11,8 +11,9 @@ from huggingface_hub import constants
 
 from fedoperator.api.training import Training
 from fedoperator.cli import main
+from fedoperator.common.errors import UsageError
 from fedoperator.local import base_model, validation
-from fedoperator.runtime.run_directory import RunDir, UsageError
+from fedoperator.runtime.run_directory import RunDir
 from fedtrain.files.base_model import compute_digest
 from tests.support.hf_mirror import MODEL, NEW, OLD, REPOSITORIES, Mirror
 

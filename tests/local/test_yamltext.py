@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from fedoperator.common import yaml_text
-from fedoperator.runtime.run_directory import dump_yaml
+from fedoperator.common.yaml_text import dump_yaml
 
 TEXT = """\
 # Consent of the radiology department.

@@ -8,7 +8,7 @@ import pytest
 from safetensors.numpy import save_file
 
 from fedoperator.cli.commands.plan import model_size
-from fedoperator.runtime.run_directory import UsageError
+from fedoperator.common.errors import UsageError
 from fedtrain import base_model, export, verify
 from fedtrain.aggregation.storage.checkpoint_import import import_model
 from fedtrain.contract import ImportTask

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from fedoperator.notebook import ClusterRun, Failed, FederatedTraining, UsageError
+from fedoperator.notebook import ClusterRun, Failed, FederatedTraining, Refused
 from fedtrain import contract
 from tests.support.sites.coordinator import global_model
 
@@ -92,7 +92,7 @@ def test_a_kubeconfig_may_be_named(
     file = namespace.kubectl.kubeconfig
     assert federation().submit(namespace.name, kubeconfig=file).name == "mean"
     assert ClusterRun("mean", namespace.name, kubeconfig=file).status.phase == "Pending"
-    with pytest.raises(UsageError, match="no cluster is configured"):
+    with pytest.raises(Refused, match="no cluster is configured"):
         ClusterRun("mean", namespace.name)
 
 
@@ -140,7 +140,7 @@ def test_submitted_again_it_is_the_same_training_or_a_changed_one(
     federation(rounds=7).submit(namespace.name)
     changed = namespace.kubectl.read("fedt", "mean", "-n", namespace.name)
     assert (changed["metadata"]["uid"], changed["spec"]["rounds"]) == (first["uid"], 7)
-    with pytest.raises(UsageError, match=r"^spec\.exchange"):
+    with pytest.raises(Refused, match=r"^spec\.exchange"):
         federation(exchange={"size": "2Gi"}).submit(namespace.name)
 
 
@@ -151,7 +151,7 @@ def test_it_is_suspended_resumed_and_deleted(namespace: Namespace, federation: F
         stored = namespace.kubectl.read("fedt", "mean", "-n", namespace.name)
         assert stored["spec"]["suspend"] is suspended
     run.delete()
-    with pytest.raises(UsageError, match=f"mean does not exist in namespace {namespace.name}"):
+    with pytest.raises(Refused, match=f"mean does not exist in namespace {namespace.name}"):
         ClusterRun("mean", namespace.name)
 
 
@@ -159,7 +159,7 @@ def test_its_model_is_read_where_the_claim_is_mounted(
     namespace: Namespace, federation: Federation, tmp_path: Path
 ) -> None:
     run = federation().submit(namespace.name)
-    with pytest.raises(UsageError, match="mean has no global model yet"):
+    with pytest.raises(Refused, match="mean has no global model yet"):
         run.model()
     uid = namespace.kubectl.read("fedt", "mean", "-n", namespace.name)["metadata"]["uid"]
     folder = contract.training_folder("mean", uid)
@@ -167,9 +167,7 @@ def test_its_model_is_read_where_the_claim_is_mounted(
     path = f"{folder}/{made.path}/{contract.MODEL_FILE}"
     model = {"round": 3, "path": path, "digest": made.digest}
     namespace.status(phase="Succeeded", round=3, globalModel=model)
-    with pytest.raises(
-        UsageError, match=f"on the claim mean-exchange in namespace {namespace.name}"
-    ):
+    with pytest.raises(Refused, match=f"on the claim mean-exchange in namespace {namespace.name}"):
         run.model()
     assert {name: value.shape for name, value in run.model(exchange=tmp_path).items()} == {
         "w": (5,)
@@ -179,5 +177,5 @@ def test_its_model_is_read_where_the_claim_is_mounted(
 def test_a_namespace_that_is_not_there_is_the_servers_own_sentence(
     namespace: Namespace, federation: Federation
 ) -> None:
-    with pytest.raises(UsageError, match=r'the API server refuses: 404 .*"nowhere" not found'):
+    with pytest.raises(Refused, match=r'the API server refuses: 404 .*"nowhere" not found'):
         federation().submit("nowhere")

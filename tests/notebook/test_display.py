@@ -8,8 +8,8 @@ import pytest
 
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.status import TrainingStatus
+from fedoperator.common.errors import UsageError
 from fedoperator.notebook import Round, plot, run
-from fedoperator.runtime.run_directory import UsageError
 
 mpl.use("Agg")
 START = datetime(2026, 1, 31, 12, tzinfo=UTC)

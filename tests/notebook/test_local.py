@@ -16,7 +16,7 @@ import pytest
 import yaml
 from safetensors import numpy as safetensors
 
-from fedoperator.notebook import Failed, FederatedTraining, LocalRun, Round, UsageError
+from fedoperator.notebook import Failed, FederatedTraining, LocalRun, Refused, Round
 from fedoperator.runtime import processes
 
 pytestmark = pytest.mark.processes
@@ -154,7 +154,7 @@ def test_it_runs_from_any_thread(folder: Path, federation: Federation) -> None:
 
 def test_a_folder_in_which_another_works_is_refused(folder: Path, federation: Federation) -> None:
     run = federation(trainer=SLEEPER).run("out")
-    with pytest.raises(UsageError, match="another `fedtrain run` uses"):
+    with pytest.raises(Refused, match="another `fedtrain run` uses"):
         federation().run("out")
     run.stop()
     assert left_of(folder / "out") == []
@@ -193,7 +193,7 @@ def test_a_blocked_training_warns_and_is_ended_after_a_while(
 def test_a_wrong_option_of_a_run_is_one_sentence(
     more: dict, sentence: str, folder: Path, federation: Federation
 ) -> None:
-    with pytest.raises(UsageError) as refused:
+    with pytest.raises(Refused) as refused:
         federation().run("out", **more)
     assert str(refused.value).startswith(sentence)
     assert not (folder / "out").exists()
@@ -203,17 +203,17 @@ def test_a_claim_that_the_machine_lacks_is_refused_at_once(
     folder: Path, federation: Federation
 ) -> None:
     training = federation(model={"claimName": "weights", "path": "llm"})
-    with pytest.raises(UsageError, match=r"model\.claimName: weights is not on this machine"):
+    with pytest.raises(Refused, match=r"model\.claimName: weights is not on this machine"):
         training.run("out")
 
 
 def test_a_folder_without_a_training_is_refused(folder: Path) -> None:
-    with pytest.raises(UsageError, match="nowhere holds no training"):
+    with pytest.raises(Refused, match="nowhere holds no training"):
         LocalRun("nowhere")
 
 
 def test_a_model_that_is_not_kept_any_more_is_one_sentence(undisturbed: Path) -> None:
     run = LocalRun(undisturbed)
     assert run.rounds[2].model().keys() == {"b", "w"}
-    with pytest.raises(UsageError, match=r"round 1 is not at .*spec\.keep\.last sets"):
+    with pytest.raises(Refused, match=r"round 1 is not at .*spec\.keep\.last sets"):
         run.rounds[0].model()

@@ -9,8 +9,8 @@ import pytest
 import torch
 from safetensors import torch as safetensors
 
+from fedoperator.common.errors import UsageError
 from fedoperator.notebook import model
-from fedoperator.runtime.run_directory import UsageError
 from fedtrain.files.schema import Schema, TensorSpec
 
 

@@ -5,6 +5,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from fedoperator.common.formatting import format_duration
 from fedoperator.report import dropouts, markup
 
 
@@ -20,7 +21,7 @@ from fedoperator.report import dropouts, markup
     ],
 )
 def test_a_duration_has_two_units(seconds: float, words: str) -> None:
-    assert markup.format_duration(seconds).replace("\N{NO-BREAK SPACE}", " ") == words
+    assert format_duration(seconds).replace("\N{NO-BREAK SPACE}", " ") == words
 
 
 @given(st.floats(-1e300, 1e300))

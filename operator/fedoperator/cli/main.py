@@ -40,7 +40,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def _dispatch(arguments: list[str]) -> int:
     from fedoperator.client.manifest import UnreadableError
     from fedoperator.common import escape
-    from fedoperator.runtime.run_directory import UsageError
+    from fedoperator.common.errors import UsageError
 
     options = build_parser(plugin=Path(sys.argv[0]).name == PLUGIN).parse_args(arguments)
     try:

@@ -13,8 +13,8 @@ import urllib3.exceptions
 
 from fedoperator import api
 from fedoperator.api import training as training_api
+from fedoperator.common.errors import UsageError
 from fedoperator.kube import json_depth
-from fedoperator.runtime.run_directory import UsageError
 
 _client: Any = kubernetes
 """The kubernetes package, typed as Any because the package has only some type annotations."""

@@ -10,8 +10,8 @@ from fedoperator.api import API_VERSION, consent, round, site
 from fedoperator.api.training import KIND
 from fedoperator.api.validation import validate
 from fedoperator.common import yaml_text
+from fedoperator.common.errors import UsageError
 from fedoperator.common.yaml_text import UnreadableError as UnreadableError
-from fedoperator.runtime.run_directory import UsageError
 
 
 def read_trainings(path: str) -> list[dict[str, Any]]:

@@ -18,8 +18,9 @@ from fedoperator.api import round as round_api
 from fedoperator.api import training as training_api
 from fedoperator.api.round import FederatedRound, round_name
 from fedoperator.api.training import Training
+from fedoperator.common.errors import UsageError
 from fedoperator.resources.labels import TRAINING_LABEL
-from fedoperator.runtime.run_directory import RunDir, UsageError
+from fedoperator.runtime.run_directory import RunDir
 
 if TYPE_CHECKING:
     from fedoperator.client.kube import KubeClient

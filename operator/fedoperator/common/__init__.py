@@ -1,1 +1,4 @@
-"""The package fedoperator.common."""
+"""Small building blocks for the rest of the operator. Nothing here imports other fedtrain code.
+
+`backoff`, `errors`, `escape` and `formatting` are pure, so even `api` and `rounds` may use them.
+"""

@@ -6,7 +6,7 @@ from typing import Any
 
 import yaml
 
-from fedoperator.runtime.run_directory import dump_yaml
+_Dumper: Any = getattr(yaml, "CSafeDumper", yaml.SafeDumper)
 
 
 class UnreadableError(Exception):
@@ -160,3 +160,8 @@ def replace_field(text: str, field: str, value: Any) -> str:
         return changed if load_documents(changed) == [wanted] else dump_yaml(wanted)
     except yaml.YAMLError:
         return dump_yaml(wanted)
+
+
+def dump_yaml(document: Any) -> str:
+    text: str = yaml.dump(document, Dumper=_Dumper, sort_keys=False, allow_unicode=True, width=100)
+    return text

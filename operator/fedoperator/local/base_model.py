@@ -12,7 +12,8 @@ from pathlib import Path
 
 from fedoperator.api.status import FetchedModel
 from fedoperator.api.training import Training
-from fedoperator.runtime.run_directory import RunDir, UsageError
+from fedoperator.common.errors import UsageError
+from fedoperator.runtime.run_directory import RunDir
 from fedtrain import contract
 from fedtrain.files import hf_hub
 

@@ -12,6 +12,7 @@ from typing import Any
 
 from fedoperator.api.round import FederatedRound, round_name
 from fedoperator.api.training import Training
+from fedoperator.common.errors import UsageError
 from fedoperator.local import base_model, console, validation
 from fedoperator.local.console import Console
 from fedoperator.local.tracker_process import TrackerProcess
@@ -22,7 +23,7 @@ from fedoperator.runtime import site_offers
 from fedoperator.runtime.executor import Executor
 from fedoperator.runtime.gateway_process import GatewayAddress, GatewayProcess
 from fedoperator.runtime.machine import Machine
-from fedoperator.runtime.run_directory import RunDir, UsageError
+from fedoperator.runtime.run_directory import RunDir
 from fedoperator.runtime.signals import Signals
 from fedtrain.contract import Role
 
@@ -92,7 +93,7 @@ def run(options: RunOptions) -> int:
         children.recover()
         output = console.create(quiet=options.quiet)
         if gateway is not None:
-            gateway.console = output
+            gateway.info, gateway.warn = output.info, output.warn
         for warning in (
             *site_offers.describe_placement(training.spec, options.gateway),
             *machine.find_warnings(here),

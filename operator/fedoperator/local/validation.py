@@ -9,8 +9,9 @@ from fedoperator.api import site
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.api.validation import validate
 from fedoperator.api.validation.immutability import IMMUTABLE
+from fedoperator.common.errors import UsageError
 from fedoperator.runtime.machine import NO_IMAGE
-from fedoperator.runtime.run_directory import NAMESPACE, UsageError
+from fedoperator.runtime.run_directory import NAMESPACE
 
 
 def validate_training(document: dict[str, Any], old: Training | None) -> Training:

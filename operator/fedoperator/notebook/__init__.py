@@ -17,12 +17,12 @@ makes tables for notebooks.
 
 from typing import TYPE_CHECKING, Any
 
+from fedoperator.common.errors import UsageError as Refused
 from fedoperator.notebook.local import LocalRun
 from fedoperator.notebook.model import StateDict
 from fedoperator.notebook.rounds import Round
 from fedoperator.notebook.run import Failed, Run
 from fedoperator.notebook.training import FederatedTraining, Invalid
-from fedoperator.runtime.run_directory import UsageError
 
 if TYPE_CHECKING:
     from fedoperator.notebook.cluster import ClusterRun as ClusterRun
@@ -33,10 +33,10 @@ __all__ = [
     "FederatedTraining",
     "Invalid",
     "LocalRun",
+    "Refused",
     "Round",
     "Run",
     "StateDict",
-    "UsageError",
 ]
 
 

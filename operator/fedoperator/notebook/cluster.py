@@ -10,11 +10,11 @@ from pathlib import Path
 from typing import Any, Self
 
 from fedoperator.api.base import GlobalModel
-from fedoperator.cli.commands import apply
+from fedoperator.client import apply
 from fedoperator.client.kube import KubeClient
 from fedoperator.client.source import ClusterSource
+from fedoperator.common.errors import UsageError
 from fedoperator.notebook.run import Run
-from fedoperator.runtime.run_directory import UsageError
 
 _POLL_INTERVAL = 1.0
 _REMEDY = "give kubeconfig="

@@ -20,10 +20,11 @@ from fedoperator.api.base import GlobalModel
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training
 from fedoperator.client.source import LocalSource
+from fedoperator.common.errors import UsageError
 from fedoperator.notebook.rounds import Round
 from fedoperator.notebook.run import Failed, Run
 from fedoperator.runtime import machine, processes
-from fedoperator.runtime.run_directory import RunDir, UsageError
+from fedoperator.runtime.run_directory import RunDir
 
 _POLL_INTERVAL = 0.02
 """Seconds between two checks whether files in the run's folder have changed."""

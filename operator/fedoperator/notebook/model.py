@@ -5,7 +5,7 @@ from typing import Any
 
 import numpy as np
 
-from fedoperator.runtime.run_directory import UsageError
+from fedoperator.common.errors import UsageError
 from fedtrain.contract import SCHEMA_FILE
 from fedtrain.files import codecs, modelfiles, schema, tensorfile
 

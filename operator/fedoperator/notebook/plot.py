@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from fedoperator.common.errors import UsageError
 from fedoperator.notebook.rounds import Round
-from fedoperator.runtime.run_directory import UsageError
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes

@@ -12,12 +12,12 @@ from fedoperator.api.round import FederatedRound
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training
 from fedoperator.client.source import Source
+from fedoperator.common.errors import UsageError
 from fedoperator.local import console
 from fedoperator.notebook import html
 from fedoperator.notebook import model as models
 from fedoperator.notebook.model import StateDict
 from fedoperator.notebook.rounds import Round
-from fedoperator.runtime.run_directory import UsageError
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes

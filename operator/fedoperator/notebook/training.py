@@ -10,11 +10,11 @@ from fedoperator.api.codegen import crd
 from fedoperator.api.training import KIND, TrainingSpec
 from fedoperator.api.validation import validate
 from fedoperator.client import manifest
+from fedoperator.common.errors import UsageError
+from fedoperator.common.yaml_text import dump_yaml
 from fedoperator.notebook import html
 from fedoperator.notebook.document import to_plain
 from fedoperator.notebook.local import LocalRun
-from fedoperator.runtime import run_directory
-from fedoperator.runtime.run_directory import UsageError
 
 if TYPE_CHECKING:
     from fedoperator.notebook.cluster import ClusterRun
@@ -84,7 +84,7 @@ class FederatedTraining:
 
     def to_yaml(self) -> str:
         """The training as YAML, for `kubectl apply -f` and `fedtrain run`."""
-        return run_directory.dump_yaml(self._document)
+        return dump_yaml(self._document)
 
     @classmethod
     def from_yaml(cls, source: str | Path) -> "FederatedTraining":

@@ -20,8 +20,8 @@ from pathlib import Path
 from types import FrameType
 
 from fedoperator.api import base
+from fedoperator.common.errors import UsageError
 from fedoperator.local import runner
-from fedoperator.runtime.run_directory import UsageError
 
 
 def main() -> int:

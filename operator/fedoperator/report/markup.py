@@ -79,28 +79,6 @@ def format_number(value: float) -> str:
     return f"{value:.0f}" if abs(value) >= 1000 else f"{value:.4g}"
 
 
-def format_duration(seconds: float) -> str:
-    """A duration like `4.2 s`, `3 min 12 s` or `2 h 5 min`, without line breaks before units."""
-    if seconds < 59.95:
-        return f"{seconds:.1f}\N{NO-BREAK SPACE}s"
-    minutes, rest = divmod(round(seconds), 60)
-    hours, minutes = divmod(minutes, 60)
-    days, left = divmod(hours, 24)
-    parts = [(days, "d"), (left, "h")] if hours >= 48 else [(hours, "h"), (minutes, "min")]
-    parts = parts if hours else [(minutes, "min"), (rest, "s")]
-    return " ".join(f"{count}\N{NO-BREAK SPACE}{unit}" for count, unit in parts)
-
-
-def format_bytes(count: int) -> str:
-    """A number of bytes with four significant digits: `13.3 KiB`."""
-    value = float(count)
-    for unit in ("B", "KiB", "MiB", "GiB"):
-        if value < 1024:
-            return f"{value:.4g} {unit}"
-        value /= 1024
-    return f"{value:.4g} TiB"
-
-
 def embed_json(key: str, document: Any) -> str:
     """A script element with JSON, escaped so that no text in the JSON can end the element."""
     text = json.dumps(document, ensure_ascii=True, allow_nan=False, separators=(",", ":"))

@@ -4,6 +4,7 @@ from collections.abc import Container, Iterator, Sequence
 from html import escape
 
 from fedoperator.api.round import FederatedRound
+from fedoperator.common.formatting import format_bytes
 from fedoperator.report import baselines_table, curves, dropouts, markup, timing
 from fedoperator.report.curves import Curve, ParticipantValue
 from fedoperator.report.markup import Cell, Code, Exact, Raw
@@ -117,7 +118,7 @@ def _accelerators(record: FederatedRound) -> list[Cell]:
 
 
 def _bytes(count: int) -> Cell:
-    return Raw(f'<data value="{count}">{markup.format_bytes(count)}</data>')
+    return Raw(f'<data value="{count}">{format_bytes(count)}</data>')
 
 
 def _seconds(value: float | None) -> Cell:

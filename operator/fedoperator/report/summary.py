@@ -5,6 +5,7 @@ from html import escape
 
 from fedoperator.api.privacy import Budget
 from fedoperator.api.training import Training
+from fedoperator.common.formatting import format_bytes, format_duration
 from fedoperator.report import markup
 from fedoperator.report.markup import Code, Exact
 from fedoperator.report.page_data import ReportData
@@ -38,9 +39,7 @@ def _headline(training: Training) -> str:
     words += [status.score.replace("=", " ")] if status.score else []
     words += [_count(len(spec.participants), "participant"), spec.strategy.name]
     if status.started_at and status.finished_at:
-        words.append(
-            markup.format_duration((status.finished_at - status.started_at).total_seconds())
-        )
+        words.append(format_duration((status.finished_at - status.started_at).total_seconds()))
     return ", ".join(words)
 
 
@@ -162,13 +161,13 @@ def _timing(figures: ReportData) -> str:
         return "The training has not begun."
     words = [f"from {status.started_at:%Y-%m-%d %H:%M:%S} UTC"]
     if status.finished_at is not None:
-        took = markup.format_duration((status.finished_at - status.started_at).total_seconds())
+        took = format_duration((status.finished_at - status.started_at).total_seconds())
         day = "" if status.finished_at.date() == status.started_at.date() else "%Y-%m-%d "
         begun = f"{status.started_at:%Y-%m-%d %H:%M:%S}"
         words = [f"{took}, from {begun} to {status.finished_at:{day}%H:%M:%S} UTC"]
     measured = [r.status.measured for r in figures.trained if r.status.measured is not None]
     if measured:
-        total = markup.format_bytes(sum(m.bytes for m in measured))
+        total = format_bytes(sum(m.bytes for m in measured))
         words.append(f"{total} of updates were aggregated")
     return escape("; ".join(words))
 

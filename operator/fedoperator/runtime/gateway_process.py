@@ -18,10 +18,11 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from fedoperator.local.console import Console
-from fedoperator.runtime import machine, processes, run_directory
+from fedoperator.common.errors import UsageError
+from fedoperator.common.files import write_atomic
+from fedoperator.runtime import machine, processes
 from fedoperator.runtime.log_tail import LogTail
-from fedoperator.runtime.run_directory import RunDir, UsageError
+from fedoperator.runtime.run_directory import RunDir
 
 KEYS_FILE = "sites.json"
 """File with the digests of the keys of all sites, which the gateway reads."""
@@ -95,15 +96,16 @@ class GatewayProcess:
         self._marker = str(run_dir.root / "gateway")
         processes.kill(self._marker)  # an earlier run's gateway may still use the address
         self._socket = listen(address)
-        run_directory.write_atomic(run_dir.root / KEYS_FILE, json.dumps(keys, indent=1) + "\n")
+        write_atomic(run_dir.root / KEYS_FILE, json.dumps(keys, indent=1) + "\n")
         self._process: subprocess.Popen[bytes] | None = None
         self._started = -_RESTART_DELAY
         self._reported_codes: set[int] = set()
         """Exit codes of the gateway that `poll` has reported; `poll` reports each code once."""
         self._log = run_dir.logs / "gateway.log"
         self._lines = LogTail(self._log)
-        self.console = Console()
-        """Prints the lines of the gateway's log; `fedtrain run` replaces this default output."""
+        self.info: Callable[[str], None] = print
+        self.warn: Callable[[str], None] = print
+        """Where the gateway's log lines and failures go; the runner connects its console."""
 
     @property
     def next_poll_at(self) -> float | None:
@@ -114,13 +116,13 @@ class GatewayProcess:
         """Start the gateway if it does not run, but wait some seconds if it has just started. Print
         the lines that the gateway has logged, such as the sites that have connected."""
         for line in self._lines.read_new_lines():
-            self.console.info(line)
+            self.info(line)
         if self._process is not None and (code := self._process.poll()) is not None:
             self._process = None
             if code not in self._reported_codes:
                 self._reported_codes.add(code)
                 how = f"exit code {code}" if code >= 0 else signal.Signals(-code).name
-                self.console.warn(f"the gateway ended with {how} and starts again")
+                self.warn(f"the gateway ended with {how} and starts again")
         if self._process is None and time.monotonic() >= self._started + _RESTART_DELAY:
             self._start()
 
@@ -138,7 +140,7 @@ class GatewayProcess:
         try:
             self._process = processes.start(command, self._marker, pass_fds=(fd,))
         except OSError as error:
-            self.console.warn(f"the gateway cannot be started: {error.strerror}")
+            self.warn(f"the gateway cannot be started: {error.strerror}")
 
     def stop(self, should_kill: Callable[[], bool]) -> None:
         """Send the gateway SIGTERM and wait for its end. hurry: a function that returns whether to

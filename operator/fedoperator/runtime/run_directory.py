@@ -18,12 +18,11 @@ import errno
 import fcntl
 import os
 import shutil
-import stat
 import time
 from collections.abc import Iterator, Set
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import Any
 
 import pydantic
 import yaml
@@ -34,15 +33,12 @@ from fedoperator.api import training as training_api
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training
+from fedoperator.common.errors import UsageError
+from fedoperator.common.files import open_regular, write_atomic
+from fedoperator.common.yaml_text import dump_yaml
 
 NAMESPACE = "local"
-_Dumper: Any = getattr(yaml, "CSafeDumper", yaml.SafeDumper)
 _Loader: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
-
-
-class UsageError(Exception):
-    """A `fedtrain` command cannot do what the user asked for; the error's text has one or more
-    lines for the user."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -190,28 +186,6 @@ class RunDir:
         except (pydantic.ValidationError, KeyError, TypeError) as error:
             message = f"{self.root / name} was written by another version; use another --out"
             raise UsageError(f"{message} ({error})") from error
-
-
-def open_regular(path: Path) -> BinaryIO:
-    """Open a file for reading. Raises OSError if the file cannot be read, or if it is a pipe, which
-    could block for ever."""
-    file = os.fdopen(os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC), "rb")
-    if not stat.S_ISREG(os.fstat(file.fileno()).st_mode):
-        file.close()
-        raise OSError(errno.EINVAL, "not a regular file", str(path))
-    return file
-
-
-def dump_yaml(document: Any) -> str:
-    text: str = yaml.dump(document, Dumper=_Dumper, sort_keys=False, allow_unicode=True, width=100)
-    return text
-
-
-def write_atomic(path: Path, text: str) -> None:
-    """Replace a file atomically: readers see the old or the new text, even after a SIGKILL."""
-    unfinished = path.with_name(f".{path.name}.tmp")
-    unfinished.write_text(text)
-    unfinished.replace(path)
 
 
 def _lock(file: int) -> None:

@@ -10,11 +10,11 @@ from collections.abc import Iterator
 from datetime import datetime
 
 from fedoperator.api.training import TrainingSpec
+from fedoperator.common.files import write_atomic
 from fedoperator.resources import job_status
 from fedoperator.resources.site_protocol import InvalidOffer, Offer, Progress
 from fedoperator.rounds.observed import WorkloadStatus
 from fedoperator.rounds.workloads import Workload
-from fedoperator.runtime import run_directory
 from fedoperator.runtime.gateway_process import GatewayAddress
 from fedoperator.runtime.run_directory import RunDir
 
@@ -35,7 +35,7 @@ def write_offer(child: WorkloadStatus, workload: Workload, run_dir: RunDir) -> N
     run_dir.remove_workload(child.name)
     directory = run_dir.children / child.name
     directory.mkdir()
-    run_directory.write_atomic(directory / OFFER_FILE, json.dumps(document) + "\n")
+    write_atomic(directory / OFFER_FILE, json.dumps(document) + "\n")
 
 
 def read_status(name: str, run_dir: RunDir) -> WorkloadStatus | None:

@@ -7,10 +7,10 @@ from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
 
+from fedoperator.common.files import open_regular, write_atomic
 from fedoperator.resources import job_status
 from fedoperator.rounds import observed
 from fedoperator.rounds.observed import AttemptKey, Problem, WorkloadState, WorkloadStatus
-from fedoperator.runtime import run_directory
 from fedoperator.runtime.run_directory import RunDir
 from fedtrain.contract import Exit, Message, Role
 
@@ -64,7 +64,7 @@ def write(child: WorkloadStatus, run_dir: RunDir, pids: Sequence[int] = ()) -> N
         "result": None if child.result is None else dict(child.result),
     }
     path = run_dir.children / child.name / "child.json"
-    run_directory.write_atomic(path, json.dumps(document, indent=1, sort_keys=True) + "\n")
+    write_atomic(path, json.dumps(document, indent=1, sort_keys=True) + "\n")
 
 
 def read(name: str, run_dir: RunDir) -> WorkloadStatus | None:
@@ -99,9 +99,7 @@ def read(name: str, run_dir: RunDir) -> WorkloadStatus | None:
 
 def _read_termination_message(path: Path) -> Message | None:
     try:
-        with run_directory.open_regular(
-            path
-        ) as file:  # the script may have left a FIFO, which would block
+        with open_regular(path) as file:  # the script may have left a FIFO, which would block
             return Message.decode(file.read(_MESSAGE_LIMIT).decode(errors="replace"))
     except OSError:
         return None

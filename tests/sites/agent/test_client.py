@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import urllib3
 
-from fedoperator.runtime.run_directory import UsageError
+from fedoperator.common.errors import UsageError
 from fedoperator.sites import keys
 from fedoperator.sites.agent.transport import connection
 from fedoperator.sites.agent.transport.client import GatewayClient

@@ -10,7 +10,7 @@ import pytest
 import yaml
 
 from fedoperator.cli import main
-from fedoperator.runtime.run_directory import UsageError
+from fedoperator.common.errors import UsageError
 from fedoperator.sites.agent.consent import file_store, yaml_file
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from tests.support.sites.consent_answers import NAME, answers

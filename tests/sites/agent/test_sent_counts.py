@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from fedoperator.runtime.run_directory import UsageError
+from fedoperator.common.errors import UsageError
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.consent import consent_name
 from tests.support.sites.offers import NOW, an_offer

@@ -23,6 +23,7 @@ import urllib3
 
 from fedoperator.api.consent import HubBaseModel
 from fedoperator.api.trainer import TrainerFields
+from fedoperator.common.files import write_atomic
 from fedoperator.resources.site_protocol import Offer, Progress
 from fedoperator.runtime import run_directory
 from fedoperator.sites import keys
@@ -68,7 +69,7 @@ class Coordinator(GatewayProcess):
         self.keys |= {site: keys.generate_key() for site in sites}
         known = {site: key for site, key in self.keys.items() if site != forget}
         digests = {site: [keys.hash_key(key)] for site, key in known.items()}
-        run_directory.write_atomic(self.out / "sites.json", json.dumps(digests))
+        write_atomic(self.out / "sites.json", json.dumps(digests))
         if sites and self.process is not None:
             until(lambda: self.ask(sites[-1], "GET", "offers").status == 200)
 
@@ -128,7 +129,7 @@ class Coordinator(GatewayProcess):
             "createdAt": "2026-12-20T14:03:11+00:00",
             "offer": offer.to_document(),
         }
-        run_directory.write_atomic(home / "offer.json", json.dumps(document))
+        write_atomic(home / "offer.json", json.dumps(document))
         return offer
 
     def withdraw(self, offer: Offer) -> None:

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from fedoperator.cli import parsing as common
 from fedoperator.common import escape
-from fedoperator.runtime.run_directory import UsageError
+from fedoperator.common.errors import UsageError
 
 if TYPE_CHECKING:
     from fedoperator.api.allowlist import Entry

@@ -4,7 +4,7 @@ import argparse
 from collections.abc import Callable
 
 from fedoperator.cli import parsing as common
-from fedoperator.runtime.run_directory import UsageError
+from fedoperator.common.errors import UsageError
 
 SHELLS = ("bash", "zsh", "tcsh")
 DESCRIPTION = """\

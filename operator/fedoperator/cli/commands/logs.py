@@ -15,6 +15,8 @@ from fedoperator.cli import parsing as common
 from fedoperator.client import source
 from fedoperator.client.source import ClusterSource, LocalSource, Source
 from fedoperator.common import escape
+from fedoperator.common.errors import UsageError
+from fedoperator.common.files import open_regular
 from fedoperator.resources.labels import (
     ATTEMPT_LABEL,
     PARTICIPANT_LABEL,
@@ -23,7 +25,7 @@ from fedoperator.resources.labels import (
     TRAINING_LABEL,
 )
 from fedoperator.rounds import evaluation
-from fedoperator.runtime.run_directory import RunDir, UsageError, open_regular
+from fedoperator.runtime.run_directory import RunDir
 from fedtrain.contract import Role
 
 DESCRIPTION = """\

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from fedoperator.cli import parsing as common
 from fedoperator.client import source
-from fedoperator.runtime.run_directory import UsageError
+from fedoperator.common.errors import UsageError
 
 DESCRIPTION = """\
 Write a training and its rounds as one HTML page. It shows the metrics of each round, where the

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from fedoperator.api import base
 from fedoperator.cli import parsing as common
 from fedoperator.client import manifest
-from fedoperator.runtime.run_directory import UsageError
+from fedoperator.common.errors import UsageError
 
 if TYPE_CHECKING:
     from fedoperator.runtime.gateway_process import GatewayAddress

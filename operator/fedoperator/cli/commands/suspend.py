@@ -4,7 +4,7 @@ import argparse
 
 from fedoperator.cli import parsing as common
 from fedoperator.client import source
-from fedoperator.runtime.run_directory import UsageError
+from fedoperator.common.errors import UsageError
 
 SUSPEND = """\
 Stop running pods at once, and keep everything: models, updates, and the reports of this round.

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from fedoperator.api.training import Security
 from fedoperator.common import logfmt
-from fedoperator.runtime.run_directory import UsageError
+from fedoperator.common.errors import UsageError
 from fedoperator.sites.agent import run_in_cluster
 
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 from fedoperator.api import API_VERSION
 from fedoperator.api.site import KIND
-from fedoperator.runtime import run_directory
-from fedoperator.runtime.run_directory import UsageError
+from fedoperator.common.errors import UsageError
+from fedoperator.common.yaml_text import dump_yaml
 from fedoperator.sites import keys
 
 
@@ -43,4 +43,4 @@ def site_manifest(name: str, key: str) -> str:
         "metadata": {"name": name},
         "spec": {"keys": [keys.hash_key(key)]},
     }
-    return f"---\n{run_directory.dump_yaml(document)}"
+    return f"---\n{dump_yaml(document)}"

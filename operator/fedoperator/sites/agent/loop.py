@@ -15,11 +15,12 @@ from typing import NoReturn, TypeVar
 
 from fedoperator.api.consent import ConsentSpec
 from fedoperator.common import escape
+from fedoperator.common.errors import UsageError
+from fedoperator.common.formatting import format_bytes
 from fedoperator.kube import errors
-from fedoperator.report import markup
 from fedoperator.resources.site_protocol import Offer, Progress
 from fedoperator.rounds.observed import Problem, WorkloadStatus
-from fedoperator.runtime.run_directory import RunDir, UsageError
+from fedoperator.runtime.run_directory import RunDir
 from fedoperator.runtime.signals import Signals
 from fedoperator.sites.agent import nofollow, offer_list, privacy_ledgers, status_lines, storage
 from fedoperator.sites.agent.offer_list import OfferedTask
@@ -297,7 +298,7 @@ class Agent:
         if self.requests.can_start(name):
             offers = (work.offer for work in (self.tasks or {}).values() if work.offer)
             waiting = {one.id for one in offers if storage.model_name(one) == name}
-            size = markup.format_bytes(sum(files.values()))
+            size = format_bytes(sum(files.values()))
             what = "the list of updates" if offer.task.role is Role.OPEN else "the global model"
             self.terminal.log(f"{status_lines.format_title(offer)} fetches {what}, {size}")
             self._track_request(name, self.transfers.fetch_model(offer, files), fetched, offer.id)
@@ -321,7 +322,7 @@ class Agent:
             self.terminal.log(f"{title} checks the kept base model {base.hub}")
             self._track_request(name, self.transfers.verify_base(base), provided, offer.id)
         else:
-            size = markup.format_bytes(base.size)
+            size = format_bytes(base.size)
             self.terminal.log(f"{title} fetches the base model {base.hub}, {size}")
             self._track_request(name, self.transfers.fetch_base(offer, files), provided, offer.id)
 
@@ -330,7 +331,7 @@ class Agent:
 
         def sent(_: None) -> None:
             self.terminal.log(
-                f"{status_lines.format_title(offer)} sent {markup.format_bytes(output.size)}"
+                f"{status_lines.format_title(offer)} sent {format_bytes(output.size)}"
             )
             self.reported[offer.id] = UPLOADED
 

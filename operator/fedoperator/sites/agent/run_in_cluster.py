@@ -6,7 +6,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from fedoperator.api.training import Security
-from fedoperator.runtime.run_directory import RunDir, UsageError
+from fedoperator.common.errors import UsageError
+from fedoperator.runtime.run_directory import RunDir
 from fedoperator.runtime.signals import Signals
 from fedoperator.sites import keys
 from fedoperator.sites.agent import key_file, storage

@@ -8,9 +8,10 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
+from fedoperator.common.errors import UsageError
 from fedoperator.runtime.executor import Executor
 from fedoperator.runtime.machine import Machine
-from fedoperator.runtime.run_directory import RunDir, UsageError
+from fedoperator.runtime.run_directory import RunDir
 from fedoperator.runtime.signals import Signals
 from fedoperator.sites import keys
 from fedoperator.sites.agent import key_file, storage

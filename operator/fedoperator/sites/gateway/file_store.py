@@ -13,8 +13,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
 
+from fedoperator.common.files import write_atomic
 from fedoperator.resources.site_protocol import InvalidOffer, Offer, Progress
-from fedoperator.runtime import run_directory
 from fedoperator.runtime.gateway_process import KEYS_FILE
 from fedoperator.runtime.site_offers import OFFER_FILE, STATE_FILE
 from fedoperator.sites.gateway.task_store import SiteTask, TaskWithdrawn
@@ -96,9 +96,7 @@ class FileTaskStore:
         )
 
     def _write(self, offer: Path, progress: Progress) -> None:
-        run_directory.write_atomic(
-            offer.with_name(STATE_FILE), json.dumps(progress.to_document()) + "\n"
-        )
+        write_atomic(offer.with_name(STATE_FILE), json.dumps(progress.to_document()) + "\n")
         self._wake()
 
     def _update(self, offer: Path, task: SiteTask | None) -> None:

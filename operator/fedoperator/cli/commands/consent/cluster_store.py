@@ -6,7 +6,7 @@ from dataclasses import replace
 from fedoperator.api.consent import PLURAL, ConsentSpec
 from fedoperator.cli.commands import allowlist
 from fedoperator.client.kube import ApiError, Document, KubeClient
-from fedoperator.runtime.run_directory import UsageError
+from fedoperator.common.errors import UsageError
 from fedoperator.sites import consent
 from fedoperator.sites.consent import Consent
 

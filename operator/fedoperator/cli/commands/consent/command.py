@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from fedoperator.api.base import NAME_LIMIT, NAME_PATTERN
 from fedoperator.cli import parsing as common
 from fedoperator.common import escape
-from fedoperator.runtime.run_directory import UsageError
+from fedoperator.common.errors import UsageError
 
 if TYPE_CHECKING:
     from fedoperator.api.consent import ConsentSpec

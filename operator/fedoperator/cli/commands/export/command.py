@@ -12,7 +12,8 @@ import yaml
 from fedoperator.api.training import Training
 from fedoperator.cli import parsing as common
 from fedoperator.cli.commands.export import model_card
-from fedoperator.runtime.run_directory import RunDir, UsageError
+from fedoperator.common.errors import UsageError
+from fedoperator.runtime.run_directory import RunDir
 from fedtrain.contract import MANIFEST_FILE
 
 DESCRIPTION = """\

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from fedoperator.api.training import Training
 from fedoperator.client.source import ClusterSource, LocalSource, Source
-from fedoperator.runtime.run_directory import UsageError
+from fedoperator.common.errors import UsageError
 from fedtrain import contract
 
 

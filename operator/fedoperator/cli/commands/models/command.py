@@ -16,8 +16,8 @@ from fedoperator.cli.commands.export import command
 from fedoperator.cli.commands.models import base_model
 from fedoperator.client import source
 from fedoperator.client.source import ClusterSource, LocalSource, Source
+from fedoperator.common.errors import UsageError
 from fedoperator.local import console
-from fedoperator.runtime.run_directory import UsageError
 
 LIST = "List the global models of a training by round, with their digests and metrics."
 DOWNLOAD = """\

@@ -22,9 +22,9 @@ from fedoperator.api.base import GlobalModel
 from fedoperator.api.training import Training
 from fedoperator.client.kube import KubeClient, translate_errors
 from fedoperator.client.source import ClusterSource
+from fedoperator.common.errors import UsageError
 from fedoperator.resources import jobs, volumes
 from fedoperator.resources.labels import ROLE_LABEL, TRAINING_LABEL
-from fedoperator.runtime.run_directory import UsageError
 from fedtrain.contract import BASE_FOLDER, MOUNT, Role, is_base_file
 
 CONTAINER = "download"

@@ -6,12 +6,12 @@ from decimal import Decimal
 from typing import TYPE_CHECKING, Any
 
 from fedoperator.api.training import Training
+from fedoperator.common.errors import UsageError
+from fedoperator.common.formatting import format_bytes
 from fedoperator.forecast import estimate
 from fedoperator.forecast.estimate import Forecast, parse_quantity
-from fedoperator.report import markup
 from fedoperator.resources import volumes
 from fedoperator.rounds.workloads import Workload
-from fedoperator.runtime.run_directory import UsageError
 
 if TYPE_CHECKING:
     from fedoperator.client.kube import KubeClient
@@ -105,7 +105,7 @@ def check_exchange_size(training: Training, needs: Forecast) -> Iterator[str]:
     if size is not None and needs.peak is not None and parse_quantity(size) < needs.peak:
         wanted = -(-needs.peak * 6 // 5 // 2**30)
         yield (
-            f"exchange.size: {size} is less than the {markup.format_bytes(needs.peak)} that models and "
+            f"exchange.size: {size} is less than the {format_bytes(needs.peak)} that models and "
             f"updates take; use {wanted}Gi or more, or a smaller keep"
         )
 
@@ -199,7 +199,7 @@ def _owner(workload: Workload) -> str:
 def format_amount(resource: str, amount: Decimal) -> str:
     """An amount of a resource as text; memory and storage have a unit, such as GiB."""
     if "memory" in resource or "storage" in resource:
-        return markup.format_bytes(int(amount))
+        return format_bytes(int(amount))
     return f"{amount.normalize():f}"
 
 

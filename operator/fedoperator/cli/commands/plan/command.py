@@ -16,11 +16,11 @@ from fedoperator.cli.commands import run as run_command
 from fedoperator.cli.commands.plan import capacity, model_size
 from fedoperator.cli.commands.plan.capacity import format_amount
 from fedoperator.client import manifest
+from fedoperator.common.errors import UsageError
+from fedoperator.common.formatting import format_bytes, format_duration
 from fedoperator.forecast import estimate
 from fedoperator.forecast.estimate import Forecast
-from fedoperator.report import markup
 from fedoperator.rounds import workloads
-from fedoperator.runtime.run_directory import UsageError
 from fedtrain.contract import Role
 from fedtrain.privacy import accounting
 
@@ -175,25 +175,25 @@ def _format_sizes(training: Training, needs: Forecast, rate: float) -> Iterator[
     assert needs.end is not None
     spec = training.spec
     codec = f" as {spec.compression.codec}" if spec.compression else ""
-    model, update = markup.format_bytes(needs.model_bytes), markup.format_bytes(needs.update_bytes)
+    model, update = format_bytes(needs.model_bytes), format_bytes(needs.update_bytes)
     yield f"model       {model} global, {update} an update{codec}"
     for what, moved in (("read", needs.moved.read), ("written", needs.moved.written)):
-        parts = ", ".join(f"{role} {markup.format_bytes(n)}" for role, n in moved.items())
+        parts = ", ".join(f"{role} {format_bytes(n)}" for role, n in moved.items())
         first = "moved" if what == "read" else ""
         yield f"{first:<12}{what} in a round: {parts}"
     each, all_rounds = (
-        markup.format_bytes(needs.moved.total),
-        markup.format_bytes(needs.moved_in_all),
+        format_bytes(needs.moved.total),
+        format_bytes(needs.moved_in_all),
     )
     yield f"            {each} in a round, {all_rounds} in all"
     size = f" of exchange.size {spec.exchange.size}" if spec.exchange.size else ""
-    peak, end = markup.format_bytes(needs.peak), markup.format_bytes(needs.end)
+    peak, end = format_bytes(needs.peak), format_bytes(needs.end)
     yield f"exchange    at most {peak}{size}, {end} at the end"
     assert needs.memory is not None
     cores = aggregator_cores(spec)
     seconds = aggregation_bytes(needs) / rate / cores
     yield (
-        f"aggregator  {markup.format_bytes(needs.memory)} of memory, {_format_estimate(seconds)} a round "
+        f"aggregator  {format_bytes(needs.memory)} of memory, {_format_estimate(seconds)} a round "
         f"(hashing {rate / 1e9:.1f} GB/s a core as here, {cores:g} core{'s' * (cores > 1)})"
     )
 
@@ -202,7 +202,7 @@ def _format_estimate(seconds: float) -> str:
     """A duration as text: `less than 0.1 s`, `about 4.2 s`, `about 5 min 10 s`."""
     if seconds < 0.1:
         return "less than 0.1 s"
-    return f"about {markup.format_duration(seconds)}".replace("\N{NO-BREAK SPACE}", " ")
+    return f"about {format_duration(seconds)}".replace("\N{NO-BREAK SPACE}", " ")
 
 
 def aggregation_bytes(needs: Forecast) -> int:

@@ -11,9 +11,9 @@ from typing import Any
 
 from fedoperator.api.training import TrainingSpec
 from fedoperator.cli.commands.export import command
+from fedoperator.common.errors import UsageError
 from fedoperator.forecast import file_sizes
 from fedoperator.forecast.file_sizes import ModelSize
-from fedoperator.runtime.run_directory import UsageError
 from fedtrain.contract import MODEL_FILE, MODEL_INDEX_FILE, SCHEMA_FILE
 
 _HEADER_LIMIT = 100 * 2**20

@@ -11,7 +11,7 @@ from pathlib import Path
 from fedoperator.api.base import UID_PATTERN
 from fedoperator.cli import parsing as common
 from fedoperator.cli import table
-from fedoperator.runtime.run_directory import UsageError
+from fedoperator.common.errors import UsageError
 from fedtrain.privacy import ledger
 from fedtrain.privacy.ledger import Ledger, LedgerLine
 

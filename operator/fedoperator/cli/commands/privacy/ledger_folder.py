@@ -7,7 +7,8 @@ from pathlib import Path
 from fedoperator.api.base import NAME_PATTERN
 from fedoperator.api.consent import DEFAULT_LEDGER
 from fedoperator.api.field_types import SCRATCH_PATH
-from fedoperator.runtime.run_directory import RunDir, UsageError
+from fedoperator.common.errors import UsageError
+from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent.privacy_ledgers import NAMED_LEDGERS_DIR
 from fedtrain.privacy import ledger
 

@@ -3,7 +3,7 @@
 import argparse
 
 from fedoperator.cli import parsing as common
-from fedoperator.runtime.run_directory import UsageError
+from fedoperator.common.errors import UsageError
 
 DESCRIPTION = """\
 Create the FederatedSite NAME with the digest of the site's key, which is no secret. The owner of

@@ -6,7 +6,9 @@ from pathlib import Path
 
 from fedoperator.cli import parsing as common
 from fedoperator.cli import table
-from fedoperator.runtime.run_directory import RunDir, UsageError
+from fedoperator.common.errors import UsageError
+from fedoperator.common.formatting import format_bytes
+from fedoperator.runtime.run_directory import RunDir
 
 DESCRIPTION = """\
 List the base models that the agent has downloaded from the gateway. It keeps them for later
@@ -39,7 +41,6 @@ def add_parser(commands: common.Commands) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    from fedoperator.report import markup
     from fedoperator.sites.agent.transport import base_models
 
     if not (options.out / "sent").is_dir():
@@ -62,6 +63,6 @@ def run(options: argparse.Namespace) -> int:
     for id, model in kept.items():
         size = sum(size for size, _, _ in base_models.stat_files(model.path).values())
         name, commit = (model.source.hub, model.source.commit) if model.source else ("?", "?")
-        rows.append((id, name, commit, markup.format_bytes(size)))
+        rows.append((id, name, commit, format_bytes(size)))
     table.print_table(("id", "model", "commit", "size"), rows)
     return 0

@@ -21,7 +21,7 @@ from fedoperator.cli.commands.track import one_training
 from fedoperator.client import kube
 from fedoperator.client.source import ClusterSource, TrainingNotFoundError
 from fedoperator.common import logfmt
-from fedoperator.runtime.run_directory import UsageError
+from fedoperator.common.errors import UsageError
 from fedoperator.tracking import run_data
 from fedoperator.tracking.retrying import Output, RetryingTracker
 from fedoperator.tracking.run_data import TrackedRun

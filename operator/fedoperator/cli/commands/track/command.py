@@ -4,7 +4,7 @@ import argparse
 from pathlib import Path
 
 from fedoperator.cli import parsing as common
-from fedoperator.runtime.run_directory import UsageError
+from fedoperator.common.errors import UsageError
 
 DESCRIPTION = """\
 Send the metrics of a training's rounds to MLflow or TensorBoard. A training is a run, and a

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from fedoperator.api.training import Training
 from fedoperator.client import source
-from fedoperator.runtime.run_directory import UsageError
+from fedoperator.common.errors import UsageError
 from fedoperator.tracking.mlflow import redact
 from fedoperator.tracking.retrying import Output, RetryingTracker
 from fedoperator.tracking.sync import Sink, TrackerRejected

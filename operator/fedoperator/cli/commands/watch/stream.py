@@ -8,8 +8,8 @@ from fedoperator.api.training import Training
 from fedoperator.cli.commands.watch.render import ProgressPrinter
 from fedoperator.client import kube
 from fedoperator.client.source import ClusterSource, TrainingNotFoundError
+from fedoperator.common.errors import UsageError
 from fedoperator.local.console import Console
-from fedoperator.runtime.run_directory import UsageError
 
 _STREAM_SECONDS = 60
 """Seconds after which the API server ends a watch of the training. Before the next watch, `fedtrain

@@ -6,10 +6,11 @@ from datetime import datetime
 
 from fedoperator.api import API_VERSION
 from fedoperator.api.consent import KIND, ConsentSpec, ConsentStatus
+from fedoperator.common.errors import UsageError
 from fedoperator.kube.api_session import Object
 from fedoperator.resources.site_protocol import InvalidOffer, Offer
 from fedoperator.runtime.machine import NO_IMAGE
-from fedoperator.runtime.run_directory import RunDir, UsageError
+from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites import allowlist
 from fedoperator.sites.agent import privacy_ledgers
 from fedoperator.sites.agent.namespace_cache import NamespaceCache

@@ -14,8 +14,9 @@ from pathlib import Path
 
 from fedoperator.api.consent import ConsentSpec, Permissions
 from fedoperator.common import escape
+from fedoperator.common.errors import UsageError
 from fedoperator.resources.site_protocol import InvalidOffer, Offer
-from fedoperator.runtime.run_directory import RunDir, UsageError
+from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent import privacy_ledgers
 from fedoperator.sites.agent.consent import prompt, yaml_file
 from fedoperator.sites.agent.consent.yaml_file import ConsentFile

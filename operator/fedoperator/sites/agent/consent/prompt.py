@@ -9,8 +9,8 @@ from datetime import datetime, timedelta
 
 from fedoperator.api.consent import DEFAULT_LEDGER, ConsentSpec, Permissions
 from fedoperator.common import escape
-from fedoperator.report import markup
-from fedoperator.runtime.run_directory import UsageError
+from fedoperator.common.errors import UsageError
+from fedoperator.common.formatting import format_bytes
 from fedoperator.sites.consent import Consent
 
 DEFAULT_VALIDITY = timedelta(days=365)
@@ -85,7 +85,7 @@ def format_request(consent: Consent, spec: ConsentSpec, site: str) -> list[str]:
     if "Alone" in spec.allow.roles:
         lines += ["", _ALONE_NOTE]
     if spec.allow.base is not None and not (spec.give.base or spec.give.base_folder):
-        size = markup.format_bytes(spec.allow.base.size)
+        size = format_bytes(spec.allow.base.size)
         lines += ["", f"The site downloads the base model ({size}) once, and keeps it."]
     if spec.allow.roster is not None:
         lines += ["", "Updates are signed. They are sealed only if this roster names key holders."]

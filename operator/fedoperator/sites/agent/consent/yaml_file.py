@@ -11,7 +11,9 @@ from pathlib import Path
 
 from fedoperator.api.consent import ConsentSpec, ConsentStatus
 from fedoperator.common import yaml_text
-from fedoperator.runtime.run_directory import UsageError, dump_yaml, open_regular
+from fedoperator.common.errors import UsageError
+from fedoperator.common.files import open_regular
+from fedoperator.common.yaml_text import dump_yaml
 from fedoperator.sites.consent import Consent, parse_consent
 
 SIZE_LIMIT = 2**22

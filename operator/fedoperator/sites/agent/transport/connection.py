@@ -11,7 +11,7 @@ from typing import Any
 import urllib3
 from urllib3.util import Url, make_headers, parse_url
 
-from fedoperator.runtime.run_directory import UsageError
+from fedoperator.common.errors import UsageError
 
 TIMEOUT = 60.0
 """Seconds without a byte after which the agent gives up a request."""
