@@ -40,7 +40,9 @@ def summed(deltas: np.ndarray, coefficients: np.ndarray) -> np.ndarray:
 
 @settings(deadline=None)
 @given(a_round())
-def test_it_agrees_with_the_naive_twin_in_fp64(drawn: tuple[np.ndarray, np.ndarray]) -> None:
+def test_it_agrees_with_the_naive_implementation_in_fp64(
+    drawn: tuple[np.ndarray, np.ndarray],
+) -> None:
     deltas, samples = drawn
     naive = sum(
         n / samples.sum() * d.astype(np.float64) for n, d in zip(samples, deltas, strict=True)

@@ -294,7 +294,7 @@ def test_an_unknown_aggregation_of_adapters_is_refused(a_round):
         a_round.aggregate(adapters={"aggregation": "Sum"})
 
 
-def test_texts_travel_from_model_to_model(a_round, adapter):
+def test_text_files_are_copied_from_model_to_model(a_round, adapter):
     folder = a_round.root / global_folder(0, 1)
     texts = {"config.json": "{}", "tokenizer.json": "é"}
     for name, text in texts.items():

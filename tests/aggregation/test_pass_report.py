@@ -32,7 +32,7 @@ def test_a_report_survives_json_to_the_last_bit() -> None:
 
 
 @pytest.mark.parametrize("text", ["", "[]", "{}", '{"refusals": 1}', ONE.to_json()[:-1]])
-def test_an_invalid_report_is_an_error_in_one_sentence(text: str) -> None:
+def test_an_invalid_report_is_an_error_in_one_message(text: str) -> None:
     with pytest.raises(ValueError, match="not a report"):
         PassReport.from_json(text)
 

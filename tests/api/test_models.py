@@ -202,7 +202,7 @@ def test_the_api_server_accepts_what_problems_accepts(a_training, kubectl, spec)
 
 @pytest.mark.thorough
 @given(specs(), st.data())
-def test_a_misspelt_field_is_always_a_problem(a_training, spec, data) -> None:
+def test_a_misspelled_field_is_always_a_problem(a_training, spec, data) -> None:
     field = data.draw(st.sampled_from(sorted(spec)))
     spec[f"{field}s"] = spec[field]
     lines = [str(problem) for problem in validate.check_training(None, a_training(**spec))]

@@ -19,7 +19,7 @@ FULL = {
 }
 
 
-def test_what_selects_the_data_becomes_arguments(a_training):
+def test_data_settings_become_arguments(a_training):
     spec = TrainingSpec.model_validate(a_training(**FULL)["spec"])
     north, south = (spec.trainer_for(one) for one in spec.participants)
     assert north.command == south.command == ["torchrun", "-m", "fedtrain.recipes.sft"]

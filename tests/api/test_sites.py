@@ -43,7 +43,7 @@ WRONG = pytest.mark.parametrize(
 
 
 @WRONG
-def test_a_mistake_in_a_site_is_one_sentence(document: Any, ours: str, theirs: str) -> None:
+def test_a_mistake_in_a_site_gives_a_clear_error(document: Any, ours: str, theirs: str) -> None:
     (problem,) = validate.check_site(document)
     assert ours in str(problem)
 

@@ -87,20 +87,20 @@ def test_with_several_trainings_each_line_names_its_training(judge, a_training) 
         ("a: \x00", "is not text at character 3; check the path"),
     ],
 )
-def test_a_text_without_a_training_gets_one_clear_sentence(judge, text, line) -> None:
+def test_a_text_without_a_training_gives_a_clear_error(judge, text, line) -> None:
     code, lines = judge(text)
     assert code == 1
     assert lines[0].startswith(line), lines
 
 
-def test_a_file_that_is_not_there_gets_one_clear_sentence(tmp_path, capsys) -> None:
+def test_a_file_that_is_not_there_gives_a_clear_error(tmp_path, capsys) -> None:
     path = str(tmp_path / "nowhere.yaml")
     assert validate.validate_file(path) == 1
     out = capsys.readouterr().out
     assert out == f"{path}: cannot be read: No such file or directory; check the path\n"
 
 
-def test_a_binary_file_gets_one_clear_sentence(tmp_path, capsys) -> None:
+def test_a_binary_file_gives_a_clear_error(tmp_path, capsys) -> None:
     path = tmp_path / "model.safetensors"
     path.write_bytes(b"{\xff\xfe\x00")
     assert validate.validate_file(str(path)) == 1
@@ -108,7 +108,7 @@ def test_a_binary_file_gets_one_clear_sentence(tmp_path, capsys) -> None:
     assert capsys.readouterr().out == f"{path}: {sentence}\n"
 
 
-def test_a_folder_gets_one_clear_sentence(tmp_path, capsys) -> None:
+def test_a_folder_gives_a_clear_error(tmp_path, capsys) -> None:
     assert validate.validate_file(str(tmp_path)) == 1
     sentence = "is a folder; name a file in it"
     assert capsys.readouterr().out == f"{tmp_path}: {sentence}\n"
@@ -120,7 +120,7 @@ def test_json_is_read_too(judge, a_training, indent) -> None:
     assert judge(json.dumps(a_training(), indent=indent)) == (0, lines)
 
 
-def test_a_value_that_contains_itself_gets_one_clear_sentence(judge, a_training) -> None:
+def test_a_value_that_contains_itself_gives_a_clear_error(judge, a_training) -> None:
     text = yaml.safe_dump(a_training()).replace("spec:", "spec:\n  parameters: &x {a: *x}")
     code, (line,) = judge(text)
     assert code == 1

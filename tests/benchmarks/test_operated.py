@@ -33,16 +33,16 @@ def an_end(at: float, until: float) -> Request:
     return a_request(at, until, agent="kube-controller-manager", ends=True, **what)
 
 
-def test_a_reaction_is_the_first_write_of_a_look_that_knows_the_event() -> None:
+def test_reaction_time_ends_at_the_first_write_of_a_reconcile_that_saw_the_event() -> None:
     seen = [an_end(0, 1), a_look(0.5, 1.5), a_write(2), a_look(5, 6), a_write(7)]
     assert figures.reactions(seen) == [1.0]
 
 
-def test_a_look_that_was_answered_before_the_event_was_does_not_count_as_knowing_it() -> None:
+def test_a_reconcile_that_read_before_the_event_does_not_count_as_seeing_it() -> None:
     seen = [a_look(-0.5, 2), an_end(0, 1), a_look(0.2, 0.8), a_write(2), a_look(5, 6), a_write(7)]
     assert figures.reactions(seen) == [6.0]
 
 
-def test_a_look_that_overlapped_the_event_knew_it_if_the_next_one_had_nothing_to_write() -> None:
+def test_a_reconcile_that_overlapped_the_event_saw_it_if_the_next_one_writes_nothing() -> None:
     seen = [a_look(-0.5, 1.5), an_end(0, 1), a_write(2), a_look(5, 6), a_look(30, 31), a_write(32)]
     assert figures.reactions(seen) == [1.0]

@@ -81,7 +81,7 @@ def annotations(document) -> dict[str, str]:
     return document["metadata"].get("annotations", {})
 
 
-def test_what_is_switched_off_is_not_there(rendered):
+def test_disabled_features_are_absent(rendered):
     documents = rendered(
         {
             "crds": {"enabled": False},

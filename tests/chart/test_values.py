@@ -39,7 +39,7 @@ def at(path: Path) -> str:
 # Tests that each value of the chart has one description.
 
 
-def test_every_value_has_a_sentence_in_the_schema_and_a_line_in_the_readme():
+def test_every_value_has_a_message_in_the_schema_and_a_line_in_the_readme():
     page = (CHART / "README.md").read_text()
     for path, default in leaves():
         rules: Any = SCHEMA
@@ -234,5 +234,5 @@ def test_default_and_other_values_are_accepted(helm, tmp_path):
         ),
     ],
 )
-def test_values_that_do_not_go_together_are_refused_in_a_sentence(refused, given, sentence):
+def test_values_that_do_not_go_together_are_refused_in_a_message(refused, given, sentence):
     assert sentence in refused(given)

@@ -182,7 +182,7 @@ def test_a_scratch_that_cannot_be_used_is_tried_again(federation: Any, tmp_path:
     assert not (federation.exchange.root / "updates/north/1/1").exists()
 
 
-def test_a_state_that_was_damaged_is_no_empty_state(federation: Any) -> None:
+def test_a_damaged_state_is_not_treated_as_empty(federation: Any) -> None:
     federation.train(1, seen=np.ones(3))
     federation.accept(1, {"north": (1, 1)})
     os.truncate(kept(federation) / "1-1/state.safetensors", 40)
@@ -192,7 +192,7 @@ def test_a_state_that_was_damaged_is_no_empty_state(federation: Any) -> None:
 
 
 @pytest.mark.parametrize("text", ['{"version":1}', "[1]", '{"version":1,"json":3,"torch":[]}'])
-def test_a_state_of_another_shape_is_told_as_unreadable(federation: Any, text: str) -> None:
+def test_a_state_of_another_shape_is_reported_as_unreadable(federation: Any, text: str) -> None:
     federation.train(1, seen=np.ones(3))
     federation.accept(1, {"north": (1, 1)})
     (kept(federation) / "1-1/state.json").write_text(text)

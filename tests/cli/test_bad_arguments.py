@@ -69,7 +69,7 @@ patient = settings(
 
 @patient
 @given(verb=st.sampled_from(VERBS), words=st.lists(WORDS, max_size=5))
-def test_any_arguments_are_answered_by_a_sentence(
+def test_any_arguments_are_answered_by_a_message(
     capfd: pytest.CaptureFixture[str], verb: str, words: list[str]
 ) -> None:
     typed = [*verb.split(), *words]
@@ -89,7 +89,7 @@ def test_any_arguments_are_answered_by_a_sentence(
         ),
     ),
 )
-def test_any_content_of_a_file_is_answered_by_a_sentence(
+def test_any_content_of_a_file_is_answered_by_a_message(
     capfd: pytest.CaptureFixture[str], nowhere: Path, verb: str, content: bytes
 ) -> None:
     (nowhere / "bad.yaml").write_bytes(content)
@@ -99,7 +99,7 @@ def test_any_content_of_a_file_is_answered_by_a_sentence(
 
 @patient
 @given(content=st.binary(max_size=80), name=st.sampled_from(["m.safetensors", "m.index.json"]))
-def test_any_content_of_a_model_is_answered_by_a_sentence(
+def test_any_content_of_a_model_is_answered_by_a_message(
     capfd: pytest.CaptureFixture[str], nowhere: Path, content: bytes, name: str
 ) -> None:
     (nowhere / name).write_bytes(content)

@@ -116,7 +116,7 @@ def test_apply_creates_and_changes_the_sites_beside_a_training(place: Place, cap
         assert stored["spec"] == site["spec"]
 
 
-def test_a_field_that_is_fixed_is_refused_with_its_sentence(place: Place, capsys: Said) -> None:
+def test_a_field_that_is_fixed_is_refused_with_its_message(place: Place, capsys: Said) -> None:
     place.fedtrain("apply", str(place.file))
     place.status(round=1, phase="Training", startedAt="2026-01-01T00:00:00Z")
     place.write(seed=5)
@@ -219,7 +219,7 @@ def test_plan_names_what_the_cluster_lacks(place: Place, capsys: Said) -> None:
         assert f"missing     {sentence}" in said
 
 
-def test_a_refusal_of_the_server_is_one_sentence(place: Place, capsys: Said) -> None:
+def test_a_refusal_of_the_server_gives_a_clear_error(place: Place, capsys: Said) -> None:
     for words, sentence in (
         (("describe", "nothing"), "FederatedTraining nothing does not exist in namespace"),
         (("logs", "nothing"), "FederatedTraining nothing does not exist in namespace"),
@@ -234,7 +234,7 @@ def test_a_refusal_of_the_server_is_one_sentence(place: Place, capsys: Said) -> 
     assert capsys.readouterr().err.startswith("the API server refuses: 404 namespaces")
 
 
-def test_a_connection_that_is_refused_is_one_sentence(
+def test_a_connection_that_is_refused_gives_a_clear_error(
     place: Place, capsys: Said, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     config = yaml.safe_load(Path(place.kubectl.kubeconfig).read_text())
@@ -268,7 +268,7 @@ def test_a_report_shows_the_training_and_its_rounds_on_the_cluster(
     assert page.read_text() == text
 
 
-def test_a_missing_permission_is_one_sentence(
+def test_a_missing_permission_gives_a_clear_error(
     place: Place, capsys: Said, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     place.must("create", "serviceaccount", "guest", "-n", place.namespace)

@@ -130,7 +130,7 @@ def test_a_file_has_the_mode_of_a_new_one_and_not_that_of_the_exchange(
         {"name": "x\0y", "pax_headers": {"path": "x\0y"}},
     ],
 )
-def test_a_malicious_archive_is_a_sentence_and_writes_nothing_elsewhere(
+def test_a_malicious_archive_gives_a_clear_error_and_writes_nothing_elsewhere(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fields: dict[str, Any]
 ) -> None:
     member = tarfile.TarInfo("model")

@@ -78,7 +78,7 @@ def test_two_leaders_are_reported(problems):
 
 
 @pytest.mark.parametrize("path", ["/readyz", "/healthz"])
-def test_sentences_of_the_operator_are_passed_on(problems, path):
+def test_messages_of_the_operator_are_passed_on(problems, path):
     said = "it may not list pods\nthe API server has not answered yet\n"
     assert problems(WELL, STANDS_BY | {path: (503, said)}) == [
         f"127.0.0.2{path}: it may not list pods",

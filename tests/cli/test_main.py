@@ -176,7 +176,7 @@ def test_the_aggregators_time_has_a_suitable_unit(
     assert "e+" not in line
 
 
-def test_an_ascii_terminal_gets_the_sentence_too(tmp_path: Path) -> None:
+def test_an_ascii_terminal_gets_the_message_too(tmp_path: Path) -> None:
     file = tmp_path / "federation.yaml"
     file.write_text("größe: 1\n", encoding="utf-8")
     ascii_only = {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}

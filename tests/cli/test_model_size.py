@@ -5,7 +5,7 @@ import pytest
 from fedoperator.api.training import TrainingSpec
 from fedoperator.cli.commands.plan import model_size
 from fedoperator.common.errors import UsageError
-from tests.support.rounds.world import a_spec
+from tests.support.rounds.simulator import a_spec
 
 
 def test_an_error_names_the_option_that_gave_the_path(tmp_path: Path) -> None:

@@ -150,7 +150,9 @@ def test_a_training_that_failed_is_exit_code_one(
     assert capsys.readouterr().err == "Failed: NoSubmit: call rnd.submit(...)\n"
 
 
-def test_a_missing_training_is_one_sentence(here: None, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_missing_training_gives_a_clear_error(
+    here: None, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert main.main(["watch", "nothing", "-n", "kube-system"]) == 1
     err = capsys.readouterr().err
     assert err.startswith("FederatedTraining nothing does not exist in namespace kube-system; ")

@@ -1,5 +1,5 @@
 """Shared fixtures that the tests in this folder use."""
 
-from tests.support.controller.stage import stage
+from tests.support.controller.harness import harness
 
-__all__ = ["stage"]  # fixtures
+__all__ = ["harness"]  # fixtures

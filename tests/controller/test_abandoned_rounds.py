@@ -3,34 +3,34 @@
 import pytest
 
 from fedoperator.kube import errors
-from tests.support.controller.stage import Died, a_training
-from tests.support.rounds.world import sealed
+from tests.support.controller.harness import OperatorCrashed, a_training
+from tests.support.rounds.simulator import sealed
 
 pytestmark = pytest.mark.apiserver
 
 REFUSING = "digits-open-1-north-1"
 
 
-async def test_an_operator_that_dies_after_any_write_abandons_a_round_once(stage):
+async def test_an_operator_that_dies_after_any_write_abandons_a_round_once(harness):
     training = a_training()
     training["spec"] |= sealed(3, holders=2, quorum={"minimum": 3, "deadline": "1h"})
-    await stage.apply(training)
+    await harness.apply(training)
     for _ in range(150):
-        stage.dies_after = stage.writes + 1
+        harness.crash_after = harness.writes + 1
         try:
-            await stage.look()
-        except (Died, errors.Conflict):
-            stage.restart()
+            await harness.reconcile()
+        except (OperatorCrashed, errors.Conflict):
+            harness.restart()
             continue
-        job = (await stage.jobs()).get(REFUSING)
+        job = (await harness.jobs()).get(REFUSING)
         if job is not None and not job.get("status", {}).get("conditions"):
-            await stage.fail(REFUSING, 64, "SetChanged", "a round is opened once")
-        if not await stage.work_off() and (await stage.status())["phase"] == "Succeeded":
+            await harness.fail(REFUSING, 64, "SetChanged", "a round is opened once")
+        if not await harness.succeed_all() and (await harness.status())["phase"] == "Succeeded":
             break
-    status = await stage.status()
+    status = await harness.status()
     assert (status["phase"], status["progress"]) == ("Succeeded", "1/2")
     assert status["abandonedRounds"] == [1]
-    _, abandoned, published = (record["status"] for record in await stage.records())
+    _, abandoned, published = (record["status"] for record in await harness.rounds())
     assert (abandoned["phase"], abandoned["abandoned"]["reason"]) == ("Abandoned", "SetChanged")
     assert published["quorum"] == {"minimum": 3, "deadline": "1h"}
     assert [p["attempt"] for p in published["participants"]] == [1] * 3

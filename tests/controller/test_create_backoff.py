@@ -21,7 +21,7 @@ def test_waits_double_up_to_a_minute():
     assert waits == [2, 4, 8, 16, 32, 60, 60, 60]
 
 
-def test_only_the_one_in_trouble_waits():
+def test_only_the_workload_with_a_problem_waits():
     troubles = CreateBackoff()
     troubles.record_failure("job", QUOTA, NOW)
     assert not troubles.is_due("job", NOW + timedelta(seconds=1))
@@ -29,14 +29,14 @@ def test_only_the_one_in_trouble_waits():
     assert troubles.is_due("other", NOW)
 
 
-def test_only_a_different_trouble_is_news():
+def test_only_a_different_problem_counts_as_a_change():
     troubles = CreateBackoff()
     assert troubles.record_failure("job", QUOTA, NOW)
     assert not troubles.record_failure("job", QUOTA, NOW)
     assert troubles.record_failure("job", Problem(reason="NameTaken", message="taken"), NOW)
 
 
-def test_troubles_of_made_or_unwanted_workloads_are_forgotten():
+def test_problems_of_created_or_unwanted_workloads_are_forgotten():
     troubles = CreateBackoff()
     for name in ("made", "dropped", "kept"):
         troubles.record_failure(name, QUOTA, NOW)

@@ -11,7 +11,7 @@ from devcluster import played
 from fedoperator.kube import api_session, errors
 from fedoperator.resources import jobs
 from fedtrain.contract import Role
-from tests.support.controller.stage import Died, Stage, a_training
+from tests.support.controller.harness import ControllerHarness, OperatorCrashed, a_training
 from tests.support.resources import rendering
 
 pytestmark = pytest.mark.apiserver
@@ -28,20 +28,20 @@ def with_nodes(nodes: int, *names: str) -> dict:
     return training
 
 
-async def to_training(stage: Stage) -> None:
+async def to_training(harness: ControllerHarness) -> None:
     """Reconcile until the participants' Jobs of round 1 exist."""
     for _ in range(5):
-        await stage.settle()
-        if any("-train-1-" in name for name in await stage.jobs()):
+        await harness.settle()
+        if any("-train-1-" in name for name in await harness.jobs()):
             return
-        await stage.work_off()
-    raise AssertionError(f"no participant was ever invited: {await stage.status()}")
+        await harness.succeed_all()
+    raise AssertionError(f"no participant was ever invited: {await harness.status()}")
 
 
 @pytest.fixture
-async def served(stage: Stage) -> bool:
+async def served(harness: ControllerHarness) -> bool:
     try:
-        await stage.api.request("GET", "/apis/scheduling.k8s.io/v1beta1")
+        await harness.api.request("GET", "/apis/scheduling.k8s.io/v1beta1")
     except errors.Gone:
         return False
     return True
@@ -53,16 +53,16 @@ def podgroups(served: bool) -> None:
         pytest.skip("this Kubernetes has no PodGroups; run `make nightly PART=newer`")
 
 
-async def groups(stage: Stage) -> dict[str, dict]:
-    found = await stage.api.request("GET", stage.path("podgroups"))
+async def groups(harness: ControllerHarness) -> dict[str, dict]:
+    found = await harness.api.request("GET", harness.path("podgroups"))
     return {group["metadata"]["name"]: group for group in found["items"]}
 
 
 @pytest.mark.nightly
-async def test_every_job_of_several_pods_has_a_podgroup_that_goes_with_it(stage, podgroups):
-    await stage.apply(with_nodes(2, "north", "south"))
-    await to_training(stage)
-    there, jobs = await groups(stage), await stage.jobs()
+async def test_every_job_of_several_pods_has_a_podgroup_that_goes_with_it(harness, podgroups):
+    await harness.apply(with_nodes(2, "north", "south"))
+    await to_training(harness)
+    there, jobs = await groups(harness), await harness.jobs()
     assert there.keys() == {NORTH, "digits-train-1-south-1", "digits-init-0-north-1"}
     pod, group = jobs[NORTH]["spec"]["template"]["spec"], there[NORTH]
     assert pod["schedulingGroup"] == {"podGroupName": NORTH}
@@ -72,65 +72,65 @@ async def test_every_job_of_several_pods_has_a_podgroup_that_goes_with_it(stage,
 
 
 @pytest.mark.nightly
-async def test_a_single_pod_needs_none(stage, podgroups):
-    await stage.apply(with_nodes(1, "north"))
-    await to_training(stage)
-    assert await groups(stage) == {}
+async def test_a_single_pod_needs_none(harness, podgroups):
+    await harness.apply(with_nodes(1, "north"))
+    await to_training(harness)
+    assert await groups(harness) == {}
 
 
 @pytest.mark.parametrize("replied", [False, True])
 @pytest.mark.nightly
-async def test_an_operator_that_died_between_the_two_makes_it_at_its_next_look(
-    stage, podgroups, replied
+async def test_a_crash_between_job_and_podgroup_is_repaired_by_the_next_reconcile(
+    harness, podgroups, replied
 ):
     """If the API server's response was lost, the next reconcile finds the existing PodGroup."""
-    await stage.apply(with_nodes(2, "north"))
-    while NORTH not in await stage.jobs():
-        stage.dies_after = stage.writes + 1
+    await harness.apply(with_nodes(2, "north"))
+    while NORTH not in await harness.jobs():
+        harness.crash_after = harness.writes + 1
         try:
-            await stage.look()
-        except Died:
-            stage.restart()
-        if NORTH not in await stage.jobs():
-            stage.dies_after = None
-            await stage.work_off()
-    assert NORTH not in await groups(stage)
-    stage.dies_after = None
-    await stage.settle()
+            await harness.reconcile()
+        except OperatorCrashed:
+            harness.restart()
+        if NORTH not in await harness.jobs():
+            harness.crash_after = None
+            await harness.succeed_all()
+    assert NORTH not in await groups(harness)
+    harness.crash_after = None
+    await harness.settle()
     if replied:
-        stage.restart()
-        await stage.settle()
-    assert NORTH in await groups(stage)
-    assert any(v.startswith("GET") and "podgroups" in v for v in stage.tried) is replied
+        harness.restart()
+        await harness.settle()
+    assert NORTH in await groups(harness)
+    assert any(v.startswith("GET") and "podgroups" in v for v in harness.attempted) is replied
 
 
 @pytest.mark.nightly
-async def test_a_podgroup_name_with_another_owner_is_reported_and_retried(stage, podgroups):
+async def test_a_podgroup_name_with_another_owner_is_reported_and_retried(harness, podgroups):
     foreign = {
         "metadata": {"name": NORTH},
         "spec": {"schedulingPolicy": {"gang": {"minCount": 1}}},
     }
-    await stage.api.request("POST", stage.path("podgroups"), foreign)
-    await stage.apply(with_nodes(2, "north"))
-    await to_training(stage)
-    again = (await stage.look()).wake_at
+    await harness.api.request("POST", harness.path("podgroups"), foreign)
+    await harness.apply(with_nodes(2, "north"))
+    await to_training(harness)
+    again = (await harness.reconcile()).wake_at
     assert again is not None
-    assert again <= stage.clock() + timedelta(seconds=31)
-    asked = stage.tried[f"POST {stage.path('podgroups')}"]
-    await stage.look()
-    assert stage.tried[f"POST {stage.path('podgroups')}"] == asked + 1
-    assert [reason for reason, _ in await stage.events()].count("NameTaken") == 1
+    assert again <= harness.clock() + timedelta(seconds=31)
+    asked = harness.attempted[f"POST {harness.path('podgroups')}"]
+    await harness.reconcile()
+    assert harness.attempted[f"POST {harness.path('podgroups')}"] == asked + 1
+    assert [reason for reason, _ in await harness.events()].count("NameTaken") == 1
 
 
-async def test_without_podgroups_an_event_says_so_and_the_training_goes_on(stage, served):
+async def test_without_podgroups_an_event_says_so_and_the_training_continues(harness, served):
     if served:
         pytest.skip("this Kubernetes has PodGroups, unlike conda-forge's")
-    await stage.apply(with_nodes(2, "north"))
-    await to_training(stage)
-    await stage.settle()
-    told = [message for reason, message in await stage.events() if reason == "GangUnavailable"]
+    await harness.apply(with_nodes(2, "north"))
+    await to_training(harness)
+    await harness.settle()
+    told = [message for reason, message in await harness.events() if reason == "GangUnavailable"]
     assert len(told) == 1
-    assert "schedulingGroup" not in (await stage.jobs())[NORTH]["spec"]["template"]["spec"]
+    assert "schedulingGroup" not in (await harness.jobs())[NORTH]["spec"]["template"]["spec"]
 
 
 @pytest.mark.nightly
@@ -144,22 +144,22 @@ async def test_a_real_scheduler_places_a_whole_participant_or_nothing_of_it(
     with played.control_plane([], audit, tmp_path, gangs=True) as cluster:
         session = api_session.ApiSession(await api_session.load_config(cluster.kubeconfig))
         try:
-            stage = Stage(session, namespace="ours")
-            await stage.open()
+            harness = ControllerHarness(session, namespace="ours")
+            await harness.open()
             await a_node(session)
-            for document in claim("exchange", namespace=stage.namespace):
+            for document in claim("exchange", namespace=harness.namespace):
                 kind = document["kind"].lower() + "s"
                 path = (
-                    stage.path(kind) if "namespace" in document["metadata"] else f"/api/v1/{kind}"
+                    harness.path(kind) if "namespace" in document["metadata"] else f"/api/v1/{kind}"
                 )
                 await session.request("POST", path, document)
             for job in jobs_of(gang):
-                made = await session.request("POST", stage.path("jobs"), job)
+                made = await session.request("POST", harness.path("jobs"), job)
                 group = jobs.build_pod_group(made)
                 assert (group is not None) is gang
                 if group is not None:
-                    await session.request("POST", stage.path("podgroups"), group)
-            placed, unplaced = await told_of_all(stage, of=4)
+                    await session.request("POST", harness.path("podgroups"), group)
+            placed, unplaced = await told_of_all(harness, of=4)
             assert len(unplaced) == waiting
             assert (
                 len({pod["metadata"]["labels"]["fedtrain.dev/participant"] for pod in unplaced})
@@ -195,11 +195,11 @@ async def a_node(session: api_session.ApiSession) -> None:
     await session.request("PUT", "/api/v1/nodes/played/status", node)
 
 
-async def told_of_all(stage: Stage, of: int) -> tuple[list[dict], list[dict]]:
+async def told_of_all(harness: ControllerHarness, of: int) -> tuple[list[dict], list[dict]]:
     """Return (pods with a node, pods for which the scheduler has found no node)."""
     until = time.monotonic() + PATIENCE
     while time.monotonic() < until:
-        pods = (await stage.api.request("GET", stage.path("pods")))["items"]
+        pods = (await harness.api.request("GET", harness.path("pods")))["items"]
         told = [p for p in pods if p["status"].get("conditions")]
         if len(told) == of:
             placed = [p for p in told if "nodeName" in p["spec"]]

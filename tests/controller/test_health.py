@@ -53,7 +53,7 @@ def test_a_candidate_that_stopped_trying_is_dead(parts, checked):
     ]
 
 
-def test_a_queue_without_finished_looks_is_dead(parts, checked):
+def test_a_queue_without_finished_reconciles_is_dead(parts, checked):
     parts.queue.stalled_for = lambda: 1000.0
     assert list(checked.liveness_failures()) == [
         "no reconciliation has ended for 1000 s, although trainings are due"

@@ -14,7 +14,7 @@ from fedoperator.controller import hub_connections
 from fedoperator.hub_client import HubClient
 from fedoperator.kube import errors
 from fedtrain import contract
-from tests.support.controller.stage import a_training
+from tests.support.controller.harness import a_training
 from tests.support.hub_connections import End
 
 KEY = ("here", "digits")

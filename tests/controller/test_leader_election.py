@@ -18,12 +18,12 @@ def quick(monkeypatch):
     monkeypatch.setattr(leader_election, "LEASE_DURATION", 2)
 
 
-def a_candidate(stage, identity: str) -> LeaderElector:
-    return LeaderElector(stage.api, namespace=stage.namespace, name="lease", identity=identity)
+def a_candidate(harness, identity: str) -> LeaderElector:
+    return LeaderElector(harness.api, namespace=harness.namespace, name="lease", identity=identity)
 
 
-def path(stage) -> str:
-    return f"/apis/coordination.k8s.io/v1/namespaces/{stage.namespace}/leases/lease"
+def path(harness) -> str:
+    return f"/apis/coordination.k8s.io/v1/namespaces/{harness.namespace}/leases/lease"
 
 
 @contextlib.asynccontextmanager
@@ -37,8 +37,8 @@ async def task(coroutine):
 
 
 @pytest.mark.apiserver
-async def test_one_leads_and_the_other_stands_by_until_the_lease_is_released(stage, quick):
-    first, second = a_candidate(stage, "first"), a_candidate(stage, "second")
+async def test_one_leads_and_the_other_stands_by_until_the_lease_is_released(harness, quick):
+    first, second = a_candidate(harness, "first"), a_candidate(harness, "second")
     await first.acquire()
     assert first.is_leader
     async with task(first.renew_forever()) as keeping, task(second.acquire()) as acquiring:
@@ -51,56 +51,56 @@ async def test_one_leads_and_the_other_stands_by_until_the_lease_is_released(sta
         await first.release()
         assert not first.is_leader
         await asyncio.wait_for(acquiring, 10)
-    lease = await stage.api.request("GET", path(stage))
+    lease = await harness.api.request("GET", path(harness))
     assert lease["spec"]["holderIdentity"] == "second"
     assert lease["spec"]["leaseTransitions"] == 1
 
 
 @pytest.mark.apiserver
-async def test_a_renewal_that_arrived_unseen_does_not_keep_the_lease(stage, quick):
-    first = a_candidate(stage, "first")
+async def test_a_renewal_that_arrived_unseen_does_not_keep_the_lease(harness, quick):
+    first = a_candidate(harness, "first")
     await first.acquire()
     seen = first._lease
     assert await first._try_acquire_or_renew()
     first._lease = seen  # simulate a lease renewal that was cancelled before the server's response
     await first.release()
-    lease = await stage.api.request("GET", path(stage))
+    lease = await harness.api.request("GET", path(harness))
     assert lease["spec"]["holderIdentity"] == ""
 
 
 @pytest.mark.apiserver
-async def test_a_lease_that_is_not_renewed_is_taken_over_after_its_own_duration(stage, quick):
-    await a_candidate(stage, "dead").acquire()
+async def test_a_lease_that_is_not_renewed_is_taken_over_after_its_own_duration(harness, quick):
+    await a_candidate(harness, "dead").acquire()
     loop = asyncio.get_running_loop()
     started = loop.time()
-    await asyncio.wait_for(a_candidate(stage, "next").acquire(), 5)
+    await asyncio.wait_for(a_candidate(harness, "next").acquire(), 5)
     assert loop.time() - started > 2.0
 
 
 @pytest.mark.apiserver
-async def test_a_leader_that_finds_another_holder_stops(stage, quick):
-    candidate = a_candidate(stage, "first")
+async def test_a_leader_that_finds_another_holder_stops(harness, quick):
+    candidate = a_candidate(harness, "first")
     await candidate.acquire()
-    lease = await stage.api.request("GET", path(stage))
+    lease = await harness.api.request("GET", path(harness))
     lease["spec"]["holderIdentity"] = "usurper"
-    await stage.api.request("PUT", path(stage), lease)
+    await harness.api.request("PUT", path(harness), lease)
     with pytest.raises(LeaseLost):
         await asyncio.wait_for(candidate.renew_forever(), 5)
     assert not candidate.is_leader
     await candidate.release()
-    left = await stage.api.request("GET", path(stage))
+    left = await harness.api.request("GET", path(harness))
     assert left["spec"]["holderIdentity"] == "usurper"
 
 
 @pytest.mark.apiserver
-async def test_a_deleted_lease_is_made_again(stage, quick):
-    candidate = a_candidate(stage, "first")
+async def test_a_deleted_lease_is_made_again(harness, quick):
+    candidate = a_candidate(harness, "first")
     await candidate.acquire()
-    await stage.api.request("DELETE", path(stage), {})
+    await harness.api.request("DELETE", path(harness), {})
     async with task(candidate.renew_forever()):
         await asyncio.sleep(0.4)
         assert candidate.is_leader
-    assert (await stage.api.request("GET", path(stage)))["spec"]["holderIdentity"] == "first"
+    assert (await harness.api.request("GET", path(harness)))["spec"]["holderIdentity"] == "first"
 
 
 @pytest.mark.thorough

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from fedoperator.kube import errors
-from tests.support.controller.stage import NAME, Stage, a_training
+from tests.support.controller.harness import NAME, ControllerHarness, a_training
 
 pytestmark = pytest.mark.apiserver
 POLICY, LIMIT = "PodFailurePolicy", "BackoffLimitExceeded"
@@ -83,29 +83,29 @@ ENDS = (
 )
 
 
-async def in_round_1(stage: Stage, **changes: Any) -> None:
-    await stage.apply(a_training(rounds=1, **changes))
-    await stage.settle()
+async def in_round_1(harness: ControllerHarness, **changes: Any) -> None:
+    await harness.apply(a_training(rounds=1, **changes))
+    await harness.settle()
     for _ in range(2):
-        await stage.work_off()
-        await stage.settle()
-    assert NORTH in await stage.jobs()
+        await harness.succeed_all()
+        await harness.settle()
+    assert NORTH in await harness.jobs()
 
 
-async def north(stage: Stage) -> dict[str, Any]:
-    participants = (await stage.records())[1]["status"]["participants"]
+async def north(harness: ControllerHarness) -> dict[str, Any]:
+    participants = (await harness.rounds())[1]["status"]["participants"]
     found: dict[str, Any] = next(p for p in participants if p["name"] == "north")
     return found
 
 
 @pytest.mark.parametrize("end", ENDS, ids=[end.what for end in ENDS])
-async def test_each_end_of_a_pod_counts_against_the_right_limit(stage, end):
-    await in_round_1(stage)
+async def test_each_end_of_a_pod_counts_against_the_right_limit(harness, end):
+    await in_round_1(harness)
     if end.ended or end.pod:
-        await stage.pod(NORTH, "Failed", end.ended, **end.pod)
-    await stage.gives_up(NORTH, *end.says)
-    await stage.settle()
-    found = await north(stage)
+        await harness.pod(NORTH, "Failed", end.ended, **end.pod)
+    await harness.fail_job(NORTH, *end.says)
+    await harness.settle()
+    found = await north(harness)
     failures = found.get("failures", 0)
     assert (found["state"], found["failure"], found["reason"], failures) == (
         end.state,
@@ -113,89 +113,91 @@ async def test_each_end_of_a_pod_counts_against_the_right_limit(stage, end):
         end.reason,
         int(end.failure == "Counted"),
     )
-    assert (end.reason in {reason for reason, _ in await stage.events()}) is True
-    counted = f'fedtrain_participant_attempt_failures{{namespace="{stage.namespace}"'
+    assert (end.reason in {reason for reason, _ in await harness.events()}) is True
+    counted = f'fedtrain_participant_attempt_failures{{namespace="{harness.namespace}"'
     series = f'{counted},participant="north",training="digits"}} {failures}.0'
-    assert series in stage.telemetry.render().decode()
-    stage.later(minutes=1)
-    await stage.settle()
-    again = "digits-train-1-north-2" in await stage.jobs()
-    assert again is (end.state == "Retrying" or (await north(stage))["attempt"] == 2)
+    assert series in harness.telemetry.render().decode()
+    harness.advance_time(minutes=1)
+    await harness.settle()
+    again = "digits-train-1-north-2" in await harness.jobs()
+    assert again is (end.state == "Retrying" or (await north(harness))["attempt"] == 2)
 
 
-async def test_a_pod_on_a_lost_node_is_given_up_and_its_work_done_elsewhere(stage):
+async def test_a_pod_on_a_lost_node_is_given_up_and_its_work_done_elsewhere(harness):
     """While the node of a pod does not answer, the pod's Job has no condition, because its
     podReplacementPolicy is Failed."""
-    await in_round_1(stage)
-    pod = await stage.pod(NORTH, "Running", {"running": {}}, node="gone")
-    await stage.ready(NORTH)
-    await stage.settle()
-    assert (await north(stage))["state"] == "Running"
+    await in_round_1(harness)
+    pod = await harness.pod(NORTH, "Running", {"running": {}}, node="gone")
+    await harness.mark_ready(NORTH)
+    await harness.settle()
+    assert (await north(harness))["state"] == "Running"
     # The taint manager deletes the pods of a lost node after five minutes.
-    await stage.delete("pods", pod)
-    there = await stage.api.request("GET", stage.path("pods", pod))
+    await harness.delete("pods", pod)
+    there = await harness.api.request("GET", harness.path("pods", pod))
     assert "deletionTimestamp" in there["metadata"]
-    await stage.unready(NORTH)
-    stage.later(seconds=90)
-    await stage.settle()
-    assert (await north(stage))["state"] == "Running"
-    stage.later(minutes=2)
-    await stage.settle()
-    found = await north(stage)
+    await harness.mark_unready(NORTH)
+    harness.advance_time(seconds=90)
+    await harness.settle()
+    assert (await north(harness))["state"] == "Running"
+    harness.advance_time(minutes=2)
+    await harness.settle()
+    found = await north(harness)
     assert (found["state"], found["reason"]) == ("Retrying", "NodeLost")
     assert "failures" not in found
     assert "its node gone does not answer" in found["message"]
-    stage.later(seconds=3)
-    await stage.settle()
-    assert "digits-train-1-north-2" in await stage.jobs()
-    assert NORTH not in await stage.jobs()
+    harness.advance_time(seconds=3)
+    await harness.settle()
+    assert "digits-train-1-north-2" in await harness.jobs()
+    assert NORTH not in await harness.jobs()
 
 
-async def terminate(stage: Stage) -> None:
+async def terminate(harness: ControllerHarness) -> None:
     """Delete the namespace, which stays Terminating, as the test has no namespace controller."""
-    path = f"/api/v1/namespaces/{stage.namespace}"
-    await stage.api.request("DELETE", path, {"propagationPolicy": "Background"})
-    there = await stage.api.request("GET", path)
+    path = f"/api/v1/namespaces/{harness.namespace}"
+    await harness.api.request("DELETE", path, {"propagationPolicy": "Background"})
+    there = await harness.api.request("GET", path)
     assert there["status"]["phase"] == "Terminating"
 
 
-async def test_in_a_namespace_that_is_being_deleted_nothing_is_tried_in_vain_for_long(stage):
-    await stage.apply(a_training([f"site-{n:03}" for n in range(40)], rounds=1))
-    await stage.settle()
+async def test_in_a_namespace_that_is_being_deleted_nothing_is_tried_in_vain_for_long(harness):
+    await harness.apply(a_training([f"site-{n:03}" for n in range(40)], rounds=1))
+    await harness.settle()
     for _ in range(2):
-        await stage.work_off()
-        await stage.settle()
-    for name in await stage.jobs():
+        await harness.succeed_all()
+        await harness.settle()
+    for name in await harness.jobs():
         if name.startswith("digits-train"):
-            await stage.delete("jobs", name)
-    await terminate(stage)
-    stage.tried.clear()
-    asked = await stage.look()
-    posted = sum(n for request, n in stage.tried.items() if request.startswith("POST"))
+            await harness.delete("jobs", name)
+    await terminate(harness)
+    harness.attempted.clear()
+    asked = await harness.reconcile()
+    posted = sum(n for request, n in harness.attempted.items() if request.startswith("POST"))
     assert posted <= 16, "a look gives up after ten refusals, of eight at once"
     assert asked.wake_at is not None
-    await stage.settle()
-    status = await stage.status()
+    await harness.settle()
+    status = await harness.status()
     assert (status["phase"], status["reason"]) == ("Blocked", "Refused")
     assert "because it is being terminated" in status["message"]
-    before = sum(stage.tried.values())
+    before = sum(harness.attempted.values())
     for _ in range(60):
-        stage.later(seconds=1)
-        await stage.look()
-    tries = sum(n for request, n in stage.tried.items() if request.startswith("POST")) - posted
+        harness.advance_time(seconds=1)
+        await harness.reconcile()
+    tries = (
+        sum(n for request, n in harness.attempted.items() if request.startswith("POST")) - posted
+    )
     assert tries <= 40 * 6 + 16, "each of forty is tried again after 2, 4, 8, 16, 32 s"
-    assert before < sum(stage.tried.values())
+    assert before < sum(harness.attempted.values())
 
 
-async def test_a_round_that_cannot_begin_in_such_a_namespace_is_reported(stage):
-    await stage.apply(a_training(rounds=1))
-    await terminate(stage)
+async def test_a_round_that_cannot_begin_in_such_a_namespace_is_reported(harness):
+    await harness.apply(a_training(rounds=1))
+    await terminate(harness)
     for _ in range(2):
         with pytest.raises(errors.Refused, match="because it is being terminated"):
-            await stage.look()
-    status = await stage.status()
+            await harness.reconcile()
+    status = await harness.status()
     assert (status["phase"], status["reason"]) == ("Blocked", "Refused")
     assert "because it is being terminated" in status["message"]
     blocked = {c["type"]: c["reason"] for c in status["conditions"]}
     assert blocked["Blocked"] == "Refused"
-    assert f'reason="Refused",training="{NAME}"' in stage.telemetry.render().decode()
+    assert f'reason="Refused",training="{NAME}"' in harness.telemetry.render().decode()

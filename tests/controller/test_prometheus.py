@@ -24,7 +24,7 @@ from fedoperator.resources.labels import ROLE_LABEL
 from generate import metrics
 from tests.support.chart import dashboard_queries
 from tests.support.controller import job_statuses
-from tests.support.controller.stage import NAME, Object, Stage, a_training
+from tests.support.controller.harness import NAME, ControllerHarness, Object, a_training
 from tests.support.kubectl import ROOT
 
 pytestmark = pytest.mark.apiserver
@@ -61,7 +61,7 @@ class Run:
     training Job fails in this round.
     """
 
-    stage: Stage
+    harness: ControllerHarness
     prometheus: Prometheus
     holds: bool = False
     lost: dict[int, str] = field(default_factory=dict)
@@ -72,7 +72,7 @@ class Run:
         deadline = time.monotonic() + LIMIT
         while not holds():
             assert time.monotonic() < deadline, f"not within {LIMIT:.0f} s: {what}"
-            for name, job in (await self.stage.jobs()).items():
+            for name, job in (await self.harness.jobs()).items():
                 await self._play(name, job)
             await asyncio.sleep(0.1)
 
@@ -87,7 +87,7 @@ class Run:
         if (job.get("status") or {}).get("conditions") or "deletionTimestamp" in job["metadata"]:
             return
         if not (job.get("status") or {}).get("ready"):
-            await self.stage.ready(name)
+            await self.harness.mark_ready(name)
             return
         role, task = job["metadata"]["labels"][ROLE_LABEL], job_statuses.task(job)
         if role == "train" and self.holds:
@@ -96,12 +96,12 @@ class Run:
         fails = role == "train" and self.lost.get(number) == task["participant"]
         if fails and number not in self.failed:
             self.failed.add(number)
-            await self.stage.fail(name, 75, "ScriptFailed", "as it was to")
+            await self.harness.fail(name, 75, "ScriptFailed", "as it was to")
             return
-        result = self.stage.plausible(job)
+        result = self.harness.plausible_result(job)
         if role == "aggregate":
             result |= aggregated(number, [c[0] for c in task["candidates"]])
-        await self.stage.succeed(name, result)
+        await self.harness.succeed(name, result)
 
 
 def aggregated(number: int, candidates: list[str]) -> Object:
@@ -129,19 +129,21 @@ async def lived(kubeconfig: Path, folder: Path) -> Watched:
     rules = folder / "rules.yaml"
     rules.write_text(re.sub(r"for: \w+", "for: 1s", RULES.read_text()))
     session = api_session.ApiSession(await api_session.load_config(kubeconfig))
-    stage = Stage(session)
-    await stage.open()
+    harness = ControllerHarness(session)
+    await harness.open()
     log = folder / "operator.log"
-    operator = Replica(kubeconfig, log, NAMESPACE=stage.namespace, LEASE_NAMESPACE=stage.namespace)
+    operator = Replica(
+        kubeconfig, log, NAMESPACE=harness.namespace, LEASE_NAMESPACE=harness.namespace
+    )
     try:
         with prometheus(f"127.0.0.1:{operator.port}", rules=[rules], every="2s") as server:
-            run = Run(stage=stage, prometheus=server, lost={2: "north", 3: "west"})
+            run = Run(harness=harness, prometheus=server, lost={2: "north", 3: "west"})
             leads = "fedtrain_operator_leader == 1 unless on () ALERTS"
             await run.until(lambda: server.query(leads), "the operator leads, and all is quiet")
             began = time.monotonic()
             scraped = await everything_happens(run, operator)
             seconds = time.monotonic() - began
-            asked = dashboard_queries.expressions(stage.namespace, NAME, interval="8s")
+            asked = dashboard_queries.expressions(harness.namespace, NAME, interval="8s")
             return Watched(
                 names=server.names(),
                 firing=server.over('ALERTS{alertstate="firing"}', seconds),
@@ -157,7 +159,7 @@ async def lived(kubeconfig: Path, folder: Path) -> Watched:
 
 async def everything_happens(run: Run, operator: Replica) -> str:
     """Cause every problem that has an alert; return the scraped page with the most metrics."""
-    stage, fires = run.stage, run.fires
+    harness, fires = run.harness, run.fires
     name = f"{NAME}-00000"
     spec = {"training": NAME, "round": 0, "invited": ["north"]}
     stranger = {
@@ -166,9 +168,9 @@ async def everything_happens(run: Run, operator: Replica) -> str:
         "metadata": {"name": name},
         "spec": spec,
     }
-    await stage.api.request("POST", stage.path("federatedrounds"), stranger)
+    await harness.api.request("POST", harness.path("federatedrounds"), stranger)
     gpus = {"image": "digits:1", "command": ["x"], "resources": {"limits": {"nvidia.com/gpu": 2}}}
-    await stage.apply(
+    await harness.apply(
         a_training(
             ["north", "south", "west"],
             rounds=4,
@@ -180,7 +182,7 @@ async def everything_happens(run: Run, operator: Replica) -> str:
         )
     )
     await run.until(fires("FedtrainRoundStuck"), "a record of somebody else blocks the training")
-    await stage.delete("federatedrounds", name)
+    await harness.delete("federatedrounds", name)
     await run.until(lambda: operator.metric("fedtrain_training_round") == 1, "round 1")
     await run.until(lambda: operator.metric("fedtrain_training_round") == 2, "round 2")
     run.holds = True

@@ -9,29 +9,29 @@ from fedoperator.controller.commit import MAX_CONCURRENT_REQUESTS, MAX_REJECTION
 from fedoperator.controller.reconcile import MAX_EVENT_LOOKUPS
 from fedoperator.kube import api_session, errors
 from tests.support.controller import job_statuses
-from tests.support.controller.stage import NAME, a_training
+from tests.support.controller.harness import NAME, a_training
 
 pytestmark = pytest.mark.apiserver
 
 
-async def test_a_policy_that_refuses_deletions_holds_up_no_round(stage):
+async def test_a_policy_that_refuses_deletions_holds_up_no_round(harness):
     def refuses(method, path, body):
         if method == "DELETE":
             raise errors.Refused("policy 'audit' denied request: nothing is deleted here")
 
-    stage.refuses = refuses
-    await stage.apply(a_training(rounds=5, history=2))
+    harness.request_hook = refuses
+    await harness.apply(a_training(rounds=5, history=2))
     for _ in range(20):
-        await stage.settle()
-        await stage.work_off()
-    assert (await stage.status())["phase"] == "Succeeded"
-    said = [message for reason, message in await stage.events() if reason == "Refused"]
+        await harness.settle()
+        await harness.succeed_all()
+    assert (await harness.status())["phase"] == "Succeeded"
+    said = [message for reason, message in await harness.events() if reason == "Refused"]
     assert (
         "'digits-init-0-north-1' is no longer needed but cannot be deleted: policy 'audit'"
         in said[0]
     )
     of_jobs = [
-        count for what, count in stage.tried.items() if "DELETE" in what and "/jobs/" in what
+        count for what, count in harness.attempted.items() if "DELETE" in what and "/jobs/" in what
     ]
     assert set(of_jobs) == {1}, "a refused deletion is not tried at every look"
 
@@ -47,84 +47,84 @@ async def test_a_policy_that_refuses_deletions_holds_up_no_round(stage):
         (404, 'admission webhook "jobs.example.com" denied the request: no such team'),
     ],
 )
-async def test_a_refused_job_is_reported_for_any_code_and_does_not_stop_others(stage, code, said):
+async def test_a_refused_job_is_reported_for_any_code_and_does_not_stop_others(harness, code, said):
     def refuses(method, path, body):
         if method == "POST" and "-train-1-north-" in body["metadata"]["name"]:
             raise api_session._classify_error(code, {"message": said}, "POST jobs")
 
-    stage.refuses = refuses
-    await stage.apply(a_training())
+    harness.request_hook = refuses
+    await harness.apply(a_training())
     for _ in range(2):
-        await stage.settle()
-        await stage.work_off()
-    await stage.settle()
-    status = await stage.status()
+        await harness.settle()
+        await harness.succeed_all()
+    await harness.settle()
+    status = await harness.status()
     assert (status["phase"], status["reason"]) == ("Blocked", "Refused")
     assert said in status["message"]
-    assert "digits-train-1-south-1" in await stage.jobs()
+    assert "digits-train-1-south-1" in await harness.jobs()
 
 
 @pytest.mark.parametrize("history", [pytest.param(9, marks=pytest.mark.nightly), 2])
-async def test_a_status_wiped_by_hand_comes_back_from_the_records(stage, history):
-    await stage.apply(a_training(rounds=6, history=history))
-    while (await stage.status()).get("round", 0) < 4:
-        await stage.settle()
-        await stage.work_off()
-    before, path = await stage.status(), stage.path("federatedtrainings", NAME, "status")
-    await stage.api.request("PUT", path, {**await stage.training(), "status": {}})
-    await stage.settle()
-    after = await stage.status()
+async def test_a_status_wiped_by_hand_comes_back_from_the_records(harness, history):
+    await harness.apply(a_training(rounds=6, history=history))
+    while (await harness.status()).get("round", 0) < 4:
+        await harness.settle()
+        await harness.succeed_all()
+    before, path = await harness.status(), harness.path("federatedtrainings", NAME, "status")
+    await harness.api.request("PUT", path, {**await harness.training(), "status": {}})
+    await harness.settle()
+    after = await harness.status()
     assert (after["round"], after["globalModel"]) == (before["round"], before["globalModel"])
     for _ in range(8):
-        await stage.work_off()
-        await stage.settle()
-    assert (await stage.status())["phase"] == "Succeeded"
+        await harness.succeed_all()
+        await harness.settle()
+    assert (await harness.status())["phase"] == "Succeeded"
 
 
-async def test_a_sidecar_that_keeps_a_pod_from_ending_is_named(stage):
+async def test_a_sidecar_that_keeps_a_pod_from_ending_is_named(harness):
     """The sidecar is a normal container, as service meshes injected it before Kubernetes 1.29."""
-    await stage.apply(a_training())
-    await stage.settle()
+    await harness.apply(a_training())
+    await harness.settle()
     name = "digits-prepare-0-1"
-    await stage.ready(name)
-    await stage.settle()
-    made = await stage._made(name)
+    await harness.mark_ready(name)
+    await harness.settle()
+    made = await harness._create_pod(name)
     status = job_statuses.told(
         made, "Running", {"terminated": {"exitCode": 0, "finishedAt": job_statuses.time()}}
     )
     proxy = {"name": "istio-proxy", "image": "proxy:1", "state": {"running": {}}}
     status["containerStatuses"].insert(0, proxy)
-    await stage._told(made, status)
-    await stage._job_status(name, {"active": 1, "ready": 0})
+    await harness._write_pod_status(made, status)
+    await harness._job_status(name, {"active": 1, "ready": 0})
     for _ in range(2):
-        asked = await stage.look()
+        asked = await harness.reconcile()
         assert asked.wake_at is not None, "no event will report it"
-        stage.late += asked.wake_at - stage.clock()
-    await stage.settle()
-    status = await stage.status()
+        harness.clock_offset += asked.wake_at - harness.clock()
+    await harness.settle()
+    status = await harness.status()
     assert (status["phase"], status["reason"]) == ("Blocked", "SidecarRuns")
     assert "'istio-proxy'" in status["message"]
 
 
-async def test_more_pods_than_are_asked_about_wait_for_the_same(stage):
+async def test_more_pods_than_are_asked_about_wait_for_the_same(harness):
     """A round with many participants must not seem to progress while a quota admits no pod."""
     many = MAX_EVENT_LOOKUPS + 10
-    await stage.apply(a_training([f"site-{n}" for n in range(many)], quorum={"minimum": 5}))
+    await harness.apply(a_training([f"site-{n}" for n in range(many)], quorum={"minimum": 5}))
     for _ in range(2):
-        await stage.settle()
-        await stage.work_off()
-    await stage.settle()
-    for name, job in (await stage.jobs()).items():
+        await harness.settle()
+        await harness.succeed_all()
+    await harness.settle()
+    for name, job in (await harness.jobs()).items():
         pod = f'pods "{name}-0-x7k2p" is forbidden: exceeded quota: team'
-        await stage.warn(job, "FailedCreate", f"Error creating: {pod}")
-    stage.later(minutes=1)
-    await stage.settle()
-    status = await stage.status()
+        await harness.warn(job, "FailedCreate", f"Error creating: {pod}")
+    harness.advance_time(minutes=1)
+    await harness.settle()
+    status = await harness.status()
     assert (status["phase"], status["reason"]) == ("Blocked", "FailedCreate")
     assert status["message"].endswith("exceeded quota: team")
 
 
-async def test_a_round_goes_on_where_events_cannot_be_read(stage):
+async def test_a_round_continues_where_events_cannot_be_read(harness):
     """A cluster may store events in an etcd of their own, which can fail; the operator reads events
     only to explain why a Job waits.
     """
@@ -136,24 +136,24 @@ async def test_a_round_goes_on_where_events_cannot_be_read(stage):
             asked.append(method)
             raise errors.Unavailable("GET events: 500 etcdserver: request timed out")
 
-    await stage.apply(a_training(["north", "south", "west"]))
+    await harness.apply(a_training(["north", "south", "west"]))
     for _ in range(2):
-        await stage.settle()
-        await stage.work_off()
-    await stage.settle()
-    stage.refuses = refuses
-    stage.later(minutes=1)
-    await stage.succeed("digits-train-1-south-1", {"digest": job_statuses.digest("south")})
-    await stage.settle()
+        await harness.settle()
+        await harness.succeed_all()
+    await harness.settle()
+    harness.request_hook = refuses
+    harness.advance_time(minutes=1)
+    await harness.succeed("digits-train-1-south-1", {"digest": job_statuses.digest("south")})
+    await harness.settle()
     looks = asked.count("GET")
-    participants = (await stage.records())[1]["status"]["participants"]
+    participants = (await harness.rounds())[1]["status"]["participants"]
     assert [p["state"] for p in participants] == ["Invited", "Reported", "Invited"]
-    await stage.look()
+    await harness.reconcile()
     assert asked.count("GET") == looks + 1, "only once in a look, as each may take as long"
 
 
 @pytest.mark.parametrize("times", [1, 2])
-async def test_a_conflict_at_a_quota_delays_only_its_own_job(stage, times):
+async def test_a_conflict_at_a_quota_delays_only_its_own_job(harness, times):
     """If several API servers count objects against a quota at once, the creation of an object can
     fail with a conflict.
     """
@@ -168,61 +168,61 @@ async def test_a_conflict_at_a_quota_delays_only_its_own_job(stage, times):
                     409, {"reason": "Conflict", "message": said}, "POST jobs"
                 )
 
-    await stage.apply(a_training([f"site-{n}" for n in range(20)]))
-    await stage.settle()
-    await stage.work_off()
-    await stage.settle()
-    stage.refuses = refuses
-    await stage.work_off()
+    await harness.apply(a_training([f"site-{n}" for n in range(20)]))
+    await harness.settle()
+    await harness.succeed_all()
+    await harness.settle()
+    harness.request_hook = refuses
+    await harness.succeed_all()
     for _ in range(4):
-        await stage.look()
-        stage.later(seconds=2)
-    assert len([name for name in await stage.jobs() if "-train-1-" in name]) == 20
+        await harness.reconcile()
+        harness.advance_time(seconds=2)
+    assert len([name for name in await harness.jobs() if "-train-1-" in name]) == 20
 
 
-async def test_only_the_status_of_a_long_finished_training_is_kept_in_memory(stage):
+async def test_only_the_status_of_a_long_finished_training_is_kept_in_memory(harness):
     """The FederatedRounds of finished trainings would fill the operator's memory within weeks, and
     again after every restart.
     """
-    await stage.apply(a_training(rounds=1))
+    await harness.apply(a_training(rounds=1))
     for _ in range(5):
-        await stage.settle()
-        await stage.work_off()
-    assert "fedtrain_participant_samples{" in stage.telemetry.render().decode()
-    stage.later(hours=2)
-    await stage.settle()
-    left = stage.telemetry.render().decode()
+        await harness.settle()
+        await harness.succeed_all()
+    assert "fedtrain_participant_samples{" in harness.telemetry.render().decode()
+    harness.advance_time(hours=2)
+    await harness.settle()
+    left = harness.telemetry.render().decode()
     assert "fedtrain_participant_samples{" not in left
     assert 'phase="Succeeded",training="digits"} 1.0' in left
-    (known,) = stage.reconciler._caches.values()
+    (known,) = harness.reconciler._caches.values()
     assert known.rounds == ()
 
 
 @pytest.mark.parametrize("plural", ["jobs", "pods", "federatedrounds"])
-async def test_a_missing_permission_to_read_is_reported_in_the_status(stage, plural):
+async def test_a_missing_permission_to_read_is_reported_in_the_status(harness, plural):
     """Users see the training's status; only the operator's administrator sees its readiness."""
 
     def refuses(method, path, body):
         if method == "GET" and path.endswith(f"/{plural}"):
             raise errors.Refused(f"{plural} is forbidden: User cannot list resource {plural!r}")
 
-    await stage.apply(a_training())
-    stage.refuses = refuses
+    await harness.apply(a_training())
+    harness.request_hook = refuses
     for _ in range(3):
         with contextlib.suppress(errors.Refused):
-            await stage.look()
-        stage.later(minutes=1)
-    stage.refuses = lambda *request: None
-    status = await stage.status()
+            await harness.reconcile()
+        harness.advance_time(minutes=1)
+    harness.request_hook = lambda *request: None
+    status = await harness.status()
     assert (status["phase"], status["reason"]) == ("Blocked", "Refused")
     assert f"cannot list resource '{plural}'" in status["message"]
-    await stage.settle()
-    assert (await stage.status())["phase"] == "Pending"
+    await harness.settle()
+    assert (await harness.status())["phase"] == "Pending"
 
 
-async def test_a_status_wiped_by_hand_still_knows_the_best_model_and_how_long_ago_it_was(stage):
+async def test_a_status_wiped_by_hand_still_knows_the_best_model_and_how_long_ago_it_was(harness):
     measured = {"metric": "accuracy", "mode": "Max"}
-    await stage.apply(
+    await harness.apply(
         a_training(
             rounds=9,
             stop={**measured, "patience": 8},
@@ -230,28 +230,28 @@ async def test_a_status_wiped_by_hand_still_knows_the_best_model_and_how_long_ag
             evaluation={"by": "Participants"},
         )
     )
-    while (await stage.status()).get("round", 0) < 5:
-        await stage.settle()
-        for name, job in (await stage.jobs()).items():
+    while (await harness.status()).get("round", 0) < 5:
+        await harness.settle()
+        for name, job in (await harness.jobs()).items():
             if job.get("status", {}).get("conditions"):
                 continue
-            result = stage.plausible(job)
+            result = harness.plausible_result(job)
             if "-evaluate-" in name:
                 result["metrics"] = {"accuracy": 0.9 if "-evaluate-1-" in name else 0.5}
-            await stage.succeed(name, result)
-    await stage.settle()
-    before, path = await stage.status(), stage.path("federatedtrainings", NAME, "status")
+            await harness.succeed(name, result)
+    await harness.settle()
+    before, path = await harness.status(), harness.path("federatedtrainings", NAME, "status")
     assert (before["kept"][0]["round"], before["sinceBest"]) == (1, 3)
-    await stage.api.request("PUT", path, {**await stage.training(), "status": {}})
-    await stage.settle()
-    after = await stage.status()
+    await harness.api.request("PUT", path, {**await harness.training(), "status": {}})
+    await harness.settle()
+    after = await harness.status()
     began = ("startedAt", "conditions")
     assert {k: after[k] for k in after if k not in began} == {
         k: before[k] for k in before if k not in began
     }
 
 
-async def test_a_look_asks_for_some_deletions_and_leaves_the_others_where_all_are_refused(stage):
+async def test_a_reconcile_tries_only_some_deletions_if_all_are_refused(harness):
     """A webhook that does not answer delays each deletion by its whole timeout, and a reconcile has
     a time limit."""
 
@@ -260,23 +260,23 @@ async def test_a_look_asks_for_some_deletions_and_leaves_the_others_where_all_ar
             raise errors.Refused('failed calling webhook "jobs.example.com": deadline exceeded')
 
     def tried():
-        return sum(count for what, count in stage.tried.items() if what.startswith("DELETE"))
+        return sum(count for what, count in harness.attempted.items() if what.startswith("DELETE"))
 
-    stage.refuses = refuses
-    await stage.apply(a_training([f"site-{number}" for number in range(30)]))
+    harness.request_hook = refuses
+    await harness.apply(a_training([f"site-{number}" for number in range(30)]))
     for _ in range(2):
-        await stage.settle()
-        await stage.work_off()
-    await stage.settle()
-    await stage.edit(suspend=True)
-    asked = await stage.look()
+        await harness.settle()
+        await harness.succeed_all()
+    await harness.settle()
+    await harness.edit(suspend=True)
+    asked = await harness.reconcile()
     assert 0 < tried() <= MAX_REJECTIONS + MAX_CONCURRENT_REQUESTS
-    assert asked.wake_at <= stage.clock(), "the next look follows at once for the others"
-    await stage.settle()
+    assert asked.wake_at <= harness.clock(), "the next look follows at once for the others"
+    await harness.settle()
     assert tried() == 30
 
 
-async def test_a_401_right_after_the_servers_start_is_not_a_refusal(stage):
+async def test_a_401_right_after_the_servers_start_is_not_a_refusal(harness):
     """Right after its start, an API server answers 401 to accounts that it accepts later."""
     answers = iter([401])
 
@@ -284,17 +284,17 @@ async def test_a_401_right_after_the_servers_start_is_not_a_refusal(stage):
         if method == "DELETE" and (code := next(answers, None)):
             raise api_session._classify_error(code, {"message": "Unauthorized"}, f"{method} {path}")
 
-    await stage.apply(a_training())
-    await stage.settle()
-    stage.refuses = refuses
-    await stage.edit(suspend=True)
+    await harness.apply(a_training())
+    await harness.settle()
+    harness.request_hook = refuses
+    await harness.edit(suspend=True)
     with pytest.raises(errors.Unavailable):
-        await stage.look()
-    await stage.settle()
-    assert await stage.jobs() == {}
+        await harness.reconcile()
+    await harness.settle()
+    assert await harness.jobs() == {}
 
 
-async def test_a_claim_that_is_being_deleted_is_made_again_once_it_is_gone(stage):
+async def test_a_claim_that_is_being_deleted_is_made_again_once_it_is_gone(harness):
     """If a user deletes a training and creates it again, the old pods may still delay the deletion
     of the old PersistentVolumeClaim.
     """
@@ -302,17 +302,17 @@ async def test_a_claim_that_is_being_deleted_is_made_again_once_it_is_gone(stage
         "metadata": {"name": "digits-exchange", "labels": {"fedtrain.dev/training": NAME}},
         "spec": {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}},
     }
-    await stage.api.request("POST", stage.path("persistentvolumeclaims"), claim)
-    await stage.delete("persistentvolumeclaims", "digits-exchange")
-    await stage.apply(a_training())
-    await stage.settle()
-    assert await stage.jobs() == {}
-    assert "'digits-exchange' is being deleted" in (await stage.status())["message"]
-    path = stage.path("persistentvolumeclaims", "digits-exchange")
-    leaving = await stage.api.request("GET", path)
+    await harness.api.request("POST", harness.path("persistentvolumeclaims"), claim)
+    await harness.delete("persistentvolumeclaims", "digits-exchange")
+    await harness.apply(a_training())
+    await harness.settle()
+    assert await harness.jobs() == {}
+    assert "'digits-exchange' is being deleted" in (await harness.status())["message"]
+    path = harness.path("persistentvolumeclaims", "digits-exchange")
+    leaving = await harness.api.request("GET", path)
     leaving["metadata"]["finalizers"] = []  # the test has no controller that removes finalizers
-    await stage.api.request("PUT", path, leaving)
-    stage.later(minutes=1)
-    await stage.settle()
-    assert "deletionTimestamp" not in (await stage.api.request("GET", path))["metadata"]
-    assert list(await stage.jobs()) == ["digits-prepare-0-1"]
+    await harness.api.request("PUT", path, leaving)
+    harness.advance_time(minutes=1)
+    await harness.settle()
+    assert "deletionTimestamp" not in (await harness.api.request("GET", path))["metadata"]
+    assert list(await harness.jobs()) == ["digits-prepare-0-1"]

@@ -16,7 +16,7 @@ from fedoperator.resources.labels import is_remote
 from fedoperator.resources.site_protocol import Offer, Progress
 from fedtrain.contract import Role
 from tests.support.controller import job_statuses
-from tests.support.controller.stage import Stage, told, with_sites
+from tests.support.controller.harness import ControllerHarness, participant_state, with_sites
 from tests.support.resources import rendering
 
 pytestmark = pytest.mark.apiserver
@@ -24,22 +24,22 @@ NORTH = "digits-train-1-north-1"
 READY = Progress(state="Ready")
 
 
-async def in_round_1(stage: Stage, training: dict[str, Any]) -> None:
-    await stage.apply(training)
-    await stage.settle()
+async def in_round_1(harness: ControllerHarness, training: dict[str, Any]) -> None:
+    await harness.apply(training)
+    await harness.settle()
     for _ in range(2):
-        await stage.work_off()
-        await stage.settle()
+        await harness.succeed_all()
+        await harness.settle()
 
 
-async def test_a_participant_at_a_site_makes_the_model_trains_and_evaluates(stage):
-    await stage.apply(with_sites("north", others=("south",), evaluation={"by": "north"}))
-    await stage.settle()
+async def test_a_participant_at_a_site_makes_the_model_trains_and_evaluates(harness):
+    await harness.apply(with_sites("north", others=("south",), evaluation={"by": "north"}))
+    await harness.settle()
     done = []
     for _ in range(12):
-        done += await stage.work_off()
-        await stage.settle()
-    status = await stage.status()
+        done += await harness.succeed_all()
+        await harness.settle()
+    status = await harness.status()
     assert (status["phase"], status["metrics"]) == ("Succeeded", {"accuracy": 0.9})
     remote = [name for name in done if "north" in name]
     assert remote == [
@@ -51,9 +51,9 @@ async def test_a_participant_at_a_site_makes_the_model_trains_and_evaluates(stag
     ]
 
 
-async def test_a_remote_job_has_the_offer_and_nothing_that_could_run_here(stage):
-    await in_round_1(stage, with_sites("north", others=("south",)))
-    jobs = await stage.jobs()
+async def test_a_remote_job_has_the_offer_and_nothing_that_could_run_here(harness):
+    await in_round_1(harness, with_sites("north", others=("south",)))
+    jobs = await harness.jobs()
     assert {name for name, job in jobs.items() if is_remote(job)} == {
         "digits-init-0-north-1",
         NORTH,
@@ -69,53 +69,55 @@ async def test_a_remote_job_has_the_offer_and_nothing_that_could_run_here(stage)
     assert "env" not in pod["containers"][0]
 
 
-async def test_the_reason_why_a_site_waits_is_the_reason_of_its_participant(stage):
-    await in_round_1(stage, with_sites("north", others=("south",)))
+async def test_the_reason_why_a_site_waits_is_the_reason_of_its_participant(harness):
+    await in_round_1(harness, with_sites("north", others=("south",)))
     message = "nobody has answered the request for consent"
-    await stage.report(NORTH, Progress(reason="ConsentMissing", message=message))
-    await stage.settle()
-    assert await told(stage, "north") == ("Invited", "ConsentMissing")
-    status = await stage.status()
+    await harness.report(NORTH, Progress(reason="ConsentMissing", message=message))
+    await harness.settle()
+    assert await participant_state(harness, "north") == ("Invited", "ConsentMissing")
+    status = await harness.status()
     assert (status["phase"], status["reason"]) == ("Blocked", "ConsentMissing")
     assert status["message"] == f"participant north: {message}"
-    await stage.report(NORTH, READY)
-    await stage.settle()
-    assert await told(stage, "north") == ("Running", "")
-    assert (await stage.status())["phase"] == "Training"
+    await harness.report(NORTH, READY)
+    await harness.settle()
+    assert await participant_state(harness, "north") == ("Running", "")
+    assert (await harness.status())["phase"] == "Training"
 
 
-async def test_a_silent_site_is_late_and_has_not_failed(stage):
+async def test_a_silent_site_is_late_and_has_not_failed(harness):
     quorum = {"minimum": 1, "deadline": "3h"}
-    await in_round_1(stage, with_sites("north", others=("south",), quorum=quorum))
-    await stage.report(NORTH, READY)
-    await stage.settle()
-    await stage.report(NORTH, READY.with_hold("SiteAway", "north was last heard at 14:03"))
-    await stage.succeed(
+    await in_round_1(harness, with_sites("north", others=("south",), quorum=quorum))
+    await harness.report(NORTH, READY)
+    await harness.settle()
+    await harness.report(NORTH, READY.with_hold("SiteAway", "north was last heard at 14:03"))
+    await harness.succeed(
         "digits-train-1-south-1", {"digest": job_statuses.digest("x"), "samples": 1}
     )
-    await stage.settle()
-    assert await told(stage, "north") == ("Running", "SiteAway")
-    status = await stage.status()
+    await harness.settle()
+    assert await participant_state(harness, "north") == ("Running", "SiteAway")
+    status = await harness.status()
     assert (status["phase"], status["reason"]) == ("Training", "SiteAway")
-    stage.later(hours=3)
-    await stage.settle()
-    assert await told(stage, "north") == ("Late", "Late")
-    late = next(p for p in (await stage.records())[-1]["status"]["participants"] if "failure" in p)
+    harness.advance_time(hours=3)
+    await harness.settle()
+    assert await participant_state(harness, "north") == ("Late", "Late")
+    late = next(p for p in (await harness.rounds())[-1]["status"]["participants"] if "failure" in p)
     assert (late["name"], late["failure"]) == ("north", "Free")
     assert "last heard at 14:03" in late["message"]
 
 
-async def test_without_a_gateway_the_training_says_so(stage):
-    await in_round_1(stage, with_sites("north"))
-    stage.later(seconds=20)
-    await stage.settle()
-    assert await told(stage, "north") == ("Invited", "")
-    read = stage.tried[f"GET {stage.path('pods')}"]
-    stage.later(seconds=20)
-    await stage.settle()
-    assert await told(stage, "north") == ("Invited", "GatewayMissing")
-    assert (await stage.status())["reason"] == "GatewayMissing"
-    assert stage.tried[f"GET {stage.path('pods')}"] == read, "a site's pods are in another cluster"
+async def test_without_a_gateway_the_training_says_so(harness):
+    await in_round_1(harness, with_sites("north"))
+    harness.advance_time(seconds=20)
+    await harness.settle()
+    assert await participant_state(harness, "north") == ("Invited", "")
+    read = harness.attempted[f"GET {harness.path('pods')}"]
+    harness.advance_time(seconds=20)
+    await harness.settle()
+    assert await participant_state(harness, "north") == ("Invited", "GatewayMissing")
+    assert (await harness.status())["reason"] == "GatewayMissing"
+    assert harness.attempted[f"GET {harness.path('pods')}"] == read, (
+        "a site's pods are in another cluster"
+    )
 
 
 @pytest.mark.parametrize(
@@ -128,41 +130,41 @@ async def test_without_a_gateway_the_training_says_so(stage):
     ],
 )
 async def test_the_exit_code_at_a_site_decides_whether_the_work_is_tried_again(
-    stage, code, state, failure
+    harness, code, state, failure
 ):
-    await in_round_1(stage, with_sites("north", others=("south",)))
+    await in_round_1(harness, with_sites("north", others=("south",)))
     failed = Progress(state="Failed", reason="NoSamples", message="the folder is empty", exit=code)
-    await stage.report(NORTH, failed)
-    await stage.settle()
-    (north,) = [p for p in (await stage.records())[-1]["status"]["participants"] if "failure" in p]
+    await harness.report(NORTH, failed)
+    await harness.settle()
+    (north,) = [p for p in (await harness.rounds())[-1]["status"]["participants"] if "failure" in p]
     assert (north["state"], north["failure"], north["reason"]) == (state, failure, "NoSamples")
     assert north["message"] == "the folder is empty"
 
 
-async def test_a_report_that_says_nothing_new_changes_no_job(stage):
-    await in_round_1(stage, with_sites("north", "south"))
+async def test_a_report_that_says_nothing_new_changes_no_job(harness):
+    await in_round_1(harness, with_sites("north", "south"))
 
     async def version(name: str) -> str:
-        return str((await stage.jobs())[name]["metadata"]["resourceVersion"])
+        return str((await harness.jobs())[name]["metadata"]["resourceVersion"])
 
     for progress in (Progress(reason="ConsentMissing"), READY, READY.with_hold("SiteAway", "")):
         before = await version(NORTH)
-        await stage.report(NORTH, progress)
+        await harness.report(NORTH, progress)
         after = await version(NORTH)
         assert after != before
         await asyncio.sleep(1.1)  # wait for another second, because a status has whole seconds
-        await stage.report(NORTH, progress)
+        await harness.report(NORTH, progress)
         assert await version(NORTH) == after
 
 
-async def test_a_suspended_training_withdraws_its_work_from_the_sites(stage):
-    await in_round_1(stage, with_sites("north"))
-    await stage.report(NORTH, READY)
-    await stage.settle()
-    await stage.edit(suspend=True)
-    await stage.settle()
-    assert NORTH not in await stage.jobs()
-    assert await told(stage, "north") == ("Suspended", "")
+async def test_a_suspended_training_withdraws_its_work_from_the_sites(harness):
+    await in_round_1(harness, with_sites("north"))
+    await harness.report(NORTH, READY)
+    await harness.settle()
+    await harness.edit(suspend=True)
+    await harness.settle()
+    assert NORTH not in await harness.jobs()
+    assert await participant_state(harness, "north") == ("Suspended", "")
 
 
 async def test_kubernetes_makes_no_pod_for_a_remote_job(tmp_path):
@@ -181,15 +183,15 @@ async def test_kubernetes_makes_no_pod_for_a_remote_job(tmp_path):
     with played.control_plane([], audit, tmp_path) as cluster:
         session = ApiSession(await load_config(cluster.kubeconfig))
         try:
-            stage = Stage(session, namespace="ours")
-            await stage.open()
+            harness = ControllerHarness(session, namespace="ours")
+            await harness.open()
             for job in (remote, dropped):
-                await session.request("POST", stage.path("jobs"), job)
+                await session.request("POST", harness.path("jobs"), job)
             pods: list[Any] = []
             async with asyncio.timeout(30):
                 while not pods:
                     await asyncio.sleep(0.2)
-                    pods = (await session.request("GET", stage.path("pods")))["items"]
+                    pods = (await session.request("GET", harness.path("pods")))["items"]
             assert [pod["metadata"]["labels"]["job-name"] for pod in pods] == ["dropped"]
             (condition,) = pods[0]["status"]["conditions"]
             assert condition["reason"] == "SchedulingGated"
@@ -197,11 +199,11 @@ async def test_kubernetes_makes_no_pod_for_a_remote_job(tmp_path):
             await session.close()
 
 
-async def test_the_largest_offer_fits_into_an_annotation(stage):
+async def test_the_largest_offer_fits_into_an_annotation(harness):
     training = with_sites("north", parameters={"quotes": '"' * 16_000})
     training["spec"]["trainer"]["args"] = ['"' * 4000] * 8
-    document = {**training, "metadata": {"name": "digits", "namespace": stage.namespace}}
+    document = {**training, "metadata": {"name": "digits", "namespace": harness.namespace}}
     assert validate.check_training(None, document) == []
-    await in_round_1(stage, training)
-    offer = (await stage.jobs())[NORTH]["metadata"]["annotations"]["fedtrain.dev/offer"]
+    await in_round_1(harness, training)
+    offer = (await harness.jobs())[NORTH]["metadata"]["annotations"]["fedtrain.dev/offer"]
     assert len(offer) > 120_000

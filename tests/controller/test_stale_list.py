@@ -11,7 +11,7 @@ from fedoperator.resources.labels import TRAINING_LABEL
 from fedoperator.rounds.observed import AttemptKey, HubReport, WorkloadState
 from fedtrain.contract import Role
 from tests.support.controller import job_statuses
-from tests.support.controller.stage import NAME, a_training
+from tests.support.controller.harness import NAME, a_training
 
 pytestmark = pytest.mark.apiserver
 
@@ -30,119 +30,119 @@ def reports(monkeypatch):
     return found
 
 
-async def finish(stage, reports, job, role, number, participant="", attempt=1):
+async def finish(harness, reports, job, role, number, participant="", attempt=1):
     """Report that the resident pod of `job` has finished a task, and reconcile."""
     report = HubReport(
         key=AttemptKey(role, number, participant, attempt),
-        job_uid=(await stage.jobs())[job]["metadata"]["uid"],
+        job_uid=(await harness.jobs())[job]["metadata"]["uid"],
         state=WorkloadState.SUCCEEDED,
         since=datetime.now(UTC),
         result=job_statuses.plausible(role, f"{role} {number}", candidates=1),
     )
     reports.append(report)
-    await stage.settle()
+    await harness.settle()
 
 
-async def play_until_round(stage, reports, number):
+async def play_until_round(harness, reports, number):
     """Run a training of one participant. Returns the list of Jobs from before its pod was made."""
-    await stage.apply(a_training(["north"], pods="Resident", rounds=5))
-    await stage.settle()
-    await finish(stage, reports, HUB, Role.PREPARE, 0)
-    init = (await stage.jobs())["digits-init-0-north-1"]
-    await stage.succeed(init["metadata"]["name"], stage.plausible(init))
-    earlier = await AsyncKubeClient(stage.api).list_jobs(stage.namespace, NAME)
-    await stage.settle()
+    await harness.apply(a_training(["north"], pods="Resident", rounds=5))
+    await harness.settle()
+    await finish(harness, reports, HUB, Role.PREPARE, 0)
+    init = (await harness.jobs())["digits-init-0-north-1"]
+    await harness.succeed(init["metadata"]["name"], harness.plausible_result(init))
+    earlier = await AsyncKubeClient(harness.api).list_jobs(harness.namespace, NAME)
+    await harness.settle()
     for finished in range(1, number):
-        await finish(stage, reports, NORTH, Role.TRAIN, finished, "north")
-        await finish(stage, reports, HUB, Role.AGGREGATE, finished)
-    assert (await stage.status())["round"] == number
+        await finish(harness, reports, NORTH, Role.TRAIN, finished, "north")
+        await finish(harness, reports, HUB, Role.AGGREGATE, finished)
+    assert (await harness.status())["round"] == number
     return earlier
 
 
-async def look_with(stage, monkeypatch, listed):
+async def look_with(harness, monkeypatch, listed):
     async def jobs(*_):
         return listed
 
     with monkeypatch.context() as patch:
         patch.setattr(AsyncKubeClient, "list_jobs", jobs)
-        await stage.look()
+        await harness.reconcile()
 
 
 @pytest.mark.parametrize("number", [2, 3])
 async def test_a_list_without_a_participants_job_changes_nothing(
-    stage, reports, monkeypatch, number
+    harness, reports, monkeypatch, number
 ):
     """In round 3 only the hub's report names the task after which the Job is named."""
-    earlier = await play_until_round(stage, reports, number)
-    stage.restart()
-    writes = stage.writes
+    earlier = await play_until_round(harness, reports, number)
+    harness.restart()
+    writes = harness.writes
     with pytest.raises(errors.Conflict, match=NORTH):
-        await look_with(stage, monkeypatch, earlier)
-    await stage.look()
-    assert stage.writes == writes
+        await look_with(harness, monkeypatch, earlier)
+    await harness.reconcile()
+    assert harness.writes == writes
 
 
-async def test_a_list_without_the_hubs_job_changes_nothing(stage, reports, monkeypatch):
-    await play_until_round(stage, reports, 1)
-    stage.restart()
+async def test_a_list_without_the_hubs_job_changes_nothing(harness, reports, monkeypatch):
+    await play_until_round(harness, reports, 1)
+    harness.restart()
     reports.clear()  # without the hub's Job, the operator cannot connect to the hub
-    writes = stage.writes
+    writes = harness.writes
     with pytest.raises(errors.Conflict, match=HUB):
-        await look_with(stage, monkeypatch, [])
-    assert stage.writes == writes
+        await look_with(harness, monkeypatch, [])
+    assert harness.writes == writes
 
 
 async def test_a_list_without_a_hub_that_has_prepared_twice_changes_nothing(
-    stage, reports, monkeypatch
+    harness, reports, monkeypatch
 ):
     """The hub's Job is named after the first attempt, and the record names only the second."""
-    await stage.apply(a_training(["north"], pods="Resident"))
-    await stage.settle()
-    await finish(stage, reports, HUB, Role.PREPARE, 0)
-    await stage.edit(participants=[{"name": "north"}, {"name": "south"}])
-    await stage.settle()
-    await finish(stage, reports, HUB, Role.PREPARE, 0, attempt=2)
-    assert (await stage.records())[0]["status"]["prepare"]["attempt"] == 2
-    stage.restart()
+    await harness.apply(a_training(["north"], pods="Resident"))
+    await harness.settle()
+    await finish(harness, reports, HUB, Role.PREPARE, 0)
+    await harness.edit(participants=[{"name": "north"}, {"name": "south"}])
+    await harness.settle()
+    await finish(harness, reports, HUB, Role.PREPARE, 0, attempt=2)
+    assert (await harness.rounds())[0]["status"]["prepare"]["attempt"] == 2
+    harness.restart()
     reports.clear()
     with pytest.raises(errors.Conflict, match=HUB):
-        await look_with(stage, monkeypatch, [])
+        await look_with(harness, monkeypatch, [])
 
 
 async def test_a_list_in_which_the_hub_is_not_ready_yet_deletes_nothing(
-    stage, reports, monkeypatch
+    harness, reports, monkeypatch
 ):
-    earlier = await play_until_round(stage, reports, 1)
-    await stage.ready(HUB)
-    stage.restart()
+    earlier = await play_until_round(harness, reports, 1)
+    await harness.mark_ready(HUB)
+    harness.restart()
     reports.clear()  # the operator connects only to a hub that is ready
     with pytest.raises(errors.Conflict, match=HUB):
-        await look_with(stage, monkeypatch, earlier)
-    assert HUB in await stage.jobs()
+        await look_with(harness, monkeypatch, earlier)
+    assert HUB in await harness.jobs()
 
 
-async def test_a_job_that_is_gone_is_read_once_and_replaced(stage, reports):
+async def test_a_job_that_is_gone_is_read_once_and_replaced(harness, reports):
     def refuse_jobs(method, path, body):
-        if (method, path) == ("POST", stage.path("jobs")):
+        if (method, path) == ("POST", harness.path("jobs")):
             raise errors.Refused("the quota is full")
 
-    await play_until_round(stage, reports, 2)
-    await stage.delete("jobs", NORTH)
-    stage.refuses = refuse_jobs
-    await stage.look()
-    await stage.look()
-    assert stage.tried[f"GET {stage.path('jobs', NORTH)}"] == 1
-    stage.refuses = lambda method, path, body: None
-    stage.later(minutes=10)
-    await stage.settle()
-    assert "digits-train-2-north-1" in await stage.jobs()
+    await play_until_round(harness, reports, 2)
+    await harness.delete("jobs", NORTH)
+    harness.request_hook = refuse_jobs
+    await harness.reconcile()
+    await harness.reconcile()
+    assert harness.attempted[f"GET {harness.path('jobs', NORTH)}"] == 1
+    harness.request_hook = lambda method, path, body: None
+    harness.advance_time(minutes=10)
+    await harness.settle()
+    assert "digits-train-2-north-1" in await harness.jobs()
 
 
-async def test_a_job_without_the_trainings_label_is_replaced(stage, reports):
+async def test_a_job_without_the_trainings_label_is_replaced(harness, reports):
     """No list will ever have this Job, so the operator must not wait for a newer list."""
-    await play_until_round(stage, reports, 2)
-    job = (await stage.jobs())[NORTH]
+    await play_until_round(harness, reports, 2)
+    job = (await harness.jobs())[NORTH]
     del job["metadata"]["labels"][TRAINING_LABEL]
-    await stage.api.request("PUT", stage.path("jobs", NORTH), job)
-    await stage.look()
-    assert "digits-train-2-north-1" in await stage.jobs()
+    await harness.api.request("PUT", harness.path("jobs", NORTH), job)
+    await harness.reconcile()
+    assert "digits-train-2-north-1" in await harness.jobs()

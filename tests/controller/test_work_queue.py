@@ -72,7 +72,7 @@ async def running(looks: Looks, workers: int = 2) -> AsyncIterator[WorkQueue]:
         await asyncio.gather(task, return_exceptions=True)
 
 
-def test_a_key_woken_many_times_is_looked_at_once():
+def test_a_key_woken_many_times_is_reconciled_once():
     async def main():
         looks = Looks()
         async with running(looks) as queue:
@@ -110,7 +110,7 @@ def test_the_watcher_gets_the_time_that_a_key_was_due_and_whether_it_is_a_retry(
         (ReconcileResult(min_interval=0.25), [number / 4 for number in range(19)]),
     ],
 )
-def test_a_key_is_looked_at_once_a_second_at_most_or_as_often_as_its_look_asks_for(asked, times):
+def test_a_key_is_reconciled_at_most_once_a_second_unless_it_asks_for_more(asked, times):
     async def main():
         looks = Looks(lambda key: asked)
         async with running(looks) as queue:
@@ -122,7 +122,7 @@ def test_a_key_is_looked_at_once_a_second_at_most_or_as_often_as_its_look_asks_f
     run(main())
 
 
-def test_a_wake_during_a_look_is_followed_by_exactly_one_more():
+def test_a_wake_during_a_reconcile_is_followed_by_exactly_one_more():
     async def main():
         looks = Looks()
         looks.lasts = 1.0
@@ -157,7 +157,7 @@ def test_a_long_line_that_moves_does_not_stand():
     run(main())
 
 
-def test_an_urgent_wake_up_still_waits_for_the_rest_after_a_long_look():
+def test_an_urgent_wake_up_still_waits_for_the_pause_after_a_long_reconcile():
     """A thousand resident pods may report one after the other, and each reconcile of their training
     lists all their Jobs.
     """
@@ -174,7 +174,7 @@ def test_an_urgent_wake_up_still_waits_for_the_rest_after_a_long_look():
     run(main())
 
 
-def test_after_a_long_look_a_key_rests_twice_as_long_but_not_too_long():
+def test_after_a_long_reconcile_a_key_waits_twice_as_long_up_to_a_limit():
     async def main(lasts: float, pause: float = 1.0) -> list[float]:
         looks = Looks(lambda key: ReconcileResult(min_interval=pause))
         looks.lasts = lasts
@@ -190,7 +190,7 @@ def test_after_a_long_look_a_key_rests_twice_as_long_but_not_too_long():
     assert run(main(2.0, pause=0.25)) == [0, 2, 4], "few Jobs are listed quickly: a server was busy"
 
 
-def test_different_keys_are_looked_at_beside_each_other():
+def test_different_keys_are_reconciled_concurrently():
     async def main():
         looks = Looks()
         looks.lasts = 5.0
@@ -203,7 +203,7 @@ def test_different_keys_are_looked_at_beside_each_other():
     run(main())
 
 
-def test_a_key_is_looked_at_when_its_last_look_asked_for_it():
+def test_a_key_is_reconciled_at_the_time_that_it_requested():
     async def main():
         moments = iter([ReconcileResult(wake_at=START + timedelta(seconds=42))])
         looks = Looks(lambda key: next(moments, ReconcileResult()))
@@ -215,7 +215,7 @@ def test_a_key_is_looked_at_when_its_last_look_asked_for_it():
     run(main())
 
 
-def test_a_moment_that_has_passed_asks_for_a_look_in_a_second():
+def test_a_wake_up_time_in_the_past_requeues_in_a_second():
     async def main():
         looks = Looks(lambda key: ReconcileResult(wake_at=START - timedelta(hours=1)))
         async with running(looks) as queue:
@@ -239,7 +239,7 @@ def test_a_wake_comes_before_the_moment_asked_for():
     run(main())
 
 
-def test_without_any_event_a_key_is_looked_at_every_few_minutes():
+def test_without_any_event_a_key_is_reconciled_every_few_minutes():
     async def main():
         looks = Looks()
         async with running(looks) as queue:
@@ -296,7 +296,7 @@ def test_a_key_that_fails_does_not_delay_other_keys():
     run(main())
 
 
-def test_a_look_that_hangs_is_ended_and_counted():
+def test_a_reconcile_that_hangs_is_ended_and_counted():
     async def main():
         looks = Looks()
         looks.lasts = 10_000.0
@@ -322,7 +322,7 @@ def test_a_deleted_key_takes_no_memory():
     run(main())
 
 
-def test_a_key_woken_while_found_gone_is_looked_at_again():
+def test_a_key_woken_while_found_gone_is_reconciled_again():
     async def main():
         looks = Looks(lambda key: ReconcileResult(gone=True))
         looks.lasts = 1.0

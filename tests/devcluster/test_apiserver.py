@@ -75,7 +75,7 @@ def test_nothing_is_left_after_an_error_and_two_run_at_once(api_server: pathlib.
     assert kubectl(api_server, "get", "--raw=/readyz") == "ok"
 
 
-def test_what_was_stored_is_there_when_both_were_killed_and_started_anew() -> None:
+def test_stored_objects_survive_a_kill_and_restart_of_both() -> None:
     with apiserver.server() as server:
         kubectl(server.kubeconfig, "create", "namespace", "kept")
         for name in ("kube-apiserver", "etcd"):

@@ -49,7 +49,7 @@ def test_the_earliest_of_several_failures_is_reported() -> None:
     assert {str(error) for error in acted({0: 2, 1: 1, 2: 1})} == {"rank 1 in step 1"}
 
 
-def test_ranks_go_on_together_after_a_failure() -> None:
+def test_ranks_continue_together_after_a_failure() -> None:
     def live(ranks: Any) -> Any:
         meeting = SyncedRanks(ranks)
 

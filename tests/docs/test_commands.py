@@ -20,7 +20,7 @@ README = ROOT / "README.md"
 ELSEWHERE = {
     "python3 -m venv .venv && . .venv/bin/activate": "the environment of the tests is one",
     ". .venv/bin/activate": "the same",
-    "pip install": "test_what_pip_is_asked_for_is_there_and_pinned",
+    "pip install": "test_every_pip_requirement_exists_and_is_pinned",
     "fedtrain models download digits": "tests/e2e/test_cli.py",
     "helm": "tests/chart/test_documented_commands.py",
     "make run": "test_the_readme_the_tutorial_and_make_run_do_what_they_say",
@@ -100,7 +100,7 @@ def test_the_readme_the_tutorial_and_make_run_do_what_they_say(folder: Path) -> 
 
 
 @pytest.mark.processes
-def test_the_tutorials_mistake_is_told_in_a_sentence(folder: Path) -> None:
+def test_the_tutorials_mistake_is_told_in_a_message(folder: Path) -> None:
     text = (ROOT / "examples" / "00-first" / "federation.yaml").read_text()
     (folder / "federation.yaml").write_text(text.replace("rounds: 3", "rounds: 0"))
     with pytest.raises(AssertionError, match=r"spec\.rounds: 0 is too small; use 1 or more"):
@@ -127,7 +127,7 @@ def test_the_commands_for_a_cluster_are_taken_by_a_real_api_server(kubectl, fold
             run(command, folder, KUBECONFIG=str(kubectl.kubeconfig))
 
 
-def test_what_pip_is_asked_for_is_there_and_pinned() -> None:
+def test_every_pip_requirement_exists_and_is_pinned() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     pins = (ROOT / "constraints.txt").read_text()
     asked = {c for page in (LAPTOP, README) for c in commands(page) if c.startswith("pip ")}

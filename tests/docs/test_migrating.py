@@ -56,7 +56,7 @@ def test_their_side_is_python_and_uses_the_shared_model_alone(name: str) -> None
 
 
 @pytest.mark.parametrize("name", PAGES)
-def test_their_side_imports_what_the_benchmark_of_them_imports(name: str) -> None:
+def test_the_other_frameworks_code_imports_only_what_the_benchmark_imports(name: str) -> None:
     """The benchmark runs Flower and NVIDIA FLARE, so the names that the benchmark imports are known
     to exist.
     """

@@ -100,7 +100,7 @@ def test_an_image_that_does_not_exist_blocks_with_its_name(federations):
     assert (blocked["status"], blocked["reason"]) == ("True", "ImagePullFailed")
 
 
-def test_a_missing_claim_blocks_and_making_it_goes_on(federations):
+def test_a_missing_claim_blocks_the_training_until_it_is_created(federations):
     status = reaches("no-claim", "Blocked", seconds=120)
     assert status["reason"] == "ClaimMissing"
     assert "'north-data'" in status["message"]

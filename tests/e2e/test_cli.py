@@ -65,7 +65,7 @@ def test_logs_are_those_of_the_newest_round_and_of_whom_is_asked_for(status: dic
     assert none.stderr.startswith("there are no logs of round 9; there are logs of rounds: ")
 
 
-def test_a_report_tells_of_its_rounds(status: dict, tmp_path: Path) -> None:
+def test_a_report_describes_its_rounds(status: dict, tmp_path: Path) -> None:
     page = tmp_path / "seen.html"
     done = fedtrain("report", "seen", "-o", page)
     assert done.returncode == 0, done.stderr
@@ -97,7 +97,9 @@ def test_a_model_is_downloaded_through_a_pod_that_is_gone_afterwards(
     wait_until("the pod is gone", gone, seconds=60)
 
 
-def test_what_a_pod_may_not_do_here_it_does_not_ask_for(status: dict, tmp_path: Path) -> None:
+def test_the_download_pod_is_admitted_to_a_restricted_namespace(
+    status: dict, tmp_path: Path
+) -> None:
     """The namespace enforces the Pod Security Standard *restricted*, which would refuse a download
     pod with more permissions.
     """

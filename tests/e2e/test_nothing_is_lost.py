@@ -80,7 +80,7 @@ def test_the_aggregators_pod_killed_mid_sum(installed, calm):
     assert digests("no-sum") == undisturbed()
 
 
-def test_suspend_takes_the_pods_away_and_resume_goes_on(installed, calm):
+def test_suspend_takes_the_pods_away_and_resume_continues(installed, calm):
     stack.apply(a_large_federation("pause", installed))
     running_pod("pause", "fedtrain.dev/role=train")
     patch = '{"spec":{"suspend":%s}}'
@@ -100,7 +100,7 @@ def test_suspend_takes_the_pods_away_and_resume_goes_on(installed, calm):
     assert digests("pause") == undisturbed()
 
 
-def test_deleting_a_training_deletes_its_children_and_keeps_its_model(installed, calm):
+def test_deleting_a_training_deletes_its_objects_and_keeps_its_model(installed, calm):
     model = reaches("calm", "Succeeded")["globalModel"]["path"]
     stack.kubectl("delete", "federatedtraining", "calm", "-n", NAMESPACE)
     deadline = time.monotonic() + 60

@@ -17,15 +17,15 @@ import time
 from collections.abc import AsyncIterator, Sequence
 
 from devcluster import apiserver
-from tests.faults import bench, outages
-from tests.faults.bench import Bench
+from tests.faults import outages, runner
 from tests.faults.faults import POSITIONS
 from tests.faults.run import Outcome, Point
+from tests.faults.runner import FaultRunner
 from tests.faults.scenarios import SCENARIOS
 from tests.support.kubectl import installed
 
 PROGRESS = 15.0
-"""Seconds between two lines about the bench's progress."""
+"""Seconds between two lines about the runner's progress."""
 
 
 def main() -> int:
@@ -78,17 +78,17 @@ def _is_one(wanted: argparse.Namespace) -> bool:
 
 async def _main(wanted: argparse.Namespace, server: apiserver.Server, folder: pathlib.Path) -> int:
     began = time.monotonic()
-    async with Bench.open(server.kubeconfig, folder) as faults:
+    async with FaultRunner.open(server.kubeconfig, folder) as faults:
         try:
             return await _wanted(wanted, server, faults)
         finally:
-            spent = bench.processor_seconds()
+            spent = runner.processor_seconds()
             of_each = ", ".join(f"{name} {seconds:.0f}" for name, seconds in spent.most_common(4))
             seconds = time.monotonic() - began
             print(f"{seconds:.0f} s, {spent.total():.0f} s of processor ({of_each})", flush=True)
 
 
-async def _wanted(wanted: argparse.Namespace, server: apiserver.Server, faults: Bench) -> int:
+async def _wanted(wanted: argparse.Namespace, server: apiserver.Server, faults: FaultRunner) -> int:
     if wanted.outages:
         outcomes = outages.outages(faults, server, wanted.outages)
         return 1 if await _count("outages", outcomes, None) else 0
@@ -105,20 +105,20 @@ async def _wanted(wanted: argparse.Namespace, server: apiserver.Server, faults: 
 
 
 async def _scenario(
-    faults: Bench, wanted: argparse.Namespace, name: str, names: Sequence[str]
+    faults: FaultRunner, wanted: argparse.Namespace, name: str, names: Sequence[str]
 ) -> int:
     """Do the requested runs of a scenario; return the number of failed runs."""
     writes = len((await faults.undisturbed(name)).written)
-    points = bench.crash_points(name, writes)
-    points = bench.a_part(points, wanted.part) if wanted.part else []
+    points = runner.crash_points(name, writes)
+    points = runner.a_part(points, wanted.part) if wanted.part else []
     share = range(names.index(name), wanted.doubles, len(names))
-    points += [bench.double_crash(name, f"{wanted.seed}-{n}", writes) for n in share]
+    points += [runner.double_crash(name, f"{wanted.seed}-{n}", writes) for n in share]
     share = range(names.index(name), wanted.mixes, len(names))
-    points += [bench.mix(name, f"{wanted.seed}-{n}", writes) for n in share]
+    points += [runner.mix(name, f"{wanted.seed}-{n}", writes) for n in share]
     return await _many(faults, name, points)
 
 
-async def _many(faults: Bench, name: str, points: Sequence[Point]) -> int:
+async def _many(faults: FaultRunner, name: str, points: Sequence[Point]) -> int:
     """Do the planned runs (`points`); return the number of failed runs."""
     undisturbed = await faults.undisturbed(name)
     for wrong in undisturbed.wrong:
@@ -167,18 +167,18 @@ def tell(outcome: Outcome) -> None:
     sys.stdout.flush()
 
 
-async def _one(faults: Bench, wanted: argparse.Namespace) -> int:
+async def _one(faults: FaultRunner, wanted: argparse.Namespace) -> int:
     (name,) = wanted.scenario
     undisturbed = await faults.undisturbed(name)
     writes = len(undisturbed.written)
     outcome = undisturbed
     if wanted.write:
-        point = bench.crash_point(name, wanted.write, wanted.position)
+        point = runner.crash_point(name, wanted.write, wanted.position)
         outcome = await faults.run(point)
     elif wanted.crashes:
-        outcome = await faults.run(bench.double_crash(name, wanted.crashes, writes))
+        outcome = await faults.run(runner.double_crash(name, wanted.crashes, writes))
     elif wanted.mix:
-        outcome = await faults.run(bench.mix(name, wanted.mix, writes))
+        outcome = await faults.run(runner.mix(name, wanted.mix, writes))
     print(outcome.log)
     print("\n".join(outcome.story))
     for number, write in enumerate(outcome.written, 1):

@@ -27,7 +27,7 @@ among all requests in each run.
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """A request to the API server, with the fields that the bench needs."""
+    """A request to the API server, with the fields that the runner needs."""
 
     method: str
     path: str
@@ -82,7 +82,7 @@ def status(code: int) -> dict[str, Any]:
         "apiVersion": "v1",
         "metadata": {},
         "status": "Failure",
-        "message": f"the bench says {code}",
+        "message": f"the runner says {code}",
         "reason": _REASONS[code],
         "code": code,
     }

@@ -3,10 +3,10 @@
 
 A child process has its own session, environment, log and random numbers, and none of the fork
 server's descriptors. SIGKILL ends a child process like any other process. Child processes die with
-the fork server, and the fork server dies with the bench. The fork server starts no thread and no
+the fork server, and the fork server dies with the runner. The fork server starts no thread and no
 event loop, so a forked process inherits none.
 
-Bench and fork server exchange lines of JSON over a socket, file descriptor 0. The fork server
+Runner and fork server exchange lines of JSON over a socket, file descriptor 0. The fork server
 answers {"role", "environment", "log", "arguments"} with {"pid"}, and sends {"ended", "code",
 "seconds"} whenever a process has ended.
 """
@@ -32,8 +32,8 @@ _PR_SET_PDEATHSIG = 1
 
 ROLES: Mapping[str, str] = {
     "operator": "tests.faults.forkserver:operator",
-    "hub": "tests.faults.staying:hub",
-    "participant": "tests.faults.staying:participant",
+    "hub": "tests.faults.resident_pods:hub",
+    "participant": "tests.faults.resident_pods:participant",
 }
 
 
@@ -58,7 +58,7 @@ def die_with_parent() -> None:
 
 def main() -> None:
     die_with_parent()
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # ignore Ctrl-C: the bench handles it
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # ignore Ctrl-C: the runner handles it
     for module in IMPORTED:
         importlib.import_module(module)
     crd.spec_schema()  # `spec_schema` fills a cache that every operator needs

@@ -127,7 +127,7 @@ class Mirror:
                             break
                         self._heard(event["type"], plural, event["object"])
             except (aiohttp.ClientError, TimeoutError, OSError):
-                await asyncio.sleep(0.3)  # the API server is away, perhaps killed by the bench
+                await asyncio.sleep(0.3)  # the API server is away, perhaps killed by the runner
 
     def _listed(self, plural: str, items: list[Object]) -> None:
         there = {(it["metadata"]["namespace"], it["metadata"]["name"]) for it in items}

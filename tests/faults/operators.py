@@ -1,4 +1,4 @@
-"""Runs the operators in one run of the fault bench.
+"""Runs the operators in one run of the fault runner.
 
 Like a kubelet, this module starts an operator again whenever one has ended.
 """
@@ -27,7 +27,7 @@ Operators renew the lease every two seconds, so each operator can renew the leas
 
 @dataclass(kw_only=True)
 class Operators:
-    """Runs one operator, or two `rivals`, in a run of the bench. plainly: whether operators start
+    """Runs one operator, or two `rivals`, in a run of the runner. plainly: whether operators start
     without the fork server. says: a function that adds a line to the run's log.
     """
 

@@ -10,15 +10,15 @@ import time
 from collections.abc import AsyncIterator
 
 from devcluster.apiserver import Server
-from tests.faults.bench import AT_ONCE, Bench
 from tests.faults.run import Outcome, Point
+from tests.faults.runner import AT_ONCE, FaultRunner
 from tests.faults.scenarios import SCENARIOS
 
 EVERY = 30.0
 """Seconds between two kills of the API server."""
 
 
-async def outages(faults: Bench, server: Server, seconds: float) -> AsyncIterator[Outcome]:
+async def outages(faults: FaultRunner, server: Server, seconds: float) -> AsyncIterator[Outcome]:
     """Run trainings for `seconds` during outages of the API server; yield the outcome of each."""
     await asyncio.gather(*map(faults.undisturbed, SCENARIOS))
     until = time.monotonic() + seconds
@@ -32,7 +32,7 @@ async def outages(faults: Bench, server: Server, seconds: float) -> AsyncIterato
         await asyncio.gather(killing, return_exceptions=True)
 
 
-async def rivals(faults: Bench, seconds: float) -> AsyncIterator[Outcome]:
+async def rivals(faults: FaultRunner, seconds: float) -> AsyncIterator[Outcome]:
     """Run trainings for `seconds` with two rival operators each; yield the outcome of each
     training.
     """
@@ -41,7 +41,7 @@ async def rivals(faults: Bench, seconds: float) -> AsyncIterator[Outcome]:
         yield outcome
 
 
-async def _meanwhile(faults: Bench, until: float, rivals: bool) -> AsyncIterator[Outcome]:
+async def _meanwhile(faults: FaultRunner, until: float, rivals: bool) -> AsyncIterator[Outcome]:
     running: set[asyncio.Task[Outcome]] = set()
     names = itertools.cycle(SCENARIOS)
     try:
@@ -58,7 +58,7 @@ async def _meanwhile(faults: Bench, until: float, rivals: bool) -> AsyncIterator
         await asyncio.gather(*running, return_exceptions=True)
 
 
-async def _kill(faults: Bench, server: Server, until: float) -> None:
+async def _kill(faults: FaultRunner, server: Server, until: float) -> None:
     """Kill the API server every EVERY seconds until `until`. Kill etcd too, once, after half of the
     time."""
     began = time.monotonic()

@@ -1,4 +1,4 @@
-"""The bench's client of the fork server: starts processes, kills them, and waits for their ends."""
+"""The runner's client of the fork server: starts processes, kills them and waits for them."""
 
 import asyncio
 import contextlib

@@ -1,5 +1,5 @@
-"""Does one planned run of the fault bench, with its own namespace, player, proxy and operator, and
-finds its problems.
+"""Does one planned run of the fault runner, with its own namespace, simulator, proxy and operator,
+and finds its problems.
 """
 
 import asyncio
@@ -16,21 +16,21 @@ from fedoperator.kube import errors
 from fedoperator.kube.api_session import ApiSession
 from tests.faults import verdict
 from tests.faults.faults import Fault
-from tests.faults.garbage import Collector
+from tests.faults.garbage_collector import Collector
+from tests.faults.job_simulator import JobSimulator
 from tests.faults.mirror import Mirror, View, path
 from tests.faults.operators import Operators
-from tests.faults.player import Player
 from tests.faults.processes import Processes
 from tests.faults.proxy import Proxy, Upstream
 from tests.faults.scenarios import SCENARIOS, Scenario, User
 from tests.faults.verdict import End
-from tests.support.controller.stage import NAME
+from tests.support.controller.harness import NAME
 
 STUCK = float(os.environ.get("FEDTRAIN_FAULTS_SECONDS", "60"))
 """Seconds without a write after which a run has failed, unless its training is at its end.
 
 The test requires only that the training reaches its end. The time until a training ends depends on
-other programs' load on the processor, so the bench only measures and reports this time.
+other programs' load on the processor, so the runner only measures and reports this time.
 """
 
 ENDLESS = 10 * STUCK
@@ -62,7 +62,7 @@ CLEANED = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Surroundings:
-    """The parts of a bench that all its runs share."""
+    """The parts of a runner that all its runs share."""
 
     api: ApiSession
     mirror: Mirror
@@ -150,7 +150,7 @@ class Run(User):
                 parts = [
                     group.create_task(part)
                     for part in (
-                        self._player().run(),
+                        self._job_simulator().run(),
                         Collector(self._api, self.namespace, self.view).run(),
                         *self._operators.parts(self._api, self.proxy, await self.proxy.open()),
                     )
@@ -173,9 +173,9 @@ class Run(User):
             outcome.wrong.append("the operator's log has a traceback")
         return outcome
 
-    def _player(self) -> Player:
+    def _job_simulator(self) -> JobSimulator:
         around = self._around
-        return Player(
+        return JobSimulator(
             self._api,
             self.namespace,
             self.view,

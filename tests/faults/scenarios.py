@@ -1,4 +1,4 @@
-"""Defines the fault bench's trainings: the user's actions, the outcome of each task, and when the
+"""Defines the fault runner's trainings: the user's actions, the outcome of each task, and when the
 training has ended.
 
 A scenario depends only on stored objects, never on the time. Each run of a scenario therefore comes
@@ -14,7 +14,7 @@ from fedoperator.resources.labels import PARTICIPANT_LABEL
 from fedtrain.contract import Exit
 from tests.faults.mirror import Object, View
 from tests.support.controller import job_statuses
-from tests.support.controller.stage import NAME, a_training, with_sites
+from tests.support.controller.harness import NAME, a_training, with_sites
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -6,8 +6,8 @@ mixes of faults.
 
 import pytest
 
-from tests.faults import bench
-from tests.faults.bench import Bench
+from tests.faults import runner
+from tests.faults.runner import FaultRunner
 from tests.faults.scenarios import SCENARIOS
 from tests.support.nightly import nightly
 
@@ -19,10 +19,10 @@ BY_DAY = ("retry", "delete", "resident")
 @pytest.mark.parametrize(
     "name", [pytest.param(name, marks=() if name in BY_DAY else nightly) for name in SCENARIOS]
 )
-async def test_the_same_end_wherever_the_operator_is_killed(faults: Bench, name: str) -> None:
+async def test_the_same_end_wherever_the_operator_is_killed(faults: FaultRunner, name: str) -> None:
     undisturbed = await faults.undisturbed(name)
     assert undisturbed.wrong == []
-    points = bench.a_part(bench.crash_points(name, len(undisturbed.written)), of=30)
+    points = runner.a_part(runner.crash_points(name, len(undisturbed.written)), of=30)
     outcomes = [outcome async for outcome in faults.all(points)]
     assert [(str(o.point), o.point.replay, o.hit, o.wrong) for o in outcomes if o.wrong] == []
     # Some runs have fewer writes than the undisturbed run, and end before the planned kill.

@@ -4,9 +4,9 @@ simple kills.
 
 import pytest
 
-from tests.faults import bench, run
-from tests.faults.bench import Bench
+from tests.faults import run, runner
 from tests.faults.run import Point
+from tests.faults.runner import FaultRunner
 from tests.support.controller import rbac
 from tests.support.nightly import nightly
 
@@ -28,7 +28,7 @@ async def test_it_asks_for_all_that_the_chart_grants_and_for_nothing_else(faults
     undisturbed = await faults.undisturbed("plain")
     made = ("persistentvolumeclaims digits-exchange", "services digits-pods")
     writes = [undisturbed.written.index(f"create {one}") + 1 for one in made]
-    points = [bench.crash_point("plain", write, "unanswered") for write in writes]
+    points = [runner.crash_point("plain", write, "unanswered") for write in writes]
     outcomes = [outcome async for outcome in faults.all(points)]
     assert [(str(o.point), o.wrong) for o in outcomes if o.wrong] == []
     asked = undisturbed.verbs.union(*(outcome.verbs for outcome in outcomes))
@@ -59,7 +59,7 @@ async def test_a_forked_operator_does_what_a_started_one_does(faults):
     """The test kills the operator in the middle of a commit, and starts each operator by `python -m
     fedoperator`.
     """
-    forked = bench.crash_point("plain", 16, "unanswered")
+    forked = runner.crash_point("plain", 16, "unanswered")
     started = Point(scenario=forked.scenario, faults=forked.faults, plainly=True)
     for outcome in [await faults.run(started), await faults.run(forked)]:
         assert outcome.wrong == []
@@ -67,7 +67,7 @@ async def test_a_forked_operator_does_what_a_started_one_does(faults):
 
 
 async def test_a_successor_with_another_identity_waits_for_the_lease(faults):
-    point = bench.followed_by_a_stranger(bench.crash_point("plain", 18, "after"))
+    point = runner.followed_by_a_stranger(runner.crash_point("plain", 18, "after"))
     outcome = await faults.run(point)
     assert outcome.wrong == []
     acquired = [line for line in outcome.log.splitlines() if "lease acquired" in line]
@@ -86,7 +86,7 @@ async def test_a_training_applied_again_is_not_misled_by_what_was_there_before(f
 async def test_an_old_list_after_a_kill_replaces_no_resident_pods(faults):
     """The mix kills the operator after round 1, and the next lists lack the participants' Jobs."""
     writes = len((await faults.undisturbed("resident")).written)
-    outcome = await faults.run(bench.mix("resident", "1798229469-88", writes))
+    outcome = await faults.run(runner.mix("resident", "1798229469-88", writes))
     assert outcome.wrong == []
     assert any("answers old" in fault for fault in outcome.hit)
 
@@ -117,12 +117,12 @@ decide.phases.filled_in = lambda context, record: record
 """A planted bug: the operator uses a FederatedRound whose first status was never written."""
 
 
-@nightly  # `make test` checks in test_verdict.py which ends the bench finds wrong
-async def test_the_bench_finds_what_is_planted(kubectl, tmp_path, monkeypatch):
+@nightly  # `make test` checks in test_verdict.py which ends the runner finds wrong
+async def test_the_fault_runner_finds_a_planted_bug(kubectl, tmp_path, monkeypatch):
     monkeypatch.setattr(run, "STUCK", 20.0)
-    async with Bench.open(kubectl.kubeconfig, tmp_path, planted=PLANTED) as faults:
+    async with FaultRunner.open(kubectl.kubeconfig, tmp_path, planted=PLANTED) as faults:
         undisturbed = await faults.undisturbed("plain")
         assert undisturbed.wrong == []
         begun = undisturbed.written.index("create federatedrounds digits-00001") + 1
-        outcome = await faults.run(bench.crash_point("plain", begun, "after"))
+        outcome = await faults.run(runner.crash_point("plain", begun, "after"))
         assert outcome.wrong != []

@@ -1,4 +1,4 @@
-"""Tests how the bench starts processes and waits for them."""
+"""Tests how the runner starts processes and waits for them."""
 
 import asyncio
 
@@ -9,7 +9,7 @@ from tests.faults.processes import Processes
 
 @pytest.mark.thorough
 async def test_a_process_given_up_while_it_starts_does_not_disturb_the_others(tmp_path):
-    """If the bench missed the end of an operator process, it could not start the next operator."""
+    """If the runner missed the end of an operator process, it could not start the next operator."""
     environment, log = {"KUBECONFIG": "none"}, tmp_path / "operator.log"
     async with Processes.open() as processes, asyncio.timeout(60):
         given_up = asyncio.create_task(processes.start("operator", environment, log))

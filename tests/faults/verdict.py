@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from tests.faults.mirror import Object, View
-from tests.support.controller.stage import NAME
+from tests.support.controller.harness import NAME
 
 _TIME = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d")
 _MEASURED = frozenset({"durations", "accelerators"})

@@ -14,7 +14,7 @@ from fedtrain.files.base_model import compute_digest
 from tests.support.hf_mirror import MODEL, NEW, OLD, TOKEN, Mirror
 from tests.support.nightly import nightly
 from tests.support.resources.rendering import job_of, pod_of
-from tests.support.rounds.world import a_world
+from tests.support.rounds.simulator import a_cluster
 
 pytestmark = pytest.mark.processes
 
@@ -34,9 +34,9 @@ def run(
     Whatever the Secret says, only the mirror is asked: it is also the proxy for every other host.
     """
     named = {} if secret is None else {"secretName": "hub"}
-    world = a_world(model={"base": {"hub": name, **named, **base}}).settle().all_succeed()
-    (identity,) = world.live(Role.FETCH)
-    variables = pod_of(job_of(world.made[identity]))["spec"]["containers"][0]["env"]
+    cluster = a_cluster(model={"base": {"hub": name, **named, **base}}).settle().succeed_all()
+    (identity,) = cluster.active_tasks(Role.FETCH)
+    variables = pod_of(job_of(cluster.workloads[identity]))["spec"]["containers"][0]["env"]
     env = {"PYTHONPATH": os.pathsep.join(sys.path), "ALL_PROXY": hub.url}
     env |= {"HF_ENDPOINT": hub.url} if secret is None else {}
     for one in variables:

@@ -235,14 +235,14 @@ def test_a_codec_says_itself_how_it_is_read(one: Codec) -> None:
         ({"name": "TopK", "fraction": "1"}, "above 0"),
     ],
 )
-def test_a_document_that_names_no_codec_is_refused_in_a_sentence(
+def test_a_document_that_names_no_codec_is_refused_in_a_message(
     document: dict[str, Any], sentence: str
 ) -> None:
     with pytest.raises(ValueError, match=sentence):
         create_codec(document)
 
 
-def test_parameters_travel_in_parts_and_everything_else_as_it_is() -> None:
+def test_parameters_are_sent_in_parts_and_other_tensors_unchanged() -> None:
     schema = Schema.from_specs(
         [
             TensorSpec(name="w", dtype="F32", shape=(10, 100), aliases=("tied",)),

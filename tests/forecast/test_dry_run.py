@@ -13,7 +13,7 @@ from fedoperator.api.training import TrainingSpec
 from fedoperator.forecast import dry_run, estimate, file_sizes
 from fedtrain.contract import Role
 from tests.support.api.mistakes import sites
-from tests.support.rounds.world import a_spec, a_world
+from tests.support.rounds.simulator import a_cluster, a_spec
 
 EVALUATIONS = [
     None,
@@ -39,7 +39,7 @@ def spec_of(participants: int, **changes: Any) -> TrainingSpec:
     shards=st.integers(1, 3),
     tuned=st.booleans(),
 )
-def test_what_is_rehearsed_is_what_happens_where_nobody_fails(
+def test_the_dry_run_matches_a_training_without_failures(
     participants: int,
     rounds: int,
     fraction: float,
@@ -56,32 +56,32 @@ def test_what_is_rehearsed_is_what_happens_where_nobody_fails(
     }
     changes |= {} if evaluation is None else {"evaluation": evaluation}
     changes |= {"personalization": {"fineTune": {}}} if tuned else {}
-    world = a_world(participants, **changes).to_the_end()
-    assert world.training.status.phase == "Succeeded"
+    cluster = a_cluster(participants, **changes).run_to_end()
+    assert cluster.training.status.phase == "Succeeded"
     happened: dict[int, Counter[Role]] = {}
-    for identity, workload in world.made.items():
+    for identity, workload in cluster.workloads.items():
         happened.setdefault(identity.round, Counter())[identity.role] += workload.nodes
-    play = dry_run.simulate(world.training.spec, "digits")
+    play = dry_run.simulate(cluster.training.spec, "digits")
     assert play.pods == happened
     assert play.is_complete
     assert {n: list(names) for n, names in play.invited.items()} == {
-        r.spec.round: r.spec.invited for r in world.records.values() if r.spec.round > 0
+        r.spec.round: r.spec.invited for r in cluster.rounds.values() if r.spec.round > 0
     }
 
 
-def test_pods_that_stay_are_made_once_however_many_rounds() -> None:
+def test_resident_pods_are_created_once_for_all_rounds() -> None:
     spec = spec_of(3, rounds=50, pods="Resident", evaluation={})
     play = dry_run.simulate(spec, "digits")
     assert play.total == 3 + 2  # three participants' pods, the initial model's pod, and the hub
     assert sum(workload.nodes for workload in play.peak_workloads) == 3 + 1
 
 
-def test_a_pod_that_stays_is_made_once_however_long_nobody_wants_it() -> None:
+def test_a_resident_pod_is_created_once_however_long_it_is_idle() -> None:
     spec = spec_of(6, rounds=30, pods="Resident", selection={"fraction": 0.2, "seed": 1})
     assert dry_run.simulate(spec, "digits").total == 6 + 2
 
 
-def test_rounds_beyond_those_played_are_as_the_later_ones_of_them() -> None:
+def test_rounds_beyond_those_simulated_repeat_the_later_ones() -> None:
     spec = spec_of(4, rounds=40, evaluation={"by": "north", "every": 2})
     whole = estimate.build_forecast(spec, "digits", None)
     assert whole.exact
@@ -93,14 +93,14 @@ def test_rounds_beyond_those_played_are_as_the_later_ones_of_them() -> None:
     assert estimate._extrapolate_pods(play, spec, counted) == whole.pods
 
 
-def test_a_thousand_participants_for_a_thousand_rounds_are_played_in_part() -> None:
+def test_a_thousand_participants_for_a_thousand_rounds_are_simulated_in_part() -> None:
     spec = spec_of(3, rounds=10_000)
     short = dry_run.simulate(spec, "digits", limit=30)
     assert short.last_round == 10
     assert not short.is_complete
 
 
-def test_what_is_held_counts_every_pod_at_the_same_time() -> None:
+def test_held_resources_count_all_simultaneous_pods() -> None:
     gpu = {"resources": {"limits": {"nvidia.com/gpu": 4}, "requests": {"cpu": "500m"}}, "nodes": 2}
     trainer = {"image": "x", "command": ["python"], **gpu}
     needs = estimate.build_forecast(spec_of(3, trainer=trainer), "digits", None)
@@ -126,7 +126,7 @@ def test_quantities_are_those_of_kubernetes(text: str | int, amount: str) -> Non
 
 
 @pytest.mark.parametrize("strategy", ["FedAvg", "FedAdam"])
-def test_what_an_aggregation_folds_are_updates_and_no_state_of_the_server(strategy: str) -> None:
+def test_an_aggregation_counts_updates_and_not_the_server_state(strategy: str) -> None:
     spec = spec_of(3, rounds=3, strategy={"name": strategy})
     model = file_sizes.from_count(1000)
     needs = estimate.build_forecast(spec, "digits", model)
@@ -138,15 +138,15 @@ def test_what_an_aggregation_folds_are_updates_and_no_state_of_the_server(strate
 
 
 def test_jobs_are_counted_with_those_that_are_over_and_kept_for_two_rounds() -> None:
-    world, most = a_world(3, rounds=5), 0
-    while not world.training.status.terminal:
-        world.all_succeed()
-        most = max(most, len(world.jobs))
+    cluster, most = a_cluster(3, rounds=5), 0
+    while not cluster.training.status.terminal:
+        cluster.succeed_all()
+        most = max(most, len(cluster.jobs))
     # The operator creates a round's first Jobs before it deletes old finished Jobs.
-    assert estimate.build_forecast(world.training.spec, "digits", None).jobs == most + 3
+    assert estimate.build_forecast(cluster.training.spec, "digits", None).jobs == most + 3
 
 
-def test_a_model_nobody_knows_leaves_bytes_unknown_and_pods_exact() -> None:
+def test_an_unknown_model_leaves_bytes_unknown_and_pods_exact() -> None:
     needs = estimate.build_forecast(spec_of(3), "digits", None)
     assert needs.moved is None
     assert needs.peak is None

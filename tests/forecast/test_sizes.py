@@ -17,7 +17,7 @@ from fedtrain.files import codecs
 from fedtrain.files.layout import plan
 from fedtrain.files.schema import Schema, TensorSpec
 from fedtrain.files.tensorfile import encode_header
-from tests.support.rounds.world import a_spec
+from tests.support.rounds.simulator import a_spec
 
 KINDS = {"F32": st.sampled_from(["parameter", "buffer", "frozen"]), "I64": st.just("integer")}
 TENSORS = st.sampled_from(["F32", "F32", "I64"]).flatmap(
@@ -83,7 +83,7 @@ def test_files_are_as_large_as_the_sdk_makes_them(
         {"a": {"dtype": "U32", "shape": [1]}},  # fedtrain cannot import tensors of type U32
     ],
 )
-def test_what_is_no_header_is_refused_or_empty(document: dict[str, Any]) -> None:
+def test_an_invalid_header_is_refused_or_empty(document: dict[str, Any]) -> None:
     if not document:
         assert file_sizes.from_header(document, spec_of()).tensors == ()
         return
@@ -91,7 +91,7 @@ def test_what_is_no_header_is_refused_or_empty(document: dict[str, Any]) -> None
         file_sizes.from_header(document, spec_of())
 
 
-def test_a_checkpoint_is_published_in_fp32_without_what_stays_at_home() -> None:
+def test_a_checkpoint_is_published_in_fp32_without_the_local_layers() -> None:
     exchange = {"claimName": "x", "exclude": ["head.*"]}
     header = {
         "__metadata__": {"format": "pt"},

@@ -39,7 +39,7 @@ def test_an_unknown_kind_is_refused_with_the_known_ones(
 
 
 @pytest.mark.thorough
-def test_without_go_all_other_files_are_written_and_a_sentence_says_what_is_missing(
+def test_without_go_all_other_files_are_written_and_a_message_says_what_is_missing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     for cached in (binaries._built_into, binaries._go_version):

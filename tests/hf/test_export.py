@@ -164,7 +164,7 @@ def test_a_text_that_was_changed_on_the_exchange_stops_the_aggregation(a_trainin
     assert raised.value.reason == "BaseUnreadable"
 
 
-def test_an_import_takes_what_lies_beside_the_checkpoint(tmp_path):
+def test_an_import_takes_the_files_beside_the_checkpoint(tmp_path):
     from fedtrain.aggregation.storage.checkpoint_import import import_model
     from fedtrain.contract import ImportTask
 

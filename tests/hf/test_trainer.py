@@ -186,7 +186,7 @@ def test_each_round_is_a_train_of_its_own_as_a_plain_loop_would_do_it(north: Par
         assert (receipt.steps, receipt.samples) == (9, 26)
 
 
-def test_across_rounds_the_schedule_goes_on_where_the_federation_is(north: Participant) -> None:
+def test_across_rounds_the_schedule_continues_where_the_federation_is(north: Participant) -> None:
     handed_in = north.perform(across, north.trainer(**PLAIN_SGD), *north.tasks(1, 2, 4))
     for number, (update, receipt) in zip((1, 2, 4), handed_in, strict=True):
         steps = range((number - 1) * EVERY, number * EVERY)

@@ -261,7 +261,7 @@ def test_a_report_on_a_task_of_others_closes_the_connection(shared_hub: Hub, tas
     assert caller.is_cut_off
 
 
-def test_a_task_reaches_only_its_participant_whatever_carrier_others_claim(hub: Hub) -> None:
+def test_a_task_reaches_only_its_participant_whatever_job_others_claim(hub: Hub) -> None:
     tasks = {"train/1/b/1": {"carrier": "uid of b", "task": "what b is to do"}}
     wanted, operator = {"tasks": tasks, "round": 1}, hub.operator()
     operator.say(wanted)

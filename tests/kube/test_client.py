@@ -9,15 +9,15 @@ from fedoperator.api.training import Training
 from fedoperator.kube import api_session, async_client, errors
 from fedoperator.kube.async_client import AsyncKubeClient
 from fedoperator.resources import jobs
-from tests.support.controller.stage import NAME, a_training
+from tests.support.controller.harness import NAME, a_training
 from tests.support.resources.rendering import workloads
 
 apiserver = pytest.mark.apiserver
 
 
 @pytest.fixture
-def cluster(stage) -> AsyncKubeClient:
-    return AsyncKubeClient(stage.api)
+def cluster(harness) -> AsyncKubeClient:
+    return AsyncKubeClient(harness.api)
 
 
 def a_service(training: Training) -> dict:
@@ -27,30 +27,30 @@ def a_service(training: Training) -> dict:
 
 
 @apiserver
-async def test_a_status_is_written_only_onto_the_version_it_was_decided_from(stage, cluster):
-    old = await stage.apply(a_training())
-    await stage.edit(rounds=5)
+async def test_a_status_is_written_only_onto_the_version_it_was_decided_from(harness, cluster):
+    old = await harness.apply(a_training())
+    await harness.edit(rounds=5)
     with pytest.raises(errors.Conflict):
         await cluster.put_training_status(old, {"phase": "Training"})
-    written = await cluster.put_training_status(await stage.training(), {"phase": "Training"})
+    written = await cluster.put_training_status(await harness.training(), {"phase": "Training"})
     assert written["status"] == {"phase": "Training"}
 
 
 @apiserver
-async def test_a_status_is_not_written_to_a_new_training_of_the_same_name(stage, cluster):
-    old = await stage.apply(a_training())
-    await stage.delete("federatedtrainings", NAME)
+async def test_a_status_is_not_written_to_a_new_training_of_the_same_name(harness, cluster):
+    old = await harness.apply(a_training())
+    await harness.delete("federatedtrainings", NAME)
     with pytest.raises(errors.Conflict):
         await cluster.put_training_status(old, {"phase": "Training"})
-    new = await stage.apply(a_training())
+    new = await harness.apply(a_training())
     mixed = {**old, "metadata": {**new["metadata"], "uid": old["metadata"]["uid"]}}
     with pytest.raises(errors.Conflict):
         await cluster.put_training_status(mixed, {"phase": "Training"})
 
 
 @apiserver
-async def test_creating_twice_is_creating_once(stage, cluster):
-    training = Training.from_object(await stage.apply(a_training()))
+async def test_creating_twice_is_creating_once(harness, cluster):
+    training = Training.from_object(await harness.apply(a_training()))
     service = a_service(training)
     assert await cluster.create(service, training.uid)
     assert not await cluster.create(service, training.uid)
@@ -59,8 +59,8 @@ async def test_creating_twice_is_creating_once(stage, cluster):
 
 
 @apiserver
-async def test_the_claim_of_a_training_of_the_same_name_before_is_used_again(stage, cluster):
-    training = Training.from_object(await stage.apply(a_training()))
+async def test_the_claim_of_a_training_of_the_same_name_before_is_used_again(harness, cluster):
+    training = Training.from_object(await harness.apply(a_training()))
     claim = jobs._exchange_claim(training)
     assert await cluster.create(claim, training.uid)
     assert not await cluster.create(claim, "another-uid")
@@ -68,74 +68,74 @@ async def test_the_claim_of_a_training_of_the_same_name_before_is_used_again(sta
 
 @apiserver
 @pytest.mark.parametrize("labels", [{}, {"fedtrain.dev/training": "letters"}])
-async def test_a_claim_with_another_owner_is_refused(stage, cluster, labels):
-    training = Training.from_object(await stage.apply(a_training()))
+async def test_a_claim_with_another_owner_is_refused(harness, cluster, labels):
+    training = Training.from_object(await harness.apply(a_training()))
     claim = jobs._exchange_claim(training)
     foreign = {**claim, "metadata": {"name": claim["metadata"]["name"], "labels": labels}}
-    await stage.api.request("POST", stage.path("persistentvolumeclaims"), foreign)
+    await harness.api.request("POST", harness.path("persistentvolumeclaims"), foreign)
     with pytest.raises(errors.NameTaken, match=r"spec\.exchange\.claimName"):
         await cluster.create(claim, training.uid)
 
 
 @apiserver
-async def test_a_job_is_deleted_only_if_it_is_the_very_one(stage, cluster):
-    await stage.apply(a_training())
-    await stage.settle()
-    ((name, job),) = (await stage.jobs()).items()
-    await cluster.delete_job(stage.namespace, name, "another-uid")
-    assert name in await stage.jobs()
-    await cluster.delete_job(stage.namespace, name, job["metadata"]["uid"])
-    assert name not in await stage.jobs(), "in the background: no finalizer holds it"
-    await cluster.delete_job(stage.namespace, name, job["metadata"]["uid"])
+async def test_a_job_is_deleted_only_if_it_is_the_very_one(harness, cluster):
+    await harness.apply(a_training())
+    await harness.settle()
+    ((name, job),) = (await harness.jobs()).items()
+    await cluster.delete_job(harness.namespace, name, "another-uid")
+    assert name in await harness.jobs()
+    await cluster.delete_job(harness.namespace, name, job["metadata"]["uid"])
+    assert name not in await harness.jobs(), "in the background: no finalizer holds it"
+    await cluster.delete_job(harness.namespace, name, job["metadata"]["uid"])
 
 
 @apiserver
-async def test_a_record_is_deleted_only_if_it_is_the_very_one(stage, cluster):
-    await stage.apply(a_training())
-    await stage.settle()
-    (record,) = await stage.records()
+async def test_a_record_is_deleted_only_if_it_is_the_very_one(harness, cluster):
+    await harness.apply(a_training())
+    await harness.settle()
+    (record,) = await harness.rounds()
     name, uid = record["metadata"]["name"], record["metadata"]["uid"]
-    await cluster.delete_round(stage.namespace, name, "another-uid")
-    assert await stage.records()
-    await cluster.delete_round(stage.namespace, name, uid)
-    assert not await stage.records()
-    await cluster.delete_round(stage.namespace, name, uid)
+    await cluster.delete_round(harness.namespace, name, "another-uid")
+    assert await harness.rounds()
+    await cluster.delete_round(harness.namespace, name, uid)
+    assert not await harness.rounds()
+    await cluster.delete_round(harness.namespace, name, uid)
 
 
 @apiserver
-async def test_records_are_listed_by_their_metadata_alone(stage, cluster):
-    training = await stage.apply(a_training())
-    await stage.settle()
-    (listed,) = await cluster.list_rounds(stage.namespace, NAME)
+async def test_records_are_listed_by_their_metadata_alone(harness, cluster):
+    training = await harness.apply(a_training())
+    await harness.settle()
+    (listed,) = await cluster.list_rounds(harness.namespace, NAME)
     assert listed["metadata"]["name"] == "digits-00000"
     assert async_client.is_owned(listed, training["metadata"]["uid"])
     assert not {"spec", "status"} & set(listed), "a thousand participants fill 175 KB"
-    assert not await cluster.list_rounds(stage.namespace, "letters")
+    assert not await cluster.list_rounds(harness.namespace, "letters")
 
 
 @apiserver
 async def test_long_lists_come_in_chunks_and_hold_only_what_is_labelled(
-    stage, cluster, monkeypatch
+    harness, cluster, monkeypatch
 ):
     monkeypatch.setattr(async_client, "PAGE_SIZE", 2)
     pod = {"template": {"spec": {"containers": [{"name": "c", "image": "i"}]}}}
     pod["template"]["spec"]["restartPolicy"] = "Never"
     for number in range(5):
         meta = {"name": f"job-{number}", "labels": {"fedtrain.dev/training": NAME}}
-        await stage.api.request("POST", stage.path("jobs"), {"metadata": meta, "spec": pod})
+        await harness.api.request("POST", harness.path("jobs"), {"metadata": meta, "spec": pod})
     other = {"name": "other", "labels": {"fedtrain.dev/training": "other"}}
-    await stage.api.request("POST", stage.path("jobs"), {"metadata": other, "spec": pod})
-    found = await cluster.list_jobs(stage.namespace, NAME)
+    await harness.api.request("POST", harness.path("jobs"), {"metadata": other, "spec": pod})
+    found = await cluster.list_jobs(harness.namespace, NAME)
     assert sorted(job["metadata"]["name"] for job in found) == [f"job-{n}" for n in range(5)]
 
 
 @apiserver
-async def test_a_list_older_than_the_last_job_is_refused(stage, monkeypatch):
+async def test_a_list_older_than_the_last_job_is_refused(harness, monkeypatch):
     """Jobs are named after their first task, so an operator with an old list of Jobs would create a
     second Job for a resident participant."""
-    training = Training.from_object(await stage.apply(a_training()))
-    cluster = AsyncKubeClient(stage.api)
-    request, answers = stage.api.request, []
+    training = Training.from_object(await harness.apply(a_training()))
+    cluster = AsyncKubeClient(harness.api)
+    request, answers = harness.api.request, []
 
     async def recorded(*words, **more):
         answers.append(await request(*words, **more))
@@ -144,24 +144,28 @@ async def test_a_list_older_than_the_last_job_is_refused(stage, monkeypatch):
     async def old(*words, **more):
         return answers[0]
 
-    monkeypatch.setattr(stage.api, "request", recorded)
-    assert await cluster.list_jobs(stage.namespace, NAME) == []
+    monkeypatch.setattr(harness.api, "request", recorded)
+    assert await cluster.list_jobs(harness.namespace, NAME) == []
     pod = {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}
-    meta = {"name": "job", "namespace": stage.namespace, "labels": {"fedtrain.dev/training": NAME}}
+    meta = {
+        "name": "job",
+        "namespace": harness.namespace,
+        "labels": {"fedtrain.dev/training": NAME},
+    }
     job = {"kind": "Job", "metadata": meta, "spec": {"template": {"spec": pod}}}
     assert await cluster.create(job, training.uid)
-    monkeypatch.setattr(stage.api, "request", old)
+    monkeypatch.setattr(harness.api, "request", old)
     with pytest.raises(errors.Conflict, match="older than"):
-        await cluster.list_jobs(stage.namespace, NAME)
+        await cluster.list_jobs(harness.namespace, NAME)
     monkeypatch.setattr(async_client, "STALE_LIST_WINDOW", 0.0)
-    assert await cluster.list_jobs(stage.namespace, NAME) == [], "versions go back with a backup"
-    monkeypatch.setattr(stage.api, "request", request)
-    (listed,) = await cluster.list_jobs(stage.namespace, NAME)
+    assert await cluster.list_jobs(harness.namespace, NAME) == [], "versions go back with a backup"
+    monkeypatch.setattr(harness.api, "request", request)
+    (listed,) = await cluster.list_jobs(harness.namespace, NAME)
     assert listed["metadata"]["name"] == "job"
 
 
 @apiserver
-async def test_the_pods_of_a_few_jobs_are_asked_for_by_name_and_of_many_all(stage, cluster):
+async def test_the_pods_of_a_few_jobs_are_asked_for_by_name_and_of_many_all(harness, cluster):
     jobs = [
         f"{number:08}-0000-4000-8000-000000000000"
         for number in range(async_client.MAX_UIDS_IN_SELECTOR + 1)
@@ -170,10 +174,10 @@ async def test_the_pods_of_a_few_jobs_are_asked_for_by_name_and_of_many_all(stag
         labels = {"fedtrain.dev/training": NAME, "batch.kubernetes.io/controller-uid": job}
         pod = {"metadata": {"name": f"pod-{job}", "labels": labels}}
         pod["spec"] = {"containers": [{"name": "c", "image": "i"}]}
-        await stage.api.request("POST", stage.path("pods"), pod)
+        await harness.api.request("POST", harness.path("pods"), pod)
 
     async def found(wanted):
-        listed = await cluster.list_pods(stage.namespace, NAME, wanted)
+        listed = await cluster.list_pods(harness.namespace, NAME, wanted)
         return {pod["metadata"]["name"] for pod in listed}
 
     assert await found(jobs[:2]) == {f"pod-{job}" for job in jobs[:2]}
@@ -201,8 +205,8 @@ def test_the_proxy_is_the_configurations_else_the_environments(monkeypatch, envi
 
 
 @apiserver
-async def test_a_refusal_has_the_message_of_the_api_server(stage, cluster):
-    training = Training.from_object(await stage.apply(a_training()))
+async def test_a_refusal_has_the_message_of_the_api_server(harness, cluster):
+    training = Training.from_object(await harness.apply(a_training()))
     service = a_service(training)
     service["spec"]["ports"] = []
     service["spec"]["type"] = "LoadBalancer"
@@ -211,13 +215,13 @@ async def test_a_refusal_has_the_message_of_the_api_server(stage, cluster):
 
 
 @apiserver
-async def test_a_record_of_another_training_is_ignored(stage, cluster):
-    training = await stage.apply(a_training())
-    await stage.settle()
+async def test_a_record_of_another_training_is_ignored(harness, cluster):
+    training = await harness.apply(a_training())
+    await harness.settle()
     uid = training["metadata"]["uid"]
-    assert await cluster.get_round(stage.namespace, "digits-00000", uid) is not None
-    assert await cluster.get_round(stage.namespace, "digits-00000", "another-uid") is None
-    assert await cluster.get_round(stage.namespace, "digits-00001", uid) is None
+    assert await cluster.get_round(harness.namespace, "digits-00000", uid) is not None
+    assert await cluster.get_round(harness.namespace, "digits-00000", "another-uid") is None
+    assert await cluster.get_round(harness.namespace, "digits-00001", uid) is None
 
 
 @apiserver
@@ -368,61 +372,61 @@ def test_the_metrics_label_of_a_request_is_its_resource_without_names(path, reso
 
 
 @apiserver
-async def test_the_policies_of_a_training_are_accepted_and_its_own(stage):
+async def test_the_policies_of_a_training_are_accepted_and_its_own(harness):
     allowed = [{"cidr": "10.20.0.0/16", "ports": [443]}, {"cidr": "2001:db8::/32"}]
-    await stage.apply(a_training(network={"egress": allowed}, pods="Resident"))
-    await stage.look()
-    policies = (await stage.api.request("GET", stage.path("networkpolicies")))["items"]
+    await harness.apply(a_training(network={"egress": allowed}, pods="Resident"))
+    await harness.reconcile()
+    policies = (await harness.api.request("GET", harness.path("networkpolicies")))["items"]
     names = {policy["metadata"]["name"] for policy in policies}
     assert names == {"digits.pods", "digits.outside", "digits.hub", "digits.callers"}
-    uid = (await stage.training())["metadata"]["uid"]
+    uid = (await harness.training())["metadata"]["uid"]
     for policy in policies:
         (owner,) = policy["metadata"]["ownerReferences"]
         assert (owner["uid"], owner["controller"]) == (uid, True)
 
 
 @apiserver
-async def test_a_network_policy_with_another_owner_stops_the_training(stage):
+async def test_a_network_policy_with_another_owner_stops_the_training(harness):
     policy = {"metadata": {"name": "digits.pods"}, "spec": {"podSelector": {}}}
-    await stage.api.request("POST", stage.path("networkpolicies"), policy)
-    await stage.apply(a_training())
-    await stage.settle()
-    assert await stage.jobs() == {}
-    status = await stage.status()
+    await harness.api.request("POST", harness.path("networkpolicies"), policy)
+    await harness.apply(a_training())
+    await harness.settle()
+    assert await harness.jobs() == {}
+    status = await harness.status()
     assert (status["phase"], status["reason"]) == ("Blocked", "NameTaken")
-    await stage.delete("networkpolicies", "digits.pods")
-    stage.later(minutes=1)
-    await stage.settle()
-    assert list(await stage.jobs()) == ["digits-prepare-0-1"]
+    await harness.delete("networkpolicies", "digits.pods")
+    harness.advance_time(minutes=1)
+    await harness.settle()
+    assert list(await harness.jobs()) == ["digits-prepare-0-1"]
 
 
 @apiserver
-async def test_only_ranges_of_addresses_are_egress(stage):
+async def test_only_ranges_of_addresses_are_egress(harness):
     for cidr in ("10.20.0.1/16", "example.com", "10.0.0.1"):
         with pytest.raises(errors.Refused, match="not a range of addresses"):
-            await stage.apply(a_training(network={"egress": [{"cidr": cidr}]}))
+            await harness.apply(a_training(network={"egress": [{"cidr": cidr}]}))
 
 
 @apiserver
-async def test_a_participant_of_two_nodes_has_its_policy_before_its_pods(stage):
-    await stage.apply(a_training(["north"], quorum={"minimum": 1}, rounds=1))
-    await stage.edit(trainer={"image": "i", "command": ["c"], "nodes": 2})
-    await stage.settle()
-    await stage.work_off()
-    await stage.settle()
-    policies = (await stage.api.request("GET", stage.path("networkpolicies")))["items"]
+async def test_a_participant_of_two_nodes_has_its_policy_before_its_pods(harness):
+    await harness.apply(a_training(["north"], quorum={"minimum": 1}, rounds=1))
+    await harness.edit(trainer={"image": "i", "command": ["c"], "nodes": 2})
+    await harness.settle()
+    await harness.succeed_all()
+    await harness.settle()
+    policies = (await harness.api.request("GET", harness.path("networkpolicies")))["items"]
     made = {p["metadata"]["name"]: p["metadata"]["creationTimestamp"] for p in policies}
     assert made.keys() == {"digits.pods", "digits.nodes.north"}
-    init = (await stage.jobs())["digits-init-0-north-1"]
+    init = (await harness.jobs())["digits-init-0-north-1"]
     assert made["digits.nodes.north"] <= init["metadata"]["creationTimestamp"]
 
 
 @apiserver
 @pytest.mark.parametrize(("pods", "kept"), [("PerRound", False), ("Resident", True)])
-async def test_only_the_pod_template_of_the_hubs_job_is_kept(stage, cluster, pods, kept):
+async def test_only_the_pod_template_of_the_hubs_job_is_kept(harness, cluster, pods, kept):
     """A user can write a megabyte into each pod template; a thousand such templates do not fit into
     the operator's memory."""
-    await stage.apply(a_training(pods=pods))
-    await stage.settle()
-    (job,) = await cluster.list_jobs(stage.namespace, NAME)
+    await harness.apply(a_training(pods=pods))
+    await harness.settle()
+    (job,) = await cluster.list_jobs(harness.namespace, NAME)
     assert ("containers" in job["spec"]["template"]["spec"]) is kept

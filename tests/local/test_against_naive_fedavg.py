@@ -59,7 +59,7 @@ def test_round_by_round_the_accepted_updates_give_the_next_global_model(undistur
         assert distance(models[number], expected) < 1e-6
 
 
-def test_free_running_on_a_linear_model_the_twin_agrees_in_the_end(undisturbed: Any) -> None:
+def test_on_a_linear_model_an_independent_naive_run_agrees_in_the_end(undisturbed: Any) -> None:
     twin: Model = {"w": np.zeros(3), "b": np.zeros(1)}
     for _ in range(3):
         updates = [trained(twin, part) for part in range(3)]

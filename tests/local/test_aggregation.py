@@ -82,7 +82,7 @@ def test_a_notebook_reads_a_model_in_several_files_as_one_model(sharded: Any) ->
         assert np.array_equal(model[name], part[name])
 
 
-def test_the_state_of_the_server_lies_beside_each_model_but_the_first(sharded: Any) -> None:
+def test_the_server_state_is_stored_beside_each_model_but_the_first(sharded: Any) -> None:
     first, *others = folders(sharded)
     assert list(first.glob("server*")) == []
     for folder in others:

@@ -36,7 +36,7 @@ def test_describe_says_how_far_how_good_and_where_the_model_is(out: str, capsys:
     assert "ROUND  PHASE" in said
 
 
-def test_describe_says_that_an_interrupted_run_does_not_go_on(
+def test_describe_says_that_an_interrupted_run_does_not_continue(
     out: str, tmp_path: Path, capsys: Said
 ) -> None:
     copy = shutil.copytree(out, tmp_path / "out")
@@ -51,7 +51,7 @@ def test_describe_says_that_an_interrupted_run_does_not_go_on(
     assert "fedtrain run FILE" not in capsys.readouterr().out
 
 
-def test_a_run_begins_although_another_command_looks_at_its_folder(tmp_path: Path) -> None:
+def test_a_run_begins_although_another_command_reads_its_folder(tmp_path: Path) -> None:
     folder = RunDir(tmp_path)
     with folder.lock():
         pass

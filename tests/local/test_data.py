@@ -20,7 +20,7 @@ from fedtrain import launch
 from fedtrain.contract import Role
 from fedtrain.errors import ContractError
 from tests.support.resources.jobs import workloads_of
-from tests.support.rounds.world import a_world
+from tests.support.rounds.simulator import a_cluster
 
 CLAIM = {"data": {"claimName": "scans", "mountPath": "/scans"}}
 OWN = {"trainer": {"env": [{"name": "DATA", "value": "/own"}]}}
@@ -33,8 +33,8 @@ def _no_data_in_the_shell(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def a_workload(role: Role = Role.TRAIN, **fields: Any) -> Workload:
     people = [{"name": name, **fields} for name in ("north", "south")]
-    world = a_world(rounds=1, evaluation={"by": "north"}).edited(participants=people)
-    return workloads_of(world)[role]
+    cluster = a_cluster(rounds=1, evaluation={"by": "north"}).edit_spec(participants=people)
+    return workloads_of(cluster)[role]
 
 
 def seen(environment: dict[str, str]) -> tuple[str, str | None]:
@@ -91,7 +91,7 @@ def test_the_shells_variable_never_stands_for_a_claim(
     assert on_a_laptop(workload, tmp_path) == ("NoData", "/shell")
 
 
-def test_a_claim_without_a_folder_gets_a_remark_and_no_refusal(tmp_path: Path) -> None:
+def test_a_claim_without_a_folder_gets_a_warning_and_no_error(tmp_path: Path) -> None:
     spec = a_workload(**CLAIM).training.spec
     for claims, remarks in (({}, 1), ({"scans": tmp_path}, 0)):
         machine = Machine(folder=RunDir(tmp_path), scripts=tmp_path, claims=claims)

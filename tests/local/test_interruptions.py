@@ -21,7 +21,7 @@ def test_killed_again_and_again_it_ends_with_the_same_bytes(
     assert all(p["attempt"] == 1 for r in federation.records for p in r["status"]["participants"])
 
 
-def test_a_stopped_run_leaves_no_process_says_how_to_go_on_and_counts_no_failure(
+def test_a_stopped_run_leaves_no_process_says_how_to_continue_and_counts_no_failure(
     federation: Any,
 ) -> None:
     federation.of({"a": ["--sleep", "2"]}, rounds=1, retries=0)

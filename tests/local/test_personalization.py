@@ -78,7 +78,7 @@ def tensors_below(folder: Path) -> set[str]:
     return {name for file in files for name in safetensors.load_file(file)}
 
 
-def test_layers_stay_at_home_and_the_last_phase_reports_both_metrics(apart: Any) -> None:
+def test_local_layers_are_not_sent_and_the_last_phase_reports_both_metrics(apart: Any) -> None:
     apart.of({}, rounds=1, evaluation={}, parameters={"steps": 5})
     apart.change(
         participants=with_scratch(),
@@ -104,7 +104,7 @@ def test_layers_stay_at_home_and_the_last_phase_reports_both_metrics(apart: Any)
         assert not np.allclose(model["w"], safetensors.load_file(apart.model)["w"], atol=1e-9)
 
 
-def test_a_personal_model_is_better_at_home_than_the_global_one(apart: Any) -> None:
+def test_a_personal_model_beats_the_global_one_on_local_data(apart: Any) -> None:
     apart.of({}, rounds=1, evaluation={}, parameters={"steps": 40})
     apart.change(participants=with_scratch("--ditto"), personalization={"ditto": {"pull": 0.05}})
     result = apart.run()

@@ -220,7 +220,9 @@ def test_the_same_run_gives_the_same_bytes_in_every_process(lived: Any) -> None:
     assert first.stdout == second.stdout == (lived.folder / "linear.html").read_bytes()
 
 
-def test_a_path_that_cannot_be_written_or_read_is_one_sentence(lived: Any, tmp_path: Path) -> None:
+def test_a_path_that_cannot_be_written_or_read_gives_a_clear_error(
+    lived: Any, tmp_path: Path
+) -> None:
     unwritable = report(str(lived.out), "-o", str(tmp_path / "no" / "x.html"))
     assert unwritable.returncode == 1
     assert unwritable.stderr.decode().endswith("with -o, or - for standard output\n")

@@ -69,7 +69,7 @@ def test_a_killed_participant_and_a_killed_hub_come_back_and_change_nothing(
     assert len(logs) == 4, "only b was started again"
 
 
-def test_an_interrupted_run_goes_on_when_started_again(federation: Any, undisturbed: Any) -> None:
+def test_an_interrupted_run_continues_when_started_again(federation: Any, undisturbed: Any) -> None:
     federation.like_undisturbed("--sleep", "0.1", pods="Resident")
     federation.kill_after(lambda: federation.round >= 2)
     result = federation.run()
@@ -89,7 +89,7 @@ def test_a_script_that_fails_in_a_later_round_is_reported_with_its_reason(federa
 
 
 @nightly  # tests/e2e/test_digits.py also compares resident processes with new processes
-def test_two_ranks_of_torch_stay_and_give_the_same_bytes(a_federation: Any, tmp_path: Path) -> None:
+def test_two_resident_torch_ranks_give_the_same_bytes(a_federation: Any, tmp_path: Path) -> None:
     digests = {}
     for mode in ("Resident", "PerRound"):
         (tmp_path / mode).mkdir()

@@ -17,7 +17,7 @@ from fedoperator.runtime.processes import Command
 from fedoperator.runtime.run_directory import RunDir
 from fedtrain.contract import MESSAGE_ENV, Exit, Message, Role
 from tests.support.resources.jobs import workloads_of
-from tests.support.rounds.world import a_world
+from tests.support.rounds.simulator import a_cluster
 
 pytestmark = pytest.mark.processes
 
@@ -61,10 +61,10 @@ def ended(tmp_path: Path) -> Iterator[object]:
     def end(*ends: End) -> WorkloadStatus:
         machine = type("Shards", (Scripted,), {"ends": ends})
         spec = {"shards": len(ends)}
-        world = a_world(rounds=1).edited(aggregation=spec)
+        cluster = a_cluster(rounds=1).edit_spec(aggregation=spec)
         children = Executor(folder, machine(folder=folder, scripts=tmp_path, claims={}), jobs=1)
         made.append(children)
-        children.create(workloads_of(world)[Role.AGGREGATE])
+        children.create(workloads_of(cluster)[Role.AGGREGATE])
         until = time.monotonic() + 30
         while not (child := children.observe().workloads[0]).finished:
             assert time.monotonic() < until, "the aggregation does not end"

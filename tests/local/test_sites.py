@@ -143,7 +143,7 @@ def test_a_model_has_the_same_bytes_if_a_participant_trains_at_its_site(
     assert sites.federation.digest == digest
 
 
-def test_describe_says_why_a_site_waits_and_its_work_goes_on_while_the_coordinator_is_killed(
+def test_describe_says_why_a_site_waits_and_its_work_continues_while_the_coordinator_is_killed(
     sites: AtSites, capsys: Said
 ) -> None:
     process = sites.federation.start(*sites.listen)

@@ -110,7 +110,7 @@ def test_the_factors_of_experts_have_the_rank_of_each_and_no_common_product():
     ],
     ids=["ia3", "dora", "embedding", "bias"],
 )
-def test_other_adapters_that_lie_in_the_layers_travel_too(config, a_training):
+def test_other_adapters_in_the_layers_are_exchanged_too(config, a_training):
     training, model = a_training(), get_peft_model(Base(), config)
     training.begin(model)
     training.train("north", model, lambda: moved(model, 1))

@@ -35,7 +35,7 @@ def whole(tiles: Any) -> Array:
     return np.concatenate(parts) if parts else np.empty(0, np.float32)
 
 
-def test_a_tied_weight_travels_once_and_both_names_lead_to_it() -> None:
+def test_a_tied_weight_is_sent_once_and_both_names_refer_to_it() -> None:
     weights = create_weights(Tied())
     assert specs(weights)["embed.weight"].aliases == ("head.weight",)
     assert "head.weight" not in specs(weights)
@@ -174,7 +174,7 @@ class Odd(nn.Module):
         self.register_buffer("wide", torch.zeros(1, 2).expand(3, 2))
 
 
-def test_complex_numbers_travel_as_pairs() -> None:
+def test_complex_numbers_are_sent_as_pairs() -> None:
     model = Odd()
     weights = create_weights(model)
     assert specs(weights)["wave"].shape == (3, 2)

@@ -174,7 +174,7 @@ def test_its_model_is_read_where_the_claim_is_mounted(
     }
 
 
-def test_a_namespace_that_is_not_there_is_the_servers_own_sentence(
+def test_a_missing_namespace_gives_the_api_servers_own_message(
     namespace: Namespace, federation: Federation
 ) -> None:
     with pytest.raises(Refused, match=r'the API server refuses: 404 .*"nowhere" not found'):

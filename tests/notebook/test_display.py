@@ -81,7 +81,7 @@ def test_all_in_one_axes_if_one_is_given(rounds) -> None:
     mpl.pyplot.close("all")
 
 
-def test_a_metric_that_is_not_there_is_one_sentence(rounds) -> None:
+def test_a_metric_that_is_not_there_gives_a_clear_error(rounds) -> None:
     with pytest.raises(UsageError, match="these rounds have no metric f1; use accuracy, loss"):
         plot.plot_history(rounds, ("f1",), None)
 

@@ -190,7 +190,7 @@ def test_a_blocked_training_warns_and_is_ended_after_a_while(
         ({"give_up_after": "soon"}, "give_up_after: 'soon' is not a duration"),
     ],
 )
-def test_a_wrong_option_of_a_run_is_one_sentence(
+def test_a_wrong_option_of_a_run_gives_a_clear_error(
     more: dict, sentence: str, folder: Path, federation: Federation
 ) -> None:
     with pytest.raises(Refused) as refused:
@@ -212,7 +212,7 @@ def test_a_folder_without_a_training_is_refused(folder: Path) -> None:
         LocalRun("nowhere")
 
 
-def test_a_model_that_is_not_kept_any_more_is_one_sentence(undisturbed: Path) -> None:
+def test_a_model_that_is_not_kept_any_more_gives_a_clear_error(undisturbed: Path) -> None:
     run = LocalRun(undisturbed)
     assert run.rounds[2].model().keys() == {"b", "w"}
     with pytest.raises(Refused, match=r"round 1 is not at .*spec\.keep\.last sets"):

@@ -55,7 +55,7 @@ def test_arrays_and_tensors_are_the_same_memory(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("content", [None, b"", b"no model at all"])
-def test_a_path_without_a_model_is_one_sentence(content: bytes | None, tmp_path: Path) -> None:
+def test_a_path_without_a_model_gives_a_clear_error(content: bytes | None, tmp_path: Path) -> None:
     path = tmp_path / "model.safetensors"
     if content is not None:
         path.write_bytes(content)

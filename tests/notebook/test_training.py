@@ -119,7 +119,7 @@ def test_numbers_of_numpy_and_paths_are_numbers_and_texts() -> None:
         ({"parameters": {1: 2}}, "spec: 1 is not a string; use strings as keys of mappings"),
     ],
 )
-def test_a_value_that_yaml_cannot_express_is_one_sentence(spec: dict, sentence: str) -> None:
+def test_a_value_that_yaml_cannot_express_gives_a_clear_error(spec: dict, sentence: str) -> None:
     with pytest.raises(Invalid) as refused:
         FederatedTraining("digits", **SPEC | spec)
     assert str(refused.value) == sentence
@@ -164,7 +164,7 @@ def test_yaml_goes_in_and_comes_out(path: Path) -> None:
         ("{}", "apiVersion: is missing; write fedtrain.dev/v1alpha1"),
     ],
 )
-def test_a_source_without_a_training_is_one_sentence(
+def test_a_source_without_a_training_gives_a_clear_error(
     source: str, sentence: str, tmp_path: Path
 ) -> None:
     with pytest.raises(Invalid) as refused:

@@ -54,7 +54,9 @@ def zeros(count: int = 3000) -> dict[str, Any]:
 
 
 @every_codec
-def test_parameters_travel_encoded_and_the_rest_as_it_is(federation: Any, document: Any) -> None:
+def test_parameters_are_sent_encoded_and_other_tensors_unchanged(
+    federation: Any, document: Any
+) -> None:
     model = nn.Sequential(nn.Linear(60, 40), nn.BatchNorm1d(40))
     federation.begin(model)
     exchange, one = federation.exchange, made(document)

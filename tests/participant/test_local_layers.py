@@ -108,7 +108,7 @@ def test_own_layers_are_those_of_the_last_accepted_attempt(north: AtHome) -> Non
     assert head[0, 0] == MARK + 101
 
 
-def test_a_process_that_lives_on_begins_as_a_new_one_would(north: AtHome) -> None:
+def test_a_resident_process_begins_a_round_as_a_new_process_would(north: AtHome) -> None:
     """Until the first accepted update, each round begins with the values that the script built."""
     task = north.federation.exchange.train(**OWN)
     model = a_model()
@@ -167,7 +167,7 @@ def test_invalid_patterns_are_refused(federation: Any, patterns: Any, says: str)
         AtHome(federation, **patterns).begin(a_model())
 
 
-def test_include_names_what_travels_and_exclude_takes_from_it() -> None:
+def test_include_selects_the_exchanged_tensors_and_exclude_removes_some() -> None:
     weights, home = exchange_filter.split_weights(
         create_weights(a_model()), ("body.*", "head.*"), ("*.n",)
     )
@@ -199,7 +199,7 @@ def test_a_tie_across_the_border_is_refused_and_one_on_either_side_is_not() -> N
     assert len(home) == 5
 
 
-def test_the_proximal_term_is_over_what_travels() -> None:
+def test_the_proximal_term_covers_the_exchanged_tensors() -> None:
     model = a_model()
     weights, _ = exchange_filter.split_weights(create_weights(model), (), OWN["exclude"])
     term = weights.proximal(2.0)
@@ -258,7 +258,7 @@ def test_kept_tensors_come_back_bit_for_bit(
         assert torch.equal(one, other)
 
 
-def test_an_imported_checkpoint_leaves_at_home_what_does_not_travel(tmp_path: Path) -> None:
+def test_an_imported_checkpoint_omits_tensors_that_are_not_exchanged(tmp_path: Path) -> None:
     from safetensors.numpy import save_file
 
     from fedtrain.aggregation.storage.checkpoint_import import import_model

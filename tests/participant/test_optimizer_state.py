@@ -176,7 +176,7 @@ def test_an_optimizer_without_a_state_dict_cannot_be_kept(federation: Any) -> No
     assert refused.value.reason == "ResumeUnsupported"
 
 
-def test_a_lost_scratch_begins_anew_and_a_spoilt_one_is_told(
+def test_a_lost_scratch_starts_over_and_a_damaged_one_is_reported(
     federation: Any, capsys: pytest.CaptureFixture[str]
 ) -> None:
     Site(federation).train(1)

@@ -146,7 +146,7 @@ def test_steps_of_a_torch_optimizer_are_drawn_as_if_the_term_stood_in_the_loss(
     assert not optimizer._optimizer_step_pre_hooks  # fedtrain has removed its hooks
 
 
-def test_a_pull_is_around_what_travels_and_zero_elsewhere(begun: Any) -> None:
+def test_the_pull_applies_only_to_exchanged_tensors(begun: Any) -> None:
     begun.perform(begun.exchange.train(pull=PULL))
     for rnd in rounds(zeros(), personal={**zeros(), "own": np.ones(2)}):
         assert rnd.personal_gradients()["own"].tolist() == [0, 0]
@@ -319,7 +319,7 @@ def test_the_last_phase_has_the_own_layers_and_the_personal_model(begun: Any) ->
     }
 
 
-def test_the_last_phase_leaves_signals_as_they_were_and_no_snapshot(begun: Any) -> None:
+def test_the_last_phase_leaves_signals_as_they_were_and_no_checkpoint(begun: Any) -> None:
     before = signal.getsignal(signal.SIGTERM)
     begun.perform(fine_tuning(begun))
     for rnd in rounds(zeros(), evaluate=loss):

@@ -32,7 +32,7 @@ def test_modes_and_gradients_are_those_that_the_script_had() -> None:
     assert all(p.grad is None for p in model.parameters())
 
 
-def test_an_optimizer_that_was_never_handed_over_begins_anew_with_its_schedule() -> None:
+def test_an_optimizer_that_was_not_passed_to_rounds_starts_over_with_its_schedule() -> None:
     model = a_model()
     optimizer = torch.optim.SGD(model.parameters(), lr=0.1, momentum=0.9)
     schedule = torch.optim.lr_scheduler.StepLR(optimizer, 1, 0.5)

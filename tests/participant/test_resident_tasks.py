@@ -61,7 +61,7 @@ def begun(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[
         ([THIRD, None], [SECOND, THIRD, None], [1, 3]),
     ],
 )
-def test_ranks_to_whom_the_hub_said_different_things_do_what_rank_0_does(
+def test_ranks_that_get_different_answers_from_the_hub_follow_rank_0(
     begun: Callable[..., TaskSource],
     to_rank_0: list[Any],
     to_rank_1: list[Any],

@@ -151,7 +151,7 @@ def test_killed_or_told_to_stop_and_resumed_by_as_many_ranks_the_bits_are_the_sa
 # This test is slow, because it starts torch nine times; the quick test of sharded states also
 # changes the number of ranks
 @nightly
-def test_another_number_of_ranks_goes_on_within_rounding(attempts: Attempts) -> None:
+def test_another_number_of_ranks_continues_within_rounding(attempts: Attempts) -> None:
     attempts.write(SCRIPT)
     attempts.succeed(1)
     undisturbed = attempts.update()
@@ -283,7 +283,7 @@ def snapshots(federation: Any) -> list[Path]:
     return sorted(Path(federation.scratch).glob("digits-0123-456/north/midround/*/*"))
 
 
-def test_a_model_of_arrays_goes_on_with_its_generators_and_parts(
+def test_a_model_of_arrays_continues_with_its_generators_and_parts(
     site: Any, federation: Any
 ) -> None:
     _, undisturbed = site(loader=Loader())
@@ -327,7 +327,7 @@ def edit(old: str, new: str) -> Callable[[Path], None]:
     ],
     ids=["spoilt", "cut", "lost", "another base", "another version"],
 )
-def test_a_damaged_or_foreign_snapshot_is_not_used_and_the_log_says_so(
+def test_a_damaged_or_foreign_checkpoint_is_not_used_and_the_log_says_so(
     site: Any, federation: Any, damage: Callable[[Path], None], capsys: pytest.CaptureFixture[str]
 ) -> None:
     site(stop=5)
@@ -338,7 +338,7 @@ def test_a_damaged_or_foreign_snapshot_is_not_used_and_the_log_says_so(
     assert "the snapshot of step 4 is not used: " in capsys.readouterr().err
 
 
-def test_other_parts_than_those_that_were_saved_begin_anew(
+def test_other_parts_than_those_that_were_saved_start_over(
     site: Any, capsys: pytest.CaptureFixture[str]
 ) -> None:
     site(stop=5, loader=Loader())
@@ -349,14 +349,14 @@ def test_other_parts_than_those_that_were_saved_begin_anew(
     )
 
 
-def test_a_snapshot_is_of_one_round(site: Any, federation: Any) -> None:
+def test_a_checkpoint_is_of_one_round(site: Any, federation: Any) -> None:
     site(number=1, stop=5)
     assert site(number=2, stop=5)[0] == {}
     (left,) = snapshots(federation)
     assert left.parent.name.startswith("2-")
 
 
-def test_training_goes_on_if_the_scratch_cannot_be_written(
+def test_training_continues_if_the_scratch_cannot_be_written(
     site: Any, federation: Any, capsys: pytest.CaptureFixture[str]
 ) -> None:
     _, undisturbed = site()
@@ -413,7 +413,7 @@ class Pair:
         return value
 
 
-def test_ranks_look_about_once_a_second(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ranks_poll_about_once_a_second(monkeypatch: pytest.MonkeyPatch) -> None:
     now = [100.0]
     monkeypatch.setattr(time, "monotonic", lambda: now[0])
     ranks = Pair()

@@ -223,7 +223,7 @@ def test_an_attempt_that_has_its_receipt_is_not_trained_again(
     assert list(rounds(arrays())) == []
 
 
-def test_an_evaluation_that_is_being_published_can_be_told_from_a_dead_update(
+def test_an_evaluation_being_published_is_distinguished_from_an_abandoned_update(
     exchange: Any, begun: Any, perform: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     begun(arrays())

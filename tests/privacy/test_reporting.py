@@ -13,34 +13,34 @@ from fedoperator.local import console
 from fedoperator.report import page
 from fedoperator.tracking import run_data
 from tests.support.reports import Page
-from tests.support.rounds.world import World, a_world, with_a_budget
+from tests.support.rounds.simulator import SimulatedCluster, a_cluster, with_a_budget
 
 EVALUATOR = {"evaluation": {"evaluator": {"name": "registry"}, "every": 5}}
 
 
 @pytest.fixture(scope="module")
-def world() -> World:
+def cluster() -> SimulatedCluster:
     """A training that stopped after round 2 of 9, because participant north has no privacy budget
     for round 3.
     """
-    world = with_a_budget(a_world(2, rounds=9, **EVALUATOR), affords=4).in_round(1)
-    world.ledger["north"] += 2
-    return world.to_the_end()
+    cluster = with_a_budget(a_cluster(2, rounds=9, **EVALUATOR), budget_attempts=4).in_round(1)
+    cluster.ledger["north"] += 2
+    return cluster.run_to_end()
 
 
-def test_the_metric_has_the_epsilon_of_each_participant(world: World) -> None:
+def test_the_metric_has_the_epsilon_of_each_participant(cluster: SimulatedCluster) -> None:
     telemetry = OperatorMetrics()
-    records = (world.record(2), world.record(3))
+    records = (cluster.round(2), cluster.round(3))
     telemetry.set_training(
-        ("lab", "digits"), TrainingSnapshot(status=world.training.status, records=records)
+        ("lab", "digits"), TrainingSnapshot(status=cluster.training.status, records=records)
     )
     series = r'^fedtrain_training_epsilon{.*participant="(\w+)".*} (\S+)$'
     found = dict(re.findall(series, telemetry.render().decode(), re.MULTILINE))
     assert found == {"north": "3.0", "south": "2.25"}
 
 
-def test_the_report_has_the_epsilon_by_round_and_participant(world: World) -> None:
-    found = Page(page.render(world.training, list(world.records.values())))
+def test_the_report_has_the_epsilon_by_round_and_participant(cluster: SimulatedCluster) -> None:
+    found = Page(page.render(cluster.training, list(cluster.rounds.values())))
     assert found.tables["table-update-epsilon"] == [
         ["round", "largest", "north", "south"],
         ["1", "2.25", "2.25", "0.75"],
@@ -52,26 +52,26 @@ def test_the_report_has_the_epsilon_by_round_and_participant(world: World) -> No
     assert found.figures["rounds"][1]["participants"][0]["epsilon"] == 2.25
 
 
-def test_describe_names_who_has_no_budget_left(world: World) -> None:
-    records = sorted(world.records.values(), key=lambda record: record.spec.round)
-    said = list(describe.summarize(world.training, records, "in lab", "digits", False))
+def test_describe_names_who_has_no_budget_left(cluster: SimulatedCluster) -> None:
+    records = sorted(cluster.rounds.values(), key=lambda record: record.spec.round)
+    said = list(describe.summarize(cluster.training, records, "in lab", "digits", False))
     budget = "Each patient has a budget of epsilon 3 at delta 1e-05"
     assert f"{budget}; spent so far: north 3.0, south 2.3." in said
     assert "No later round invites north, whose patients have too little budget left." in said
 
 
-def test_a_run_ends_with_the_reason_and_the_model(world: World, tmp_path) -> None:
-    first, model, _ = console.format_result(world.training, tmp_path).splitlines()
+def test_a_run_ends_with_the_reason_and_the_model(cluster: SimulatedCluster, tmp_path) -> None:
+    first, model, _ = console.format_result(cluster.training, tmp_path).splitlines()
     assert first.startswith("Succeeded: stopped after round 2 of 9: one more round would take")
     assert "accuracy 0.2" in first
     assert "/global/2/" in model
 
 
-def test_trackers_get_a_round_once_it_may_no_longer_be_evaluated(world: World) -> None:
-    record = world.record(2)
-    assert run_data.build_step(world.training, record).values["epsilon/north"] == 3.0
-    assert run_data.build_run(world.training).params["privacy.budget.epsilon"] == "3.0"
-    running = with_a_budget(a_world(2, rounds=9, **EVALUATOR), affords=9).in_round(2)
-    assert not run_data.is_final(running.training, running.record(1))
+def test_trackers_get_a_round_once_it_may_no_longer_be_evaluated(cluster: SimulatedCluster) -> None:
+    record = cluster.round(2)
+    assert run_data.build_step(cluster.training, record).values["epsilon/north"] == 3.0
+    assert run_data.build_run(cluster.training).params["privacy.budget.epsilon"] == "3.0"
+    running = with_a_budget(a_cluster(2, rounds=9, **EVALUATOR), budget_attempts=9).in_round(2)
+    assert not run_data.is_final(running.training, running.round(1))
     running.in_round(3)
-    assert run_data.is_final(running.training, running.record(1))
+    assert run_data.is_final(running.training, running.round(1))

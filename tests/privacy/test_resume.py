@@ -46,7 +46,7 @@ def test_an_interrupted_round_takes_the_planned_steps_in_all(hospital):
     assert (line.attempt, line.steps) == (2, 6)
 
 
-def test_each_attempt_that_continues_a_snapshot_draws_new_noise(hospital):
+def test_each_attempt_that_continues_a_checkpoint_draws_new_noise(hospital):
     with pytest.raises(Interrupted):
         attempt(hospital, 1, until=5)
     saved = hospital.federation.scratch / "digits-0123-456" / "north" / "midround"
@@ -70,7 +70,7 @@ def test_weights_that_were_changed_before_an_interruption_are_not_sent(hospital)
     assert hospital.sent() == []
 
 
-def test_a_snapshot_of_steps_with_another_noise_is_not_used(hospital, capfd):
+def test_a_checkpoint_of_steps_with_another_noise_is_not_used(hospital, capfd):
     with pytest.raises(Interrupted):
         attempt(hospital, 1, until=4)
     assert attempt(hospital, 2, batch=30) == 4  # attempt 2 begins at step 1, without the snapshot

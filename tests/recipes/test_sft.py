@@ -91,7 +91,7 @@ def test_resident_pods_and_new_pods_give_the_same_updates(site: Site, bf16: bool
     assert 0 < late < early / 2
 
 
-def test_an_interrupted_round_resumes_from_its_snapshot(site: Site) -> None:
+def test_an_interrupted_round_resumes_from_its_checkpoint(site: Site) -> None:
     a_model(attention_dropout=0.3).save_pretrained(site.base)
     site.begin("--lora")
     whole, broken, resumed = (site.task(2, n, steps=5, schedule="Linear") for n in (1, 2, 3))

@@ -62,7 +62,7 @@ def a_changelog(monkeypatch: pytest.MonkeyPatch, folder: Path, text: str) -> Non
     monkeypatch.setattr(changelog, "ROOT", folder)
 
 
-def test_what_is_released_has_a_date_and_its_own_tag(
+def test_a_release_has_a_date_and_its_own_tag(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     tag = f"v{contract.VERSION}"

@@ -206,7 +206,7 @@ def test_a_first_round_under_way_has_no_values_without_a_measurement() -> None:
 
 
 @pytest.mark.parametrize("phase", ["Failed", "Suspended", "Blocked"])
-def test_a_training_that_does_not_go_on_has_the_reason_at_the_top(phase: str) -> None:
+def test_a_training_that_does_not_continue_has_the_reason_at_the_top(phase: str) -> None:
     said = a_training(phase=phase, reason="QuorumMissed", message="0 updates of the 2")
     found = read(said, [a_round(1, failed("north"))])
     assert f"{phase} 0 of 3 rounds" in found.words

@@ -9,14 +9,14 @@ from fedtrain.contract import Role
 from tests.support.resources.network_policies import Pod, may_connect
 from tests.support.resources.pod_security import offences
 from tests.support.resources.rendering import job_of, pod_of
-from tests.support.rounds.world import a_world
+from tests.support.rounds.simulator import a_cluster
 
 MODEL = {"base": {"hub": "org/tiny", "secretName": "hub"}}
 
 
 def play(**changes) -> list[Workload]:
-    world = a_world(2, rounds=1, model=MODEL, evaluation={"by": "north"}, **changes)
-    return list(world.to_the_end().made.values())
+    cluster = a_cluster(2, rounds=1, model=MODEL, evaluation={"by": "north"}, **changes)
+    return list(cluster.run_to_end().workloads.values())
 
 
 def container(workload: Workload) -> dict:
@@ -45,8 +45,8 @@ def test_only_the_fetch_gets_the_secret_and_only_its_known_keys():
 
 def test_the_fetch_sees_only_the_base_folder_and_scripts_mount_it_read_only():
     people = [{"name": "north"}, {"name": "south", "base": {"claimName": "own", "path": "tiny"}}]
-    world = a_world(people, rounds=1, model=MODEL).to_the_end()
-    made = {(i.role, i.participant): container(w) for i, w in world.made.items()}
+    cluster = a_cluster(people, rounds=1, model=MODEL).run_to_end()
+    made = {(i.role, i.participant): container(w) for i, w in cluster.workloads.items()}
     mounts = {who: {m["mountPath"]: m for m in c["volumeMounts"]} for who, c in made.items()}
     base = {"name": "exchange", "mountPath": "/fedtrain/base", "subPath": "digits-1a2b3c4d/base"}
     assert [m for m in mounts[Role.FETCH, ""].values() if m["name"] != "tmp"] == [base]
@@ -57,7 +57,7 @@ def test_the_fetch_sees_only_the_base_folder_and_scripts_mount_it_read_only():
     for name, folder in (("north", "/fedtrain/base"), ("south", "/fedtrain/base/tiny")):
         env = {one["name"]: one.get("value") for one in made[Role.TRAIN, name]["env"]}
         assert (env[contract.BASE_ENV], env[contract.BASE_NAME_ENV]) == (folder, "org/tiny")
-        assert env[contract.BASE_REVISION_ENV] == world.training.status.base.commit
+        assert env[contract.BASE_REVISION_ENV] == cluster.training.status.base.commit
 
 
 @pytest.mark.parametrize("address", ["203.0.113.7", "2001:db8::7"])

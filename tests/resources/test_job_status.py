@@ -13,7 +13,7 @@ from fedoperator.resources.job_status import (
 from fedoperator.rounds.observed import Failure, WorkloadState
 from fedtrain.contract import Message
 from tests.support.resources.listings import a_condition, a_job, a_pod, by_policy
-from tests.support.rounds.world import START
+from tests.support.rounds.simulator import START
 
 DISRUPTED = a_condition(
     "Failed",
@@ -32,14 +32,14 @@ def a_job_of(role, *conditions, **given):
     return a_job(*conditions, labels=labels, **given)
 
 
-def test_a_job_was_over_at_the_first_word_of_its_end():
+def test_a_job_ends_at_the_time_of_its_first_final_condition():
     first = a_condition("SuccessCriteriaMet") | {"lastTransitionTime": "2026-01-01T00:01:00Z"}
     last = a_condition("Complete") | {"lastTransitionTime": "2026-01-01T00:02:00Z"}
     assert read_job(a_job_of("train", first, last)).ended_at.minute == 1
     assert read_job(a_job_of("train")).ended_at is None
 
 
-def test_of_several_shards_the_first_ones_word_counts_whoever_ends_first():
+def test_the_first_shards_result_counts_whichever_shard_ends_first():
     whole = Message(result={"digest": "sha256:0", "verdicts": "..."}).encode().decode()
     part = Message(result={"bytes": 7}).encode().decode()
     pods = [a_pod(0, part, index=1, at=1), a_pod(0, whole, index=0, at=9)]
@@ -55,7 +55,7 @@ def test_shards_that_say_nothing_do_not_hide_the_one_that_does():
     assert found.result == {"digest": "sha256:0"}
 
 
-def test_of_several_shards_the_guilty_ones_word_counts():
+def test_the_failed_shards_message_counts():
     rejected = Message(reason="TooFewAccepted", result={"verdicts": ".N"}).encode().decode()
     told = Message(reason="Terminated").encode().decode()
     pods = [a_pod(75, told, index=0, at=3), a_pod(66, rejected, index=1, at=3)]
@@ -64,7 +64,7 @@ def test_of_several_shards_the_guilty_ones_word_counts():
     assert found.result == {"verdicts": ".N"}
 
 
-def test_within_one_second_who_was_told_to_stop_is_not_the_guilty_one():
+def test_within_one_second_a_pod_that_was_asked_to_stop_is_not_blamed():
     job = a_job_of("aggregate", a_condition("Failed", "BackoffLimitExceeded"), nodes=2)
     told = Message(reason="Terminated").encode().decode()
     pods = [a_pod(75, told, index=0, at=3), a_pod(137, reason="OOMKilled", index=1, at=3)]
@@ -86,7 +86,7 @@ def test_a_job_is_ready_when_all_its_pods_are():
 
 
 @pytest.mark.parametrize("kind", ["SuccessCriteriaMet", "Complete"])
-def test_a_job_has_succeeded_at_the_first_word_of_it(kind):
+def test_a_job_has_succeeded_at_its_first_success_condition(kind):
     message = Message(result={"samples": 7}).encode().decode()
     found = read_job(a_job(a_condition(kind)), [a_pod(0, message)])
     assert (found.state, found.result) == (WorkloadState.SUCCEEDED, {"samples": 7})
@@ -119,7 +119,7 @@ def test_the_class_is_read_off_the_jobs_condition_that_survives_its_pods(code, f
     assert read_job(a_job(by_policy(code, 1))).failure is failure
 
 
-def test_the_guilty_pod_tells_why():
+def test_the_failed_pods_message_gives_the_reason():
     message = Message(reason="ScriptFailed", message="ValueError: no").encode().decode()
     pods = [a_pod(0), a_pod(143), a_pod(75, message)]
     found = read_job(a_job(by_policy(75, 2)), pods)
@@ -231,7 +231,7 @@ def test_a_node_that_refuses_a_pod_is_nobodys_fault():
     assert found.problem.message == f"UnexpectedAdmissionError: {text}"
 
 
-def test_a_broken_contract_stays_one_whatever_befalls_the_other_pods():
+def test_a_contract_violation_is_reported_whatever_happens_to_the_other_pods():
     pods = [a_pod(64), a_failed_pod("Evicted", "over the limit", 75)]
     assert read_job(a_job(by_policy(64, 1), nodes=2), pods).failure is Failure.CONTRACT
 
@@ -306,7 +306,7 @@ def test_pods_are_asked_for_only_when_a_job_alone_does_not_tell_enough():
     assert needs_pods(a_job(a_condition("Complete")), early)
 
 
-def test_a_foreign_termination_message_is_no_message_of_ours():
+def test_a_foreign_termination_message_is_ignored():
     for text in ("", "Traceback ...", "[1]", '{"a": 1}', '{"reason": 5}', "[" * 100000):
         assert Message.decode(text) is None
 
@@ -324,7 +324,7 @@ def test_a_message_always_fits_the_kubelet():
     assert Message.decode(data.decode()).result == {"samples": 1}
 
 
-def test_a_pod_that_was_to_end_counts_as_lost_two_minutes_later_of_which_no_event_tells():
+def test_a_pod_that_should_have_ended_counts_as_lost_after_two_minutes_without_an_event():
     going, gone, here = a_pod(), a_pod(), a_pod()
     going["metadata"]["deletionTimestamp"] = "2026-01-01T00:01:00Z"
     gone["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:10Z"

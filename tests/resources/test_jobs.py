@@ -14,7 +14,7 @@ from fedoperator.rounds.workloads import NAME_LIMIT, Workload, workload_name
 from fedtrain import contract
 from fedtrain.contract import Role
 from tests.support.resources.jobs import rendered, workloads_of
-from tests.support.rounds.world import a_training, a_world
+from tests.support.rounds.simulator import a_cluster, a_training
 
 names = st.from_regex(NAME_PATTERN.replace("*", "{0,38}"), fullmatch=True).filter(
     lambda name: len(name) <= 40
@@ -77,12 +77,12 @@ def test_a_copy_of_a_job_under_another_name_is_not_taken_for_its_work():
 
 
 def test_every_pod_of_a_training_is_restricted():
-    world = a_world(rounds=1, evaluation={"by": "north"}, exchange={"size": "1Gi"})
+    cluster = a_cluster(rounds=1, evaluation={"by": "north"}, exchange={"size": "1Gi"})
     created = []
-    while not world.training.status.terminal:
-        created += world.look().create
-        world.settle().all_succeed()
-        world.passes(minutes=1)
+    while not cluster.training.status.terminal:
+        created += cluster.reconcile().create
+        cluster.settle().succeed_all()
+        cluster.advance_time(minutes=1)
     assert created
     for workload in created:
         pod = rendered(workload)["spec"]["template"]["spec"]
@@ -157,7 +157,7 @@ def test_extended_resources_pass_through_and_count_the_processes():
     assert workload.processes_per_node == 8
 
 
-def test_what_a_trainer_sets_reaches_its_pod():
+def test_trainer_fields_reach_the_pod():
     given_fields = {
         "imagePullPolicy": "Always",
         "imagePullSecrets": [{"name": "registry"}],
@@ -190,7 +190,7 @@ def test_what_a_trainer_sets_reaches_its_pod():
     assert {"/code", "/dev/shm"} <= mounts
 
 
-def test_what_a_trainer_leaves_out_is_kubernetes_own():
+def test_unset_trainer_fields_keep_the_kubernetes_defaults():
     pod = rendered(a_workload())["spec"]["template"]["spec"]
     assert "terminationGracePeriodSeconds" not in pod
     names = {e["name"] for e in pod["containers"][0]["env"]}
@@ -199,15 +199,15 @@ def test_what_a_trainer_leaves_out_is_kubernetes_own():
 
 def test_participants_that_train_are_told_to_keep_their_optimizers():
     found = workloads_of(
-        a_world(rounds=1, evaluation={"by": "north"}).edited(optimizerState="Keep")
+        a_cluster(rounds=1, evaluation={"by": "north"}).edit_spec(optimizerState="Keep")
     )
     told = {role: work.task.optimizer_state for role, work in found.items() if work.trainer}
     assert told == {Role.INIT: "Reset", Role.TRAIN: "Keep", Role.EVALUATE: "Reset"}
 
 
-def test_a_claim_is_made_with_the_preparation_and_belongs_to_nobody():
-    world = a_world(exchange={"size": "5Gi", "storageClassName": "fast"})
-    (workload,) = world.look().create
+def test_a_claim_is_created_with_the_prepare_job_and_has_no_owner():
+    cluster = a_cluster(exchange={"size": "5Gi", "storageClassName": "fast"})
+    (workload,) = cluster.reconcile().create
     _, claim = jobs.build_shared_objects(workload, "")
     job = jobs.build_job(workload, "controller")
     assert claim["metadata"]["name"] == "digits-exchange"
@@ -217,9 +217,9 @@ def test_a_claim_is_made_with_the_preparation_and_belongs_to_nobody():
 
 
 def test_an_imported_model_is_read_from_its_claim_by_the_controllers_image():
-    world = a_world(model={"claimName": "llama", "path": "v1/model.safetensors"}).settle()
-    world.succeeds(world.live()[0])
-    (workload,) = world.look().create
+    cluster = a_cluster(model={"claimName": "llama", "path": "v1/model.safetensors"}).settle()
+    cluster.succeed(cluster.active_tasks()[0])
+    (workload,) = cluster.reconcile().create
     assert workload.task.source == "/model/v1/model.safetensors"
     pod = rendered(workload)["spec"]["template"]["spec"]
     assert {"claimName": "llama", "readOnly": True} in [
@@ -245,9 +245,9 @@ def test_a_claim_that_is_used_twice_is_one_volume():
     waits for ever.
     """
     site = {"name": "north", "data": {"claimName": "north"}, "scratch": {"claimName": "north"}}
-    world = a_world(model={"claimName": "exchange", "path": "m.safetensors"})
-    world.edited(participants=[site], quorum={"minimum": 1}).to_the_end()
-    made = {identity.role: rendered(workload) for identity, workload in world.made.items()}
+    cluster = a_cluster(model={"claimName": "exchange", "path": "m.safetensors"})
+    cluster.edit_spec(participants=[site], quorum={"minimum": 1}).run_to_end()
+    made = {identity.role: rendered(workload) for identity, workload in cluster.workloads.items()}
     for role, claims, read_only in (
         (Role.TRAIN, ["exchange", "north"], {"/data"}),
         (Role.INIT, ["exchange"], {"/model"}),

@@ -5,8 +5,8 @@ import pytest
 from fedoperator.resources import jobs
 from fedtrain.contract import HUB_PORT, Role
 from tests.support.resources.network_policies import Pod, may_connect
-from tests.support.rounds.resident_world import a_resident_world
-from tests.support.rounds.world import World, a_world
+from tests.support.rounds.resident_simulator import a_resident_cluster
+from tests.support.rounds.simulator import SimulatedCluster, a_cluster
 
 HOME, SYSTEM = "default", "fedtrain"
 OPERATOR = Pod(SYSTEM, {"fedtrain.dev/component": "operator"})
@@ -17,10 +17,10 @@ OF_TWO_NODES = [
 ]
 
 
-def made(world: World) -> tuple[list[dict], dict[tuple[Role, str], Pod]]:
+def made(cluster: SimulatedCluster) -> tuple[list[dict], dict[tuple[Role, str], Pod]]:
     """All NetworkPolicies of a training, and a pod of each role and participant."""
     policies, pods = {}, {}
-    for identity, workload in world.made.items():
+    for identity, workload in cluster.workloads.items():
         for document in jobs.build_shared_objects(workload, SYSTEM):
             if document["kind"] == "NetworkPolicy":
                 policies[document["metadata"]["name"]] = document
@@ -31,7 +31,7 @@ def made(world: World) -> tuple[list[dict], dict[tuple[Role, str], Pod]]:
 
 
 def finished(**changes) -> tuple[list[dict], dict[tuple[Role, str], Pod]]:
-    return made(a_world(2).edited(rounds=1, evaluation={}, **changes).to_the_end())
+    return made(a_cluster(2).edit_spec(rounds=1, evaluation={}, **changes).run_to_end())
 
 
 def test_nodes_of_one_participant_talk_to_each_other_and_to_nobody_else():
@@ -79,8 +79,8 @@ def test_everybody_may_ask_for_names_and_for_nothing_outside():
     ],
 )
 def test_name_servers_that_are_no_pods_are_reached(where, address, in_resolv_conf):
-    world = a_world(2).edited(rounds=1, evaluation={}).to_the_end()
-    (first,) = (w for i, w in world.made.items() if i.role is Role.PREPARE)
+    cluster = a_cluster(2).edit_spec(rounds=1, evaluation={}).run_to_end()
+    (first,) = (w for i, w in cluster.workloads.items() if i.role is Role.PREPARE)
     policies = [
         document
         for document in jobs.build_shared_objects(first, SYSTEM, in_resolv_conf)
@@ -113,7 +113,7 @@ def test_egress_allows_a_store_to_participants_alone():
 
 
 def test_the_hub_hears_participants_and_the_operator_on_its_port_alone():
-    policies, pods = made(a_resident_world(2, rounds=1).in_round(1))
+    policies, pods = made(a_resident_cluster(2, rounds=1).in_round(1))
     hub, north = pods[Role.PREPARE, ""], pods[Role.TRAIN, "north"]
     assert may_connect(policies, north, hub, HUB_PORT)
     assert may_connect(policies, OPERATOR, hub, HUB_PORT)
@@ -131,8 +131,8 @@ def test_policy_none_makes_none():
 
 
 def test_policies_come_before_the_first_pod_and_are_the_trainings_own():
-    world = a_world(2).settle()
-    (prepare,) = world.made.values()
+    cluster = a_cluster(2).settle()
+    (prepare,) = cluster.workloads.values()
     first, job = (
         jobs.build_shared_objects(prepare, SYSTEM)[0],
         jobs.build_job(prepare, "controller"),
@@ -151,10 +151,10 @@ def test_policies_come_before_the_first_pod_and_are_the_trainings_own():
     ],
 )
 def test_a_script_that_cannot_connect_is_told_what_allows_it(policy, said, helped):
-    world = a_world(2, network={"policy": policy}).in_round(1)
-    identity = world.live(Role.TRAIN)[0]
-    world.fails(identity)
-    object.__setattr__(world.jobs[identity].problem, "message", said)
-    world.settle()
-    failure = world.participant(identity.participant).last_failure
+    cluster = a_cluster(2, network={"policy": policy}).in_round(1)
+    identity = cluster.active_tasks(Role.TRAIN)[0]
+    cluster.fail(identity)
+    object.__setattr__(cluster.jobs[identity].problem, "message", said)
+    cluster.settle()
+    failure = cluster.participant(identity.participant).last_failure
     assert ("spec.network.egress" in failure) == helped

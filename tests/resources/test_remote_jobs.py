@@ -60,7 +60,7 @@ def test_a_gateway_whose_clock_is_behind_ends_no_job_before_its_start():
     assert status["completionTime"] == status["startTime"] == "2026-12-20T12:00:00Z"
 
 
-def test_another_reason_for_waiting_is_news_and_another_sentence_is_not():
+def test_a_new_waiting_reason_triggers_a_reconcile_and_a_new_message_does_not():
     asked = a_remote_job(Progress(reason="ConsentMissing", message="asked today"))
     still = a_remote_job(Progress(reason="ConsentMissing", message="asked yesterday"))
     away = a_remote_job(Progress(reason="SiteAway"))

@@ -9,12 +9,12 @@ from fedoperator.resources.labels import INDEX_ANNOTATION
 from fedoperator.rounds.workloads import Workload
 from fedtrain.contract import AggregateTask, ParticipantTask, Role, decode_task, encode_task
 from tests.support.resources.jobs import rendered, workloads_of
-from tests.support.rounds.world import World, a_world
+from tests.support.rounds.simulator import SimulatedCluster, a_cluster
 
 
-def everything(**spec) -> World:
+def everything(**spec) -> SimulatedCluster:
     """A training of one round with an evaluation, so that it has a workload of every role."""
-    return a_world(rounds=1, evaluation={"by": "north"}).edited(**spec)
+    return a_cluster(rounds=1, evaluation={"by": "north"}).edit_spec(**spec)
 
 
 def container_of(workload: Workload) -> dict:
@@ -34,7 +34,7 @@ def test_the_aggregator_is_told_the_strategy_with_every_parameter():
     assert decode_task(encode_task(task)) == task
 
 
-def test_without_a_word_an_aggregation_is_one_pod_that_sums_in_fp32():
+def test_by_default_an_aggregation_is_one_pod_that_sums_in_fp32():
     workload = workloads_of(everything())[Role.AGGREGATE]
     task = workload.task
     assert (task.strategy, task.norm_bound, task.codec) == ({"name": "FedAvg"}, None, None)
@@ -72,7 +72,7 @@ def test_the_pods_that_fedtrain_runs_itself_get_the_resources_asked_for():
         assert "resources" not in container_of(work[role])
 
 
-def test_the_codec_is_told_to_those_who_train_and_to_the_aggregator():
+def test_the_codec_is_passed_to_participants_and_the_aggregator():
     work = workloads_of(everything(compression={"codec": "Int8"}))
     codec = {"name": "Int8", "block": 256}
     told = {role: getattr(work[role].task, "codec", None) for role in work}
@@ -95,13 +95,13 @@ def test_the_codec_is_told_to_those_who_train_and_to_the_aggregator():
         ({}, 0),
     ],
 )
-def test_the_proximal_term_is_told_to_those_who_train(strategy, mu):
+def test_the_proximal_term_is_passed_to_training_tasks(strategy, mu):
     task = workloads_of(everything(strategy=strategy))[Role.TRAIN].task
     assert isinstance(task, ParticipantTask)
     assert task.proximal == mu
 
 
-def test_the_strategy_is_told_to_those_who_train_and_the_number_of_all_to_the_aggregator():
+def test_participants_get_the_strategy_and_the_aggregator_gets_the_population():
     work = workloads_of(everything(strategy={"name": "FedNova"}))
     told = {role: getattr(work[role].task, "strategy", None) for role in work}
     assert (told[Role.INIT], told[Role.TRAIN], told[Role.EVALUATE]) == (
@@ -128,7 +128,7 @@ def test_a_participants_scratch_is_writable_and_in_its_own_pods_only():
     claims = {"north": "north-work", "south": "south-work"}
     participants = [{"name": n, "scratch": {"claimName": claim}} for n, claim in claims.items()]
     seen = set()
-    for workload in everything(participants=participants).to_the_end().made.values():
+    for workload in everything(participants=participants).run_to_end().workloads.values():
         volumes, mounts = volumes_of(workload)
         if workload.key.role not in (Role.TRAIN, Role.EVALUATE):
             assert "scratch" not in volumes
@@ -155,34 +155,34 @@ def test_without_a_claim_the_scratch_goes_with_the_pod():
 
 
 def test_the_model_of_several_shards_is_named_by_its_index():
-    world = everything(aggregation={"shards": 2}).to_the_end()
-    model = world.training.status.global_model
+    cluster = everything(aggregation={"shards": 2}).run_to_end()
+    model = cluster.training.status.global_model
     assert model.path == "digits-1a2b3c4d/global/1/1/model.safetensors.index.json"
     assert model.folder == "global/1/1"
 
 
 def test_other_shards_act_at_the_next_aggregation_and_name_what_ran():
-    world = a_world(rounds=2, aggregation={"shards": 2}).in_round(1)
-    while not world.live(Role.AGGREGATE):
-        world.all_succeed(Role.TRAIN)
-    world.edited(aggregation={"shards": 1})
-    world.all_succeed()
-    assert world.record(1).status.global_model.path.endswith("/model.safetensors.index.json")
-    world.to_the_end()
-    assert world.record(2).status.global_model.path.endswith("/model.safetensors")
+    cluster = a_cluster(rounds=2, aggregation={"shards": 2}).in_round(1)
+    while not cluster.active_tasks(Role.AGGREGATE):
+        cluster.succeed_all(Role.TRAIN)
+    cluster.edit_spec(aggregation={"shards": 1})
+    cluster.succeed_all()
+    assert cluster.round(1).status.global_model.path.endswith("/model.safetensors.index.json")
+    cluster.run_to_end()
+    assert cluster.round(2).status.global_model.path.endswith("/model.safetensors")
 
 
 def test_the_state_of_the_server_is_part_of_the_digest_that_the_next_round_starts_from():
-    world = a_world(strategy={"name": "FedAdam"}).in_round(1)
+    cluster = a_cluster(strategy={"name": "FedAdam"}).in_round(1)
     joined = f"sha256:{'a' * 64}+sha256:{'b' * 64}"
-    while not world.live(Role.AGGREGATE):
-        world.all_succeed(Role.TRAIN)
-    (aggregation,) = world.live(Role.AGGREGATE)
-    world.becomes_ready(aggregation)
-    world.succeeds(aggregation, digest=joined)
-    plan = world.look()
-    assert world.training.status.global_model.digest == joined
-    world.settle()
+    while not cluster.active_tasks(Role.AGGREGATE):
+        cluster.succeed_all(Role.TRAIN)
+    (aggregation,) = cluster.active_tasks(Role.AGGREGATE)
+    cluster.mark_ready(aggregation)
+    cluster.succeed(aggregation, digest=joined)
+    plan = cluster.reconcile()
+    assert cluster.training.status.global_model.digest == joined
+    cluster.settle()
     assert {w.task.model.digest for w in plan.create if w.key.role is Role.TRAIN} == {joined}
 
 

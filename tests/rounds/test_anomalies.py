@@ -10,7 +10,7 @@ from fedoperator.cli.commands import describe
 from fedoperator.rounds import anomalies
 from fedtrain.contract import Role
 from fedtrain.sealing import fixed_point
-from tests.support.rounds.world import a_world, sealed
+from tests.support.rounds.simulator import a_cluster, sealed
 
 
 def published(*digests: str, norm: float = 1.0) -> RoundStatus:
@@ -38,20 +38,20 @@ def test_participants_who_share_a_file_are_named():
     assert sentence.startswith("p0 and p2 handed in the same update")
 
 
-def test_a_thousand_alike_are_one_short_sentence():
+def test_a_thousand_equal_problems_give_one_short_message():
     ((_, sentence),) = anomalies.detect(published(*["a"] * 1000))
     assert "p4 and 995 more" in sentence
 
 
-def open_mean(world, **result):
+def open_mean(cluster, **result):
     """Finish the current sealed round; `result` is what the aggregator reports of its mean."""
-    (aggregation,) = world.all_succeed(Role.TRAIN).all_succeed().all_succeed().live()
-    world.succeeds(aggregation, **{"elements": 10**6, **result})
-    return world.settle()
+    (aggregation,) = cluster.succeed_all(Role.TRAIN).succeed_all().succeed_all().active_tasks()
+    cluster.succeed(aggregation, **{"elements": 10**6, **result})
+    return cluster.settle()
 
 
-def warnings_of(world):
-    return [event.reason for event in world.events if event.warning]
+def warnings_of(cluster):
+    return [event.reason for event in cluster.events if event.warning]
 
 
 @pytest.mark.parametrize(
@@ -59,25 +59,25 @@ def warnings_of(world):
     [(0.7, ["NormBoundTight"]), (0.1, []), (1e-5, ["NormBoundWide"]), (0, ["NothingTrained"])],
 )
 def test_the_norm_of_a_sealed_mean_is_compared_with_the_bound(norm, reasons):
-    world = open_mean(a_world(**sealed()).in_round(1), meanNorm=norm)
-    measured = world.record(1).status.measured
+    cluster = open_mean(a_cluster(**sealed()).in_round(1), meanNorm=norm)
+    measured = cluster.round(1).status.measured
     assert (measured.mean_norm, measured.norm_bound) == (norm, 1.0)
-    assert warnings_of(world) == reasons
-    assert world.training.status.round == 2, "describe looks past the unfinished round"
-    lines = list(describe.summarize(world.training, list(world.records.values()), "", "", False))
+    assert warnings_of(cluster) == reasons
+    assert cluster.training.status.round == 2, "describe looks past the unfinished round"
+    lines = list(describe.summarize(cluster.training, list(cluster.rounds.values()), "", "", False))
     assert sum(f"norm {norm:g}, " in line and "%" in line for line in lines) == 1
     assert sum("strategy.normBound" in line for line in lines) == len(reasons)
 
 
 def test_a_bound_that_stays_tight_causes_one_event():
-    world = a_world(**sealed()).in_round(1)
-    assert warnings_of(open_mean(open_mean(world, meanNorm=1), meanNorm=1)) == ["NormBoundTight"]
+    cluster = a_cluster(**sealed()).in_round(1)
+    assert warnings_of(open_mean(open_mean(cluster, meanNorm=1), meanNorm=1)) == ["NormBoundTight"]
 
 
 def test_a_refused_sum_says_nothing_about_the_bound():
     refused = {"verdicts": "aaaa", "reasons": {"a": "SumOutOfBound"}}
-    world = open_mean(a_world(**sealed()).in_round(1), meanNorm=7, **refused)
-    assert set(warnings_of(world)) == {"SumOutOfBound"}
+    cluster = open_mean(a_cluster(**sealed()).in_round(1), meanNorm=7, **refused)
+    assert set(warnings_of(cluster)) == {"SumOutOfBound"}
 
 
 def test_the_estimated_rounding_error_is_that_of_real_integers():
@@ -87,5 +87,5 @@ def test_the_estimated_rounding_error_is_that_of_real_integers():
     rounded = [fixed_point.quantize(update.copy(), np.float32(factor))[0] for update in updates]
     error = np.linalg.norm(np.stack(rounded).view(np.int32).mean(0) / factor - updates.mean(0))
     changes = {"strategy": {"normBound": bound}, "selection": {"fraction": count / parties}}
-    world = open_mean(a_world(**sealed(parties, **changes)).in_round(1), elements=elements)
-    assert world.record(1).status.measured.rounding_error == pytest.approx(error, rel=0.02)
+    cluster = open_mean(a_cluster(**sealed(parties, **changes)).in_round(1), elements=elements)
+    assert cluster.round(1).status.measured.rounding_error == pytest.approx(error, rel=0.02)

@@ -18,8 +18,8 @@ from hypothesis import strategies as st
 
 from fedoperator.rounds.observed import AttemptKey, Failure
 from fedtrain.contract import Role
-from tests.support.rounds.resident_world import a_resident_world
-from tests.support.rounds.world import World, a_spec, a_world
+from tests.support.rounds.resident_simulator import a_resident_cluster
+from tests.support.rounds.simulator import SimulatedCluster, a_cluster, a_spec
 
 pytestmark = pytest.mark.thorough
 
@@ -91,7 +91,7 @@ class Play:
     whether each operator sees the Jobs as they were before the previous operator's writes.
     """
 
-    world: World
+    cluster: SimulatedCluster
     edits: Mapping[int, Mapping[str, Any]]
     seed: int
     life: int | None = None
@@ -101,16 +101,18 @@ class Play:
     def played(self) -> "Play":
         for step in range(STEPS):
             self.settles()
-            if self.world.training.status.terminal:
+            if self.cluster.training.status.terminal:
                 break
             if self.is_edited(step):
                 # No task ends in the step of an edit, because an edit ends the wait before a failed
                 # task's next attempt.
                 self.settles()
             else:
-                for work in self.world.live():
+                for work in self.cluster.active_tasks():
                     self.goes_on(work, step - self.since.setdefault(work, step))
-            self.world.passes(minutes=6)  # six minutes are longer than any wait for a next attempt
+            self.cluster.advance_time(
+                minutes=6
+            )  # six minutes are longer than any wait for a next attempt
         return self
 
     def settles(self) -> None:
@@ -118,20 +120,20 @@ class Play:
         hub.
         """
         for _ in range(50):
-            before = self.world.writes
+            before = self.cluster.writes
             if self.life is not None:
                 self.is_cut_short(self.life)
-            self.world.look()
-            if self.world.writes == before:
+            self.cluster.reconcile()
+            if self.cluster.writes == before:
                 return
         raise AssertionError("the operator never comes to rest")
 
     def is_cut_short(self, life: int) -> None:
         seen = None
         for _ in range(200):
-            before, now = self.world.writes, tuple(self.world.jobs.values())
-            self.world.look(crash_after=life, seeing=seen if self.is_behind else None)
-            if self.world.writes == before:
+            before, now = self.cluster.writes, tuple(self.cluster.jobs.values())
+            self.cluster.reconcile(crash_after=life, stale_jobs=seen if self.is_behind else None)
+            if self.cluster.writes == before:
                 return
             seen = now
         raise AssertionError("operators that die never come to an end")
@@ -139,27 +141,27 @@ class Play:
     def goes_on(self, work: AttemptKey, steps: int) -> None:
         """Make the task's pods ready, and let the task succeed or fail some steps later."""
         dice = random.Random(f"{self.seed}/{work}")
-        self.world.becomes_ready(work)
+        self.cluster.mark_ready(work)
         if steps < dice.choice([0, 0, 1, 2]):
             return
         if dice.random() < 0.25:
-            self.world.fails(work, dice.choice(FAILURES), "Broken")
+            self.cluster.fail(work, dice.choice(FAILURES), "Broken")
         elif work.role is Role.AGGREGATE:
             self.folds(work, dice)
         elif work.role in (Role.EVALUATE, Role.PERSONALIZE):
-            self.world.succeeds(work, metrics={"accuracy": dice.choice([0.1, 0.5, 0.9])})
+            self.cluster.succeed(work, metrics={"accuracy": dice.choice([0.1, 0.5, 0.9])})
         else:
-            self.world.succeeds(work, samples=dice.randint(1, 9))
+            self.cluster.succeed(work, samples=dice.randint(1, 9))
 
     def folds(self, work: AttemptKey, dice: random.Random) -> None:
         """End an aggregation that rejects some updates, or too many for the quorum."""
-        candidates = self.world.record(work.round).status.candidates
+        candidates = self.cluster.round(work.round).status.candidates
         verdicts = "".join(dice.choice("....a") for _ in candidates)
         told = {"verdicts": verdicts, "reasons": {"a": "NotFinite"}}
-        if verdicts.count(".") < self.world.training.spec.quorum.minimum:
-            self.world.fails(work, Failure.VERDICTS, "TooFewAccepted", **told)
+        if verdicts.count(".") < self.cluster.training.spec.quorum.minimum:
+            self.cluster.fail(work, Failure.VERDICTS, "TooFewAccepted", **told)
         else:
-            self.world.succeeds(work, **told)
+            self.cluster.succeed(work, **told)
 
     def is_edited(self, step: int) -> bool:
         edit = dict(self.edits.get(step, {}))
@@ -168,16 +170,16 @@ class Play:
         if "participants" in edit:
             edit["participants"] = a_spec(edit["participants"])["participants"]
         if edit:
-            self.world.edited(**edit)
+            self.cluster.edit_spec(**edit)
         return bool(edit)
 
     def end(self) -> Any:
         """The final status and FederatedRounds of the training, and all created Jobs, without
         times.
         """
-        records = [record.model_dump() for _, record in sorted(self.world.records.items())]
-        created = sorted(map(str, self.world.created))
-        return _timeless([self.world.training.status.model_dump(), *records, created])
+        records = [record.model_dump() for _, record in sorted(self.cluster.rounds.items())]
+        created = sorted(map(str, self.cluster.created))
+        return _timeless([self.cluster.training.status.model_dump(), *records, created])
 
 
 def _timeless(value: Any) -> Any:
@@ -189,7 +191,7 @@ def _timeless(value: Any) -> Any:
 
 
 @given(
-    make=st.sampled_from([a_world, a_resident_world]),
+    make=st.sampled_from([a_cluster, a_resident_cluster]),
     spec=SPECS,
     edits=EDITS,
     seed=st.integers(0, 10**6),
@@ -197,7 +199,7 @@ def _timeless(value: Any) -> Any:
     is_behind=st.booleans(),
 )
 @example(  # the edit asks for more updates than there are participants
-    make=a_world,
+    make=a_cluster,
     spec={"participants": 2, "quorum": {"minimum": 1}, "selection": {"fraction": 0.5}},
     edits={5: {"quorum": {"minimum": 3}}},
     seed=0,

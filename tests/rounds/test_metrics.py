@@ -10,19 +10,21 @@ from fedoperator.api.round import TaskStatus
 from fedoperator.api.training import TrainingSpec
 from fedoperator.rounds import metric_spread
 from fedtrain.contract import Role
-from tests.support.rounds.world import World, a_spec, a_world
+from tests.support.rounds.simulator import SimulatedCluster, a_cluster, a_spec
 
 ALL = {"by": "Participants"}
 
 
-def measured(world: World, values: dict[int, dict[str, float]], metric: str = "accuracy") -> World:
+def measured(
+    cluster: SimulatedCluster, values: dict[int, dict[str, float]], metric: str = "accuracy"
+) -> SimulatedCluster:
     """Run a training to its end. values: the metric's value by round and participant."""
-    while not world.training.status.terminal:
-        for identity in world.live(Role.EVALUATE):
+    while not cluster.training.status.terminal:
+        for identity in cluster.active_tasks(Role.EVALUATE):
             value = values[identity.round][identity.participant]
-            world.succeeds(identity, metrics={metric: value}, samples=1)
-        world.settle().all_succeed()
-    return world
+            cluster.succeed(identity, metrics={metric: value}, samples=1)
+        cluster.settle().succeed_all()
+    return cluster
 
 
 def alike(value: float) -> dict[str, float]:
@@ -30,9 +32,9 @@ def alike(value: float) -> dict[str, float]:
 
 
 def test_the_worst_and_the_best_are_named_by_metric():
-    world = a_world(rounds=1, evaluation=ALL)
-    measured(world, {1: {"north": 0.5, "south": 0.9, "east": 0.7}})
-    status, record = world.training.status, world.record(1).status
+    cluster = a_cluster(rounds=1, evaluation=ALL)
+    measured(cluster, {1: {"north": 0.5, "south": 0.9, "east": 0.7}})
+    status, record = cluster.training.status, cluster.round(1).status
     found = status.spread["accuracy"]
     assert (found.worst.name, found.worst.value) == ("north", 0.5)
     assert (found.best.name, found.best.value) == ("south", 0.9)
@@ -51,11 +53,11 @@ def test_the_worst_and_the_best_are_named_by_metric():
         ("error", {"stop": {"metric": "error", "target": 0, "mode": "Min"}}, "south"),
     ],
 )
-def test_what_is_worse_depends_on_the_metric(metric, changes, worst):
+def test_the_metric_decides_which_direction_is_worse(metric, changes, worst):
     spec = {"rounds": 1, "evaluation": {}, **changes}
     values = {1: {"north": 0.5, "south": 0.9, "east": 0.7}}
-    world = measured(a_world(**spec), values, metric)
-    assert world.training.status.spread[metric].worst.name == worst
+    cluster = measured(a_cluster(**spec), values, metric)
+    assert cluster.training.status.spread[metric].worst.name == worst
 
 
 @given(
@@ -78,9 +80,9 @@ def test_nobody_is_worse_than_the_worst_or_better_than_the_best(values, metric):
             assert found.best.name <= name
 
 
-def test_one_evaluator_is_no_news_in_the_column():
-    world = a_world(rounds=1, evaluation={"by": "north"}).to_the_end()
-    assert world.record(1).status.worst == ""
+def test_a_single_evaluator_is_not_reported_as_the_worst():
+    cluster = a_cluster(rounds=1, evaluation={"by": "north"}).run_to_end()
+    assert cluster.round(1).status.worst == ""
 
 
 @pytest.mark.parametrize(
@@ -89,8 +91,8 @@ def test_one_evaluator_is_no_news_in_the_column():
 def test_a_stop_reads_the_mean_the_worst_or_the_best(of, last, value):
     target = {"Mean": 0.65, "Worst": 0.55, "Best": 0.85}[of]
     rules = {"metric": "accuracy", "target": target, "of": of}
-    world = measured(
-        a_world(rounds=4, evaluation=ALL, stop=rules),
+    cluster = measured(
+        a_cluster(rounds=4, evaluation=ALL, stop=rules),
         {
             1: {"north": 0.1, "south": 0.9, "east": 0.2},
             2: {"north": 0.5, "south": 0.8, "east": 0.8},
@@ -98,25 +100,25 @@ def test_a_stop_reads_the_mean_the_worst_or_the_best(of, last, value):
             4: alike(0.9),
         },
     )
-    status = world.training.status
+    status = cluster.training.status
     assert status.global_model.round == last
     assert (status.best.of, status.best.round) == (of, last)
     assert status.best.value == pytest.approx(value)
 
 
-def kept_at(world: World, number: int) -> tuple[str, ...]:
+def kept_at(cluster: SimulatedCluster, number: int) -> tuple[str, ...]:
     """The models that the aggregator of round `number` must keep on the exchange volume."""
-    (identity,) = [i for i in world.made if i.role is Role.AGGREGATE and i.round == number]
-    return world.made[identity].task.keep
+    (identity,) = [i for i in cluster.workloads if i.role is Role.AGGREGATE and i.round == number]
+    return cluster.workloads[identity].task.keep
 
 
 def test_the_best_models_are_kept_and_the_aggregator_is_told():
     values = {1: 0.5, 2: 0.9, 3: 0.7, 4: 0.9, 5: 0.1}
-    world = measured(
-        a_world(rounds=5, evaluation=ALL, keep={"best": 2, "metric": "accuracy"}),
+    cluster = measured(
+        a_cluster(rounds=5, evaluation=ALL, keep={"best": 2, "metric": "accuracy"}),
         {number: alike(value) for number, value in values.items()},
     )
-    kept = world.training.status.kept
+    kept = cluster.training.status.kept
     assert [(best.round, best.value) for best in kept] == [
         (2, pytest.approx(0.9)),
         (4, pytest.approx(0.9)),
@@ -124,15 +126,15 @@ def test_the_best_models_are_kept_and_the_aggregator_is_told():
     assert [best.model.folder for best in kept] == ["global/2/1", "global/4/1"]
     # The evaluation of round r runs beside round r+1, so the aggregation of round r+2 knows the
     # evaluation's result.
-    assert kept_at(world, 1) == ()
-    assert "global/2/1" in kept_at(world, 4)
-    assert kept_at(world, 5)[0] == "global/2/1"
+    assert kept_at(cluster, 1) == ()
+    assert "global/2/1" in kept_at(cluster, 4)
+    assert kept_at(cluster, 5)[0] == "global/2/1"
 
 
 def test_with_a_stop_the_best_are_those_that_it_reads():
     rules = {"metric": "loss", "target": -1.0, "mode": "Min", "of": "Worst"}
-    world = measured(
-        a_world(rounds=3, evaluation=ALL, stop=rules, keep={"best": 1}),
+    cluster = measured(
+        a_cluster(rounds=3, evaluation=ALL, stop=rules, keep={"best": 1}),
         {
             1: {"north": 0.1, "south": 0.9, "east": 0.1},
             2: {"north": 0.6, "south": 0.7, "east": 0.6},
@@ -140,41 +142,43 @@ def test_with_a_stop_the_best_are_those_that_it_reads():
         },
         "loss",
     )
-    (best,) = world.training.status.kept
+    (best,) = cluster.training.status.kept
     assert (best.round, best.value, best.of) == (2, 0.7, "Worst")
-    assert world.training.status.best == best
+    assert cluster.training.status.best == best
 
 
-def test_what_another_metric_kept_is_forgotten():
-    world = a_world(rounds=4, evaluation=ALL, keep={"best": 2, "metric": "accuracy"}).in_round(3)
-    assert {best.metric for best in world.training.status.kept} == {"accuracy"}
-    world.edited(keep={"best": 2, "metric": "f1"}).settle()
-    assert world.training.status.kept == []
+def test_models_kept_for_another_metric_are_forgotten():
+    cluster = a_cluster(rounds=4, evaluation=ALL, keep={"best": 2, "metric": "accuracy"}).in_round(
+        3
+    )
+    assert {best.metric for best in cluster.training.status.kept} == {"accuracy"}
+    cluster.edit_spec(keep={"best": 2, "metric": "f1"}).settle()
+    assert cluster.training.status.kept == []
 
 
 CENTRE = {"name": "centre", "trainer": {"nodes": 2}, "data": {"claimName": "held-out"}}
 
 
 def test_an_evaluator_that_is_no_participant_measures_alone():
-    world = a_world(rounds=2, evaluation={"evaluator": CENTRE}).to_the_end()
-    by = {(i.participant, i.round) for i in world.created if i.role is Role.EVALUATE}
+    cluster = a_cluster(rounds=2, evaluation={"evaluator": CENTRE}).run_to_end()
+    by = {(i.participant, i.round) for i in cluster.created if i.role is Role.EVALUATE}
     assert by == {("centre", 1), ("centre", 2)}
-    assert not [i for i in world.created if i.role is Role.TRAIN and i.participant == "centre"]
-    workload = next(w for i, w in world.made.items() if i.role is Role.EVALUATE)
+    assert not [i for i in cluster.created if i.role is Role.TRAIN and i.participant == "centre"]
+    workload = next(w for i, w in cluster.workloads.items() if i.role is Role.EVALUATE)
     assert (workload.nodes, workload.data.claim_name) == (2, "held-out")
-    assert world.training.status.metrics == {"accuracy": pytest.approx(0.2)}
+    assert cluster.training.status.metrics == {"accuracy": pytest.approx(0.2)}
 
 
 def test_an_evaluator_gets_its_folder_like_a_participant():
-    world = a_world(rounds=3, evaluation={"evaluator": CENTRE}).in_round(1)
-    assert "centre" in world.folders
-    other = a_world(rounds=3, evaluation=ALL).in_round(2)
-    other.edited(evaluation={"evaluator": CENTRE}).to_the_end()
+    cluster = a_cluster(rounds=3, evaluation={"evaluator": CENTRE}).in_round(1)
+    assert "centre" in cluster.folders
+    other = a_cluster(rounds=3, evaluation=ALL).in_round(2)
+    other.edit_spec(evaluation={"evaluator": CENTRE}).run_to_end()
     assert ("centre", 3) in {(i.participant, i.round) for i in other.created}
 
 
 def test_an_evaluator_that_is_taken_away_holds_up_nobody():
-    world = a_world(rounds=2, evaluation={"evaluator": CENTRE}).in_round(2)
-    world.edited(evaluation={"by": "north"}).settle()
-    assert "centre" not in {i.participant for i in world.live()}
-    assert world.to_the_end().training.status.phase == "Succeeded"
+    cluster = a_cluster(rounds=2, evaluation={"evaluator": CENTRE}).in_round(2)
+    cluster.edit_spec(evaluation={"by": "north"}).settle()
+    assert "centre" not in {i.participant for i in cluster.active_tasks()}
+    assert cluster.run_to_end().training.status.phase == "Succeeded"

@@ -17,52 +17,54 @@ from fedoperator.rounds.context import Context
 from fedoperator.rounds.observed import Failure
 from fedoperator.rounds.selection import select
 from fedtrain.contract import Role
-from tests.support.rounds.world import START, World, a_spec, a_training, a_world
+from tests.support.rounds.simulator import START, SimulatedCluster, a_cluster, a_spec, a_training
 
 OUT_OF_TWO = {"after": 2, "rounds": 2}
 
 
-def loses(world: World, *names: str, failure: Failure = Failure.DATA) -> World:
+def loses(
+    cluster: SimulatedCluster, *names: str, failure: Failure = Failure.DATA
+) -> SimulatedCluster:
     """Run one round in which the named participants fail and all others report an update."""
-    number = world.training.status.round
+    number = cluster.training.status.round
     for name in names:
-        world.fails(world.identity(name), failure, "NotFinite")
-    world.settle()
+        cluster.fail(cluster.task(name), failure, "NotFinite")
+    cluster.settle()
     for _ in range(9):
-        if world.training.status.round > number:
-            return world
-        world.all_succeed()
-        world.passes(seconds=10)
-    raise AssertionError(f"round {number} does not end: {world.training.status}")
+        if cluster.training.status.round > number:
+            return cluster
+        cluster.succeed_all()
+        cluster.advance_time(seconds=10)
+    raise AssertionError(f"round {number} does not end: {cluster.training.status}")
 
 
-def in_quarantine(**policy: int) -> World:
+def in_quarantine(**policy: int) -> SimulatedCluster:
     """A training in which north has lost rounds 1 and 2, so that round 3 begins without north."""
-    world = a_world(rounds=9, quarantine=OUT_OF_TWO | policy, retries=0).in_round(1)
-    return loses(loses(world, "north"), "north")
+    cluster = a_cluster(rounds=9, quarantine=OUT_OF_TWO | policy, retries=0).in_round(1)
+    return loses(loses(cluster, "north"), "north")
 
 
-def invited(world: World) -> list[str]:
-    return world.record().spec.invited
+def invited(cluster: SimulatedCluster) -> list[str]:
+    return cluster.round().spec.invited
 
 
-def reasons(world: World) -> list[str]:
-    return [event.reason for event in world.events]
+def reasons(cluster: SimulatedCluster) -> list[str]:
+    return [event.reason for event in cluster.events]
 
 
-def test_it_is_after_three_rounds_for_five_unless_said_otherwise():
+def test_quarantine_defaults_to_five_rounds_after_three_losses():
     assert a_training().spec.quarantine == Quarantine(after=3, rounds=5)
 
 
-def test_who_loses_too_many_rounds_in_a_row_is_left_out_and_everybody_is_told():
-    world = in_quarantine()
-    assert invited(world) == ["east", "south"]
-    assert world.record().spec.quarantined == {"north": 4}
-    assert world.record().spec.losing == {}
-    status = world.training.status
+def test_a_participant_that_loses_too_many_rounds_in_a_row_is_quarantined_and_reported():
+    cluster = in_quarantine()
+    assert invited(cluster) == ["east", "south"]
+    assert cluster.round().spec.quarantined == {"north": 4}
+    assert cluster.round().spec.losing == {}
+    status = cluster.training.status
     assert (status.participants.invited, status.participants.quarantined) == (2, 1)
     assert status.quarantine == "north up to round 4"
-    (told,) = [event for event in world.events if event.reason == "Quarantined"]
+    (told,) = [event for event in cluster.events if event.reason == "Quarantined"]
     assert told.warning
     assert told.message == (
         "north keeps losing its rounds (NotFinite); left out up to round 4, unless too few "
@@ -71,210 +73,212 @@ def test_who_loses_too_many_rounds_in_a_row_is_left_out_and_everybody_is_told():
 
 
 def test_the_line_of_the_round_and_the_series_say_who_is_out():
-    world = in_quarantine()
-    line = console.format_round(world.record(), 9)
+    cluster = in_quarantine()
+    line = console.format_round(cluster.round(), 9)
     assert "quarantined north" in line
     assert "without north" not in line
     telemetry = OperatorMetrics()
-    seen = TrainingSnapshot(status=world.training.status, rounds=9, records=(world.record(),))
+    seen = TrainingSnapshot(status=cluster.training.status, rounds=9, records=(cluster.round(),))
     telemetry.set_training(("default", "digits"), seen)
     text = telemetry.render().decode()
     of_training = 'namespace="default"'
     assert f'fedtrain_round_quarantined{{{of_training},training="digits"}} 1.0' in text
     north = f'{of_training},participant="north",training="digits"'
     assert f"fedtrain_participant_quarantined_until_round{{{north}}} 4.0" in text
-    seen = TrainingSnapshot(status=world.training.status, rounds=9, records=(world.record(2),))
+    seen = TrainingSnapshot(status=cluster.training.status, rounds=9, records=(cluster.round(2),))
     telemetry.set_training(("default", "digits"), seen)
     assert f"fedtrain_participant_rounds_lost{{{north}}} 1.0" in telemetry.render().decode()
 
 
 def test_it_comes_back_when_its_time_is_over_and_is_cleared_by_an_accepted_update():
-    world = loses(loses(in_quarantine()))
-    assert world.training.status.round == 5
-    assert invited(world) == ["east", "north", "south"]
-    assert world.training.status.quarantine == ""
-    assert world.events[-1].message == "round 5 begins with east, north, south"
-    assert "north may be invited again from round 5 on" in [e.message for e in world.events]
-    assert world.record().spec.quarantined == {"north": 4}
-    loses(world)
-    assert (world.record().spec.losing, world.record().spec.quarantined) == ({}, {})
+    cluster = loses(loses(in_quarantine()))
+    assert cluster.training.status.round == 5
+    assert invited(cluster) == ["east", "north", "south"]
+    assert cluster.training.status.quarantine == ""
+    assert cluster.events[-1].message == "round 5 begins with east, north, south"
+    assert "north may be invited again from round 5 on" in [e.message for e in cluster.events]
+    assert cluster.round().spec.quarantined == {"north": 4}
+    loses(cluster)
+    assert (cluster.round().spec.losing, cluster.round().spec.quarantined) == ({}, {})
 
 
-def test_one_that_comes_back_and_loses_once_more_is_left_out_anew():
-    world = loses(loses(loses(in_quarantine())), "north")
-    assert world.training.status.round == 6
-    assert world.record().spec.quarantined == {"north": 7}
-    assert invited(world) == ["east", "south"]
-    assert reasons(world).count("Quarantined") == 2
+def test_a_participant_that_returns_and_loses_again_is_quarantined_again():
+    cluster = loses(loses(loses(in_quarantine())), "north")
+    assert cluster.training.status.round == 6
+    assert cluster.round().spec.quarantined == {"north": 7}
+    assert invited(cluster) == ["east", "south"]
+    assert reasons(cluster).count("Quarantined") == 2
 
 
 def test_an_accepted_update_ends_the_row():
-    world = a_world(rounds=9, quarantine=OUT_OF_TWO, retries=0).in_round(1)
+    cluster = a_cluster(rounds=9, quarantine=OUT_OF_TWO, retries=0).in_round(1)
     for _ in range(3):
-        loses(loses(world, "north"))
-    assert "Quarantined" not in reasons(world)
-    assert world.record().spec.losing == {}
+        loses(loses(cluster, "north"))
+    assert "Quarantined" not in reasons(cluster)
+    assert cluster.round().spec.losing == {}
 
 
-def test_what_is_nobodys_fault_neither_counts_nor_ends_the_row():
+def test_a_blameless_loss_neither_counts_nor_ends_the_streak():
     """The participant north loses a round, is unschedulable in the next, and loses again: two
     losses in a row.
     """
     quorum = {"minimum": 2, "deadline": "10m"}
-    world = a_world(rounds=9, quorum=quorum, quarantine=OUT_OF_TWO, retries=0).in_round(1)
-    loses(world, "north")
-    assert world.record().spec.losing == {"north": 1}
-    world.cannot_start(world.identity("north"), "Unschedulable")
+    cluster = a_cluster(rounds=9, quorum=quorum, quarantine=OUT_OF_TWO, retries=0).in_round(1)
+    loses(cluster, "north")
+    assert cluster.round().spec.losing == {"north": 1}
+    cluster.fail_to_start(cluster.task("north"), "Unschedulable")
     for name in ("south", "east"):
-        world.succeeds(world.identity(name))
-    world.settle()
-    world.passes(minutes=11)
-    world.settle()
-    north = world.participant("north")
+        cluster.succeed(cluster.task(name))
+    cluster.settle()
+    cluster.advance_time(minutes=11)
+    cluster.settle()
+    north = cluster.participant("north")
     assert (north.state, north.reason, north.failure) == ("Late", "Late", "Free")
     assert north.message == (
         "not running within quorum.deadline (10m) after the quorum had reported: "
         "Unschedulable: it cannot start"
     )
-    loses(world)
-    assert world.training.status.round == 3
-    assert world.record().spec.losing == {"north": 1}
-    loses(world, "north")
-    assert world.record().spec.quarantined == {"north": 5}
+    loses(cluster)
+    assert cluster.training.status.round == 3
+    assert cluster.round().spec.losing == {"north": 1}
+    loses(cluster, "north")
+    assert cluster.round().spec.quarantined == {"north": 5}
 
 
 def test_one_whose_pods_run_past_the_deadline_loses_the_round():
     quorum = {"minimum": 2, "deadline": "10m"}
-    world = a_world(rounds=9, quorum=quorum, quarantine={"after": 1}, retries=0).in_round(1)
-    for identity in world.live(Role.TRAIN):
-        world.becomes_ready(identity)
-    world.settle()
+    cluster = a_cluster(rounds=9, quorum=quorum, quarantine={"after": 1}, retries=0).in_round(1)
+    for identity in cluster.active_tasks(Role.TRAIN):
+        cluster.mark_ready(identity)
+    cluster.settle()
     for name in ("south", "east"):
-        world.succeeds(world.identity(name))
-    world.passes(minutes=10)
-    world.settle()
-    north = world.participant("north")
+        cluster.succeed(cluster.task(name))
+    cluster.advance_time(minutes=10)
+    cluster.settle()
+    north = cluster.participant("north")
     assert (north.state, north.failure, north.failures) == ("Late", "Counted", 0)
-    loses(world)
-    assert world.record().spec.quarantined == {"north": 6}
+    loses(cluster)
+    assert cluster.round().spec.quarantined == {"north": 6}
 
 
 def test_free_failures_never_lead_to_quarantine():
-    world = a_world(rounds=4, quarantine={"after": 1}, retries=0).in_round(1)
+    cluster = a_cluster(rounds=4, quarantine={"after": 1}, retries=0).in_round(1)
     for _ in range(3):
         for _ in range(4):
-            world.fails(world.identity("north"), Failure.FREE, "Disrupted")
-            world.settle()
-            world.passes(minutes=6)
-            world.settle()
-        loses(world)
-    assert "Quarantined" not in reasons(world)
+            cluster.fail(cluster.task("north"), Failure.FREE, "Disrupted")
+            cluster.settle()
+            cluster.advance_time(minutes=6)
+            cluster.settle()
+        loses(cluster)
+    assert "Quarantined" not in reasons(cluster)
 
 
 def test_a_rejected_update_loses_the_round():
-    world = a_world(rounds=9, quarantine={"after": 1}).in_round(1).all_succeed(Role.TRAIN)
-    (aggregation,) = world.live(Role.AGGREGATE)
-    world.succeeds(aggregation, verdicts=".a.", reasons={"a": "NotFinite"})
-    world.settle()
-    assert world.participant("north", 1).state == "Rejected"
-    assert world.record(2).spec.quarantined == {"north": 6}
+    cluster = a_cluster(rounds=9, quarantine={"after": 1}).in_round(1).succeed_all(Role.TRAIN)
+    (aggregation,) = cluster.active_tasks(Role.AGGREGATE)
+    cluster.succeed(aggregation, verdicts=".a.", reasons={"a": "NotFinite"})
+    cluster.settle()
+    assert cluster.participant("north", 1).state == "Rejected"
+    assert cluster.round(2).spec.quarantined == {"north": 6}
 
 
 def test_if_too_few_are_left_the_longest_quarantined_is_released():
     """The participant west is in quarantine the longest. When only two participants are left for a
     quorum of three, west is invited."""
     policy = {"after": 1, "rounds": 9}
-    world = a_world(5, rounds=20, quarantine=policy, retries=0, quorum={"minimum": 3})
-    loses(loses(world.in_round(1), "west"), "north")
-    assert invited(world) == ["centre", "east", "south"]
-    for identity in world.live(Role.TRAIN):
-        world.succeeds(identity)
-    world.settle()
-    everybody = world.training.spec.to_dict()["participants"]
-    world.edited(participants=[p for p in everybody if p["name"] != "centre"])
-    loses(world)
-    assert world.training.status.round == 4
-    assert invited(world) == ["east", "south", "west"]
-    assert world.record().spec.quarantined == {"north": 11, "west": 10}
-    assert world.training.status.quarantine == "north up to round 11"
+    cluster = a_cluster(5, rounds=20, quarantine=policy, retries=0, quorum={"minimum": 3})
+    loses(loses(cluster.in_round(1), "west"), "north")
+    assert invited(cluster) == ["centre", "east", "south"]
+    for identity in cluster.active_tasks(Role.TRAIN):
+        cluster.succeed(identity)
+    cluster.settle()
+    everybody = cluster.training.spec.to_dict()["participants"]
+    cluster.edit_spec(participants=[p for p in everybody if p["name"] != "centre"])
+    loses(cluster)
+    assert cluster.training.status.round == 4
+    assert invited(cluster) == ["east", "south", "west"]
+    assert cluster.round().spec.quarantined == {"north": 11, "west": 10}
+    assert cluster.training.status.quarantine == "north up to round 11"
     text = "round 4 needs west in spite of its quarantine: too few others are left"
-    assert text in [event.message for event in world.events]
+    assert text in [event.message for event in cluster.events]
 
 
 def test_all_in_quarantine_are_released_as_far_as_they_are_needed():
     """The user removes all participants that are not in quarantine."""
     policy = {"after": 1, "rounds": 9}
-    world = a_world(4, rounds=20, quarantine=policy, retries=0, quorum={"minimum": 2}).in_round(1)
-    loses(world, "north", "west")
-    assert invited(world) == ["east", "south"]
-    world.edited(participants=[{"name": "north"}, {"name": "west"}])
-    world.settle()
-    status = world.training.status
+    cluster = a_cluster(4, rounds=20, quarantine=policy, retries=0, quorum={"minimum": 2}).in_round(
+        1
+    )
+    loses(cluster, "north", "west")
+    assert invited(cluster) == ["east", "south"]
+    cluster.edit_spec(participants=[{"name": "north"}, {"name": "west"}])
+    cluster.settle()
+    status = cluster.training.status
     assert (status.phase, status.reason, status.participants.quarantined) == (
         "Blocked",
         "QuorumMissed",
         2,
     )
-    loses(world)
-    ended = {p.name: p.state for p in world.record(2).status.participants}
+    loses(cluster)
+    ended = {p.name: p.state for p in cluster.round(2).status.participants}
     assert [ended[name] for name in ("east", "south")] == ["Dropped"] * 2
     assert [ended[name] for name in ("north", "west")] == ["Accepted"] * 2
-    assert reasons(world).count("Released") == 2
+    assert reasons(cluster).count("Released") == 2
 
 
 def test_a_round_that_misses_its_quorum_releases_who_is_in_quarantine_last():
-    world = in_quarantine()
-    world.fails(world.identity("south"), Failure.DATA, "NotFinite")
-    world.settle()
-    status = world.training.status
+    cluster = in_quarantine()
+    cluster.fail(cluster.task("south"), Failure.DATA, "NotFinite")
+    cluster.settle()
+    status = cluster.training.status
     assert (status.phase, status.reason) == ("Blocked", "QuorumMissed")
-    world.passes(minutes=1)
-    world.settle()
-    assert [p.name for p in world.record().status.participants] == ["east", "south", "north"]
-    assert world.training.status.participants.quarantined == 0
-    assert reasons(world).count("Released") == 1
+    cluster.advance_time(minutes=1)
+    cluster.settle()
+    assert [p.name for p in cluster.round().status.participants] == ["east", "south", "north"]
+    assert cluster.training.status.participants.quarantined == 0
+    assert reasons(cluster).count("Released") == 1
 
 
 def test_zero_ends_every_quarantine_with_the_next_round():
-    world = in_quarantine()
-    world.edited(quarantine={"after": 0})
-    assert invited(loses(world)) == ["east", "north", "south"]
-    assert world.record().spec.quarantined == {}
+    cluster = in_quarantine()
+    cluster.edit_spec(quarantine={"after": 0})
+    assert invited(loses(cluster)) == ["east", "north", "south"]
+    assert cluster.round().spec.quarantined == {}
 
 
 def test_a_shorter_quarantine_holds_for_those_who_are_in_one():
-    world = in_quarantine(rounds=6)
-    assert world.record().spec.quarantined == {"north": 8}
-    world.edited(quarantine={"after": 2, "rounds": 1})
-    assert invited(loses(world)) == ["east", "south"]
-    assert world.record(4).spec.quarantined == {"north": 4}
-    assert invited(loses(world)) == ["east", "north", "south"]
+    cluster = in_quarantine(rounds=6)
+    assert cluster.round().spec.quarantined == {"north": 8}
+    cluster.edit_spec(quarantine={"after": 2, "rounds": 1})
+    assert invited(loses(cluster)) == ["east", "south"]
+    assert cluster.round(4).spec.quarantined == {"north": 4}
+    assert invited(loses(cluster)) == ["east", "north", "south"]
 
 
 def test_one_removed_and_added_again_comes_back_without_a_past():
-    world = in_quarantine()
-    everybody = world.training.spec.to_dict()["participants"]
-    world.edited(participants=everybody[1:])
-    loses(world)
-    world.edited(participants=everybody)
-    assert invited(loses(world)) == ["east", "north", "south"]
+    cluster = in_quarantine()
+    everybody = cluster.training.spec.to_dict()["participants"]
+    cluster.edit_spec(participants=everybody[1:])
+    loses(cluster)
+    cluster.edit_spec(participants=everybody)
+    assert invited(loses(cluster)) == ["east", "north", "south"]
 
 
-def test_a_record_deleted_by_hand_lets_nobody_out_of_quarantine():
-    world = in_quarantine()
-    del world.records["digits-00003"]
-    world.settle()
-    assert world.record(3).spec.quarantined == {"north": 4}
-    assert invited(world) == ["east", "south"]
+def test_a_round_deleted_by_hand_releases_nobody_from_quarantine():
+    cluster = in_quarantine()
+    del cluster.rounds["digits-00003"]
+    cluster.settle()
+    assert cluster.round(3).spec.quarantined == {"north": 4}
+    assert invited(cluster) == ["east", "south"]
 
 
 def test_an_operator_that_sees_two_records_knows_who_is_out():
-    world = a_world(rounds=9, quarantine=OUT_OF_TWO, retries=0, history=2).in_round(1)
-    loses(loses(world, "north"), "north")
-    loses(world)
-    assert len(world.records) == 2
-    assert world.record().spec.quarantined == {"north": 4}
-    assert invited(world) == ["east", "south"]
+    cluster = a_cluster(rounds=9, quarantine=OUT_OF_TWO, retries=0, history=2).in_round(1)
+    loses(loses(cluster, "north"), "north")
+    loses(cluster)
+    assert len(cluster.rounds) == 2
+    assert cluster.round().spec.quarantined == {"north": 4}
+    assert invited(cluster) == ["east", "south"]
 
 
 # Invariants ----------------------------------------------------------------------------------
@@ -301,7 +305,7 @@ def a_federation(names: list[str], **changes: object) -> TrainingSpec:
     after=st.integers(1, 4),
     rounds=st.integers(1, 4),
 )
-def test_one_participants_story_told_twice(outcomes, after, rounds):
+def test_the_stored_losing_streak_equals_a_count_over_all_rounds(outcomes, after, rounds):
     """The number of lost rounds that FederatedRounds give for a participant agrees with a count
     over all rounds.
     """

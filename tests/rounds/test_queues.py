@@ -10,8 +10,8 @@ from fedoperator.rounds.observed import WorkloadState
 from fedtrain.contract import Role
 from tests.support.resources.pod_security import offences
 from tests.support.resources.rendering import job_of, pod_of, training_of, workloads
-from tests.support.rounds.resident_world import a_resident_world
-from tests.support.rounds.world import a_training, a_world
+from tests.support.rounds.resident_simulator import a_resident_cluster
+from tests.support.rounds.simulator import a_cluster, a_training
 
 QUEUED = {"scheduling": {"queueName": "team-a"}}
 TWO_NODES = {"image": "digits", "command": ["torchrun", "train.py"], "nodes": 2}
@@ -40,7 +40,7 @@ def test_every_job_stands_in_the_queue_and_begins_suspended():
         assert "kueue.x-k8s.io/queue-name" not in pod["metadata"]["labels"]
 
 
-def test_without_a_queue_nobody_speaks_of_suspension():
+def test_without_a_queue_jobs_have_no_suspend_field():
     for job in rendered().values():
         assert "suspend" not in job["spec"]
         assert not any(label.startswith("kueue") for label in job["metadata"]["labels"])
@@ -110,97 +110,97 @@ def test_a_job_that_is_over_is_over_although_it_is_suspended():
 
 
 def test_a_queued_participant_is_shown_so_and_no_clock_runs():
-    world = a_world(quorum={"minimum": 3, "deadline": "10m"}).in_round(1)
-    north = world.identity("north")
-    world.is_queued(north)
-    world.passes(hours=5)
-    world.settle()
-    seen = world.participant("north")
+    cluster = a_cluster(quorum={"minimum": 3, "deadline": "10m"}).in_round(1)
+    north = cluster.task("north")
+    cluster.mark_queued(north)
+    cluster.advance_time(hours=5)
+    cluster.settle()
+    seen = cluster.participant("north")
     assert (seen.state, seen.reason) == ("Invited", "Queued")
     assert "team-a" in seen.message
     assert seen.started_at is None
 
 
-def test_an_eviction_is_no_failure_and_the_clock_begins_anew():
-    world = a_world(quorum={"minimum": 3, "deadline": "10m"}, retries=0).in_round(1)
-    north = world.identity("north")
-    world.becomes_ready(north)
-    world.settle()
-    world.passes(minutes=9)
-    world.is_queued(north)
-    world.settle()
-    assert world.participant("north").state == "Invited"
-    world.passes(hours=2)
-    world.becomes_ready(north)
-    world.settle()
-    seen = world.participant("north")
+def test_an_eviction_is_no_failure_and_the_clock_starts_over():
+    cluster = a_cluster(quorum={"minimum": 3, "deadline": "10m"}, retries=0).in_round(1)
+    north = cluster.task("north")
+    cluster.mark_ready(north)
+    cluster.settle()
+    cluster.advance_time(minutes=9)
+    cluster.mark_queued(north)
+    cluster.settle()
+    assert cluster.participant("north").state == "Invited"
+    cluster.advance_time(hours=2)
+    cluster.mark_ready(north)
+    cluster.settle()
+    seen = cluster.participant("north")
     assert (seen.state, seen.attempt, seen.failures) == ("Running", north.attempt, 0)
-    world.passes(minutes=9)
-    world.settle()
-    assert world.participant("north").state == "Running"
-    world.succeeds(north)
-    world.settle()
-    assert world.participant("north").state == "Reported"
+    cluster.advance_time(minutes=9)
+    cluster.settle()
+    assert cluster.participant("north").state == "Running"
+    cluster.succeed(north)
+    cluster.settle()
+    assert cluster.participant("north").state == "Reported"
 
 
 def test_who_is_admitted_one_after_the_other_blocks_no_round_in_between():
     """The queue admits one Job at a time; a phase Blocked between two admissions would only worry
     the user.
     """
-    world = a_world(4, quorum={"minimum": 1}, rounds=1).in_round(1)
-    queued = world.live(Role.TRAIN)
+    cluster = a_cluster(4, quorum={"minimum": 1}, rounds=1).in_round(1)
+    queued = cluster.active_tasks(Role.TRAIN)
     for identity in queued:
-        world.is_queued(identity)
-    phases = [world.settle().training.status.phase]
+        cluster.mark_queued(identity)
+    phases = [cluster.settle().training.status.phase]
     for identity in queued:
-        world.becomes_ready(identity)
-        phases.append(world.settle().training.status.phase)
-        assert world.training.status.reason == ""
-        world.succeeds(identity)
-        phases.append(world.settle().training.status.phase)
-        assert world.training.status.reason == ("Queued" if identity != queued[-1] else "")
+        cluster.mark_ready(identity)
+        phases.append(cluster.settle().training.status.phase)
+        assert cluster.training.status.reason == ""
+        cluster.succeed(identity)
+        phases.append(cluster.settle().training.status.phase)
+        assert cluster.training.status.reason == ("Queued" if identity != queued[-1] else "")
     assert phases == ["Blocked", *["Training"] * 7, "Aggregating"]
 
 
-def test_one_that_stays_and_is_evicted_from_its_first_work_is_not_late_for_that():
+def test_a_resident_pod_evicted_during_its_first_task_is_not_late():
     """In some namespaces, every Job gets a queue, also the Jobs of resident pods. The hub has a
     report on the evicted Job's task, but no result.
     """
-    world = a_resident_world(quorum={"minimum": 3, "deadline": "10m"}, retries=0).in_round(1)
-    for identity in world.live(Role.TRAIN):
-        world.becomes_ready(identity)
-    world.settle()
-    north = world.identity("north")
-    before = world.jobs[north].uid
-    world.is_queued(north)
-    world.settle()
-    seen = world.participant("north")
+    cluster = a_resident_cluster(quorum={"minimum": 3, "deadline": "10m"}, retries=0).in_round(1)
+    for identity in cluster.active_tasks(Role.TRAIN):
+        cluster.mark_ready(identity)
+    cluster.settle()
+    north = cluster.task("north")
+    before = cluster.jobs[north].uid
+    cluster.mark_queued(north)
+    cluster.settle()
+    seen = cluster.participant("north")
     assert (seen.state, seen.reason, seen.started_at) == ("Invited", "Queued", None)
     for other in ("south", "east"):
-        world.succeeds(world.identity(other))
-    world.settle().passes(minutes=9)
-    world.becomes_ready(north)
-    world.settle().passes(minutes=9)
-    world.settle()
-    seen = world.participant("north")
+        cluster.succeed(cluster.task(other))
+    cluster.settle().advance_time(minutes=9)
+    cluster.mark_ready(north)
+    cluster.settle().advance_time(minutes=9)
+    cluster.settle()
+    seen = cluster.participant("north")
     assert (seen.state, seen.attempt) == ("Running", north.attempt)
-    assert world.jobs[north].uid == before
-    assert world.to_the_end().training.status.phase == "Succeeded"
+    assert cluster.jobs[north].uid == before
+    assert cluster.run_to_end().training.status.phase == "Succeeded"
 
 
-def test_one_that_stays_and_is_evicted_later_is_made_anew_for_the_work_it_was_at():
+def test_a_resident_pod_evicted_later_is_recreated_for_its_current_task():
     """The new pods of an evicted Job would begin again with the Job's first task, which is of an
     earlier round.
     """
-    world = a_resident_world(quorum={"minimum": 3, "deadline": "10m"}, retries=0).in_round(2)
-    for identity in world.live(Role.TRAIN):
-        world.becomes_ready(identity)
-    world.settle()
-    north = world.identity("north")
-    world.is_queued(world.carrier(north))
-    world.settle().passes(minutes=1)
-    world.settle()
-    assert [i for i in world.carriers() if i.participant == "north"] == [north]
-    seen = world.participant("north")
+    cluster = a_resident_cluster(quorum={"minimum": 3, "deadline": "10m"}, retries=0).in_round(2)
+    for identity in cluster.active_tasks(Role.TRAIN):
+        cluster.mark_ready(identity)
+    cluster.settle()
+    north = cluster.task("north")
+    cluster.mark_queued(cluster.job_for(north))
+    cluster.settle().advance_time(minutes=1)
+    cluster.settle()
+    assert [i for i in cluster.resident_jobs() if i.participant == "north"] == [north]
+    seen = cluster.participant("north")
     assert (seen.state, seen.attempt, seen.failures) == ("Invited", north.attempt, 0)
-    assert world.to_the_end().training.status.phase == "Succeeded"
+    assert cluster.run_to_end().training.status.phase == "Succeeded"

@@ -13,8 +13,8 @@ import pytest
 from fedoperator.rounds.observed import AttemptKey, Failure
 from fedtrain.contract import BUDGET_SPENT, Role
 from tests.support.nightly import some
-from tests.support.rounds.resident_world import ResidentWorld, a_resident_world
-from tests.support.rounds.world import World, a_world, sealed, with_a_budget
+from tests.support.rounds.resident_simulator import ResidentCluster, a_resident_cluster
+from tests.support.rounds.simulator import SimulatedCluster, a_cluster, sealed, with_a_budget
 
 pytestmark = pytest.mark.thorough
 
@@ -22,52 +22,52 @@ PLAYS, MOVES = 10, 60
 FAILURES = (Failure.FREE, Failure.COUNTED, Failure.DATA)
 
 
-class Player:
+class RandomFaults:
     """One simulated training with random faults; the seed decides the spec and all faults."""
 
     def __init__(
         self,
-        make: Callable[..., World],
+        make: Callable[..., SimulatedCluster],
         seed: str,
         *,
         private: bool = False,
         seals: bool = False,
         abandons: bool = False,
     ) -> None:
-        self.dice = random.Random(seed)
+        self.rng = random.Random(seed)
         self.minimum = 3 if seals else 2
         changes = {
-            "evaluation": self.dice.choice([None, {"by": "Participants"}, {"by": "north"}]),
-            "personalization": self.dice.choice([None, {"fineTune": {}}]),
+            "evaluation": self.rng.choice([None, {"by": "Participants"}, {"by": "north"}]),
+            "personalization": self.rng.choice([None, {"fineTune": {}}]),
         }
         if changes["evaluation"] == {"by": "Participants"} and sum(seed.encode()) % 2:
             changes["evaluation"] = {"baselines": ["Initial", "Alone"]}
         if private:
             changes = {"evaluation": {"evaluator": {"name": "registry"}, "every": 2}}
-        count = self.dice.randint(self.minimum, 4)
-        holders = self.dice.choice([2, 3]) if abandons else 3
+        count = self.rng.randint(self.minimum, 4)
+        holders = self.rng.choice([2, 3]) if abandons else 3
         changes |= sealed(count, holders) if seals else {}
         parties = changes.pop("participants", count)
-        self.world = make(
+        self.cluster = make(
             parties,
-            rounds=self.dice.randint(1, 3),
-            retries=self.dice.randint(0, 2),
-            quarantine={"after": self.dice.randint(0, 2), "rounds": self.dice.randint(1, 3)},
+            rounds=self.rng.randint(1, 3),
+            retries=self.rng.randint(0, 2),
+            quarantine={"after": self.rng.randint(0, 2), "rounds": self.rng.randint(1, 3)},
             **{
                 "quorum": {"minimum": 2},
                 **{name: value for name, value in changes.items() if value},
             },
         )
         if private:
-            with_a_budget(self.world, affords=self.dice.randint(1, 4))
-        self.seen = [tuple(self.world.jobs.values())]
+            with_a_budget(self.cluster, budget_attempts=self.rng.randint(1, 4))
+        self.seen = [tuple(self.cluster.jobs.values())]
         self.moves = [
-            *[self.look] * 6,
-            *[self.look_at_old_children] * 2,
-            *[self.becomes_ready] * 2,
-            *[self.succeeds] * 3,
+            *[self.reconcile] * 6,
+            *[self.reconcile_with_stale_jobs] * 2,
+            *[self.mark_ready] * 2,
+            *[self.succeed] * 3,
             *[self.all_goes_well] * 2,
-            self.fails,
+            self.fail,
             self.loses_a_round,
             self.is_deleted,
             self.time_passes,
@@ -81,120 +81,120 @@ class Player:
             self.moves += [self.a_key_holder_is_missing] * 2
         if abandons:
             self.moves += [self.a_key_holder_refuses, self.all_goes_well] * 3
-        if isinstance(self.world, ResidentWorld):
+        if isinstance(self.cluster, ResidentCluster):
             self.moves += [self.the_hub_dies, self.a_report_is_lost, self.has_another_patience]
 
-    def play(self) -> World:
+    def run(self) -> SimulatedCluster:
         for _ in range(MOVES):
-            self.dice.choice(self.moves)()
-        if self.world.training.spec.suspend:
-            self.world.edited(suspend=False)
-        return self.world.to_the_end()
+            self.rng.choice(self.moves)()
+        if self.cluster.training.spec.suspend:
+            self.cluster.edit_spec(suspend=False)
+        return self.cluster.run_to_end()
 
-    def look(self) -> None:
-        self.world.look(crash_after=self.dice.choice([None, None, 0, 1, 2, 3]))
-        self.seen.append(tuple(self.world.jobs.values()))
+    def reconcile(self) -> None:
+        self.cluster.reconcile(crash_after=self.rng.choice([None, None, 0, 1, 2, 3]))
+        self.seen.append(tuple(self.cluster.jobs.values()))
 
-    def look_at_old_children(self) -> None:
-        self.world.look(seeing=self.dice.choice(self.seen[-4:]))
+    def reconcile_with_stale_jobs(self) -> None:
+        self.cluster.reconcile(stale_jobs=self.rng.choice(self.seen[-4:]))
 
-    def becomes_ready(self) -> None:
-        if live := self.world.live():
-            self.world.becomes_ready(self.dice.choice(live))
+    def mark_ready(self) -> None:
+        if live := self.cluster.active_tasks():
+            self.cluster.mark_ready(self.rng.choice(live))
 
-    def succeeds(self) -> None:
-        if live := self.world.live():
-            self.world.succeeds(self.dice.choice(live), silent=self.dice.random() < 0.2)
+    def succeed(self) -> None:
+        if live := self.cluster.active_tasks():
+            self.cluster.succeed(self.rng.choice(live), silent=self.rng.random() < 0.2)
 
     def all_goes_well(self) -> None:
         """Let all tasks succeed for a while, so that trainings reach their last phases."""
-        self.world.all_succeed()
+        self.cluster.succeed_all()
 
-    def fails(self) -> None:
-        if live := self.world.live():
-            self.world.fails(self.dice.choice(live), self.dice.choice(FAILURES), "Broken")
+    def fail(self) -> None:
+        if live := self.cluster.active_tasks():
+            self.cluster.fail(self.rng.choice(live), self.rng.choice(FAILURES), "Broken")
 
     def spends_budget_and_fails(self) -> None:
         """Let a pod die after it has written the spent privacy budget into its ledger, and before
         it reports.
         """
-        if live := self.world.live(Role.TRAIN):
-            died = self.dice.choice(live)
-            self.world.ledger[died.participant] += died not in self.world.finished
-            self.world.fails(died, Failure.COUNTED, "Broken")
+        if live := self.cluster.active_tasks(Role.TRAIN):
+            died = self.rng.choice(live)
+            self.cluster.ledger[died.participant] += died not in self.cluster.finished
+            self.cluster.fail(died, Failure.COUNTED, "Broken")
 
     def a_key_holder_is_missing(self) -> None:
         """Let the pods of a key holder fail, or find an update without a valid signature."""
-        if live := self.world.live(Role.OPEN):
-            if self.dice.random() < 0.8:
-                self.world.fails(self.dice.choice(live), Failure.DATA, "SeedsInvalid")
+        if live := self.cluster.active_tasks(Role.OPEN):
+            if self.rng.random() < 0.8:
+                self.cluster.fail(self.rng.choice(live), Failure.DATA, "SeedsInvalid")
             else:
-                name = self.dice.choice(self.world.record().status.candidates).name
-                holder = self.dice.choice(live)
-                self.world.fails(holder, Failure.VERDICTS, "NotSigned", unsigned=[name])
+                name = self.rng.choice(self.cluster.round().status.candidates).name
+                holder = self.rng.choice(live)
+                self.cluster.fail(holder, Failure.VERDICTS, "NotSigned", unsigned=[name])
 
     def a_key_holder_refuses(self) -> None:
-        if live := self.world.live(Role.OPEN):
-            reason = self.dice.choice(["SetChanged", "TasksDiffer", "TooFewUpdates"])
-            self.world.fails(self.dice.choice(live), Failure.CONTRACT, reason)
+        if live := self.cluster.active_tasks(Role.OPEN):
+            reason = self.rng.choice(["SetChanged", "TasksDiffer", "TooFewUpdates"])
+            self.cluster.fail(self.rng.choice(live), Failure.CONTRACT, reason)
 
     def loses_a_round(self) -> None:
         """Let one participant lose the round while all others succeed, to cause a quarantine."""
-        if live := self.world.live(Role.TRAIN):
-            self.world.fails(live[0], Failure.DATA, "NotFinite")
+        if live := self.cluster.active_tasks(Role.TRAIN):
+            self.cluster.fail(live[0], Failure.DATA, "NotFinite")
             for _ in range(3):
-                self.world.all_succeed()
+                self.cluster.succeed_all()
 
     def is_deleted(self) -> None:
-        if left := sorted((i for i, j in self.world.jobs.items() if not j.finished), key=str):
-            del self.world.jobs[self.dice.choice(left)]
+        if left := sorted((i for i, j in self.cluster.jobs.items() if not j.finished), key=str):
+            del self.cluster.jobs[self.rng.choice(left)]
 
     def time_passes(self) -> None:
-        self.world.passes(seconds=self.dice.choice([1, 30, 700, -3600]))
+        self.cluster.advance_time(seconds=self.rng.choice([1, 30, 700, -3600]))
 
     def is_suspended_or_resumed(self) -> None:
-        self.world.edited(suspend=self.dice.random() < 0.3)
+        self.cluster.edit_spec(suspend=self.rng.random() < 0.3)
 
     def is_evicted(self) -> None:
         """Let a queue evict a Job; the queue admits the Job again later."""
-        if left := sorted((i for i, j in self.world.jobs.items() if not j.finished), key=str):
-            self.world.is_queued(self.dice.choice(left))
+        if left := sorted((i for i, j in self.cluster.jobs.items() if not j.finished), key=str):
+            self.cluster.mark_queued(self.rng.choice(left))
 
     def is_edited(self) -> None:
-        image, memory = self.dice.choice(["digits", "newer"]), self.dice.choice(["1Gi", "2Gi"])
+        image, memory = self.rng.choice(["digits", "newer"]), self.rng.choice(["1Gi", "2Gi"])
         changes = {
             "trainer": {"image": image, "command": ["torchrun", "train.py"]},
             "aggregation": {
-                "shards": self.dice.choice([1, 2]),
+                "shards": self.rng.choice([1, 2]),
                 "resources": {"requests": {"memory": memory}},
             },
-            "quorum": {"minimum": self.minimum, "deadline": self.dice.choice([None, "10m"])},
+            "quorum": {"minimum": self.minimum, "deadline": self.rng.choice([None, "10m"])},
         }
-        field = self.dice.choice(sorted(changes))
-        self.world.edited(**{field: changes[field]})
+        field = self.rng.choice(sorted(changes))
+        self.cluster.edit_spec(**{field: changes[field]})
 
     def has_another_patience(self) -> None:
-        self.world.edited(idleTimeout=self.dice.choice([None, "1m", "5m"]))
+        self.cluster.edit_spec(idleTimeout=self.rng.choice([None, "1m", "5m"]))
 
     def the_hub_dies(self) -> None:
-        assert isinstance(self.world, ResidentWorld)
-        if self.world.hub is not None:
-            self.world._dies(self.world.hub, self.dice.choice(FAILURES[:2]), None)
+        assert isinstance(self.cluster, ResidentCluster)
+        if self.cluster.hub is not None:
+            self.cluster._fail_job(self.cluster.hub, self.rng.choice(FAILURES[:2]), None)
 
     def a_report_is_lost(self) -> None:
-        assert isinstance(self.world, ResidentWorld)
-        if reports := sorted(self.world.reports, key=str):
-            lost = self.dice.choice(reports)
-            if lost in self.world.handed:
-                del self.world.reports[lost]
+        assert isinstance(self.cluster, ResidentCluster)
+        if reports := sorted(self.cluster.reports, key=str):
+            lost = self.rng.choice(reports)
+            if lost in self.cluster.hub_tasks:
+                del self.cluster.reports[lost]
 
 
-def assert_ended_well(world: World, seed: str) -> None:
+def assert_ended_well(cluster: SimulatedCluster, seed: str) -> None:
     """Check that all rounds were published or abandoned, or all rounds for which the participants
     had privacy budget.
     """
-    status, spec = world.training.status, world.training.spec
-    abandoned = [r.spec.round for r in world.records.values() if r.status.phase == "Abandoned"]
+    status, spec = cluster.training.status, cluster.training.spec
+    abandoned = [r.spec.round for r in cluster.rounds.values() if r.status.phase == "Abandoned"]
     assert (status.abandoned_rounds or []) == abandoned, seed
     if spec.rounds in abandoned:
         assert (status.phase, status.reason) == ("Failed", "LastRoundAbandoned"), seed
@@ -204,39 +204,45 @@ def assert_ended_well(world: World, seed: str) -> None:
         return
     last = status.global_model.round
     assert (status.phase, last) == ("Succeeded" if last else "Failed", status.round - 1), seed
-    assert not last or world.record(last).status.evaluation, seed
-    have_none = {name for name in world.ledger if world.ledger[name] >= world.affords}
+    assert not last or cluster.round(last).status.evaluation, seed
+    have_none = {name for name in cluster.ledger if cluster.ledger[name] >= cluster.budget_attempts}
     assert len(spec.participants) - len(have_none) < spec.quorum.minimum, seed
 
 
-@pytest.mark.parametrize("make", [a_world, a_resident_world])
+@pytest.mark.parametrize("make", [a_cluster, a_resident_cluster])
 @pytest.mark.parametrize("group", some(range(12), of=6))
-def test_every_play_of_faults_comes_to_its_end(make: Callable[..., World], group: int) -> None:
+def test_a_training_finishes_under_any_sequence_of_faults(
+    make: Callable[..., SimulatedCluster], group: int
+) -> None:
     for number in range(PLAYS):
         seed = f"{group}-{number}"
         try:
             kind = {0: {"private": True}, 1: {"seals": True}}.get(number % 3, {})
-            world = Player(make, seed, **kind).play()
+            cluster = RandomFaults(make, seed, **kind).run()
         except Exception as error:
             error.add_note(f"seed {seed}")
             raise
-        assert_ended_well(world, seed)
+        assert_ended_well(cluster, seed)
 
 
-@pytest.mark.parametrize("make", [a_world, a_resident_world])
-def test_plays_with_abandoned_rounds_end_and_sum_only_equal_tasks(
-    make: Callable[..., World],
+@pytest.mark.parametrize("make", [a_cluster, a_resident_cluster])
+def test_random_faults_with_abandoned_rounds_finish_and_sum_only_equal_tasks(
+    make: Callable[..., SimulatedCluster],
 ) -> None:
     abandoned = 0
     for number in range(PLAYS):
         seed = f"abandons-{number}"
-        world = Player(make, seed, seals=True, abandons=True).play()
-        assert_ended_well(world, seed)
-        abandoned += len(world.training.status.abandoned_rounds or ())
-        for record in world.records.values():
+        cluster = RandomFaults(make, seed, seals=True, abandons=True).run()
+        assert_ended_well(cluster, seed)
+        abandoned += len(cluster.training.status.abandoned_rounds or ())
+        for record in cluster.rounds.values():
             chosen = record.status.candidates
             summed = (AttemptKey(Role.TRAIN, record.spec.round, c.name, c.attempt) for c in chosen)
-            tasks = [world.made[identity].task for identity in summed if identity in world.made]
+            tasks = [
+                cluster.workloads[identity].task
+                for identity in summed
+                if identity in cluster.workloads
+            ]
             assert len({(t.deadline, t.sealing["minimum"]) for t in tasks}) <= 1, seed
     assert abandoned
 
@@ -251,10 +257,10 @@ def test_plays_with_abandoned_rounds_end_and_sum_only_equal_tasks(
         ("december-1-118", True),
     ],
 )
-def test_a_play_that_once_failed_comes_to_its_end(seed: str, seals: bool) -> None:
+def test_a_fault_sequence_that_once_failed_now_finishes(seed: str, seals: bool) -> None:
     """The hub waits in a queue in the simulations 701 and 898. Simulation 1394 has a round that
     `decide` no longer reads, and simulation 3768 has two aggregators. In simulation 118 a key
     holder fails while the hub is missing.
     """
-    world = Player(a_resident_world, seed, seals=seals).play()
-    assert world.training.status.phase == "Succeeded"
+    cluster = RandomFaults(a_resident_cluster, seed, seals=seals).run()
+    assert cluster.training.status.phase == "Succeeded"

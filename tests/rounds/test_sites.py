@@ -8,8 +8,8 @@ from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.rounds.observed import Problem, WorkloadState
 from fedtrain.contract import Role
 from tests.support.api.mistakes.sites import with_a_site
-from tests.support.rounds.resident_world import ResidentWorld
-from tests.support.rounds.world import World
+from tests.support.rounds.resident_simulator import ResidentCluster
+from tests.support.rounds.simulator import SimulatedCluster
 
 
 def a_training(**changes: Any) -> Training:
@@ -19,9 +19,9 @@ def a_training(**changes: Any) -> Training:
     return Training(name="digits", namespace="default", uid="1a2b3c4d-0", generation=1, spec=spec)
 
 
-def test_a_site_gets_a_job_for_each_task_although_other_pods_stay():
-    world = ResidentWorld(training=a_training(pods="Resident")).to_the_end()
-    made = [(str(i.role), i.round, i.participant) for i in world.created]
+def test_a_site_gets_a_job_for_each_task_although_other_pods_are_resident():
+    cluster = ResidentCluster(training=a_training(pods="Resident")).run_to_end()
+    made = [(str(i.role), i.round, i.participant) for i in cluster.created]
     assert made == [
         ("prepare", 0, ""),
         ("init", 0, "north"),
@@ -32,54 +32,54 @@ def test_a_site_gets_a_job_for_each_task_although_other_pods_stay():
 
 
 def test_accelerators_at_a_site_are_held_only_during_its_tasks():
-    world = ResidentWorld(training=a_training(pods="Resident")).in_round(1)
-    north = world.identity("north", Role.TRAIN)
-    world.becomes_ready(north)
-    world.settle().passes(minutes=1)
-    world.succeeds(north)
-    assert world.settle().record(1).status.accelerators.held == 4 * 60
+    cluster = ResidentCluster(training=a_training(pods="Resident")).in_round(1)
+    north = cluster.task("north", Role.TRAIN)
+    cluster.mark_ready(north)
+    cluster.settle().advance_time(minutes=1)
+    cluster.succeed(north)
+    assert cluster.settle().round(1).status.accelerators.held == 4 * 60
 
 
 def test_work_that_has_not_begun_follows_its_participant_to_another_site():
-    world = World(training=a_training()).in_round(1)
-    north, south = world.training.spec.participants
+    cluster = SimulatedCluster(training=a_training()).in_round(1)
+    north, south = cluster.training.spec.participants
     moved = north.model_copy(update={"site": "hospital-b"})
-    world.edited(participants=[moved.to_dict(), south.to_dict()]).settle()
-    assert world.made[world.identity("north", Role.TRAIN)].site == "hospital-b"
+    cluster.edit_spec(participants=[moved.to_dict(), south.to_dict()]).settle()
+    assert cluster.workloads[cluster.task("north", Role.TRAIN)].site == "hospital-b"
 
 
-def is_away(world: World, name: str) -> None:
-    trouble = Problem(reason="SiteAway", message=f"the site of {name} was last heard at 14:03")
-    identity = world.identity(name, Role.TRAIN)
-    world._replace(identity, state=WorkloadState.PENDING, trouble=trouble)
+def is_away(cluster: SimulatedCluster, name: str) -> None:
+    problem = Problem(reason="SiteAway", message=f"the site of {name} was last heard at 14:03")
+    identity = cluster.task(name, Role.TRAIN)
+    cluster._replace(identity, state=WorkloadState.PENDING, problem=problem)
 
 
 def test_the_training_names_a_site_that_is_away():
-    world = World(training=a_training()).in_round(1)
-    north, south = (world.identity(name, Role.TRAIN) for name in ("north", "south"))
-    world.becomes_ready(north)
-    world.succeeds(south)
-    world.settle()
-    is_away(world, "north")
-    status = world.settle().training.status
+    cluster = SimulatedCluster(training=a_training()).in_round(1)
+    north, south = (cluster.task(name, Role.TRAIN) for name in ("north", "south"))
+    cluster.mark_ready(north)
+    cluster.succeed(south)
+    cluster.settle()
+    is_away(cluster, "north")
+    status = cluster.settle().training.status
     assert (status.phase, status.reason) == ("Training", "SiteAway")
     assert status.message == "participant north: the site of north was last heard at 14:03"
 
 
-def test_a_training_whose_sites_are_all_away_names_them_and_goes_on_when_enough_are_back():
+def test_a_training_whose_sites_are_all_away_names_them_and_continues_when_enough_are_back():
     training = a_training(
         participants=[{"name": name, "site": name} for name in ("north", "south", "east")],
         quorum={"minimum": 2, "deadline": "3h"},
     )
-    world = World(training=training).in_round(1)
+    cluster = SimulatedCluster(training=training).in_round(1)
     for name in ("north", "south", "east"):
-        is_away(world, name)
-    status = world.settle().training.status
+        is_away(cluster, name)
+    status = cluster.settle().training.status
     assert (status.phase, status.reason) == ("Blocked", "SiteAway")
     assert status.message.endswith("at 14:03; also away: north, south")
     for name in ("south", "east"):
-        world.becomes_ready(world.identity(name, Role.TRAIN))
-    assert world.settle().training.status.phase == "Training"
+        cluster.mark_ready(cluster.task(name, Role.TRAIN))
+    assert cluster.settle().training.status.phase == "Training"
 
 
 def test_a_site_without_privacy_budget_is_named_without_the_text_of_its_script():
@@ -89,9 +89,9 @@ def test_a_site_without_privacy_budget_is_named_without_the_text_of_its_script()
         quorum={"minimum": 2, "deadline": "3h"},
         privacy={"budget": {"epsilon": 3, "delta": 1e-5}},
     )
-    world = World(training=training, affords=1).in_round(2)
-    world.succeeds(world.identity("north"))
-    assert world.settle().training.status.message == (
+    cluster = SimulatedCluster(training=training, budget_attempts=1).in_round(2)
+    cluster.succeed(cluster.task("north"))
+    assert cluster.settle().training.status.message == (
         "stopped after round 1 of 2: the patients of north have too little privacy budget left for "
         "this training's epsilon of 3; ask the owner of the data; the model of round 1 is the "
         "result"
@@ -101,25 +101,27 @@ def test_a_site_without_privacy_budget_is_named_without_the_text_of_its_script()
 @pytest.mark.parametrize("reason", ["ExchangeFull", "ExchangeFailed", "ConsentWithdrawn"])
 def test_a_training_is_blocked_while_the_update_of_a_running_participant_cannot_arrive(reason):
     quorum = {"minimum": 2, "deadline": "3h"}
-    world = World(training=a_training(quorum=quorum)).in_round(1)
-    north = world.identity("north", Role.TRAIN)
-    world.becomes_ready(north)
-    world.settle()
-    trouble = Problem(reason=reason, message="why the site waits")
-    world._replace(north, state=WorkloadState.PENDING, trouble=trouble)
-    status = world.settle().training.status
+    cluster = SimulatedCluster(training=a_training(quorum=quorum)).in_round(1)
+    north = cluster.task("north", Role.TRAIN)
+    cluster.mark_ready(north)
+    cluster.settle()
+    problem = Problem(reason=reason, message="why the site waits")
+    cluster._replace(north, state=WorkloadState.PENDING, problem=problem)
+    status = cluster.settle().training.status
     assert (status.phase, status.reason) == ("Blocked", reason)
     assert status.message == "participant north: why the site waits"
-    world.becomes_ready(north)
-    assert world.settle().training.status.phase == "Training"
+    cluster.mark_ready(north)
+    assert cluster.settle().training.status.phase == "Training"
 
 
 def test_the_next_reason_for_which_a_training_is_blocked_is_an_event_too():
-    world = World(training=a_training(quorum={"minimum": 2, "deadline": "3h"})).in_round(1)
-    north = world.identity("north", Role.TRAIN)
+    cluster = SimulatedCluster(
+        training=a_training(quorum={"minimum": 2, "deadline": "3h"})
+    ).in_round(1)
+    north = cluster.task("north", Role.TRAIN)
     reasons = ["ConsentMissing", "SiteNotReady"]
     for reason in reasons:
-        trouble = Problem(reason=reason, message="why the site waits")
-        world._replace(north, state=WorkloadState.PENDING, trouble=trouble)
-        world.settle()
-    assert [event.reason for event in world.events if event.warning] == reasons
+        problem = Problem(reason=reason, message="why the site waits")
+        cluster._replace(north, state=WorkloadState.PENDING, problem=problem)
+        cluster.settle()
+    assert [event.reason for event in cluster.events if event.warning] == reasons

@@ -1,6 +1,6 @@
 """Tests that this version continues trainings that version 0.1.0 stored in the middle of a round.
 
-`World` of tests/support/rounds/world.py wrote `released.json` at commit fbe87c5.
+`SimulatedCluster` of tests/support/rounds/simulator.py wrote `released.json` at commit fbe87c5.
 """
 
 import json
@@ -15,21 +15,21 @@ from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.rounds.observed import AttemptKey, WorkloadState, WorkloadStatus
 from fedtrain.contract import Role
-from tests.support.rounds.resident_world import ResidentWorld
-from tests.support.rounds.world import World
+from tests.support.rounds.resident_simulator import ResidentCluster
+from tests.support.rounds.simulator import SimulatedCluster
 
 STORED = json.loads(Path(__file__).with_name("released.json").read_text())
 
 
-def opened(stored: dict[str, Any]) -> World:
+def opened(stored: dict[str, Any]) -> SimulatedCluster:
     spec = TrainingSpec.model_validate(stored["spec"])
     status = TrainingStatus.model_validate(stored["status"])
     given = {"name": "digits", "namespace": "default", "uid": "1a2b3c4d-0000"}
     training = Training(**given, generation=stored["generation"], spec=spec, status=status)
-    make = ResidentWorld if spec.pods == "Resident" else World
-    world = make(training=training, now=datetime.fromisoformat(stored["now"]))
+    make = ResidentCluster if spec.pods == "Resident" else SimulatedCluster
+    cluster = make(training=training, now=datetime.fromisoformat(stored["now"]))
     for r in stored["records"]:
-        world.records[r["name"]] = FederatedRound(
+        cluster.rounds[r["name"]] = FederatedRound(
             name=r["name"],
             uid=r["uid"],
             resource_version=r["resourceVersion"],
@@ -39,7 +39,7 @@ def opened(stored: dict[str, Any]) -> World:
     for job in stored["jobs"]:
         role, *others = job["identity"]
         identity = AttemptKey(Role(role), *others)
-        world.jobs[identity] = WorkloadStatus(
+        cluster.jobs[identity] = WorkloadStatus(
             key=identity,
             name=job["name"],
             uid="stored-" + job["uid"],
@@ -50,28 +50,28 @@ def opened(stored: dict[str, Any]) -> World:
             result=job["result"],
         )
         if identity.role is Role.PREPARE:
-            world.folders = {"north", "south", "east"}
-            world.asked[identity] = {p.name for p in spec.participants}
+            cluster.folders = {"north", "south", "east"}
+            cluster.requested_folders[identity] = {p.name for p in spec.participants}
         # Resident pods repeat their reports.
-        if isinstance(world, ResidentWorld) and job["resident"]:
+        if isinstance(cluster, ResidentCluster) and job["resident"]:
             done = identity.role is Role.PREPARE
-            world._report(
+            cluster._report(
                 identity, identity, WorkloadState.SUCCEEDED if done else WorkloadState.READY
             )
-    return world
+    return cluster
 
 
 @pytest.mark.parametrize("when", STORED)
-def test_a_training_that_runs_during_an_upgrade_goes_on(when: str) -> None:
-    world = opened(STORED[when])
-    running = [i for i, job in world.jobs.items() if not job.finished]
-    world.settle()
+def test_a_training_that_runs_during_an_upgrade_continues(when: str) -> None:
+    cluster = opened(STORED[when])
+    running = [i for i, job in cluster.jobs.items() if not job.finished]
+    cluster.settle()
     assert running
-    assert all(i in world.jobs for i in running), "the upgrade ended an attempt"
-    assert not [i for i in world.created if i.role is Role.TRAIN], "and began another"
-    status = world.to_the_end().training.status
+    assert all(i in cluster.jobs for i in running), "the upgrade ended an attempt"
+    assert not [i for i in cluster.created if i.role is Role.TRAIN], "and began another"
+    status = cluster.run_to_end().training.status
     assert status.phase == "Succeeded"
-    assert status.prepared_generation == world.training.generation
+    assert status.prepared_generation == cluster.training.generation
 
 
 def test_a_round_without_privacy_budgets_has_only_fields_that_the_release_knows() -> None:

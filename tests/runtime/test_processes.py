@@ -12,11 +12,11 @@ from fedoperator.runtime.machine import Machine
 from fedoperator.runtime.run_directory import RunDir
 from fedtrain.contract import Role
 from tests.support.resources.jobs import workloads_of
-from tests.support.rounds.world import a_world
+from tests.support.rounds.simulator import a_cluster
 
 
 def of_each_role(**spec) -> dict[Role, Workload]:
-    return workloads_of(a_world(rounds=1, evaluation={"by": "north"}).edited(**spec))
+    return workloads_of(a_cluster(rounds=1, evaluation={"by": "north"}).edit_spec(**spec))
 
 
 def a_machine(tmp_path: Path) -> Machine:

@@ -21,7 +21,7 @@ NAMES, SHAPES = ["north", "south", "west"], {"a": (8,)}
 
 
 @pytest.mark.parametrize(("rate", "resumed"), [(0.1, {"step": 1}), (0.0, {})])
-def test_a_snapshot_of_another_task_is_not_resumed(federation, monkeypatch, rate, resumed):
+def test_a_checkpoint_of_another_task_is_not_resumed(federation, monkeypatch, rate, resumed):
     """Else the coordinator could interrupt a round with rate 0, and have the usual task signed."""
     one = federation(NAMES, SHAPES, holders=2)
     monkeypatch.setenv(ROOT_ENV, str(one.root))

@@ -21,7 +21,7 @@ from fedtrain.identity.credentials import ParticipantIdentity, write_identity
 from fedtrain.identity.lineage import trace_lineage
 from fedtrain.identity.roster import Roster
 from fedtrain.identity.statements import digest_task
-from tests.support.rounds.world import a_world, sealed
+from tests.support.rounds.simulator import a_cluster, sealed
 from tests.support.sealing.federation import updates
 
 NAMES, SHAPES = ["north", "south", "west"], {"a": (8,), "b": (8,)}
@@ -140,12 +140,12 @@ def test_an_honest_operator_gives_all_participants_and_attempts_the_same_task():
         "personalization": {"ditto": {"pull": 1}},
         "adapters": {"aggregation": "FrozenA", "rank": 4},
     }
-    world = a_world(**sealed(holders=2, **more)).in_round(2)
-    workloads = [world.made[identity] for identity in world.live(Role.TRAIN)]
-    world.fails(world.identity("north"))
-    world.settle().passes(minutes=10)
-    world.settle()
-    workloads.append(world.made[world.identity("north")])
+    cluster = a_cluster(**sealed(holders=2, **more)).in_round(2)
+    workloads = [cluster.workloads[identity] for identity in cluster.active_tasks(Role.TRAIN)]
+    cluster.fail(cluster.task("north"))
+    cluster.settle().advance_time(minutes=10)
+    cluster.settle()
+    workloads.append(cluster.workloads[cluster.task("north")])
     assert [workload.task.attempt for workload in workloads] == [1, 1, 1, 1, 2]
     tasks = [workload.task for workload in workloads]
     # A site's agent reads the offer, and encodes the task again for its own processes.

@@ -5,10 +5,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.controller.stage import stage
+from tests.support.controller.harness import harness
 from tests.support.sites.coordinator import Coordinator, coordinating
 
-__all__ = ["stage"]  # fixtures
+__all__ = ["harness"]  # fixtures
 
 _NUMBERS = itertools.count(1)
 

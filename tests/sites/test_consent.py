@@ -54,12 +54,12 @@ def test_later_rounds_of_the_same_training_are_covered(task: dict[str, Any]) -> 
         (an_offer(processesPerNode=5), "processesPerNode: the request has 5, and the consent al"),
     ],
 )
-def test_one_changed_field_is_refused_with_one_sentence(offer: Offer, beginning: str) -> None:
+def test_one_changed_field_is_refused_with_one_message(offer: Offer, beginning: str) -> None:
     (sentence,) = find_violations(a_consent(), offer, NOW)
     assert sentence.startswith(beginning)
 
 
-def test_each_variable_that_differs_has_its_sentence() -> None:
+def test_each_variable_that_differs_has_its_message() -> None:
     offer = an_offer(env=[{"name": "SPLIT", "value": "iid"}, {"name": "LD_PRELOAD", "value": "x"}])
     assert find_violations(a_consent(), offer, NOW) == [
         'env.LD_PRELOAD: the request has "x", and the consent has nothing',
@@ -164,7 +164,7 @@ def test_somebody_has_decided_about_every_field_of_an_offer() -> None:
     assert not consents.CHECKED_FIELDS & consents.UNCHECKED_FIELDS
 
 
-def test_a_field_that_nobody_has_decided_about_is_refused(monkeypatch) -> None:
+def test_a_field_without_a_rule_is_refused(monkeypatch) -> None:
     monkeypatch.setattr(consents, "UNCHECKED_FIELDS", consents.UNCHECKED_FIELDS - {"task.seed"})
     (sentence,) = find_violations(a_consent(), an_offer(), NOW)
     assert sentence == "task.seed: a consent cannot allow this field"

@@ -99,7 +99,7 @@ def test_the_rank_that_the_others_wait_for_is_the_guilty_one(
     assert find_hung_rank(beats, stacks) == rank
 
 
-def test_the_sentence_names_rank_time_step_and_place() -> None:
+def test_the_message_names_rank_time_step_and_place() -> None:
     beats = {0: beat(at=70.0), 1: beat(at=70.0)}
     stacks = {0: stack(BACKWARD), 1: stack(READING, SCRIPT_LINE)}
     assert describe_hang(1, beats, stacks, now=100.0) == (
@@ -108,7 +108,7 @@ def test_the_sentence_names_rank_time_step_and_place() -> None:
     )
 
 
-def test_a_heart_beats_into_a_file_that_others_read(
+def test_the_heartbeat_is_written_to_a_file_that_other_processes_read(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("FEDTRAIN_OUTCOME", str(tmp_path / "outcome"))

@@ -57,7 +57,7 @@ def test_a_killed_command_is_known_directly_and_through_a_shell(code: int) -> No
     assert decide_verdict(ended(code=code)).message.reason == "ScriptKilled"
 
 
-def test_a_command_that_was_told_to_stop_is_not_to_blame() -> None:
+def test_a_command_that_was_asked_to_stop_does_not_count_as_failed() -> None:
     verdict = decide_verdict(ended(code=-15, told=signal.SIGTERM, outcomes=(lost(),)))
     assert (verdict.exit, verdict.message.reason) == (Exit.TRY_AGAIN, "Terminated")
 
@@ -73,7 +73,7 @@ def test_the_last_exception_in_the_log_speaks_for_a_script_that_never_reached_ro
     assert decide_verdict(ended(tail=tail)).message.message == "ValueError: bad flag"
 
 
-def test_errors_of_gloo_and_of_stores_are_told_from_those_of_scripts() -> None:
+def test_errors_of_gloo_and_of_stores_are_distinguished_from_those_of_scripts() -> None:
     gloo = RuntimeError("[gloo/transport/tcp/pair.cc:547] Connection closed by peer [10.0.0.1]")
     wrapped = ValueError("while reducing")
     wrapped.__cause__ = gloo
@@ -84,7 +84,7 @@ def test_errors_of_gloo_and_of_stores_are_told_from_those_of_scripts() -> None:
 
 
 @pytest.mark.parametrize("kind", [ContractError, DataError, TryAgain])
-def test_an_error_that_travels_between_ranks_stays_what_it_is(kind: type[FedtrainError]) -> None:
+def test_an_error_keeps_its_type_when_it_is_broadcast(kind: type[FedtrainError]) -> None:
     import pickle
 
     error = kind("SomeReason", "one sentence")

@@ -14,7 +14,7 @@ from fedoperator.rounds.plan import Plan
 from fedoperator.rounds.workloads import Workload
 from fedtrain.contract import ParticipantTask, Role
 from fedtrain.hub.client import Authenticator, make_greeting
-from tests.support.rounds.world import a_training
+from tests.support.rounds.simulator import a_training
 
 PATIENCE = 60.0
 """Seconds after which a test counts as hanging; not a limit for speed."""

@@ -105,7 +105,7 @@ def test_sent_rounds_are_not_sent_again(tracked: Federation, client: Any, server
     assert everything(client, "lines") == before
 
 
-def test_a_tracker_killed_in_the_middle_goes_on_from_there(
+def test_a_tracker_killed_in_the_middle_continues_from_there(
     tracked: Federation, client: Any, server: str, tmp_path: Path
 ) -> None:
     many = a_long_life(tracked.out, tmp_path / "many", rounds=40)

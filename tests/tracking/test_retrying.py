@@ -141,7 +141,7 @@ def somebody_else() -> Iterator[str]:
 
 
 @pytest.mark.processes
-def test_a_server_that_is_not_mlflow_is_one_sentence(somebody_else: str) -> None:
+def test_a_server_that_is_not_mlflow_gives_a_clear_error(somebody_else: str) -> None:
     run = run_data.build_run(training())
     with pytest.raises(TrackerUnavailable, match=f"^MLflow at {somebody_else} "):
         mlflow.MlflowTracker(somebody_else, per_namespace=True).begin(run)

@@ -34,7 +34,7 @@ def a_step(number: int) -> run_data.Step:
     )
 
 
-def test_the_next_writer_goes_on_where_the_last_one_was(tmp_path: Path) -> None:
+def test_the_next_writer_continues_where_the_last_one_was(tmp_path: Path) -> None:
     for number in range(3):
         board = TensorBoardTracker(tmp_path, per_namespace=True)
         assert board.begin(RUN) == number
@@ -80,7 +80,7 @@ def test_a_file_that_something_else_has_damaged_is_refused_with_the_remedy(tmp_p
     board.abandon(RUN)
 
 
-def test_a_writer_that_was_killed_before_its_first_step_begins_anew(tmp_path: Path) -> None:
+def test_a_writer_that_was_killed_before_its_first_step_starts_over(tmp_path: Path) -> None:
     board = TensorBoardTracker(tmp_path, per_namespace=False)
     board.begin(RUN)
     board.abandon(RUN)
@@ -106,7 +106,7 @@ def test_two_trackers_do_not_write_the_same_file(tmp_path: Path) -> None:
     second.abandon(RUN)
 
 
-def test_a_folder_that_cannot_be_written_is_one_sentence(tmp_path: Path) -> None:
+def test_a_folder_that_cannot_be_written_gives_a_clear_error(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     with pytest.raises(TrackerUnavailable, match=r"cannot write to .*: Not a directory"):
         TensorBoardTracker(tmp_path / "file", per_namespace=True).begin(RUN)

@@ -149,7 +149,7 @@ def until(condition: Callable[[], object], seconds: float = 60) -> None:
         time.sleep(0.2)
 
 
-def test_it_sends_the_rounds_of_tracked_trainings_and_goes_on_after_a_kill(
+def test_it_sends_the_rounds_of_tracked_trainings_and_continues_after_a_kill(
     hospitals: Hospitals, start: Start, tmp_path: Path
 ) -> None:
     uid = hospitals.training("digits", tracking={"tensorboard": {}})

@@ -77,7 +77,7 @@ def test_a_model_that_a_disk_has_damaged_is_fetched_again(agent: Agent) -> None:
     assert file.read_bytes() == data
 
 
-def test_a_new_gateway_hears_of_work_that_went_on_without_it(agent: Agent) -> None:
+def test_a_new_gateway_hears_of_work_that_continued_without_it(agent: Agent) -> None:
     offer = agent.coordinator.offer("north", agent.coordinator.model())
     agent.start("--yes", SLEEP="3")
     until(lambda: "trains" in agent.said)
@@ -170,7 +170,7 @@ def test_another_command_runs_only_after_new_consent(agent: Agent) -> None:
     assert agent.processes == []
 
 
-def test_consent_that_is_withdrawn_while_the_output_travels_stops_it(agent: Agent) -> None:
+def test_withdrawing_consent_during_an_upload_stops_it(agent: Agent) -> None:
     offer = agent.coordinator.offer("north", agent.coordinator.model())
     child = agent.out / "children" / offer.id / "child.json"
     gateway = agent.coordinator.process
@@ -204,7 +204,7 @@ def test_a_second_agent_is_refused_and_ctrl_c_ends_the_first_even_if_the_gateway
     assert "run the same command again to go on" in agent.said
 
 
-def test_a_full_disk_ends_the_agent_with_a_sentence(agent: Agent) -> None:
+def test_a_full_disk_ends_the_agent_with_a_message(agent: Agent) -> None:
     process = agent.start("--yes")
     until(lambda: "connected" in agent.said)
     # The agent can write no file above 500 bytes, and the request for consent is larger.

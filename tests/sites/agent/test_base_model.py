@@ -162,7 +162,7 @@ def test_the_owner_lists_and_removes_kept_models(
     assert not kept.exists()
 
 
-def test_work_waits_until_the_consent_names_a_copy_of_a_model_that_does_not_travel(
+def test_work_waits_until_the_consent_names_a_copy_of_a_model_that_is_not_sent(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     offer = replace(an_offer(), needs_copy=True)

@@ -65,7 +65,7 @@ def test_the_question_shows_name_commit_and_size() -> None:
     assert "base" not in shown(an_offer())
 
 
-def test_a_base_model_that_does_not_travel_needs_the_sites_copy() -> None:
+def test_a_base_model_that_is_not_sent_needs_the_sites_copy() -> None:
     def lacks(offer: Offer) -> bool:
         return bool(list(check_base_copy(Offer.from_document(offer.to_document()))))
 

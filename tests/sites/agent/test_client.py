@@ -158,7 +158,7 @@ def test_sites_without_a_gateway_ask_once_a_minute_at_most_and_at_different_time
 @pytest.mark.parametrize(
     "url", ["http://fed.example.org", "http://10.0.0.1:80", "http://localhost.example.org"]
 )
-def test_a_key_travels_to_other_machines_only_with_tls(url: str) -> None:
+def test_a_key_is_sent_to_other_machines_only_with_tls(url: str) -> None:
     with pytest.raises(UsageError, match="would send the key without encryption; use https"):
         GatewayClient(url, "north", keys.generate_key())
 

@@ -189,7 +189,7 @@ def test_a_refused_training_is_not_asked_for_again(
     assert answer.consent.status.state == "Asked"
 
 
-def test_a_changed_request_stays_in_the_file_while_older_work_goes_on(
+def test_a_changed_request_stays_in_the_file_while_older_work_continues(
     consents: FileConsentStore,
 ) -> None:
     consents.check(an_offer(), NOW)

@@ -15,7 +15,7 @@ from fedoperator.client.kube import KubeClient
 from fedoperator.kube.api_session import ApiSession, load_config
 from fedoperator.resources.site_protocol import Offer
 from fedoperator.sites.agent import steps
-from tests.support.controller.stage import Stage
+from tests.support.controller.harness import ControllerHarness
 from tests.support.kubectl import installed
 from tests.support.nightly import nightly, some
 from tests.support.sites.cluster_agent import (
@@ -43,7 +43,7 @@ async def test_the_owner_allows_a_request_and_the_update_reaches_the_coordinator
     await until(lambda: agent.is_in("Asked"))
     made = await agent.consent()
     assert "spec" not in made
-    assert await agent.stage.jobs() == {}
+    assert await agent.harness.jobs() == {}
 
     await agent.allow(offer)
     job = await until(agent.job)
@@ -51,7 +51,7 @@ async def test_the_owner_allows_a_request_and_the_update_reaches_the_coordinator
     assert (owner["apiVersion"], owner["kind"]) == (made["apiVersion"], "FederatedConsent")
     assert owner["name"] == NAME
     assert owner["uid"] == made["metadata"]["uid"]
-    await agent.stage.ready(TRAIN)
+    await agent.harness.mark_ready(TRAIN)
     await agent.told(offer, "Ready")
     await agent.train(offer)
     await agent.told(offer, "Succeeded")
@@ -73,7 +73,7 @@ async def test_a_deleted_consent_ends_the_work_and_nothing_is_sent(agent):
     before = (await agent.consent())["metadata"]["uid"]
     await agent.allow(offer)
     await until(agent.job)
-    await agent.stage.ready(TRAIN)
+    await agent.harness.mark_ready(TRAIN)
     await agent.told(offer, "Ready")
     await withdraw(agent)
     await agent.told(offer, "ConsentWithdrawn")
@@ -90,9 +90,9 @@ async def test_a_deleted_consent_ends_its_jobs_although_the_agent_is_dead(coordi
     with played.control_plane([], audit, tmp_path) as cluster:
         installed(cluster.kubeconfig)
         session = ApiSession(await load_config(cluster.kubeconfig))
-        stage = Stage(session)
-        await stage.open()
-        async with working(stage, coordinator, cluster.kubeconfig, tmp_path) as agent:
+        harness = ControllerHarness(session)
+        await harness.open()
+        async with working(harness, coordinator, cluster.kubeconfig, tmp_path) as agent:
             await agent.allow(coordinator.offer("north", coordinator.model(), image=IMAGE))
             await until(agent.job)
             agent.kill()
@@ -102,17 +102,17 @@ async def test_a_deleted_consent_ends_its_jobs_although_the_agent_is_dead(coordi
         await session.close()
 
 
-async def copy(stage: Stage, name: str) -> None:
+async def copy(harness: ControllerHarness, name: str) -> None:
     """Copy a Job as users do who search for a fault: once with labels and annotations, and once
     with labels only.
     """
-    job = (await stage.jobs())[name]
+    job = (await harness.jobs())[name]
     labels, annotations = (job["metadata"][part] for part in ("labels", "annotations"))
     pod = {"restartPolicy": "Never", "containers": [{"name": "x", "image": "x"}]}
     for number, kept in enumerate((annotations, {})):
         metadata = {"name": f"copy-{number}", "labels": labels, "annotations": kept}
         document = {"metadata": metadata, "spec": {"template": {"spec": pod}}}
-        await stage.api.request("POST", stage.path("jobs"), document)
+        await harness.api.request("POST", harness.path("jobs"), document)
 
 
 async def test_a_changed_request_needs_new_consent(agent):
@@ -120,7 +120,7 @@ async def test_a_changed_request_needs_new_consent(agent):
     offer = agent.coordinator.offer("north", model, image=IMAGE)
     await agent.allow(offer)
     await until(agent.job)
-    await copy(agent.stage, TRAIN)
+    await copy(agent.harness, TRAIN)
     changed = agent.coordinator.offer("north", model, number=2, image=IMAGE, args=["--all"])
     said = await agent.told(changed, "ConsentMissing")
     assert said.message == 'args: the request has ["--all"], and the consent has []'
@@ -149,14 +149,14 @@ async def test_work_waits_for_the_allowlist_but_does_not_end_without_it(agent):
     first = agent.coordinator.offer("north", model, image=IMAGE)
     await agent.allow(first)
     await until(agent.job)
-    await agent.stage.ready(TRAIN)
+    await agent.harness.mark_ready(TRAIN)
     await agent.told(first, "Ready")
-    await agent.stage.delete("federatedallowlists", "fedtrain-allowed")
+    await agent.harness.delete("federatedallowlists", "fedtrain-allowed")
     await until(lambda: agent.is_in("Asked"))
     second = agent.coordinator.offer("north", model, number=2, image=IMAGE)
     assert "fedtrain allowlist" in (await agent.told(second, steps.SITE_NOT_READY)).message
-    assert list(await agent.stage.jobs()) == [TRAIN]
-    allowlist.update(KubeClient(agent.stage.namespace, agent.admin))
+    assert list(await agent.harness.jobs()) == [TRAIN]
+    allowlist.update(KubeClient(agent.harness.namespace, agent.admin))
     await until(lambda: agent.job(second.workload_name))
 
 
@@ -164,7 +164,7 @@ async def test_the_message_of_a_failed_pod_stays_at_the_site(agent):
     offer = agent.coordinator.offer("north", agent.coordinator.model(), image=IMAGE)
     await agent.allow(offer)
     await until(agent.job)
-    await agent.stage.fail(TRAIN, 65, "NoSamples", "patient Ada is missing")
+    await agent.harness.fail(TRAIN, 65, "NoSamples", "patient Ada is missing")
     failed = await agent.told(offer, "Failed")
     assert (failed.reason, failed.exit) == ("NoSamples", 65)
     assert failed.message == "the site's log has the details"
@@ -198,7 +198,7 @@ async def test_killed_after_any_write_the_next_agent_continues(agent, writes):
     await alive_until(lambda: agent.is_in("Asked"))
     await agent.allow(offer)
     job = await alive_until(agent.job)
-    await agent.stage.ready(TRAIN)
+    await agent.harness.mark_ready(TRAIN)
     await agent.train(offer)
     await alive_until(is_over)
     assert (await agent.job())["metadata"]["uid"] == job["metadata"]["uid"]

@@ -6,7 +6,7 @@ import pytest
 
 from fedoperator.sites.agent.transport import base_models
 from fedtrain import contract
-from tests.support.controller.stage import with_sites
+from tests.support.controller.harness import with_sites
 from tests.support.nightly import nightly
 from tests.support.sites.base_model_files import FILES, read_files
 from tests.support.sites.cluster_agent import IMAGE, agent, coordinator
@@ -19,16 +19,18 @@ pytestmark = pytest.mark.apiserver
 
 
 @nightly
-async def test_the_gateway_offers_and_sends_the_model_that_the_cluster_has_fetched(stage, gateway):
-    await stage.apply(with_sites("north", rounds=1, model={"base": {"hub": "org/tiny"}}))
-    await stage.settle()
-    await stage.work_off()  # the task that prepares the exchange
-    await stage.settle()
-    ((name, job),) = ((n, j) for n, j in (await stage.jobs()).items() if "-fetch-" in n)
+async def test_the_gateway_offers_and_sends_the_model_that_the_cluster_has_fetched(
+    harness, gateway
+):
+    await harness.apply(with_sites("north", rounds=1, model={"base": {"hub": "org/tiny"}}))
+    await harness.settle()
+    await harness.succeed_all()  # the task that prepares the exchange
+    await harness.settle()
+    ((name, job),) = ((n, j) for n, j in (await harness.jobs()).items() if "-fetch-" in n)
     folder = contract.training_folder("digits", job["metadata"]["ownerReferences"][0]["uid"])
     base = base_model(gateway.exchange / folder / contract.BASE_FOLDER, FILES)
-    await stage.succeed(name, {"commit": base.commit, "digest": base.digest})
-    await stage.settle()
+    await harness.succeed(name, {"commit": base.commit, "digest": base.digest})
+    await harness.settle()
     offer = await offered(gateway, "digits-init-0-north-1")
     assert offer.base == base
     for file, content in FILES.items():

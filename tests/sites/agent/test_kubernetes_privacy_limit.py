@@ -29,7 +29,7 @@ async def test_work_needs_a_budget_and_an_update_needs_its_line_in_the_sites_led
     await agent.told(unbounded, "SiteNotReady")
     assert "0.00 of 5" in (await agent.consent())["status"]["ledgers"]["default"]
 
-    owned = ClusterConsentStore(KubeClient(agent.stage.namespace, agent.admin))
+    owned = ClusterConsentStore(KubeClient(agent.harness.namespace, agent.admin))
     spec = prompt.allow_spec(owned.read(NAME), datetime(2999, 1, 1, tzinfo=UTC))
     give = SiteSettings.model_validate({"scratch": {"claimName": "ours"}})
     owned.save(NAME, spec.model_copy(update={"give": give}))
@@ -40,7 +40,7 @@ async def test_work_needs_a_budget_and_an_update_needs_its_line_in_the_sites_led
     assert await agent.job(TRAIN) is None
 
     # Like an image of version 0.1.0, these pods publish without writing to the site's ledger.
-    await agent.stage.ready(offer.workload_name)
+    await agent.harness.mark_ready(offer.workload_name)
     await agent.train(offer)
     await agent.told(offer, "LedgerBypassed")
     assert not (agent.coordinator.root / offer.task.output).exists()

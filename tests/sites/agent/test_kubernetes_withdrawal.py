@@ -26,7 +26,7 @@ pytestmark = pytest.mark.apiserver
 
 
 async def change_consent(agent: ClusterAgent, how: str) -> None:
-    owned = ClusterConsentStore(KubeClient(agent.stage.namespace, agent.admin))
+    owned = ClusterConsentStore(KubeClient(agent.harness.namespace, agent.admin))
     consent = owned.read(NAME)
     if how == "delete":
         await withdraw(agent)
@@ -43,7 +43,7 @@ async def remove_offer(agent: ClusterAgent) -> None:
     """Make the Job look like one of version 0.1.0, which did not store the offer."""
     job = await agent.job()
     assert json.loads(job["metadata"]["annotations"].pop(OFFER_ANNOTATION))["version"] == 1
-    await agent.stage.api.request("PUT", agent.stage.path("jobs", TRAIN), job)
+    await agent.harness.api.request("PUT", agent.harness.path("jobs", TRAIN), job)
 
 
 @pytest.mark.parametrize(
@@ -59,11 +59,11 @@ async def remove_offer(agent: ClusterAgent) -> None:
     ],
 )
 async def test_a_restarted_agent_keeps_a_job_only_while_it_is_allowed(
-    stage, kubectl, tmp_path, how, version, gateway
+    harness, kubectl, tmp_path, how, version, gateway
 ):
     with coordinating(tmp_path / "run") as coordinator:
         coordinator.know("north")
-        async with working(stage, coordinator, kubectl.kubeconfig, tmp_path) as agent:
+        async with working(harness, coordinator, kubectl.kubeconfig, tmp_path) as agent:
             try:
                 await agent.allow(coordinator.offer("north", coordinator.model(), image=IMAGE))
                 await until(agent.job)

@@ -67,7 +67,7 @@ def test_an_output_with_a_link_or_a_fifo_is_refused(
 
 
 @pytest.mark.parametrize(("name", "make"), SWAPS)
-def test_what_is_swapped_after_the_check_is_not_read(
+def test_a_file_swapped_after_the_check_is_not_read(
     folder: RunDir, tmp_path: Path, name: str, make: Callable[[Path, Path], None]
 ) -> None:
     output = read(folder)
@@ -158,7 +158,7 @@ def test_nothing_is_deleted_behind_a_link(folder: RunDir, tmp_path: Path, name: 
 
 
 @pytest.mark.parametrize("up", [".", "..", "../.."])
-def test_no_snapshot_is_deleted_behind_a_link(folder: RunDir, tmp_path: Path, up: str) -> None:
+def test_no_checkpoint_is_deleted_behind_a_link(folder: RunDir, tmp_path: Path, up: str) -> None:
     old = storage.training_folder(folder, OFFER)
     home = folder.scratch("north") / old.name / "north"
     (home / "midround").mkdir(parents=True)

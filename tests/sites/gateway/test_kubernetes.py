@@ -18,7 +18,7 @@ from fedoperator.resources.site_protocol import Offer, Progress
 from fedoperator.sites import keys
 from fedoperator.sites.chunks import Chunk, missing_chunks
 from generate import metrics
-from tests.support.controller.stage import Stage, told, with_sites
+from tests.support.controller.harness import ControllerHarness, participant_state, with_sites
 from tests.support.sites.cluster_gateway import (
     ClusterGateway,
     account,
@@ -40,11 +40,11 @@ UPDATE = random.Random(1).randbytes(1000)
 
 async def make_model(gateway: ClusterGateway, folder: Path) -> None:
     """Begin a training with the sites north and south, and let north make the initial model."""
-    stage = gateway.stage
-    await stage.apply(with_sites("north", others=("south",), rounds=1))
-    await stage.settle()
-    await stage.work_off()  # let the prepare task succeed, which makes the exchange's folders
-    await stage.settle()
+    harness = gateway.harness
+    await harness.apply(with_sites("north", others=("south",), rounds=1))
+    await harness.settle()
+    await harness.succeed_all()  # let the prepare task succeed, which makes the exchange's folders
+    await harness.settle()
     offer = await offered(gateway, "digits-init-0-north-1")
     made = folder / global_model(folder, offer.task.uid).path
     place = gateway.begin(offer)
@@ -54,7 +54,7 @@ async def make_model(gateway: ClusterGateway, folder: Path) -> None:
             piece = Chunk(0, len(data), len(data))
             assert gateway.send(offer, place, file.name, data, piece).status == 204
     assert gateway.publish(offer, place, (made / "manifest.json").read_text()).status == 200
-    await stage.settle()
+    await harness.settle()
 
 
 def send(gateway: ClusterGateway, offer: Offer, place: str, piece: Chunk) -> int:
@@ -63,23 +63,23 @@ def send(gateway: ClusterGateway, offer: Offer, place: str, piece: Chunk) -> int
     return gateway.send(offer, place, "update.safetensors", data, piece).status
 
 
-async def progress(stage: Stage, name: str) -> Progress:
-    return read_progress((await stage.jobs())[name])
+async def progress(harness: ControllerHarness, name: str) -> Progress:
+    return read_progress((await harness.jobs())[name])
 
 
 async def test_the_update_of_a_site_is_accepted_although_the_gateway_was_killed(
-    stage, gateway, tmp_path
+    harness, gateway, tmp_path
 ):
     await make_model(gateway, tmp_path)
     offer = await offered(gateway, NORTH)
     path = f"offers/{offer.id}"
     waits = {"state": "Pending", "reason": "ConsentMissing", "message": "nobody has answered"}
     assert gateway.ask("north", "PUT", path, body=json.dumps(waits)).status == 204
-    await stage.settle()
-    assert await told(stage, "north") == ("Invited", "ConsentMissing")
+    await harness.settle()
+    assert await participant_state(harness, "north") == ("Invited", "ConsentMissing")
     assert gateway.ask("north", "PUT", path, body='{"state": "Ready"}').status == 204
-    await stage.settle()
-    assert await told(stage, "north") == ("Running", "")
+    await harness.settle()
+    assert await participant_state(harness, "north") == ("Running", "")
     manifest = gateway.ask("north", "GET", path, "model", "manifest.json").json
     assert manifest["digest"] == offer.task.model.digest
 
@@ -91,18 +91,18 @@ async def test_the_update_of_a_site_is_accepted_although_the_gateway_was_killed(
     assert await offered(gateway, NORTH) == offer
     assert {send(gateway, offer, place, piece) for piece in others} == {204}
     assert gateway.publish(offer, place, receipt_of(offer, len(UPDATE))).status == 200
-    await stage.work_off()  # south
-    await stage.settle()
-    assert await told(stage, "north") == ("Reported", "")
-    await stage.work_off()  # the aggregator
-    await stage.settle()
-    assert await told(stage, "north") == ("Accepted", "")
+    await harness.succeed_all()  # south
+    await harness.settle()
+    assert await participant_state(harness, "north") == ("Reported", "")
+    await harness.succeed_all()  # the aggregator
+    await harness.settle()
+    assert await participant_state(harness, "north") == ("Accepted", "")
     assert gateway.peak < 150 * 2**20
 
 
-async def test_a_silent_site_is_away_until_it_asks_again(stage, gateway, tmp_path):
+async def test_a_silent_site_is_away_until_it_asks_again(harness, gateway, tmp_path):
     async def says(state: str, reason: str) -> bool:
-        found = await progress(stage, NORTH)
+        found = await progress(harness, NORTH)
         return (found.state, found.reason) == (state, reason)
 
     async def is_site(state: str) -> bool:
@@ -113,7 +113,7 @@ async def test_a_silent_site_is_away_until_it_asks_again(stage, gateway, tmp_pat
     report = {"headers": {"Fedtrain-Agent": "0.2.0"}, "body": '{"state": "Ready"}'}
     assert gateway.ask("north", "PUT", f"offers/{offer.id}", **report).status == 204
     await until(lambda: says("Pending", "SiteAway"))
-    assert "north was last heard at" in (await progress(stage, NORTH)).message
+    assert "north was last heard at" in (await progress(harness, NORTH)).message
     await until(lambda: is_site("Away"))
     site = await gateway.site("north")
     assert (site["agent"], site["work"]) == ("0.2.0", "digits: train 1")
@@ -130,11 +130,11 @@ async def test_a_silent_site_is_away_until_it_asks_again(stage, gateway, tmp_pat
     await until(is_connected)
 
 
-async def test_withdrawn_work_is_not_wanted(stage, gateway, tmp_path):
+async def test_withdrawn_work_is_not_wanted(harness, gateway, tmp_path):
     await make_model(gateway, tmp_path)
     offer = await offered(gateway, NORTH)
-    await stage.edit(suspend=True)
-    await stage.settle()
+    await harness.edit(suspend=True)
+    await harness.settle()
     answer = gateway.ask("north", "PUT", f"offers/{offer.id}", body='{"state": "Ready"}')
     assert (answer.status, answer.json["reason"]) == (410, "WorkNotWanted")
 
@@ -146,22 +146,22 @@ async def test_withdrawn_work_is_not_wanted(stage, gateway, tmp_path):
 
 
 async def test_a_report_arrives_although_somebody_else_has_changed_the_job(
-    stage, gateway, tmp_path
+    harness, gateway, tmp_path
 ):
     await make_model(gateway, tmp_path)
     offer = await offered(gateway, NORTH)
-    await stage.report(NORTH, Progress(reason="Edited"))
+    await harness.report(NORTH, Progress(reason="Edited"))
     answer = gateway.ask("north", "PUT", f"offers/{offer.id}", body='{"state": "Ready"}')
     assert answer.status == 204
-    assert await progress(stage, NORTH) == Progress(state="Ready")
+    assert await progress(harness, NORTH) == Progress(state="Ready")
 
 
-async def test_an_offer_of_another_version_fails(stage, gateway):
-    await stage.apply(with_sites("north"))
-    await stage.settle()
-    await stage.work_off()  # let the prepare task succeed, which makes the exchange's folders
-    await stage.settle()
-    job = (await stage.jobs())["digits-init-0-north-1"]
+async def test_an_offer_of_another_version_fails(harness, gateway):
+    await harness.apply(with_sites("north"))
+    await harness.settle()
+    await harness.succeed_all()  # let the prepare task succeed, which makes the exchange's folders
+    await harness.settle()
+    job = (await harness.jobs())["digits-init-0-north-1"]
     made = job["metadata"]
     offer = json.loads(made["annotations"][OFFER_ANNOTATION]) | {"version": 99}
     metadata = {
@@ -170,20 +170,20 @@ async def test_an_offer_of_another_version_fails(stage, gateway):
         "annotations": {OFFER_ANNOTATION: json.dumps(offer)},
     }
     spec = {"managedBy": REMOTE_MANAGED_BY, "template": {"spec": job["spec"]["template"]["spec"]}}
-    await stage.api.request("POST", stage.path("jobs"), {"metadata": metadata, "spec": spec})
+    await harness.api.request("POST", harness.path("jobs"), {"metadata": metadata, "spec": spec})
 
     async def has_failed() -> bool:
-        found = await progress(stage, metadata["name"])
+        found = await progress(harness, metadata["name"])
         return (found.state, found.reason) == ("Failed", "AgentTooOld")
 
     await until(has_failed)
 
 
-async def test_a_gateway_without_its_role_answers_503_until_it_has_the_role(stage, gateway):
-    path = f"/apis/rbac.authorization.k8s.io/v1/namespaces/{stage.namespace}/roles/gateway"
-    role = await stage.api.request("GET", path)
+async def test_a_gateway_without_its_role_answers_503_until_it_has_the_role(harness, gateway):
+    path = f"/apis/rbac.authorization.k8s.io/v1/namespaces/{harness.namespace}/roles/gateway"
+    role = await harness.api.request("GET", path)
     gateway.kill()
-    await stage.api.request("PUT", path, role | {"rules": []})
+    await harness.api.request("PUT", path, role | {"rules": []})
     gateway.start()
 
     async def answers(status: int) -> bool:
@@ -197,8 +197,8 @@ async def test_a_gateway_without_its_role_answers_503_until_it_has_the_role(stag
 
     await until(lambda: answers(503))
     assert gateway.ask("north", "GET", "offers").json["reason"] == "GatewayStarting"
-    role = await stage.api.request("GET", path) | {"rules": role["rules"]}
-    await stage.api.request("PUT", path, role)
+    role = await harness.api.request("GET", path) | {"rules": role["rules"]}
+    await harness.api.request("PUT", path, role)
     await until(lambda: answers(200))
 
 

@@ -85,7 +85,7 @@ def test_a_killed_gateway_has_kept_all_confirmed_pieces(
     assert (folder / "update.safetensors").read_bytes() == UPDATE
 
 
-def test_a_gateway_that_ends_takes_the_rest_of_a_piece(
+def test_a_gateway_that_shuts_down_finishes_receiving_a_chunk(
     coordinator: Coordinator, offer: Offer
 ) -> None:
     place, site = coordinator.begin(offer), offer.task.participant

@@ -4,7 +4,7 @@ from fedoperator.api.site import SiteStatus
 from fedoperator.sites.gateway.site_status import next_status
 
 
-def test_a_site_that_fell_silent_before_the_first_look_is_away():
+def test_a_site_that_fell_silent_before_the_first_check_is_away():
     said = next_status(SiteStatus(), is_connected=False, agent="0.2.0", work="")
     assert (said.state, said.agent) == ("Away", "0.2.0")
 

@@ -1,7 +1,7 @@
 """Makes the pods and statuses that the Job controller and the kubelet would write.
 
-This module sends no requests, since `Stage` and the fault bench write the documents to the API
-server.
+This module sends no requests, since `ControllerHarness` and the fault runner write the documents to
+the API server.
 """
 
 import hashlib

@@ -5,7 +5,7 @@ import json
 import yaml
 
 from fedoperator.controller import rbac_check
-from tests.support.controller.stage import Stage
+from tests.support.controller.harness import ControllerHarness
 
 NAMESPACED = list(rbac_check.REQUIRED)
 GANGS = list(rbac_check.GANG_PERMISSIONS)
@@ -33,12 +33,14 @@ def rules(granted: list[tuple[str, str, str]]) -> list[dict[str, list[str]]]:
     ]
 
 
-async def account(stage: Stage, admin: str, name: str, granted: list[tuple[str, str, str]]) -> str:
-    """Make a service account with the permissions `granted` in the stage's namespace, and return
+async def account(
+    harness: ControllerHarness, admin: str, name: str, granted: list[tuple[str, str, str]]
+) -> str:
+    """Make a service account with the permissions `granted` in the harness's namespace, and return
     its kubeconfig. admin: the kubeconfig of the API server's administrator.
     """
-    api, namespace = stage.api, stage.namespace
-    await api.request("POST", stage.path("serviceaccounts"), {"metadata": {"name": name}})
+    api, namespace = harness.api, harness.namespace
+    await api.request("POST", harness.path("serviceaccounts"), {"metadata": {"name": name}})
     roles = f"/apis/rbac.authorization.k8s.io/v1/namespaces/{namespace}"
     role = {"metadata": {"name": name}, "rules": rules(granted)}
     await api.request("POST", f"{roles}/roles", role)
@@ -48,7 +50,7 @@ async def account(stage: Stage, admin: str, name: str, granted: list[tuple[str, 
         "subjects": [{"kind": "ServiceAccount", "name": name, "namespace": namespace}],
     }
     await api.request("POST", f"{roles}/rolebindings", binding)
-    token = await api.request("POST", stage.path("serviceaccounts", name, "token"), {})
+    token = await api.request("POST", harness.path("serviceaccounts", name, "token"), {})
     document = yaml.safe_load(admin)
     document["users"][0]["user"] = {"token": token["status"]["token"]}
     return json.dumps(document)

@@ -5,10 +5,10 @@ from fedoperator.rounds.workloads import Workload
 from fedtrain.contract import Role
 
 
-def workloads_of(world) -> dict[Role, Workload]:
+def workloads_of(cluster) -> dict[Role, Workload]:
     """The first workload of each role in a training that runs to its end."""
     found: dict[Role, Workload] = {}
-    for workload in world.to_the_end().made.values():
+    for workload in cluster.run_to_end().workloads.values():
         found.setdefault(workload.key.role, workload)
     return found
 

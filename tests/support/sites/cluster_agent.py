@@ -17,7 +17,7 @@ from fedoperator.resources.site_protocol import Offer, Progress
 from fedoperator.sites import consent
 from fedoperator.sites.agent.consent import prompt
 from tests.support.controller import rbac
-from tests.support.controller.stage import Object, Stage
+from tests.support.controller.harness import ControllerHarness, Object
 from tests.support.sites.cluster_gateway import until
 from tests.support.sites.coordinator import PATHS, Coordinator, coordinating, receipt_of
 
@@ -28,10 +28,12 @@ UPDATE = b"u" * 1000
 
 
 class ClusterAgent:
-    """The agent of the site north in the simulated cluster (`stage`)."""
+    """The agent of the site north in the simulated cluster (`harness`)."""
 
-    def __init__(self, stage: Stage, coordinator: Coordinator, admin: Path, folder: Path) -> None:
-        self.stage = stage
+    def __init__(
+        self, harness: ControllerHarness, coordinator: Coordinator, admin: Path, folder: Path
+    ) -> None:
+        self.harness = harness
         self.coordinator = coordinator
         self.admin = admin
         self.folder = folder
@@ -44,7 +46,7 @@ class ClusterAgent:
         options = {
             "url": self.coordinator.url,
             "name": "north",
-            "namespace": self.stage.namespace,
+            "namespace": self.harness.namespace,
             "folder": self.claim,
             "secret": self.folder,
             "fs-group": 65532,
@@ -81,7 +83,9 @@ class ClusterAgent:
     async def consent(self) -> Object:
         """The site's FederatedConsent, or {} if the site has none."""
         try:
-            return await self.stage.api.request("GET", self.stage.path("federatedconsents", NAME))
+            return await self.harness.api.request(
+                "GET", self.harness.path("federatedconsents", NAME)
+            )
         except errors.Gone:
             return {}
 
@@ -93,7 +97,7 @@ class ClusterAgent:
             return bool((await self.consent()).get("status", {}).get("asked") == wanted)
 
         await until(is_asked)
-        owned = ClusterConsentStore(KubeClient(self.stage.namespace, self.admin))
+        owned = ClusterConsentStore(KubeClient(self.harness.namespace, self.admin))
         owned.save(NAME, prompt.allow_spec(owned.read(NAME), datetime(2999, 1, 1, tzinfo=UTC)))
 
     async def is_in(self, state: str) -> bool:
@@ -102,7 +106,7 @@ class ClusterAgent:
     # Actions of the Job controller and the pods -------------------------------------------------
 
     async def job(self, name: str = TRAIN) -> Object | None:
-        return (await self.stage.jobs()).get(name)
+        return (await self.harness.jobs()).get(name)
 
     async def train(self, offer: Offer) -> None:
         """Let the pods that do the offered work publish an update, and succeed."""
@@ -112,7 +116,7 @@ class ClusterAgent:
         output.mkdir(parents=True)
         (output / "update.safetensors").write_bytes(UPDATE)
         (output / "receipt.json").write_text(receipt_of(offer, len(UPDATE)))
-        await self.stage.succeed(offer.workload_name, {})
+        await self.harness.succeed(offer.workload_name, {})
 
     # The coordinator's view of the work -----------------------------------------------------------
 
@@ -138,13 +142,13 @@ def coordinator(tmp_path: Path) -> Iterator[Coordinator]:
 
 @contextlib.asynccontextmanager
 async def working(
-    stage: Stage, coordinator: Coordinator, admin: Path, folder: Path
+    harness: ControllerHarness, coordinator: Coordinator, admin: Path, folder: Path
 ) -> AsyncIterator[ClusterAgent]:
     """An agent of a site that runs until the end of the `with` block. admin: the kubeconfig of the
     API server's administrator.
     """
-    made = ClusterAgent(stage, coordinator, admin, folder)
-    account = await rbac.account(stage, made.admin.read_text(), "agent", rbac.AGENT)
+    made = ClusterAgent(harness, coordinator, admin, folder)
+    account = await rbac.account(harness, made.admin.read_text(), "agent", rbac.AGENT)
     made.kubeconfig.write_text(account)
     (folder / "key").write_text(coordinator.keys["north"])
     made.claim.mkdir()
@@ -156,15 +160,15 @@ async def working(
 
 
 @pytest.fixture
-async def agent(stage, kubectl, coordinator, tmp_path) -> AsyncIterator[ClusterAgent]:
-    async with working(stage, coordinator, kubectl.kubeconfig, tmp_path) as made:
+async def agent(harness, kubectl, coordinator, tmp_path) -> AsyncIterator[ClusterAgent]:
+    async with working(harness, coordinator, kubectl.kubeconfig, tmp_path) as made:
         yield made
 
 
 async def withdraw(agent: ClusterAgent) -> None:
     """Delete the consent, as `kubectl delete fedc digits.north` does. The API server that most
     tests share has no garbage collector, so only the agent can end the Job in this test."""
-    await agent.stage.delete("federatedconsents", NAME)
+    await agent.harness.delete("federatedconsents", NAME)
 
 
 async def has_ended(agent: ClusterAgent) -> bool:

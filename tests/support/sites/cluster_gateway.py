@@ -15,7 +15,7 @@ from devcluster.ports import free_ports
 from fedoperator.resources.site_protocol import Offer
 from fedoperator.sites import keys
 from tests.support.controller import rbac
-from tests.support.controller.stage import Object, Stage
+from tests.support.controller.harness import ControllerHarness, Object
 from tests.support.sites.coordinator import PATHS
 from tests.support.sites.gateways import GatewayProcess
 
@@ -24,12 +24,12 @@ SILENCE = 4
 
 
 class ClusterGateway(GatewayProcess):
-    """A gateway for the sites of the simulated cluster (`stage`). folder: the folder for the
+    """A gateway for the sites of the simulated cluster (`harness`). folder: the folder for the
     exchange and the gateway's log.
     """
 
-    def __init__(self, stage: Stage, kubeconfig: Path, folder: Path) -> None:
-        self.stage = stage
+    def __init__(self, harness: ControllerHarness, kubeconfig: Path, folder: Path) -> None:
+        self.harness = harness
         self.kubeconfig = kubeconfig
         self.exchange = folder / "exchange"
         self.exchange.mkdir()
@@ -43,7 +43,7 @@ class ClusterGateway(GatewayProcess):
     def start(self) -> None:
         command = [sys.executable, "-P", "-m", "fedoperator.sites.gateway", "--host=127.0.0.1"]
         options = {
-            "namespace": self.stage.namespace,
+            "namespace": self.harness.namespace,
             "exchange": self.exchange,
             "port": self.port,
             "metrics-port": self.metrics_port,
@@ -72,11 +72,11 @@ class ClusterGateway(GatewayProcess):
             "metadata": {"name": site},
             "spec": {"keys": [keys.hash_key(self.keys[site])]},
         }
-        await self.stage.api.request("POST", self.stage.path("federatedsites"), document)
+        await self.harness.api.request("POST", self.harness.path("federatedsites"), document)
 
     async def site(self, name: str) -> Object:
         """The status of the FederatedSite `name`."""
-        found = await self.stage.api.request("GET", self.stage.path("federatedsites", name))
+        found = await self.harness.api.request("GET", self.harness.path("federatedsites", name))
         return found.get("status") or {}
 
     def work(self, site: str) -> Any:
@@ -89,17 +89,19 @@ class ClusterGateway(GatewayProcess):
 
 
 @pytest.fixture
-async def account(stage: Stage, kubectl, tmp_path) -> Path:
+async def account(harness: ControllerHarness, kubectl, tmp_path) -> Path:
     """The kubeconfig of the gateway's service account."""
     path = tmp_path / "kubeconfig"
     admin = kubectl.kubeconfig.read_text()
-    path.write_text(await rbac.account(stage, admin, "gateway", rbac.GATEWAY))
+    path.write_text(await rbac.account(harness, admin, "gateway", rbac.GATEWAY))
     return path
 
 
 @pytest.fixture
-async def gateway(stage: Stage, account: Path, tmp_path) -> AsyncIterator[ClusterGateway]:
-    started = ClusterGateway(stage, account, tmp_path)
+async def gateway(
+    harness: ControllerHarness, account: Path, tmp_path
+) -> AsyncIterator[ClusterGateway]:
+    started = ClusterGateway(harness, account, tmp_path)
     await started.know("north")
     yield started
     started.kill()

@@ -1,7 +1,7 @@
 """Simulates a cluster on a real API server: a namespace with a training and its Jobs.
 
-The API server runs without a Job controller and a kubelet. `Stage` writes the objects that a Job
-controller and a kubelet would write, and the API server validates these objects.
+The API server runs without a Job controller and a kubelet. `ControllerHarness` writes the objects
+that a Job controller and a kubelet would write, and the API server validates these objects.
 """
 
 import uuid
@@ -64,26 +64,26 @@ def with_sites(*sites: str, others: Sequence[str] = (), **changes: Any) -> Objec
     return training
 
 
-class Died(BaseException):
+class OperatorCrashed(BaseException):
     """Simulates the end of the operator's process; a BaseException, so that no `except Exception`
     catches it.
     """
 
 
 @dataclass
-class Stage:
-    """One namespace with an operator; the method `later` moves the operator's clock forward."""
+class ControllerHarness:
+    """One namespace with a controller, which reconciles only when the test tells it to."""
 
     api: ApiSession
     namespace: str = field(default_factory=lambda: f"t-{uuid.uuid4().hex[:10]}")
-    late: timedelta = timedelta()
-    leads: bool = True
+    clock_offset: timedelta = timedelta()
+    is_leader: bool = True
     requests: Counter[str] = field(default_factory=Counter)
-    tried: Counter[str] = field(default_factory=Counter)
+    attempted: Counter[str] = field(default_factory=Counter)
     """Number of the operator's requests by method and path, including refused requests."""
-    dies_after: int | None = None
+    crash_after: int | None = None
     """Number of writes after which the operator dies."""
-    refuses: Callable[[str, str, Any], None] = lambda method, path, body: None
+    request_hook: Callable[[str, str, Any], None] = lambda method, path, body: None
     """A function that may refuse the operator's requests by an error, as a real cluster's webhooks,
     policies and other clients do.
     """
@@ -95,19 +95,19 @@ class Stage:
     def restart(self) -> None:
         """Restart the operator: it loses everything that it had in memory."""
         self.telemetry = OperatorMetrics()
-        cluster = AsyncKubeClient(_Counted(self))  # type: ignore[arg-type]
+        cluster = AsyncKubeClient(_CountingSession(self))  # type: ignore[arg-type]
         committer = Committer(
-            cluster, lambda: self.leads, self.telemetry, "ctl:1", "fedtrain", (), self.clock
+            cluster, lambda: self.is_leader, self.telemetry, "ctl:1", "fedtrain", (), self.clock
         )
         self.reconciler = Reconciler(
             cluster, committer, self.telemetry, HubConnections(lambda key: None), self.clock
         )
 
     def clock(self) -> datetime:
-        return datetime.now(UTC) + self.late
+        return datetime.now(UTC) + self.clock_offset
 
-    def later(self, **duration: float) -> None:
-        self.late += timedelta(**duration)
+    def advance_time(self, **duration: float) -> None:
+        self.clock_offset += timedelta(**duration)
 
     async def open(self) -> None:
         await self.api.request("POST", "/api/v1/namespaces", {"metadata": {"name": self.namespace}})
@@ -133,7 +133,7 @@ class Stage:
         status: Object = (await self.training()).get("status") or {}
         return status
 
-    async def records(self) -> list[Object]:
+    async def rounds(self) -> list[Object]:
         found = await self.api.request("GET", self.path("federatedrounds"))
         return sorted(found["items"], key=lambda r: r["metadata"]["name"])
 
@@ -154,7 +154,7 @@ class Stage:
 
     # Operator --------------------------------------------------------------------------------
 
-    async def look(self) -> ReconcileResult:
+    async def reconcile(self) -> ReconcileResult:
         return await self.reconciler.reconcile((self.namespace, NAME))
 
     async def settle(self) -> None:
@@ -164,12 +164,12 @@ class Stage:
         for _ in range(20):
             before = self.writes
             try:
-                await self.look()
+                await self.reconcile()
             except errors.Conflict:
                 continue
             if self.writes == before:
                 return
-        raise AssertionError("the operator never comes to rest")
+        raise AssertionError("the operator never stops writing")
 
     @property
     def writes(self) -> int:
@@ -185,10 +185,10 @@ class Stage:
 
     # Actions of the Job controller and the kubelet --------------------------------------------
 
-    async def ready(self, name: str) -> None:
+    async def mark_ready(self, name: str) -> None:
         await self._job_status(name, job_statuses.job_ready())
 
-    async def unready(self, name: str) -> None:
+    async def mark_unready(self, name: str) -> None:
         await self._job_status(name, {"active": 0, "ready": 0, "terminating": 1})
 
     async def succeed(self, name: str, result: Object | None = None) -> None:
@@ -204,21 +204,21 @@ class Stage:
         await self._pod(name, code, Message(reason=reason, message=message))
         await self._job_status(name, job_statuses.job_failed(name, code))
 
-    async def gives_up(self, name: str, reason: str, message: str) -> None:
+    async def fail_job(self, name: str, reason: str, message: str) -> None:
         """Let a Job fail, with the condition that the Job controller writes when a pod fails."""
         await self._job_status(name, job_statuses.job_failing(reason, message))
 
-    async def work_off(self) -> list[str]:
+    async def succeed_all(self) -> list[str]:
         """Let every unfinished Job succeed with a plausible result; returns the Jobs' names."""
         done = []
         for name, job in (await self.jobs()).items():
             if job.get("status", {}).get("conditions") or "deletionTimestamp" in job["metadata"]:
                 continue
-            await self.succeed(name, self.plausible(job))
+            await self.succeed(name, self.plausible_result(job))
             done.append(name)
         return done
 
-    def plausible(self, job: Object) -> Object:
+    def plausible_result(self, job: Object) -> Object:
         meta = job["metadata"]
         candidates = job_statuses.task(job).get("candidates") or []
         return job_statuses.plausible(meta["labels"][ROLE_LABEL], meta["name"], len(candidates))
@@ -238,24 +238,24 @@ class Stage:
         await self.api.request("POST", self.path("events"), event)
 
     async def _pod(self, name: str, code: int, message: Message) -> None:
-        made = await self._made(name)
-        await self._told(made, job_statuses.ended(made, code, message))
+        made = await self._create_pod(name)
+        await self._write_pod_status(made, job_statuses.ended(made, code, message))
 
     async def pod(
         self, name: str, phase: str, state: Object | None, node: str = "", **status: str
     ) -> str:
         """Create a pod of a Job with the status that a kubelet reports; returns the pod's name.
         state: the container's state, or None if the container never started."""
-        made = await self._made(name, node)
-        await self._told(made, job_statuses.told(made, phase, state) | status)
+        made = await self._create_pod(name, node)
+        await self._write_pod_status(made, job_statuses.told(made, phase, state) | status)
         return str(made["metadata"]["name"])
 
-    async def _made(self, name: str, node: str = "") -> Object:
+    async def _create_pod(self, name: str, node: str = "") -> Object:
         pod = job_statuses.pod((await self.jobs())[name], uuid.uuid4().hex[:5])
         pod["spec"] = {**pod["spec"], "nodeName": node} if node else pod["spec"]
         return await self.api.request("POST", self.path("pods"), pod)
 
-    async def _told(self, pod: Object, status: Object) -> None:
+    async def _write_pod_status(self, pod: Object, status: Object) -> None:
         path = self.path("pods", pod["metadata"]["name"], "status")
         await self.api.request("PUT", path, {**pod, "status": status})
 
@@ -265,35 +265,39 @@ class Stage:
 
 
 @dataclass
-class _Counted:
+class _CountingSession:
     """The operator's session: counts requests, and can let the operator die after any write."""
 
-    stage: Stage
+    harness: ControllerHarness
 
     async def request(self, method: str, path: str, *rest: Any, **more: Any) -> Object:
-        stage = self.stage
-        if method != "GET" and stage.dies_after is not None and stage.writes >= stage.dies_after:
-            raise Died
-        stage.tried[f"{method} {path}"] += 1
-        stage.refuses(method, path, rest[0] if rest else None)
-        answer = await stage.api.request(method, path, *rest, **more)
-        stage.requests[f"{method} {path}"] += 1
+        harness = self.harness
+        if (
+            method != "GET"
+            and harness.crash_after is not None
+            and harness.writes >= harness.crash_after
+        ):
+            raise OperatorCrashed
+        harness.attempted[f"{method} {path}"] += 1
+        harness.request_hook(method, path, rest[0] if rest else None)
+        answer = await harness.api.request(method, path, *rest, **more)
+        harness.requests[f"{method} {path}"] += 1
         return answer
 
 
-async def told(stage: Stage, name: str) -> tuple[str, str]:
+async def participant_state(harness: ControllerHarness, name: str) -> tuple[str, str]:
     """State and reason of a participant in the newest round."""
-    for participant in (await stage.records())[-1]["status"]["participants"]:
+    for participant in (await harness.rounds())[-1]["status"]["participants"]:
         if participant["name"] == name:
             return participant["state"], participant.get("reason", "")
     raise AssertionError(f"{name} is not invited")
 
 
 @pytest.fixture
-async def stage(transport: api_session.ApiSession) -> Stage:
+async def harness(transport: api_session.ApiSession) -> ControllerHarness:
     """A simulated cluster in a new namespace, with an operator that has neither a queue nor a
     watch.
     """
-    stage = Stage(transport)
-    await stage.open()
-    return stage
+    harness = ControllerHarness(transport)
+    await harness.open()
+    return harness

@@ -1,8 +1,9 @@
 """Simulates a cluster for tests of `decide`: the objects that an API server would store, and
 functions that build trainings.
 
-`World` refuses states that a cluster could never have: two objects of one name, a write with an old
-resourceVersion, a Job that succeeds before it exists. A test can stop the operator after any write.
+`SimulatedCluster` refuses states that a cluster could never have: two objects of one name, a write
+with an old resourceVersion, a Job that succeeds before it exists. A test can stop the operator
+after any write.
 """
 
 import hashlib
@@ -29,7 +30,7 @@ from fedoperator.rounds.plan import Event, Plan
 from fedoperator.rounds.workloads import Workload
 from fedtrain.contract import BUDGET_SPENT, PrepareTask, Role
 
-W = TypeVar("W", bound="World")
+W = TypeVar("W", bound="SimulatedCluster")
 START = datetime(2026, 1, 1, tzinfo=UTC)
 
 
@@ -83,27 +84,27 @@ class Conflict(Exception):
 
 
 @dataclass
-class World:
+class SimulatedCluster:
     """The stored objects of a simulated cluster, and their history."""
 
     training: Training = field(default_factory=a_training)
     now: datetime = START
-    records: dict[str, FederatedRound] = field(default_factory=dict)
+    rounds: dict[str, FederatedRound] = field(default_factory=dict)
     jobs: dict[AttemptKey, WorkloadStatus] = field(default_factory=dict)
     finished: dict[AttemptKey, WorkloadStatus] = field(default_factory=dict)
     """The outcome of every attempt that has ended, also of deleted Jobs."""
     ready_since: dict[AttemptKey, datetime] = field(default_factory=dict)
-    troubles: dict[str, Problem] = field(default_factory=dict)
+    problems: dict[str, Problem] = field(default_factory=dict)
     created: list[AttemptKey] = field(default_factory=list)
-    made: dict[AttemptKey, Workload] = field(default_factory=dict)
+    workloads: dict[AttemptKey, Workload] = field(default_factory=dict)
     """Every workload that the operator has ever created."""
-    asked: dict[AttemptKey, set[str]] = field(default_factory=dict)
+    requested_folders: dict[AttemptKey, set[str]] = field(default_factory=dict)
     folders: set[str] = field(default_factory=set)
     """Participants whose folder on the exchange a prepare task has made."""
     events: list[Event] = field(default_factory=list)
     ledger: Counter[str] = field(default_factory=Counter)
     """Number of attempts for which each participant's patients have spent privacy budget."""
-    affords: int = 2
+    budget_attempts: int = 2
     """Number of attempts that the privacy budget allows each participant."""
     writes: int = 0
     last_plan: Plan | None = None
@@ -111,53 +112,56 @@ class World:
 
     # Operator --------------------------------------------------------------------------------
 
-    def look(
-        self, *, crash_after: int | None = None, seeing: tuple[WorkloadStatus, ...] | None = None
+    def reconcile(
+        self,
+        *,
+        crash_after: int | None = None,
+        stale_jobs: tuple[WorkloadStatus, ...] | None = None,
     ) -> Plan:
         """Reconcile once: list, read, decide, write. crash_after: number of writes after which the
         operator crashes.
         """
-        self.last_plan = plan = self._decided(
-            tuple(self.jobs.values()) if seeing is None else seeing
+        self.last_plan = plan = self._decide(
+            tuple(self.jobs.values()) if stale_jobs is None else stale_jobs
         )
         for write in itertools.islice(self._writes(plan), crash_after):
             self.writes += 1
             write()
-        if crash_after is None and seeing is None:
-            self._is_at_rest_after(plan)
+        if crash_after is None and stale_jobs is None:
+            self._assert_stable_after(plan)
         return plan
 
-    def _is_at_rest_after(self, plan: Plan) -> None:
+    def _assert_stable_after(self, plan: Plan) -> None:
         """Check that a reconcile that wrote only statuses leaves no work, since a status causes no
         new reconcile.
         """
         if plan.create or plan.delete:
             return
-        again = self._decided(tuple(self.jobs.values()))
-        assert not again.rounds, "a look that only learned leaves something to the next"
+        again = self._decide(tuple(self.jobs.values()))
+        assert not again.rounds, "a reconcile that wrote only statuses left work undone"
         assert again.status == self.training.status
         assert not again.create
         assert not again.delete
         assert again.wake_at == plan.wake_at
 
-    def _decided(self, children: tuple[WorkloadStatus, ...]) -> Plan:
+    def _decide(self, children: tuple[WorkloadStatus, ...]) -> Plan:
         number = self.training.status.round
         wanted = (number - 1, number, number + 1)
-        records = tuple(r for r in self.records.values() if r.spec.round in wanted)
+        records = tuple(r for r in self.rounds.values() if r.spec.round in wanted)
         return decide(self.training, records, self.observed(children), self.now)
 
     def observed(self, children: tuple[WorkloadStatus, ...] | None = None) -> Observed:
         children = tuple(self.jobs.values()) if children is None else children
-        return Observed(workloads=children, problems=self.troubles)
+        return Observed(workloads=children, problems=self.problems)
 
-    def settle(self, looks: int = 50) -> "World":
+    def settle(self, limit: int = 50) -> "SimulatedCluster":
         """Reconcile until nothing is left to write."""
-        for _ in range(looks):
+        for _ in range(limit):
             before = self.writes
-            self.look()
+            self.reconcile()
             if self.writes == before:
                 return self
-        raise AssertionError("the operator never comes to rest")
+        raise AssertionError("the operator never stops writing")
 
     def _writes(self, plan: Plan) -> Iterator[Any]:
         for record in plan.rounds:
@@ -171,24 +175,24 @@ class World:
         for child in plan.delete:
             yield lambda c=child: self._delete(c)
         if plan.prune_before is not None:
-            for name, record in list(self.records.items()):
+            for name, record in list(self.rounds.items()):
                 if record.spec.round < plan.prune_before:
-                    yield lambda n=name: self.records.pop(n, None)
+                    yield lambda n=name: self.rounds.pop(n, None)
 
     def _create_record(self, record: FederatedRound) -> None:
-        if record.name in self.records:
+        if record.name in self.rounds:
             raise Conflict(record.name)
         empty = FederatedRound(
             name=record.name, uid=record.name, resource_version="1", spec=record.spec
         )
-        self.records[record.name] = empty
+        self.rounds[record.name] = empty
 
     def _update_record(self, record: FederatedRound) -> None:
-        stored = self.records[record.name]
+        stored = self.rounds[record.name]
         if record.resource_version not in ("", stored.resource_version):
             raise Conflict(record.name)
         version = str(int(stored.resource_version) + 1)
-        self.records[record.name] = record.model_copy(
+        self.rounds[record.name] = record.model_copy(
             update={"resource_version": version, "uid": record.name}
         )
 
@@ -201,11 +205,11 @@ class World:
         if identity in self.jobs:
             return  # the API server answers 409, as the training already has this Job
         self.created.append(identity)
-        self.made[identity] = workload
+        self.workloads[identity] = workload
         if identity.role in (Role.TRAIN, Role.EVALUATE, Role.PERSONALIZE, Role.ALONE):
             assert identity.participant in self.folders, f"{name} before its folder was made"
         if isinstance(workload.task, PrepareTask):
-            self.asked[identity] = set(workload.task.participants)
+            self.requested_folders[identity] = set(workload.task.participants)
         self.jobs[identity] = WorkloadStatus(
             key=identity,
             name=name,
@@ -222,24 +226,24 @@ class World:
 
     # Actions of the Job controller, the kubelet and the queue --------------------------------
 
-    def live(self, role: Role | None = None) -> list[AttemptKey]:
+    def active_tasks(self, role: Role | None = None) -> list[AttemptKey]:
         found = [i for i, job in self.jobs.items() if not job.finished]
         return sorted((i for i in found if role is None or i.role is role), key=str)
 
-    def becomes_ready(self, identity: AttemptKey) -> None:
+    def mark_ready(self, identity: AttemptKey) -> None:
         if self.jobs[identity].state is WorkloadState.PENDING:
-            self._replace(identity, state=WorkloadState.READY, trouble=None, queued=False)
+            self._replace(identity, state=WorkloadState.READY, problem=None, queued=False)
 
-    def is_queued(self, identity: AttemptKey) -> None:
+    def mark_queued(self, identity: AttemptKey) -> None:
         """Let a Job wait in a queue: the queue has not admitted the Job yet, or has evicted it."""
-        trouble = Problem(reason="Queued", message="waits in the queue 'team-a'")
-        self._replace(identity, state=WorkloadState.PENDING, queued=True, trouble=trouble)
+        problem = Problem(reason="Queued", message="waits in the queue 'team-a'")
+        self._replace(identity, state=WorkloadState.PENDING, queued=True, problem=problem)
 
-    def cannot_start(self, identity: AttemptKey, reason: str = "ImagePullFailed") -> None:
+    def fail_to_start(self, identity: AttemptKey, reason: str = "ImagePullFailed") -> None:
         if self.jobs[identity].state is WorkloadState.PENDING:
-            self._replace(identity, trouble=Problem(reason=reason, message="it cannot start"))
+            self._replace(identity, problem=Problem(reason=reason, message="it cannot start"))
 
-    def succeeds(self, identity: AttemptKey, *, silent: bool = False, **result: Any) -> None:
+    def succeed(self, identity: AttemptKey, *, silent: bool = False, **result: Any) -> None:
         """Let a task succeed. If the attempt has ended before, it gets its earlier result again."""
         if identity in self.finished:
             before = self.finished[identity]
@@ -248,14 +252,14 @@ class World:
             )
             return
         if self.has_no_budget(identity):
-            self.fails(identity, Failure.DATA, BUDGET_SPENT)
+            self.fail(identity, Failure.DATA, BUDGET_SPENT)
             return
-        self.folders |= self.asked.get(identity, set())
+        self.folders |= self.requested_folders.get(identity, set())
         told = None if silent else {**self._result(identity), **result}
         self._replace(identity, state=WorkloadState.SUCCEEDED, result=told, ended_at=self.now)
         self.finished[identity] = self.jobs[identity]
 
-    def fails(
+    def fail(
         self,
         identity: AttemptKey,
         failure: Failure = Failure.COUNTED,
@@ -263,14 +267,14 @@ class World:
         **result: Any,
     ) -> None:
         if identity in self.finished:
-            self.succeeds(identity)
+            self.succeed(identity)
             return
-        trouble = Problem(reason=reason, message=self.message(identity, reason))
+        problem = Problem(reason=reason, message=self.message(identity, reason))
         self._replace(
             identity,
             state=WorkloadState.FAILED,
             failure=failure,
-            trouble=trouble,
+            problem=problem,
             result=result or None,
             ended_at=self.now,
         )
@@ -278,14 +282,14 @@ class World:
 
     def has_no_budget(self, identity: AttemptKey) -> bool:
         private = identity.role is Role.TRAIN and self.training.spec.budget is not None
-        return private and self.ledger[identity.participant] >= self.affords
+        return private and self.ledger[identity.participant] >= self.budget_attempts
 
     def message(self, identity: AttemptKey, reason: str) -> str:
         if reason != BUDGET_SPENT:
             return "it went wrong"
         return f"one more round would take {identity.participant} to epsilon 3.04 of 3"
 
-    def passes(self, **amount: float) -> None:
+    def advance_time(self, **amount: float) -> None:
         self.now += timedelta(**amount)
 
     def _replace(self, identity: AttemptKey, **changes: Any) -> None:
@@ -306,7 +310,7 @@ class World:
                 "samples": 10,
             }
         if identity.role in (Role.GATHER, Role.AGGREGATE):
-            record = self.records[f"digits-{identity.round:05d}"]
+            record = self.rounds[f"digits-{identity.round:05d}"]
             candidates = [(c.name, c.attempt) for c in record.status.candidates]
             return {"digest": _digest(candidates), "verdicts": "." * len(candidates), "reasons": {}}
         if identity.role is Role.PREPARE:
@@ -317,53 +321,53 @@ class World:
         result = {"digest": _digest(identity), "samples": samples, "metrics": {"loss": 1.0}}
         if identity.role is Role.TRAIN and self.training.spec.budget is not None:
             self.ledger[identity.participant] += 1
-            spent = self.ledger[identity.participant] / self.affords
+            spent = self.ledger[identity.participant] / self.budget_attempts
             result["epsilon"] = self.training.spec.budget.epsilon * spent
         return result
 
     # Helpers for tests -----------------------------------------------------------------------
 
-    def record(self, number: int | None = None) -> FederatedRound:
+    def round(self, number: int | None = None) -> FederatedRound:
         number = self.training.status.round if number is None else number
-        return self.records[f"digits-{number:05d}"]
+        return self.rounds[f"digits-{number:05d}"]
 
     def participant(self, name: str, number: int | None = None) -> Any:
-        return next(p for p in self.record(number).status.participants if p.name == name)
+        return next(p for p in self.round(number).status.participants if p.name == name)
 
-    def identity(self, name: str, role: Role = Role.TRAIN) -> AttemptKey:
-        found = [i for i in self.live(role) if i.participant == name]
+    def task(self, name: str, role: Role = Role.TRAIN) -> AttemptKey:
+        found = [i for i in self.active_tasks(role) if i.participant == name]
         assert len(found) == 1, f"{name} has {len(found)} live children"
         return found[0]
 
-    def all_succeed(self, role: Role | None = None) -> "World":
+    def succeed_all(self, role: Role | None = None) -> "SimulatedCluster":
         """Make all live tasks ready, let them succeed, and reconcile."""
-        for identity in self.live(role):
-            self.becomes_ready(identity)
+        for identity in self.active_tasks(role):
+            self.mark_ready(identity)
         self.settle()
-        for identity in self.live(role):
-            self.succeeds(identity)
+        for identity in self.active_tasks(role):
+            self.succeed(identity)
         return self.settle()
 
-    def in_round(self, number: int) -> "World":
+    def in_round(self, number: int) -> "SimulatedCluster":
         """Let all tasks succeed until the given round starts."""
         self.settle()
         for _ in range(20 * number + 10):
-            if self.training.status.round == number and self.live(Role.TRAIN):
+            if self.training.status.round == number and self.active_tasks(Role.TRAIN):
                 return self
-            self.all_succeed()
+            self.succeed_all()
         raise AssertionError(f"round {number} never begins")
 
-    def to_the_end(self) -> "World":
+    def run_to_end(self) -> "SimulatedCluster":
         """Let all tasks succeed until the training is over."""
         for _ in range(500):
             self.settle()
             if self.training.status.terminal:
                 return self
-            self.all_succeed()
-            self.passes(minutes=6)
+            self.succeed_all()
+            self.advance_time(minutes=6)
         raise AssertionError(f"never ends: {self.training.status}")
 
-    def edited(self, **changes: Any) -> "World":
+    def edit_spec(self, **changes: Any) -> "SimulatedCluster":
         document = {**self.training.spec.to_dict(), **changes}
         self.training = self.training.model_copy(
             update={
@@ -374,17 +378,17 @@ class World:
         return self
 
 
-def a_world(participants: int = 3, **changes: Any) -> World:
-    return World(training=a_training(participants, **changes))
+def a_cluster(participants: int = 3, **changes: Any) -> SimulatedCluster:
+    return SimulatedCluster(training=a_training(participants, **changes))
 
 
-def with_a_budget(world: W, affords: int = 2) -> W:
-    """Give a new training a privacy budget that allows each participant `affords` attempts."""
-    people = [p.to_dict() for p in world.training.spec.participants]
+def with_a_budget(cluster: W, budget_attempts: int = 2) -> W:
+    """Give a new training a privacy budget that covers `budget_attempts` per participant."""
+    people = [p.to_dict() for p in cluster.training.spec.participants]
     private = [{**p, "scratch": {"claimName": p["name"]}} for p in people]
-    world.affords = affords
-    world.edited(participants=private, privacy={"budget": {"epsilon": 3, "delta": 1e-5}})
-    return world
+    cluster.budget_attempts = budget_attempts
+    cluster.edit_spec(participants=private, privacy={"budget": {"epsilon": 3, "delta": 1e-5}})
+    return cluster
 
 
 def _digest(value: object) -> str:

@@ -1,4 +1,4 @@
-"""The fault bench: one API server, one fork server that starts the operators, and many runs at
+"""The fault runner: one API server, one fork server that starts the operators, and many runs at
 once.
 """
 
@@ -29,7 +29,7 @@ AT_ONCE = int(os.environ.get("FEDTRAIN_FAULTS_AT_ONCE", 4 * (os.cpu_count() or 2
 """Number of parallel runs. Each run mostly waits, and needs a fifth of a core."""
 
 
-class Bench:
+class FaultRunner:
     """Does planned runs of scenarios, and compares each run with an undisturbed run of the same
     scenario.
     """
@@ -46,9 +46,9 @@ class Bench:
     @contextlib.asynccontextmanager
     async def open(
         cls, kubeconfig: pathlib.Path, folder: pathlib.Path, planted: str = ""
-    ) -> AsyncIterator["Bench"]:
-        """Open a bench for an API server with fedtrain's CRDs. planted: code that gives all
-        operators a bug, to check that the bench finds the bug.
+    ) -> AsyncIterator["FaultRunner"]:
+        """Open a runner for an API server with fedtrain's CRDs. planted: code that gives all
+        operators a bug, to check that the runner finds the bug.
         """
         loaded = await api_session.load_config(kubeconfig)
         admin = api_session.ApiSession(loaded)
@@ -154,7 +154,7 @@ def a_part(points: Sequence[Point], of: int) -> list[Point]:
 
 
 def processor_seconds() -> Counter[str]:
-    """Processor time of this process (`bench`) and of all its descendants, by program."""
+    """Processor time of this process (`runner`) and of all its descendants, by program."""
     parents: dict[int, int] = {}
     used: dict[int, tuple[str, float]] = {}
     ticks = os.sysconf("SC_CLK_TCK")
@@ -167,7 +167,7 @@ def processor_seconds() -> Counter[str]:
             continue
         pid, fields = int(entry.name), after.split()
         parents[pid] = int(fields[1])
-        program = "bench" if pid == os.getpid() else before.partition("(")[2]
+        program = "runner" if pid == os.getpid() else before.partition("(")[2]
         used[pid] = program, sum(map(int, fields[11:15])) / ticks
 
     def descends(pid: int) -> bool:
@@ -212,7 +212,7 @@ async def _account(admin: api_session.ApiSession) -> str:
         (accounts, {"metadata": {"name": "operator"}}),
         ("/apis/rbac.authorization.k8s.io/v1/clusterroles", role),
     ):
-        # An earlier bench on this API server has created the ServiceAccount or the role.
+        # An earlier runner on this API server has created the ServiceAccount or the role.
         with contextlib.suppress(errors.AlreadyExists):
             await admin.request("POST", where, document)
     made = await admin.request(

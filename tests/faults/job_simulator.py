@@ -1,9 +1,9 @@
 """Simulates Job controller and kubelet of one namespace: every Job gets a pod, which ends as the
 scenario says.
 
-The player writes status as the Job controller and the kubelet do. The player tries a write again if
-the API server is away or another writer was faster. The player stops writing for a Job that was
-deleted, even if a new Job has its name.
+The simulator writes status as the Job controller and the kubelet do. The simulator tries a write
+again if the API server is away or another writer was faster. The simulator stops writing for a Job
+that was deleted, even if a new Job has its name.
 """
 
 import asyncio
@@ -23,18 +23,20 @@ from fedtrain import contract
 from fedtrain.contract import Message
 from tests.faults.mirror import Name, Object, View, path
 from tests.faults.processes import Process, Processes
+from tests.faults.resident_pods import DISRUPTED, FOREVER
 from tests.faults.scenarios import Outcome, Scenario, participants, result
-from tests.faults.staying import DISRUPTED, FOREVER
 from tests.support.controller import job_statuses
-from tests.support.controller.stage import NAME
+from tests.support.controller.harness import NAME
 
 
 class JobIsGone(Exception):
-    """Raised when a Job was deleted, so that the player stops writing for this Job."""
+    """Raised when a Job was deleted, so that the simulator stops writing for this Job."""
 
 
-class Player:
-    """address: the hub's address, for resident pods. folder: the folder for the trainings' exchange
+class JobSimulator:
+    """Acts as the Job controller and the kubelet.
+
+    address: the hub's address, for resident pods. folder: the folder for the trainings' exchange
     volumes and the pods' logs.
     """
 

@@ -17,22 +17,22 @@ from fedoperator.rounds.plan import Plan
 from fedoperator.rounds.workloads import Workload
 from fedtrain.contract import BUDGET_SPENT, Role, format_task_id
 from fedtrain.hub.idle_pods import IdlePods
-from tests.support.rounds.world import World, a_training
+from tests.support.rounds.simulator import SimulatedCluster, a_training
 
 
 @dataclass
-class ResidentWorld(World):
-    """A simulated cluster with a hub. handed: the tasks that the operator last sent to the hub.
+class ResidentCluster(SimulatedCluster):
+    """A simulated cluster with a hub. hub_tasks: the tasks that the operator last sent to the hub.
     reports: the hub's reports on tasks.
 
-    is_cut: whether the operator cannot reach the hub although the hub runs.
+    hub_unreachable: whether the operator cannot reach the hub although the hub runs.
     """
 
-    handed: dict[AttemptKey, Workload] = field(default_factory=dict)
+    hub_tasks: dict[AttemptKey, Workload] = field(default_factory=dict)
     reports: dict[AttemptKey, HubReport] = field(default_factory=dict)
     idle: IdlePods = field(default_factory=IdlePods)
     """The hub's own list of resident pods without a task."""
-    is_cut: bool = False
+    hub_unreachable: bool = False
 
     @property
     def hub(self) -> AttemptKey | None:
@@ -45,20 +45,20 @@ class ResidentWorld(World):
 
     def observed(self, children: tuple[WorkloadStatus, ...] | None = None) -> Observed:
         children = tuple(self.jobs.values()) if children is None else children
-        known = self.hub is not None and not self.is_cut
+        known = self.hub is not None and not self.hub_unreachable
         if not known:
             self.reports.clear()
-        self._beat()
+        self._hub_tick()
         return Observed(
             workloads=children,
-            problems=self.troubles,
+            problems=self.problems,
             reports=tuple(self.reports.values()),
             reports_since=self.now if known else None,
         )
 
-    def look(self, *, crash_after: int | None = None, seeing: Any = None) -> Plan:
-        self.last_plan = plan = self._decided(
-            tuple(self.jobs.values()) if seeing is None else seeing
+    def reconcile(self, *, crash_after: int | None = None, stale_jobs: Any = None) -> Plan:
+        self.last_plan = plan = self._decide(
+            tuple(self.jobs.values()) if stale_jobs is None else stale_jobs
         )
         for index, write in enumerate(self._writes(plan)):
             if index == crash_after:
@@ -66,11 +66,11 @@ class ResidentWorld(World):
             self.writes += 1
             write()
         if crash_after is None and self.hub is not None:
-            before = self.handed
-            self.handed = {w.key: w for w in plan.dispatch}
-            self.writes += before.keys() != self.handed.keys()
-        if crash_after is None and seeing is None:
-            self._is_at_rest_after(plan)
+            before = self.hub_tasks
+            self.hub_tasks = {w.key: w for w in plan.dispatch}
+            self.writes += before.keys() != self.hub_tasks.keys()
+        if crash_after is None and stale_jobs is None:
+            self._assert_stable_after(plan)
         return plan
 
     @property
@@ -78,7 +78,7 @@ class ResidentWorld(World):
         """Uids of the Jobs whose pods the hub has told to stop."""
         return {uid for _, uid in self.idle.stopping}
 
-    def _beat(self) -> None:
+    def _hub_tick(self) -> None:
         """Do what the hub does every few seconds: tell idle pods to stop, and later report these
         pods as expired.
         """
@@ -92,7 +92,7 @@ class ResidentWorld(World):
         }
         tasks = {
             format_task_id(i.role, i.round, i.participant, i.attempt): {"carrier": w.job_uid}
-            for i, w in self.handed.items()
+            for i, w in self.hub_tasks.items()
         }
         timeout = self.last_plan.idle_timeout if self.last_plan is not None else None
         for name in self.idle.expire(reports, tasks, timeout, self.now.timestamp()):
@@ -100,11 +100,11 @@ class ResidentWorld(World):
 
     # Tasks of resident pods -------------------------------------------------------------------
 
-    def carrier(self, identity: AttemptKey) -> AttemptKey | None:
+    def job_for(self, identity: AttemptKey) -> AttemptKey | None:
         """The Job whose pods do a task; None if no pod does the task."""
         if identity in self.jobs:
             return None if self.jobs[identity].finished else identity
-        workload = self.handed.get(identity)
+        workload = self.hub_tasks.get(identity)
         begun = self.reports.get(identity)
         if workload is None and begun is not None and identity.role is Role.AGGREGATE:
             return self.hub  # the hub finishes an aggregation even if aggregation.shards is edited
@@ -116,39 +116,39 @@ class ResidentWorld(World):
         found = [i for i, job in self.jobs.items() if workload and job.uid == workload.job_uid]
         return found[0] if found and not self.jobs[found[0]].finished else None
 
-    def live(self, role: Role | None = None) -> list[AttemptKey]:
+    def active_tasks(self, role: Role | None = None) -> list[AttemptKey]:
         if self.hub is None:
             self.reports.clear()  # the reports were only in the dead hub's memory
         over = {i for i, r in self.reports.items() if r.state is not WorkloadState.READY}
         jobs = [i for i, job in self.jobs.items() if not job.finished and i not in over]
-        known = {*self.handed, *self.reports}
-        handed = [i for i in known if i not in over and self.carrier(i) is not None]
+        known = {*self.hub_tasks, *self.reports}
+        handed = [i for i in known if i not in over and self.job_for(i) is not None]
         found = sorted({*jobs, *handed}, key=str)
         return [i for i in found if role is None or i.role is role]
 
-    def becomes_ready(self, identity: AttemptKey) -> None:
-        carrier = self.carrier(identity)
+    def mark_ready(self, identity: AttemptKey) -> None:
+        carrier = self.job_for(identity)
         if carrier is None:
             return
-        super().becomes_ready(carrier)
+        super().mark_ready(carrier)
         if self.jobs[carrier].resident and identity not in self.reports:
             self._report(identity, carrier, WorkloadState.READY)
 
-    def succeeds(self, identity: AttemptKey, *, silent: bool = False, **result: Any) -> None:
-        carrier = self.carrier(identity)
+    def succeed(self, identity: AttemptKey, *, silent: bool = False, **result: Any) -> None:
+        carrier = self.job_for(identity)
         if carrier is None or not self.jobs[carrier].resident:
             if carrier is not None:
-                super().succeeds(identity, silent=silent, **result)
+                super().succeed(identity, silent=silent, **result)
             return
-        self.becomes_ready(identity)
+        self.mark_ready(identity)
         if identity not in self.finished and self.has_no_budget(identity):
-            self.fails(identity, Failure.DATA, BUDGET_SPENT)
+            self.fail(identity, Failure.DATA, BUDGET_SPENT)
             return
         if identity not in self.finished:
-            self.folders |= self.asked.get(identity, set())
+            self.folders |= self.requested_folders.get(identity, set())
             if identity.role is Role.PREPARE:
-                task: Any = self.made[identity].task if identity in self.made else None
-                task = task or self.handed[identity].task
+                task: Any = self.workloads[identity].task if identity in self.workloads else None
+                task = task or self.hub_tasks[identity].task
                 self.folders |= set(task.participants)
             told = None if silent else {**self._result(identity), **result}
             state = WorkloadState.SUCCEEDED
@@ -157,48 +157,48 @@ class ResidentWorld(World):
         if before.failure is None:
             self._report(identity, carrier, WorkloadState.SUCCEEDED, result=before.result)
         else:
-            self._ends_badly(identity, carrier)
+            self._fail_task(identity, carrier)
 
-    def fails(
+    def fail(
         self,
         identity: AttemptKey,
         failure: Failure = Failure.COUNTED,
         reason: str = "ScriptFailed",
         **result: Any,
     ) -> None:
-        carrier = self.carrier(identity)
+        carrier = self.job_for(identity)
         if carrier is None or not self.jobs[carrier].resident:
             if carrier is not None:
-                super().fails(identity, failure, reason, **result)
+                super().fail(identity, failure, reason, **result)
             return
         if identity in self.finished:
-            self.succeeds(identity)
+            self.succeed(identity)
             return
-        self.becomes_ready(identity)
-        trouble = Problem(reason=reason, message=self.message(identity, reason))
+        self.mark_ready(identity)
+        problem = Problem(reason=reason, message=self.message(identity, reason))
         self.finished[identity] = replace(
             self.jobs[carrier],
             state=WorkloadState.FAILED,
             failure=failure,
-            problem=trouble,
+            problem=problem,
             result=result or None,
         )
-        self._ends_badly(identity, carrier)
+        self._fail_task(identity, carrier)
 
-    def _ends_badly(self, identity: AttemptKey, carrier: AttemptKey) -> None:
+    def _fail_task(self, identity: AttemptKey, carrier: AttemptKey) -> None:
         """Fail a task. A failed aggregation does not end the hub; any other failed task ends its
         pod.
         """
         done = self.finished[identity]
         assert done.failure is not None, "asked only of what failed"
         if carrier.role is Role.PREPARE and identity != carrier:
-            told = {"failure": done.failure, "trouble": done.problem, "result": done.result}
+            told = {"failure": done.failure, "problem": done.problem, "result": done.result}
             self._report(identity, carrier, WorkloadState.FAILED, **told)
         else:
-            self._dies(carrier, done.failure, done.problem)
+            self._fail_job(carrier, done.failure, done.problem)
 
-    def _dies(self, carrier: AttemptKey, failure: Failure, trouble: Problem | None) -> None:
-        self._replace(carrier, state=WorkloadState.FAILED, failure=failure, trouble=trouble)
+    def _fail_job(self, carrier: AttemptKey, failure: Failure, problem: Problem | None) -> None:
+        self._replace(carrier, state=WorkloadState.FAILED, failure=failure, problem=problem)
         if carrier.role is Role.PREPARE:
             self.reports.clear()
 
@@ -216,21 +216,21 @@ class ResidentWorld(World):
         if workload.resident and not self.jobs[identity].resident:
             self.jobs[identity] = replace(self.jobs[identity], resident=True)
 
-    def settle(self, looks: int = 50) -> "ResidentWorld":
-        super().settle(looks)
+    def settle(self, limit: int = 50) -> "ResidentCluster":
+        super().settle(limit)
         # An old list of Jobs may cause a second Job for a participant; the operator deletes the
         # older Job. At the end of the training, the scripts of both Jobs have a minute to end.
         ends = self.training.status.terminal
-        names = [] if ends else [identity.participant for identity in self.carriers()]
+        names = [] if ends else [identity.participant for identity in self.resident_jobs()]
         assert len(names) == len(set(names)), "two that stay for one participant"
         return self
 
-    def carriers(self) -> Iterator[AttemptKey]:
+    def resident_jobs(self) -> Iterator[AttemptKey]:
         """The unfinished Jobs of resident pods, except the hub."""
         for identity, job in self.jobs.items():
             if job.resident and not job.finished and identity.role is not Role.PREPARE:
                 yield identity
 
 
-def a_resident_world(participants: int = 3, **changes: Any) -> ResidentWorld:
-    return ResidentWorld(training=a_training(participants, pods="Resident", **changes))
+def a_resident_cluster(participants: int = 3, **changes: Any) -> ResidentCluster:
+    return ResidentCluster(training=a_training(participants, pods="Resident", **changes))
