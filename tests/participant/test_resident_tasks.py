@@ -102,9 +102,12 @@ def test_a_rank_meets_the_others_with_work_that_is_still_to_be_done(
     """
     said, told = iter(rank_0), []
 
-    def tell(mine: ParticipantTask | None) -> ParticipantTask | None:
+    def broadcast(mine: ParticipantTask | None) -> ParticipantTask | None:
         told.append(mine)
         return next(said)
 
-    assert list(begun(SimpleNamespace(rank=1, tell=tell), heard).tasks()) == [FIRST, *rank_0[:-1]]
+    assert list(begun(SimpleNamespace(rank=1, broadcast=broadcast), heard).tasks()) == [
+        FIRST,
+        *rank_0[:-1],
+    ]
     assert told == brought

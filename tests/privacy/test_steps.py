@@ -201,7 +201,9 @@ def test_ranks_divide_each_draw_and_get_equally_many_batches(microbatch):
     secret = randomness.create_generator(torch.device("cpu")).get_state()
     ids, batches = [f"patient {index // 2}" for index in range(40)], []
     for rank in range(3):
-        ranks = SimpleNamespace(rank=rank, world=3, gather=lambda x: [x], tell=lambda _: secret)
+        ranks = SimpleNamespace(
+            rank=rank, world=3, gather=lambda x: [x], broadcast=lambda _: secret
+        )
         schedule = Schedule(planned=50)
         loader = PrivateLoader(
             source=DataLoader(range(40)),

@@ -22,8 +22,8 @@ class Threads:
             self.barrier.wait()
             return told
 
-        tell = lambda value: gather(value)[0]  # noqa: E731
-        return SimpleNamespace(rank=rank, world=self.world, gather=gather, tell=tell)
+        broadcast = lambda value: gather(value)[0]  # noqa: E731
+        return SimpleNamespace(rank=rank, world=self.world, gather=gather, broadcast=broadcast)
 
     def run(self, act: Callable[[Any], Any]) -> list[Any]:
         """Run `act(ranks)` as every rank; return each rank's result or exception, in the order of

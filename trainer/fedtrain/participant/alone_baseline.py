@@ -100,7 +100,7 @@ def _local_session(session: Session, role: Role, number: int, previous: Attempt 
         ),
     )
     shared = {field.name: getattr(session, field.name) for field in fields(session)}
-    return _LocalSession(**shared | {"store": store, "done": report_done})
+    return _LocalSession(**shared | {"store": store, "report_done": report_done})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

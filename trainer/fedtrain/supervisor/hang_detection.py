@@ -25,7 +25,8 @@ OTHER_NODE_SECONDS = 15.0
 _FRAME = re.compile(r'^  File "([^"]+)", line (\d+) in (.+)$', re.MULTILINE)
 _LIBRARY = re.compile(r"/(site|dist)-packages/|/lib/python3")
 _WAITING = re.compile(
-    r"/torch/(distributed|autograd|nn/parallel)/|/torch/_tensor\.py|/fedtrain/ranks/collective\.py"
+    r"/torch/(distributed|autograd|nn/parallel)/|/torch/_tensor\.py"
+    r"|/fedtrain/distributed/collective\.py"
 )
 
 
