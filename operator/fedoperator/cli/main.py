@@ -95,7 +95,7 @@ def build_parser(*, plugin: bool = False) -> argparse.ArgumentParser:
     result.add_argument("--version", action=_VersionAction, nargs=0, help=text)
     commands = result.add_subparsers(title="commands", metavar="COMMAND", required=True)
     for verb in verbs:
-        verb.add(commands)
+        verb.add_parser(commands)
     completion.add_parser(commands, build_parser)
     version = commands.add_parser("version", help="print the version")
     version.set_defaults(act=_print_version)
