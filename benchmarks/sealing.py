@@ -21,8 +21,8 @@ import numpy as np
 import pytest
 
 from benchmarks import page
+from benchmarks.harness.sealed_federation import SealedFederation
 from fedtrain.contract import DIGESTS_ENV
-from tests.support.sealing.federation import SealedFederation
 
 NAMES = ("north", "south", "west")
 

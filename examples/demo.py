@@ -15,7 +15,7 @@ import time
 import yaml
 
 from devcluster import binaries, cluster, prometheus, report, stack
-from tests.support.chart.dashboard_queries import expressions
+from devcluster.dashboard_queries import expressions
 
 NAMESPACE = "fedtrain-demo"
 EXAMPLE = pathlib.Path(__file__).parent / "00-first" / "federation.yaml"

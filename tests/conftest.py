@@ -15,7 +15,7 @@ import hypothesis
 import pytest
 
 # Before the first import of the helpers, so that their failed asserts show the values too.
-pytest.register_assert_rewrite("tests.support")
+pytest.register_assert_rewrite("tests.support", "benchmarks.harness")
 
 from tests.support.kubectl import ROOT, Kubectl, installed  # noqa: E402
 

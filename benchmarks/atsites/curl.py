@@ -5,10 +5,10 @@ import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 
+from benchmarks.harness.coordinator import Coordinator
 from fedoperator.resources.site_protocol import Offer
 from fedoperator.sites import chunks, keys
 from fedtrain.contract import MODEL_FILE, UPDATE_FILE
-from tests.support.sites.coordinator import Coordinator
 
 SITE = "curl"
 """Name of the site whose requests curl sends."""

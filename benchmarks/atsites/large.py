@@ -11,13 +11,13 @@ from benchmarks.atsites import curl, memory
 from benchmarks.atsites.line import Line, Logged, logged
 from benchmarks.atsites.site import site
 from benchmarks.federations import watching
+from benchmarks.harness.coordinator import coordinating, until
+from benchmarks.harness.nginx import nginx
 from benchmarks.operated.process import processor
 from benchmarks.page import Row
 from fedoperator.sites.agent.transport.upload import MAX_CONCURRENT_CHUNKS
 from fedoperator.sites.chunks import MAX_CHUNK_BYTES
 from fedtrain.contract import MODEL_FILE, RECEIPT_FILE, UPDATE_FILE
-from tests.support.sites.coordinator import coordinating, until
-from tests.support.sites.nginx import nginx
 
 MIB, GB = 2**20, 1e9
 LIMIT = MIB

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.support.sites.relay import Relay
+from benchmarks.harness.relay import Relay
 
 _AT_ONCE = struct.pack("ii", 1, 0)
 """The value of SO_LINGER with which `close` discards all bytes that the socket has not sent yet."""

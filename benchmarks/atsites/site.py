@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from benchmarks.federations import watching
+from benchmarks.harness.coordinator import UID, Coordinator
 from fedtrain import contract
-from tests.support.sites.coordinator import UID, Coordinator
 
 SCRIPT = """
 import os, time

@@ -7,8 +7,8 @@ from pathlib import Path
 from benchmarks.atsites import memory
 from benchmarks.atsites.site import site
 from benchmarks.federations import watching
+from benchmarks.harness.coordinator import coordinating
 from benchmarks.page import Row
-from tests.support.sites.coordinator import coordinating
 
 MIB = 2**20
 NUMBERS = 1000

@@ -10,6 +10,7 @@ import pytest
 import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
+from devcluster.dashboard_queries import PAGES, expressions
 from fedoperator.__main__ import Operator
 from fedoperator.api.base import GlobalModel
 from fedoperator.api.round import (
@@ -25,7 +26,6 @@ from fedoperator.api.status import TrainingStatus
 from fedoperator.controller.metrics.registry import TrainingSnapshot
 from fedoperator.controller.settings import Settings
 from fedoperator.sites.gateway.metrics import GatewayMetrics
-from tests.support.chart.dashboard_queries import PAGES, expressions
 from tests.support.chart.documents import only
 
 NOW = datetime(2026, 11, 23, tzinfo=UTC)

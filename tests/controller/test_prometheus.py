@@ -17,12 +17,12 @@ from pathlib import Path
 
 import pytest
 
+from devcluster import dashboard_queries
 from devcluster.prometheus import Course, Prometheus, prometheus
 from devcluster.replica import Replica
 from fedoperator.kube import api_session
 from fedoperator.resources.labels import ROLE_LABEL
 from generate import metrics
-from tests.support.chart import dashboard_queries
 from tests.support.controller import job_statuses
 from tests.support.controller.harness import NAME, ControllerHarness, Object, a_training
 from tests.support.kubectl import ROOT

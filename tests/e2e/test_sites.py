@@ -17,10 +17,10 @@ from typing import Any
 import pytest
 import yaml
 
+from benchmarks.harness.certificates import a_certificate
 from devcluster import binaries, cluster, settings, shell, stack
 from tests.support.e2e import NAMESPACE, helm, reaches, status_of, wait_until
 from tests.support.kubectl import Kubectl
-from tests.support.sites.certificates import a_certificate
 from tests.support.sites.tls_proxy import an_entrance
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly]

@@ -7,9 +7,9 @@ import aiohttp
 import pytest
 from aiohttp import web
 
+from benchmarks.harness.gateway_process import until
 from tests.faults.faults import Fault
 from tests.faults.proxy import Proxy, Upstream
-from tests.support.sites.gateways import until
 
 
 @contextlib.asynccontextmanager

@@ -16,10 +16,10 @@ import pytest
 import urllib3
 import yaml
 
+from benchmarks.harness.certificates import a_certificate
 from fedoperator.cli import main
 from fedoperator.runtime import machine, processes
 from fedoperator.sites import keys
-from tests.support.sites.certificates import a_certificate
 
 pytestmark = pytest.mark.processes
 

@@ -12,9 +12,9 @@ from typing import Any
 
 import pytest
 
+from benchmarks.harness.coordinator import global_model
 from fedoperator.notebook import ClusterRun, Failed, FederatedTraining, Refused
 from fedtrain import contract
-from tests.support.sites.coordinator import global_model
 
 pytestmark = pytest.mark.apiserver
 

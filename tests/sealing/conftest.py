@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.sealing.federation import SealedFederation
+from benchmarks.harness.sealed_federation import SealedFederation
 
 
 @pytest.fixture

@@ -10,6 +10,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
+from benchmarks.harness.sealed_federation import BOUND, UID, updates
 from fedtrain.aggregation import masked_sum
 from fedtrain.contract import (
     SCHEMA_FILE,
@@ -28,7 +29,6 @@ from fedtrain.sealing import fixed_point, masks
 from fedtrain.sealing.key_holder import build_statement
 from fedtrain.sealing.keystreams import SEED_BYTES, Keystream
 from fedtrain.sealing.update_set import UpdateSet
-from tests.support.sealing.federation import BOUND, UID, updates
 
 NAMES, SIZE = ["north", "south", "east", "west"], 4096
 SHAPES = {"w": (SIZE,)}

@@ -9,10 +9,10 @@ import shutil
 
 import pytest
 
+from benchmarks.harness.sealed_federation import SealedFederation, updates
 from fedtrain.files import publication
 from fedtrain.files.tensorfile import TensorWriter
 from fedtrain.sealing import key_holder
-from tests.support.sealing.federation import SealedFederation, updates
 
 NAMES, SHAPES = ["north", "south", "west"], {"a": (50,), "b": (3, 4)}
 

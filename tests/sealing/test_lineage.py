@@ -8,6 +8,7 @@ from dataclasses import replace
 
 import pytest
 
+from benchmarks.harness.sealed_federation import SealedFederation, updates
 from fedtrain import verify
 from fedtrain.contract import MANIFEST_FILE, MODEL_FILE
 from fedtrain.files.manifest import Manifest, Rejected
@@ -15,7 +16,6 @@ from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.lineage import LineageError, trace_lineage
 from fedtrain.identity.roster import Roster
 from fedtrain.sealing.masks import UpdateMasker
-from tests.support.sealing.federation import SealedFederation, updates
 
 NAMES, SHAPES, ROUNDS = ["north", "south", "west"], {"w": (50,)}, 10
 

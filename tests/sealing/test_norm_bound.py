@@ -5,7 +5,7 @@ import re
 import numpy as np
 import pytest
 
-from tests.support.sealing.federation import updates
+from benchmarks.harness.sealed_federation import updates
 
 NAMES, SHAPES = ["north", "south", "west"], {"a": (400, 25), "b": (7,)}
 

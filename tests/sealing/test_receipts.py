@@ -5,6 +5,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
+from benchmarks.harness.sealed_federation import updates
 from fedoperator.api.strategy import StrategySpec
 from fedtrain import rounds
 from fedtrain.contract import (
@@ -24,7 +25,6 @@ from fedtrain.errors import DataError
 from fedtrain.files.schema import Schema
 from fedtrain.participant import seeds
 from fedtrain.sealing.update_set import UpdateSet
-from tests.support.sealing.federation import updates
 
 NAMES, SHAPES = ["north", "south", "west"], {"w": (8,)}
 

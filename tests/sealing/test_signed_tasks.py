@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from benchmarks.harness.sealed_federation import updates
 from fedoperator.resources.site_protocol import Offer
 from fedtrain.contract import (
     RECEIPT_FILE,
@@ -22,7 +23,6 @@ from fedtrain.identity.lineage import trace_lineage
 from fedtrain.identity.roster import Roster
 from fedtrain.identity.statements import digest_task
 from tests.support.rounds.simulator import a_cluster, sealed
-from tests.support.sealing.federation import updates
 
 NAMES, SHAPES = ["north", "south", "west"], {"a": (8,), "b": (8,)}
 GIVEN = updates(NAMES, SHAPES)

@@ -5,6 +5,7 @@ updates.
 import numpy as np
 import pytest
 
+from benchmarks.harness.sealed_federation import BOUND, UID, updates
 from fedtrain.aggregation.validate.verdicts import VerdictsError
 from fedtrain.contract import RECEIPT_FILE, UPDATE_FILE, Receipt
 from fedtrain.errors import ContractError
@@ -14,7 +15,6 @@ from fedtrain.sealing import fixed_point
 from fedtrain.sealing.key_holder import UnsignedUpdates
 from fedtrain.sealing.keystreams import Keystream
 from fedtrain.sealing.masks import UpdateMasker, seed_context
-from tests.support.sealing.federation import BOUND, UID, updates
 
 pytestmark = pytest.mark.thorough
 

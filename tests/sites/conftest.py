@@ -5,8 +5,8 @@ from collections.abc import Iterator
 
 import pytest
 
+from benchmarks.harness.coordinator import Coordinator, coordinating
 from tests.support.controller.harness import harness
-from tests.support.sites.coordinator import Coordinator, coordinating
 
 __all__ = ["harness"]  # fixtures
 

@@ -13,13 +13,13 @@ from typing import Any
 import pytest
 import yaml
 
+from benchmarks.harness.coordinator import PATHS, until
+from benchmarks.harness.relay import Relay
 from fedoperator.runtime import machine, processes
 from fedoperator.sites import keys
 from tests.support.hf_mirror import MODEL, OLD, OTHERS, Mirror
 from tests.support.local.federation import SCRIPT
 from tests.support.nightly import nightly
-from tests.support.sites.coordinator import PATHS, until
-from tests.support.sites.relay import Relay
 
 pytestmark = pytest.mark.processes
 

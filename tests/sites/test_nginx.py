@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
+from benchmarks.harness.coordinator import coordinating, receipt_of, until
+from benchmarks.harness.nginx import NGINX, nginx
 from fedoperator.sites.agent.output import Output
 from fedoperator.sites.agent.transport import download, upload
 from fedoperator.sites.agent.transport.client import GatewayClient
-from tests.support.sites.coordinator import coordinating, receipt_of, until
-from tests.support.sites.nginx import NGINX, nginx
 
 pytestmark = [
     pytest.mark.processes,

@@ -15,12 +15,12 @@ from datetime import UTC, datetime, timedelta
 import pytest
 import yaml
 
+from benchmarks.harness.coordinator import until
 from fedoperator.cli import main
 from fedoperator.sites import keys
 from fedtrain.contract import Role
 from tests.support.nightly import nightly
 from tests.support.sites.agent import Agent, agent, is_over, over, reason
-from tests.support.sites.coordinator import until
 from tests.support.sites.shifted_clock import ahead
 
 __all__ = ["agent"]  # fixtures

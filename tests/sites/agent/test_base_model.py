@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from benchmarks.harness.coordinator import Coordinator, base_model, until
+from benchmarks.harness.relay import Relay
 from fedoperator.cli import main
 from fedoperator.resources.site_protocol import InvalidOffer, Offer
 from fedoperator.runtime.run_directory import RunDir
@@ -22,9 +24,7 @@ from fedoperator.sites.agent.transport.client import GatewayClient
 from fedtrain.contract import Role
 from tests.support.sites.agent import SCRIPT, Agent, agent, over, reason
 from tests.support.sites.base_model_files import FILES, MIB, read_files
-from tests.support.sites.coordinator import Coordinator, base_model, until
 from tests.support.sites.offers import NOW, an_offer
-from tests.support.sites.relay import Relay
 
 __all__ = ["agent"]
 

@@ -12,6 +12,9 @@ from pathlib import Path
 import pytest
 import urllib3
 
+from benchmarks.harness.certificates import CA, a_certificate
+from benchmarks.harness.coordinator import Coordinator, coordinating
+from benchmarks.harness.relay import Proxy, Tunnel
 from fedoperator.common.errors import UsageError
 from fedoperator.sites import keys
 from fedoperator.sites.agent.transport import connection
@@ -26,9 +29,6 @@ from fedoperator.sites.agent.transport.errors import (
     RequestCancelled,
 )
 from fedoperator.sites.agent.transport.pacing import Pacer
-from tests.support.sites.certificates import CA, a_certificate
-from tests.support.sites.coordinator import Coordinator, coordinating
-from tests.support.sites.relay import Proxy, Tunnel
 
 pytestmark = pytest.mark.processes
 PATIENCE = 20.0

@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
+from benchmarks.harness.coordinator import Coordinator, until
+from benchmarks.harness.relay import Relay
 from fedoperator.resources.site_protocol import InvalidOffer, Offer
 from fedoperator.sites.agent.transport import download
 from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.agent.transport.download import ModelDamaged
-from tests.support.sites.coordinator import Coordinator, until
-from tests.support.sites.relay import Relay
 
 pytestmark = pytest.mark.processes
 MIB = 2**20

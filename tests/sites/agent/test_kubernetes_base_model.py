@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from benchmarks.harness.coordinator import base_model
 from fedoperator.sites.agent.transport import base_models
 from fedtrain import contract
 from tests.support.controller.harness import with_sites
@@ -11,7 +12,6 @@ from tests.support.nightly import nightly
 from tests.support.sites.base_model_files import FILES, read_files
 from tests.support.sites.cluster_agent import IMAGE, agent, coordinator
 from tests.support.sites.cluster_gateway import account, gateway, offered, until
-from tests.support.sites.coordinator import base_model
 
 __all__ = ["account", "agent", "coordinator", "gateway"]
 

@@ -34,7 +34,7 @@ async def test_work_needs_a_budget_and_an_update_needs_its_line_in_the_sites_led
     give = SiteSettings.model_validate({"scratch": {"claimName": "ours"}})
     owned.save(NAME, spec.model_copy(update={"give": give}))
     budgeted = functools.partial(ParticipantTask, budget={"epsilon": 3, "delta": 1e-5, "rounds": 1})
-    monkeypatch.setattr("tests.support.sites.coordinator.ParticipantTask", budgeted)
+    monkeypatch.setattr("benchmarks.harness.coordinator.ParticipantTask", budgeted)
     offer = agent.coordinator.offer("north", model, attempt=2, image=IMAGE)
     await until(lambda: agent.job(offer.workload_name))
     assert await agent.job(TRAIN) is None

@@ -5,6 +5,7 @@ from datetime import UTC, datetime
 
 import pytest
 
+from benchmarks.harness.coordinator import coordinating
 from fedoperator.api.consent import ConsentSpec
 from fedoperator.cli.commands.consent.cluster_store import ClusterConsentStore
 from fedoperator.client.kube import KubeClient
@@ -20,7 +21,6 @@ from tests.support.sites.cluster_agent import (
     working,
 )
 from tests.support.sites.cluster_gateway import until
-from tests.support.sites.coordinator import coordinating
 
 pytestmark = pytest.mark.apiserver
 

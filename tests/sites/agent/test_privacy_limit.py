@@ -2,10 +2,10 @@
 
 import pytest
 
+from benchmarks.harness.coordinator import until
 from fedoperator.cli import main
 from fedtrain.privacy import ledger
 from tests.support.sites.agent import SCRIPT, Agent, agent, over, reason
-from tests.support.sites.coordinator import until
 
 __all__ = ["agent"]
 

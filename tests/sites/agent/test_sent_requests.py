@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 import yaml
 
+from benchmarks.harness.coordinator import Coordinator, coordinating, until
+from benchmarks.harness.relay import Recorder
 from fedoperator.api.consent import ConsentSpec, MetricsFilter, SiteSettings
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from tests.support.sites.agent import SCRIPT, Agent, over, reason
-from tests.support.sites.coordinator import Coordinator, coordinating, until
-from tests.support.sites.relay import Recorder
 
 pytestmark = pytest.mark.processes
 

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from benchmarks.harness.gateway_process import receipt_of
 from fedoperator.resources.site_protocol import Offer
 from fedoperator.runtime import status_file
 from fedoperator.runtime.run_directory import RunDir
@@ -17,7 +18,6 @@ from fedoperator.sites.agent import nofollow, storage
 from fedoperator.sites.agent.output import Output
 from fedtrain.contract import Role
 from tests.support.sites.agent_storage import done, training
-from tests.support.sites.gateways import receipt_of
 from tests.support.sites.workload_status import CHILD
 
 OFFER = training(1)

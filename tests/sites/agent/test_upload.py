@@ -10,13 +10,13 @@ from pathlib import Path
 
 import pytest
 
+from benchmarks.harness.coordinator import Coordinator, receipt_of, until
+from benchmarks.harness.relay import Noise, Proxy, Relay
 from fedoperator.sites.agent.output import Output
 from fedoperator.sites.agent.transport import upload
 from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.agent.transport.errors import GatewayRejected, KeyRefused, RequestCancelled
 from fedoperator.sites.chunks import MAX_CHUNK_BYTES
-from tests.support.sites.coordinator import Coordinator, receipt_of, until
-from tests.support.sites.relay import Noise, Proxy, Relay
 
 pytestmark = pytest.mark.processes
 MIB = 2**20

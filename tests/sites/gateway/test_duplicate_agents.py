@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from benchmarks.harness.coordinator import Coordinator, coordinating, until
 from fedoperator.sites.gateway import duplicate_agents
 from fedoperator.sites.gateway.duplicate_agents import AgentSlot
 from fedoperator.sites.keys import AGENT_HEADER
 from tests.support.sites.agent import Agent, over
-from tests.support.sites.coordinator import Coordinator, coordinating, until
 
 
 async def challenged(seat: AgentSlot, agent: str) -> asyncio.Task[bool]:

@@ -12,6 +12,8 @@ from typing import Any
 import pytest
 import urllib3
 
+from benchmarks.harness.coordinator import global_model
+from benchmarks.harness.gateway_process import receipt_of
 from fedoperator.resources.labels import ATTEMPT_LABEL, OFFER_ANNOTATION, REMOTE_MANAGED_BY
 from fedoperator.resources.remote_job_status import read_progress
 from fedoperator.resources.site_protocol import Offer, Progress
@@ -26,8 +28,6 @@ from tests.support.sites.cluster_gateway import (
     offered,
     until,
 )
-from tests.support.sites.coordinator import global_model
-from tests.support.sites.gateways import receipt_of
 
 __all__ = ["account", "gateway"]  # fixtures
 

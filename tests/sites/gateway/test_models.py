@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 import urllib3
 
+from benchmarks.harness.coordinator import Coordinator, coordinating, until
 from fedoperator.resources.site_protocol import Offer
 from fedtrain import contract, verify
 from fedtrain.contract import ModelRef
-from tests.support.sites.coordinator import Coordinator, coordinating, until
 
 pytestmark = pytest.mark.processes
 

@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 
+from benchmarks.harness.coordinator import Coordinator, receipt_of, until
 from fedoperator.resources.site_protocol import Offer, Progress
 from fedoperator.sites.chunks import (
     CRC_HEADER,
@@ -25,7 +26,6 @@ from fedoperator.sites.chunks import (
 )
 from fedtrain import contract
 from fedtrain.contract import Role
-from tests.support.sites.coordinator import Coordinator, receipt_of, until
 
 pytestmark = pytest.mark.processes
 

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
+from benchmarks.harness.coordinator import PATHS, Coordinator, until
 from fedoperator.resources.site_protocol import Offer, Progress
 from fedoperator.runtime import processes
-from tests.support.sites.coordinator import PATHS, Coordinator, until
 
 SCRIPT = '''
 """Adds 1 to every number of the model."""

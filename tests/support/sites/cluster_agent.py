@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from benchmarks.harness.coordinator import PATHS, Coordinator, coordinating, receipt_of
 from fedoperator.cli.commands.consent.cluster_store import ClusterConsentStore
 from fedoperator.client.kube import KubeClient
 from fedoperator.kube import errors
@@ -19,7 +20,6 @@ from fedoperator.sites.agent.consent import prompt
 from tests.support.controller import rbac
 from tests.support.controller.harness import ControllerHarness, Object
 from tests.support.sites.cluster_gateway import until
-from tests.support.sites.coordinator import PATHS, Coordinator, coordinating, receipt_of
 
 IMAGE = f"registry.example.com/digits@sha256:{'a' * 64}"
 NAME = "digits.north"

@@ -11,13 +11,13 @@ from typing import Any
 import pytest
 import urllib3
 
+from benchmarks.harness.coordinator import PATHS
+from benchmarks.harness.gateway_process import GatewayProcess
 from devcluster.ports import free_ports
 from fedoperator.resources.site_protocol import Offer
 from fedoperator.sites import keys
 from tests.support.controller import rbac
 from tests.support.controller.harness import ControllerHarness, Object
-from tests.support.sites.coordinator import PATHS
-from tests.support.sites.gateways import GatewayProcess
 
 SILENCE = 4
 """In these tests, the gateway counts a site as away after this many seconds without a request."""

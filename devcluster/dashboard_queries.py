@@ -1,6 +1,6 @@
 """Lists the queries that the dashboards send to Prometheus, with values for the queries' variables.
 
-python tests/support/chart/dashboard_queries.py NAMESPACE TRAINING     # one query a line
+python -m devcluster.dashboard_queries NAMESPACE TRAINING     # one query a line
 """
 
 import json
@@ -10,7 +10,7 @@ import sys
 from collections.abc import Iterator
 from typing import NamedTuple
 
-FOLDER = pathlib.Path(__file__).parents[3] / "charts/fedtrain/dashboards"
+FOLDER = pathlib.Path(__file__).parents[1] / "charts/fedtrain/dashboards"
 PAGES = (FOLDER / "training.json", FOLDER / "operator.json")
 
 

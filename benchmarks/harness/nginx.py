@@ -9,8 +9,8 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
+from benchmarks.harness.certificates import a_certificate
 from devcluster.ports import free_ports
-from tests.support.sites.certificates import a_certificate
 
 NGINX = shutil.which("nginx") or shutil.which("nginx", path="/usr/sbin")
 CONFIGURATION = """

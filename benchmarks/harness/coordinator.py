@@ -21,6 +21,7 @@ from typing import Any
 import numpy as np
 import urllib3
 
+from benchmarks.harness.gateway_process import GatewayProcess, receipt_of, until
 from fedoperator.api.consent import HubBaseModel
 from fedoperator.api.trainer import TrainerFields
 from fedoperator.common.files import write_atomic
@@ -34,12 +35,11 @@ from fedtrain.files.manifest import Accepted, Manifest, Rejected
 from fedtrain.files.publication import Publication
 from fedtrain.files.schema import Schema, TensorSpec
 from fedtrain.files.tensorfile import TensorWriter, plan
-from tests.support.sites.gateways import GatewayProcess, receipt_of, until
 
 __all__ = ["Coordinator", "coordinating", "receipt_of", "until"]
 
 UID = "1a2b3c4d-0000-4000-8000-000000000000"
-ROOT = Path(__file__).parents[3]
+ROOT = Path(__file__).parents[2]
 PATHS = os.pathsep.join(str(ROOT / name) for name in ("operator", "trainer"))
 
 

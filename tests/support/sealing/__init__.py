@@ -1,1 +1,0 @@
-"""Federations that use secure aggregation (sealed updates)."""
