@@ -19,7 +19,8 @@ PLANTED = {
     "layout._check_cover = lambda *_: None",
     "a receipt of any version will do": "from fedtrain import contract; "
     "contract.RECEIPT_VERSION = type('Any', (int,), {'__ne__': lambda *_: False})()",
-    "an exception escapes": "from fedtrain.files import layout; layout._is_index_list = lambda _: True",
+    "an exception escapes": "from fedtrain.files import layout; "
+    "layout._is_index_list = lambda _: True",
 }
 
 

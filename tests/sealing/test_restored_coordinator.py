@@ -8,7 +8,6 @@ import numpy as np
 import pytest
 import yaml
 from safetensors.numpy import load_file
-from tests.support.sealing.commands import ABOUT, command, ended
 
 from benchmarks.harness.coordinator import until
 from fedoperator.runtime import machine
@@ -16,6 +15,7 @@ from fedoperator.sites import keys as site_keys
 from fedtrain.identity.credentials import ParticipantIdentity, write_identity
 from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.roster import Roster
+from tests.support.sealing_commands import ABOUT, command, ended
 
 pytestmark = pytest.mark.processes
 

@@ -4,7 +4,6 @@ import subprocess
 
 import pytest
 import yaml
-from tests.support.sealing.commands import ABOUT, command, ended
 
 from fedoperator.runtime import machine
 from fedoperator.sites import keys
@@ -12,6 +11,7 @@ from fedtrain.identity.credentials import ParticipantIdentity, write_identity
 from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.roster import Roster
 from tests.support.nightly import nightly
+from tests.support.sealing_commands import ABOUT, command, ended
 
 pytestmark = pytest.mark.processes
 AT_SITES, HERE = ("hospital-a", "hospital-b"), "university"

@@ -242,7 +242,8 @@ def test_addresses_of_no_proxy_and_of_this_machine_need_no_proxy(
 def test_the_agents_transfers_load_neither_numpy_nor_aiohttp() -> None:
     """An agent and a script that imports numpy must fit into 120 MiB."""
     program = (
-        "import sys, fedoperator.sites.agent.transport.upload, fedoperator.sites.agent.transport.download\n"
+        "import sys, fedoperator.sites.agent.transport.upload\n"
+        "import fedoperator.sites.agent.transport.download\n"
         "print({'numpy', 'aiohttp', 'kubernetes'} & set(sys.modules))"
     )
     loaded = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)

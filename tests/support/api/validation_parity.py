@@ -2,9 +2,9 @@
 
     python -m tests.support.api.validation_parity [--count 10000] [--seed 0]
 
-`fedtrain validate` and the operator judge trainings by `fedoperator.api.validation.validate`. The API server
-judges trainings by the schema and the CEL rules of the CRD. If fedtrain and the API server disagree
-on a training, the program prints the seed and the smallest document with this disagreement.
+`fedtrain validate` and the operator judge trainings by `fedoperator.api.validation.validate`,
+while the API server uses the CRD's schema and CEL rules. If they disagree on a training, the
+program prints the seed and the smallest document that shows the disagreement.
 """
 
 import argparse

@@ -1,1 +1,1 @@
-"""Gateways, agents, and the proxies between them."""
+"""Agents, gateways on a cluster, and the offers and consents that pass between them."""
