@@ -31,14 +31,17 @@ from fedoperator.sites.agent.transport.errors import (
 from fedoperator.sites.agent.transport.pacing import Pacer
 
 pytestmark = pytest.mark.processes
+SITE = "idle"
+"""A site that is never offered work. Other modules share the gateway and leave offers behind."""
+
 PATIENCE = 20.0
 """Seconds after which a test counts as hanging; a request for work may wait longer."""
 
 
 @pytest.fixture(scope="module", autouse=True)
-def _north(coordinator: Coordinator) -> None:
-    """Let the gateway accept the site north."""
-    coordinator.know("north")
+def _site(coordinator: Coordinator) -> None:
+    """Let the gateway accept this module's site."""
+    coordinator.know(SITE)
 
 
 def port_of(coordinator: Coordinator) -> int:
@@ -48,7 +51,7 @@ def port_of(coordinator: Coordinator) -> int:
 def a_client(
     coordinator: Coordinator, url: str | None = None, ca: Path | None = None
 ) -> GatewayClient:
-    return GatewayClient(url or coordinator.url, "north", coordinator.keys["north"], ca)
+    return GatewayClient(url or coordinator.url, SITE, coordinator.keys[SITE], ca)
 
 
 def test_the_gateway_answers_with_the_work_of_the_site(coordinator: Coordinator) -> None:
@@ -56,7 +59,7 @@ def test_the_gateway_answers_with_the_work_of_the_site(coordinator: Coordinator)
 
 
 def test_a_key_that_the_gateway_does_not_know_is_refused(coordinator: Coordinator) -> None:
-    client = GatewayClient(coordinator.url, "north", keys.generate_key())
+    client = GatewayClient(coordinator.url, SITE, keys.generate_key())
     with pytest.raises(KeyRefused, match=r"refuses the site's key: .* add it to"):
         client.request("GET", "offers")
 
@@ -160,7 +163,7 @@ def test_sites_without_a_gateway_ask_once_a_minute_at_most_and_at_different_time
 )
 def test_a_key_is_sent_to_other_machines_only_with_tls(url: str) -> None:
     with pytest.raises(UsageError, match="would send the key without encryption; use https"):
-        GatewayClient(url, "north", keys.generate_key())
+        GatewayClient(url, SITE, keys.generate_key())
 
 
 @pytest.mark.parametrize(
@@ -168,7 +171,7 @@ def test_a_key_is_sent_to_other_machines_only_with_tls(url: str) -> None:
 )
 def test_an_odd_address_is_refused(url: str) -> None:
     with pytest.raises(UsageError, match="use an address like https://fed"):
-        GatewayClient(url, "north", keys.generate_key())
+        GatewayClient(url, SITE, keys.generate_key())
 
 
 @pytest.mark.parametrize("text", [None, "no certificate"])
@@ -177,7 +180,7 @@ def test_a_ca_without_a_certificate_is_refused(tmp_path: Path, text: str | None)
     if text is not None:
         ca.write_text(text)
     with pytest.raises(UsageError, match=r"ca\.pem: .*; name a PEM file"):
-        GatewayClient("https://127.0.0.1", "north", keys.generate_key(), ca)
+        GatewayClient("https://127.0.0.1", SITE, keys.generate_key(), ca)
 
 
 @contextlib.contextmanager
@@ -188,7 +191,7 @@ def coordinating_with_tls(home: Path, name: str) -> Iterator[tuple[Coordinator, 
         coordinator.pool = urllib3.PoolManager(
             retries=False, ca_certs=str(certificate), assert_hostname=False
         )
-        coordinator.know("north")
+        coordinator.know(SITE)
         yield coordinator, certificate
 
 
@@ -202,7 +205,7 @@ def test_tls_needs_a_certificate_of_a_known_ca(tmp_path: Path) -> None:
 def test_an_expired_certificate_says_since_when(tmp_path: Path) -> None:
     certificate, key = a_certificate(tmp_path, "127.0.0.1", days=-1)
     with coordinating(tmp_path / "run", tls=(certificate, key)) as coordinator:
-        client = GatewayClient(coordinator.url, "north", keys.generate_key(), certificate)
+        client = GatewayClient(coordinator.url, SITE, keys.generate_key(), certificate)
         with pytest.raises(CertificateExpired, match=r"expired on \d{4}-\d\d-\d\d at \d\d:\d\d"):
             client.request("GET", "offers")
 
@@ -225,9 +228,7 @@ def test_a_request_goes_through_the_proxy_of_a_company(
                 a_client(coordinator, "https://other.test", certificate).request("GET", "offers")
         assert tunnel.heads[0].startswith("CONNECT fed.test:443 HTTP/1.")
         assert "Basic YW5uYTpwQHNz" in tunnel.heads[0]  # anna:p@ss
-        assert keys.authorization_header("north", coordinator.keys["north"]) not in "".join(
-            tunnel.heads
-        )
+        assert keys.authorization_header(SITE, coordinator.keys[SITE]) not in "".join(tunnel.heads)
 
 
 @pytest.mark.parametrize("url", ["https://fed.intern.test", "https://localhost", "https://[::1]"])
