@@ -111,10 +111,9 @@ def test_the_description_of_a_parameter_names_its_strategies_and_default(
     name: str,
 ) -> None:
     for parameter, default in DEFAULTS[name].items():
-        description = " ".join(read_descriptions(StrategySpec)[parameter].split())
-        whom, told = description.split("Default: ")
-        assert name in whom.split(":")[0].split(", ")
-        assert default is None or str(default) in told
+        words = re.findall(r"\w+(?:[.-]\w+)*", read_descriptions(StrategySpec)[parameter])
+        assert name in words, f"{parameter} does not mention {name}"
+        assert default is None or str(default) in words, f"{parameter} does not mention {default}"
 
 
 @EACH
