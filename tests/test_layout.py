@@ -1,0 +1,54 @@
+"""Shared helpers live in `tests.support`, and nothing outside `tests` depends on the tests."""
+
+import re
+
+import pytest
+
+from tests.support.kubectl import ROOT
+
+# A pattern, not a syntax tree, so that it also finds imports in scripts that tests hold as strings.
+IMPORT = re.compile(
+    r"\bfrom (tests[\w.]*) import (\([^)]*\)|.*)|^ *import (tests\b[\w.]*)", re.MULTILINE
+)
+TEST_MODULE = re.compile(r"\.(test_\w+|conftest)\b")
+
+
+def imports_from_tests(source: str) -> list[str]:
+    """The dotted names that the source imports from the package `tests`."""
+    found = []
+    for package, names, module in IMPORT.findall(source):
+        found += [module] if module else [f"{package}.{n}" for n in re.findall(r"\w+", names)]
+    return found
+
+
+def imports_in(folder: str) -> list[tuple[str, str]]:
+    files = [file for file in (ROOT / folder).rglob("*.py") if not file.samefile(__file__)]
+    assert files, f"{folder} has no Python files"
+    return [
+        (str(file.relative_to(ROOT)), name)
+        for file in files
+        for name in imports_from_tests(file.read_text())
+    ]
+
+
+def test_no_test_imports_a_test_module_or_a_conftest() -> None:
+    wrong = [(file, name) for file, name in imports_in("tests") if TEST_MODULE.search(name)]
+    assert wrong == [], "move what several tests share to tests/support"
+
+
+@pytest.mark.parametrize("folder", ["benchmarks", "devcluster", "examples", "generate", "release"])
+def test_tools_and_examples_do_not_import_the_tests(folder: str) -> None:
+    assert imports_in(folder) == [], "move what they share to benchmarks/harness or devcluster"
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "from tests.rounds.test_quorum import late",
+        "from tests.conftest import kubectl",
+        "from tests.rounds import (\n    test_quorum,\n)",
+        "import tests.rounds.test_quorum",
+    ],
+)
+def test_every_form_of_import_is_found(statement: str) -> None:
+    assert any(TEST_MODULE.search(name) for name in imports_from_tests(statement))
