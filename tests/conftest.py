@@ -57,7 +57,7 @@ def pytest_ignore_collect(collection_path: pathlib.Path, config: pytest.Config) 
 LONGEST = (
     "tests/faults/test_crashes.py",
     "tests/faults/test_faults.py",
-    "tests/participant/test_resume.py",
+    "tests/participant/test_checkpointing.py",
     "tests/aggregation/test_hostile_updates.py",
     "tests/notebook/test_local.py",
     "tests/tracking/test_mlflow.py",

@@ -119,7 +119,7 @@ def test_the_heartbeat_is_written_to_a_file_that_other_processes_read(
     assert last.pid == os.getpid()
     assert 0 <= time.monotonic() - last.at < 5
     (where,) = request_stacks(tmp_path / "outcome", {3: last}).values()
-    assert "test_hang.py" in where
+    assert Path(__file__).name in where
     heart.close()
 
 
