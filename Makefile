@@ -175,7 +175,7 @@ chart: ## Check and pack the chart: dist/
 REGISTRY ?= fedtrain
 BUILDER ?= docker
 BUILD_OPTIONS ?=
-VERSION = $(shell sed -n 's/^VERSION = "\(.*\)"/\1/p' trainer/fedtrain/contract.py)
+VERSION = $(shell sed -n 's/^VERSION = "\(.*\)"/\1/p' trainer/fedtrain/contract/__init__.py)
 BUILD = $(BUILDER) build $(BUILD_OPTIONS) --build-arg VERSION=$(VERSION) \
 	--build-arg REVISION=$(shell git rev-parse HEAD) --build-arg SOURCE=$(SOURCE) \
 	--build-arg CREATED=$(shell TZ=UTC git log -1 --date=iso-strict-local --format=%cd | sed 's/+00:00/Z/')

@@ -5,10 +5,12 @@ import dataclasses
 import enum
 import inspect
 import re
+import textwrap
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, get_type_hints, is_typeddict
 
 from fedtrain import contract
+from fedtrain.contract import digests, env, hub, paths, results
 from generate.text import FRONT_MATTER, cell, code, flowing, plain, table
 
 INTRODUCTION = f"""{FRONT_MATTER}
@@ -17,7 +19,7 @@ INTRODUCTION = f"""{FRONT_MATTER}
 The contract says how the operator gives tasks to the processes that it starts, and how they answer.
 Scripts do not need it, because `fedtrain.rounds` and `fedtrain.launch` follow it. Read this page to
 write another aggregator or another kind of participant. The source is
-`trainer/fedtrain/contract.py`.
+`trainer/fedtrain/contract/`.
 """
 TASKS = (
     contract.ParticipantTask,
@@ -25,6 +27,10 @@ TASKS = (
     contract.FetchTask,
     contract.ImportTask,
     contract.AggregateTask,
+    contract.CodecSettings,
+    contract.AdapterSettings,
+    contract.BudgetSettings,
+    contract.SealingSettings,
 )
 
 
@@ -33,7 +39,7 @@ def files() -> dict[str, str]:
 
 
 def page() -> str:
-    source = inspect.getsource(contract)
+    source = "\n".join(map(inspect.getsource, (contract, env, hub, paths, digests, results)))
     said = dict(_constants(ast.parse(source)))
     environment = [
         [code(getattr(contract, name)), cell(text)]
@@ -84,13 +90,10 @@ def _constants(tree: ast.Module) -> Iterator[tuple[str, str]]:
 
 
 def _paths() -> str:
-    """The list of paths in the docstring of `fedtrain.contract`, with the paragraphs around it."""
-    text = inspect.getdoc(contract) or ""
-    before, _, after = text.partition(":\n\n")
-    drawing, rest = re.split(r"\n\n(?=\S)", after, maxsplit=1)
-    said = plain(flowing(before.partition("\n\n")[2].partition(". ")[2]))
-    lines = "\n".join(line.strip() for line in drawing.splitlines())
-    return f"{said}:\n\n```text\n{lines}\n```\n\n{plain(flowing(rest))}\n"
+    """The layout in the docstring of `contract.paths`, with the paragraphs around it."""
+    _, before, layout, after = (inspect.getdoc(paths) or "").split("\n\n")
+    drawing = f"```text\n{textwrap.dedent(layout)}\n```"
+    return f"{plain(flowing(before))}\n\n{drawing}\n\n{plain(flowing(after))}\n"
 
 
 def _exits(source: str) -> list[list[str]]:
@@ -108,13 +111,16 @@ def _exits(source: str) -> list[list[str]]:
 
 
 def _record(kind: Any) -> str:
-    fields = dataclasses.fields(kind)
-    told, said = _parted(flowing(kind.__doc__), [field.name for field in fields])
+    """The section about a dataclass or a TypedDict, with a table of its fields."""
+    types = get_type_hints(kind)
+    defaults = {} if is_typeddict(kind) else {f.name: _default(f) for f in dataclasses.fields(kind)}
+    summary, described = _parted(flowing(kind.__doc__.replace("Attributes:", "")), list(types))
     rows = [
-        [code(f.name), code(_type(f.type)), _default(f), cell(said.get(f.name, ""))] for f in fields
+        [code(name), code(_type(hint)), defaults.get(name, ""), cell(described.get(name, ""))]
+        for name, hint in types.items()
     ]
     head = ["field", "type", "default", "what it is"]
-    return f"### {kind.__name__}\n\n{plain(told)}\n\n{table(head, rows)}"
+    return f"### {kind.__name__}\n\n{plain(summary)}\n\n{table(head, rows)}"
 
 
 def _parted(text: str, names: list[str]) -> tuple[str, dict[str, str]]:
@@ -130,7 +136,7 @@ def _parted(text: str, names: list[str]) -> tuple[str, dict[str, str]]:
 
 def _type(annotation: Any) -> str:
     text = annotation.__name__ if isinstance(annotation, type) else str(annotation)
-    return re.sub(r"\b(typing|collections\.abc|fedtrain\.contract)\.", "", text)
+    return re.sub(r"\b(typing|collections\.abc|fedtrain\.contract\.\w+)\.", "", text)
 
 
 def _default(field: Any) -> str:

@@ -1,12 +1,12 @@
 """Writes the page with the formula and paper of each strategy, from the strategies' docstrings."""
 
-import dataclasses
 import inspect
 import sys
 from typing import Any
 
-from fedtrain import strategies
+from fedtrain import contract, strategies
 from fedtrain.strategies import norm_bound
+from fedtrain.strategies.parameters import camel_case, describe_bounds
 from generate.text import FRONT_MATTER, cell, code, flowing, plain, table
 
 INTRODUCTION = f"""{FRONT_MATTER}
@@ -30,8 +30,8 @@ def _section(kind: Any) -> str:
     paper = flowing(sys.modules[kind.__module__].__doc__).partition(": ")[2]
     first, _, rest = flowing(kind.__doc__).partition("\n\n")
     rows = [
-        [code(_camel(field.name)), _default(field.default), cell(field.metadata["says"])]
-        for field in dataclasses.fields(kind)
+        [code(camel_case(name)), _default(default), cell(describe_bounds(name))]
+        for name, default in contract.STRATEGIES[kind.name].defaults.items()
     ]
     parts = [f"## {kind.name}\n", f"{plain(first)}\n", f"{plain(rest)}\n", f"*{plain(paper)}*\n"]
     if rows:
@@ -41,11 +41,6 @@ def _section(kind: Any) -> str:
 
 def _default(default: Any) -> str:
     return "" if default is None else code(f"{default:g}")
-
-
-def _camel(name: str) -> str:
-    first, *rest = name.split("_")
-    return first + "".join(word.capitalize() for word in rest)
 
 
 def _norm_bound() -> str:

@@ -1,4 +1,4 @@
-"""Tests that the operator's table of strategies and codecs agrees with the aggregator's code."""
+"""Tests that the aggregator accepts every strategy and codec that the API admits."""
 
 import math
 import re
@@ -12,16 +12,14 @@ from pydantic.alias_generators import to_camel
 from fedoperator.api.aggregation import INT8_BLOCKS, Compression
 from fedoperator.api.codegen import crd
 from fedoperator.api.field_docs import read_descriptions
-from fedoperator.api.secure_aggregation import SUMMING
 from fedoperator.api.strategy import (
     COORDINATEWISE,
-    DEFAULTS,
     LOWER_BOUNDS,
     NAMES,
-    PARAMETERS,
+    SUMMING,
     StrategySpec,
 )
-from fedtrain import strategies
+from fedtrain import contract, strategies
 from fedtrain.files import codecs
 from tests.support.api.strategy_specs import STRATEGIES, VALUES
 
@@ -39,27 +37,23 @@ def settings_of(strategy: strategies.Strategy) -> dict[str, Any]:
 @given(STRATEGIES)
 def test_every_strategy_that_can_be_asked_for_is_there(document: dict[str, Any]) -> None:
     asked = StrategySpec.model_validate(document)
-    there = strategies.create_strategy(asked.to_task)
+    there = strategies.create_strategy(asked.to_task())
     assert set(strategies.STRATEGIES) == set(NAMES)
     assert there.name == asked.name
     assert there.minimum == asked.minimum
     assert there.coordinatewise == (asked.name in COORDINATEWISE)
 
 
-@EACH
-def test_sealed_updates_work_with_every_strategy_that_needs_only_their_mean(name: str) -> None:
-    kind = strategies.STRATEGIES[name]
-    if kind.needs or kind.coordinatewise or kind.counts_steps:
-        assert name not in SUMMING, f"{name} needs single updates; remove it from sealing.SUMMING"
-    else:
-        assert name in SUMMING, f"{name} needs only the updates' mean; add it to sealing.SUMMING"
+def test_sealed_updates_work_with_every_strategy_that_needs_only_their_mean() -> None:
+    averaging, server_optimizers = ["FedAvg", "FedProx"], ["FedAvgM", "FedAdam", "FedYogi"]
+    assert [*averaging, *server_optimizers, "FedAdagrad", "DiLoCo"] == SUMMING
 
 
 @EACH
 def test_the_aggregator_takes_every_value_that_the_api_admits(name: str) -> None:
     """The test tries the smallest and the largest value of each parameter."""
     properties = crd.spec_schema()["properties"]["strategy"]["properties"]
-    for parameter in DEFAULTS[name]:
+    for parameter in contract.STRATEGIES[name].defaults:
         schema = properties[to_camel(parameter)]
         least, most = schema["minimum"], schema["maximum"]
         if schema.get("exclusiveMinimum"):
@@ -68,12 +62,12 @@ def test_the_aggregator_takes_every_value_that_the_api_admits(name: str) -> None
             most = math.nextafter(most, -math.inf)
         for value in (least, most):
             asked = StrategySpec.model_validate({"name": name, to_camel(parameter): value})
-            assert strategies.create_strategy(asked.to_task).name == name
+            assert strategies.create_strategy(asked.to_task()).name == name
 
 
 @EACH
 def test_the_defaults_are_those_of_the_aggregator(name: str) -> None:
-    resolved = strategies.create_strategy(StrategySpec(name=name).to_task)
+    resolved = strategies.create_strategy(StrategySpec(name=name).to_task())
     assert settings_of(resolved) == settings_of(strategies.create_strategy({"name": name}))
 
 
@@ -83,19 +77,25 @@ def test_every_given_parameter_reaches_the_aggregator(
 ) -> None:
     """If a parameter of spec.strategy changes, the aggregator's strategy changes."""
     # Leave out `mu`, which participants use and the aggregator does not.
-    own = [p for p in DEFAULTS[document["name"]] if p != "mu"]
+    own = [p for p in contract.STRATEGIES[document["name"]].defaults if p != "mu"]
     assume(own)
     parameter = data.draw(st.sampled_from(own))
     other = data.draw(VALUES[parameter])
     asked = StrategySpec.model_validate(document)
     assume(other != asked.parameter(parameter))
     changed = asked.model_copy(update={parameter: other})
-    before, after = (strategies.create_strategy(s.to_task) for s in (asked, changed))
+    before, after = (strategies.create_strategy(s.to_task()) for s in (asked, changed))
     assert settings_of(before) != settings_of(after)
 
 
 @pytest.mark.parametrize(
-    ("name", "parameter"), [(n, p) for n in NAMES for p in PARAMETERS if p not in DEFAULTS[n]]
+    ("name", "parameter"),
+    [
+        (n, p)
+        for n in NAMES
+        for p in contract.PARAMETER_BOUNDS
+        if p not in contract.STRATEGIES[n].defaults
+    ],
 )
 def test_a_parameter_of_another_strategy_is_refused_by_both(name: str, parameter: str) -> None:
     whole = ("trim", "byzantine", "selected", "iterations")
@@ -110,7 +110,7 @@ def test_a_parameter_of_another_strategy_is_refused_by_both(name: str, parameter
 def test_the_description_of_a_parameter_names_its_strategies_and_default(
     name: str,
 ) -> None:
-    for parameter, default in DEFAULTS[name].items():
+    for parameter, default in contract.STRATEGIES[name].defaults.items():
         words = re.findall(r"\w+(?:[.-]\w+)*", read_descriptions(StrategySpec)[parameter])
         assert name in words, f"{parameter} does not mention {name}"
         assert default is None or str(default) in words, f"{parameter} does not mention {default}"
@@ -123,14 +123,14 @@ def test_the_description_of_the_name_explains_every_strategy(name: str) -> None:
 
 
 def test_the_aggregator_gets_a_strategy_with_every_parameter() -> None:
-    assert StrategySpec(name="FedAdam", tau=0.1).to_task == {
+    assert StrategySpec(name="FedAdam", tau=0.1).to_task() == {
         "name": "FedAdam",
         "learningRate": 0.01,
         "beta1": 0.9,
         "beta2": 0.99,
         "tau": 0.1,
     }
-    assert StrategySpec(name="MultiKrum").to_task == {"name": "MultiKrum", "byzantine": 1}
+    assert StrategySpec(name="MultiKrum").to_task() == {"name": "MultiKrum", "byzantine": 1}
 
 
 COMPRESSIONS = st.one_of(
@@ -147,9 +147,9 @@ COMPRESSIONS = st.one_of(
 
 @given(COMPRESSIONS)
 def test_every_codec_that_can_be_asked_for_is_there(asked: Compression) -> None:
-    there = codecs.create_codec(asked.to_task)
+    there = codecs.create_codec(asked.to_task())
     assert there is not None
-    assert dict(there.document) == asked.to_task
+    assert dict(there.document) == asked.to_task()
 
 
 @pytest.mark.parametrize(
@@ -163,4 +163,4 @@ def test_every_codec_that_can_be_asked_for_is_there(asked: Compression) -> None:
 def test_the_aggregator_gets_a_codec_with_every_parameter(
     codec: Any, document: dict[str, Any]
 ) -> None:
-    assert Compression(codec=codec).to_task == document
+    assert Compression(codec=codec).to_task() == document

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from fedoperator.api.field_types import parse_quantity
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.cli.commands.plan import capacity
 from fedoperator.cli.commands.plan.capacity import ClusterCapacity
@@ -37,9 +38,7 @@ def short(cluster: ClusterCapacity, **changes: Any) -> list[str]:
 
 
 def node(**room: str) -> dict[str, Decimal]:
-    return {
-        name.replace("_", "/"): estimate.parse_quantity(amount) for name, amount in room.items()
-    }
+    return {name.replace("_", "/"): parse_quantity(amount) for name, amount in room.items()}
 
 
 ENOUGH = node(cpu="8", memory="16Gi")

@@ -7,7 +7,7 @@ import pytest
 import yaml
 from pydantic.alias_generators import to_camel
 
-from fedoperator.api.strategy import DEFAULTS
+from fedtrain.contract import STRATEGIES
 from generate import hooks
 from tests.support.docs import DOCS, ROOT
 
@@ -89,8 +89,8 @@ def test_the_table_of_strategies_has_every_strategy_with_its_defaults() -> None:
         for name in re.findall(r"`(\w+)`", names):
             documented[name] = {p: None if d == "n − f" else float(d) for p, d in defaults.items()}
     assert documented == {
-        name: {to_camel(parameter): default for parameter, default in defaults.items()}
-        for name, defaults in DEFAULTS.items()
+        name: {to_camel(parameter): default for parameter, default in info.defaults.items()}
+        for name, info in STRATEGIES.items()
     }, "correct the table in docs/reference/strategies.md"
 
 

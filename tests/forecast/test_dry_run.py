@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from fedoperator.api.field_types import parse_quantity
 from fedoperator.api.training import TrainingSpec
 from fedoperator.forecast import dry_run, estimate, file_sizes
 from fedtrain.contract import Role
@@ -122,7 +123,7 @@ def test_a_site_has_its_own_room_for_pods() -> None:
     [("100m", "0.1"), ("1.5Gi", str(1.5 * 2**30)), ("2k", "2000"), ("2e3", "2000"), (8, "8")],
 )
 def test_quantities_are_those_of_kubernetes(text: str | int, amount: str) -> None:
-    assert float(estimate.parse_quantity(text)) == float(amount)
+    assert float(parse_quantity(text)) == float(amount)
 
 
 @pytest.mark.parametrize("strategy", ["FedAvg", "FedAdam"])

@@ -65,13 +65,15 @@ def test_files_are_as_large_as_the_sdk_makes_them(
     whole = [(t.name, t.dtype, t.shape) for t in schema.tensors]
     assert file_sizes.file_bytes(model.tensors) == written(whole)
     assert file_sizes.schema_bytes(model) == len(schema.to_json())
-    own = codecs.create_codec(None if spec.compression is None else spec.compression.to_task)
+    own = codecs.create_codec(None if spec.compression is None else spec.compression.to_task())
     parts = [(t.name, t.dtype, t.shape) for t in codecs.update_schema(schema, own).tensors]
     assert file_sizes.update_bytes(model, spec, spec.participants[0]) == written(parts)
-    made = strategies.create_strategy(spec.strategy.to_task)
+    made = strategies.create_strategy(spec.strategy.to_task())
     state = describe_state(made.slots, schema.tensors)
     in_file = written(state) if made.slots else 0
-    assert file_sizes.state_bytes(model, spec, 1) == in_file, f"check {strategy} in sizes.SLOTS"
+    assert file_sizes.state_bytes(model, spec, 1) == in_file, (
+        f"check {strategy} in contract.STRATEGIES"
+    )
 
 
 @pytest.mark.parametrize(

@@ -28,7 +28,8 @@ def test_two_builds_have_the_same_bytes_and_another_moment_has_others(tmp_path: 
     assert one.read_bytes() == other.read_bytes()
     assert one.read_bytes() != later.read_bytes()
     names = zipfile.ZipFile(one).namelist()
-    assert {"fedoperator/cli/main.py", "fedtrain/contract.py", "fedtrain/py.typed"} <= set(names)
+    wanted = {"fedoperator/cli/main.py", "fedtrain/contract/__init__.py", "fedtrain/py.typed"}
+    assert wanted <= set(names)
     assert {name.split("/")[0] for name in names} == {
         "fedoperator",
         "fedtrain",

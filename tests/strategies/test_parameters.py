@@ -8,12 +8,12 @@ from collections.abc import Mapping
 import pytest
 from pydantic.alias_generators import to_camel
 
-from fedoperator.api.strategy import DEFAULTS as OF_THE_API
+from fedtrain import contract
 from fedtrain.strategies import STRATEGIES, Needs, create_strategy
 
 DEFAULTS: Mapping[str, Mapping[str, object]] = {
-    name: {to_camel(parameter): default for parameter, default in defaults.items()}
-    for name, defaults in OF_THE_API.items()
+    name: {to_camel(parameter): default for parameter, default in info.defaults.items()}
+    for name, info in contract.STRATEGIES.items()
 }
 
 
@@ -91,8 +91,8 @@ def test_a_number_that_is_not_whole_is_refused(value: object) -> None:
         ),
         (
             {"name": "MultiKrum", "selected": 0},
-            "strategy.selected: 0 is not a whole number from 1 to 1000, or null for all but "
-            "`byzantine`; use one, or leave it out for its default",
+            "strategy.selected: 0 is not a whole number from 1 to 1000; use one, or leave "
+            "it out for its default",
         ),
         (
             {"name": "Krum", "f": 1},

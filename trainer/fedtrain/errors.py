@@ -1,8 +1,7 @@
-"""The errors of a participant's process, one class for each way to remedy an error.
+"""The errors of a participant's process, with one class for each kind of remedy.
 
-`errors` imports the standard library only. An error's `reason` is a CamelCase word, which
-conditions, events and metric labels show. An error's `exit` is the exit code of `fedtrain.launch`,
-which the Job's podFailurePolicy reads.
+An error's `reason` is a CamelCase word for conditions, events and metric labels. Its `exit` is the
+exit code of `fedtrain.launch`, which the Job's podFailurePolicy reads.
 """
 
 from typing import Any, ClassVar
@@ -12,7 +11,7 @@ from fedtrain.contract import is_disk_full as is_disk_full
 
 
 class FedtrainError(Exception):
-    """An error with a reason, an exit code, and a sentence for the person who must act."""
+    """An error with a reason, an exit code, and a message for the person who must act."""
 
     exit: ClassVar[Exit] = Exit.TRY_AGAIN
 
@@ -21,7 +20,7 @@ class FedtrainError(Exception):
         self.reason = reason
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Pickle the error as a call of `from_exit_code(...)`, because errors are sent between ranks."""
+        """Make the error picklable, because ranks send errors to each other."""
         return from_exit_code, (int(self.exit), self.reason, str(self))
 
 

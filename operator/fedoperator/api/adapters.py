@@ -11,12 +11,8 @@ from pydantic import Field
 
 from fedoperator.api.base import Model, Rule
 from fedoperator.api.field_types import ObjectName, RelativePath
-from fedoperator.api.strategy import StrategyName
+from fedoperator.api.strategy import AVERAGING
 from fedtrain import contract
-
-AVERAGING: tuple[StrategyName, ...] = ("FedAvg", "FedProx")
-"""Strategies with which the aggregator only averages the updates. If spec.adapters.aggregation is
-Product, the strategy must be FedAvg or FedProx."""
 
 Rank = Annotated[int, Field(ge=1, le=4096, title="rank")]
 
@@ -36,9 +32,8 @@ class Adapters(Model):
     """Rank of the global adapter. The training script gets the rank of its adapter from
     fedtrain.adapter_rank(). Default: the training script chooses the rank of the adapter."""
 
-    def to_task(self, rank: int | None) -> dict[str, Any]:
-        """The adapter settings as `fedtrain.models.adapters` reads them, for a participant whose
-        adapter has the rank `rank`."""
+    def to_task(self, rank: int | None) -> contract.AdapterSettings:
+        """The settings for a participant with its own `rank`, or with the global rank if None."""
         return {"aggregation": self.aggregation, "rank": self.rank if rank is None else rank}
 
 
@@ -164,7 +159,7 @@ _PRODUCT = "the adapter aggregation Product, which changes the basis of A and B 
 RULES = (
     _rule_for_product(
         "strategy.name",
-        f"self.strategy.name in {list(AVERAGING)}",
+        f"self.strategy.name in {AVERAGING}",
         lambda spec: spec.strategy.name in AVERAGING,
         "{0} does not work with "
         + _PRODUCT

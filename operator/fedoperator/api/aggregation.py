@@ -1,12 +1,13 @@
 """The fields spec.aggregation and spec.compression: how the aggregator combines the participants'
 updates, and how participants compress their updates."""
 
-from typing import Annotated, Any, Literal
+from typing import Annotated, Literal
 
 from pydantic import Field
 
 from fedoperator.api.base import Model, Rule
 from fedoperator.api.trainer import Resources
+from fedtrain.contract import CodecSettings
 
 INT8_BLOCKS = [64, 128, 256, 512, 1024, 2048, 4096]
 TOPK_BLOCKS = (1024, 65536)
@@ -86,10 +87,8 @@ class Compression(Model):
     fraction: Annotated[float, Field(gt=0, le=1, allow_inf_nan=False)] | None = None
     """TopK: share of the model's values that a participant sends in an update. Default: 0.01."""
 
-    @property
-    def to_task(self) -> dict[str, Any]:
-        """The compression settings as `fedtrain.files.codecs` reads them: the codec's name and
-        every parameter."""
+    def to_task(self) -> CodecSettings:
+        """The codec's name and all its parameters, as a task carries them."""
         if self.codec == "Int8":
             return {"name": "Int8", "block": self.block or INT8_BLOCKS[2]}
         if self.codec == "TopK":

@@ -2,6 +2,7 @@
 them."""
 
 import re
+from decimal import Decimal
 from typing import Annotated, Any
 
 import pydantic
@@ -70,6 +71,20 @@ Quantity = Annotated[
         }
     ),
 ]
+
+
+_SUFFIXES = {"n": -3, "u": -2, "m": -1, "k": 1, "M": 2, "G": 3, "T": 4, "P": 5, "E": 6}
+
+
+def parse_quantity(quantity: str | int) -> Decimal:
+    """Convert a valid Kubernetes quantity, such as 100m, 1.5Gi or 2e3, to a number."""
+    text = str(quantity)
+    if text.endswith("i"):
+        return Decimal(text[:-2]) * Decimal(1024) ** "_KMGTPE".index(text[-2])
+    if text[-1:].isdigit() or text[-1:] == ".":
+        return Decimal(text)
+    return Decimal(text[:-1]) * Decimal(1000) ** _SUFFIXES[text[-1]]
+
 
 SCRATCH_PATH = "/scratch"
 """Path of the scratch volume in a participant's containers."""

@@ -106,7 +106,7 @@ RULES = (
     ),
     _with_budget(
         "strategy.name",
-        f"!(self.strategy.name in {list(COUNTING)})",
+        f"!(self.strategy.name in {COUNTING})",
         lambda spec: spec.strategy.name not in COUNTING,
         f"{' and '.join(COUNTING)} do not work with privacy.budget; use another strategy, such as "
         "FedAvg or FedProx",

@@ -12,19 +12,7 @@ from pydantic import Field
 
 from fedoperator.api.base import ATOMIC, Model, Name, Rule
 from fedoperator.api.field_types import ObjectName
-from fedoperator.api.strategy import COUNTING, StrategyName
-
-SUMMING: tuple[StrategyName, ...] = (
-    "FedAvg",
-    "FedProx",
-    "FedAvgM",
-    "FedAdam",
-    "FedYogi",
-    "FedAdagrad",
-    "DiLoCo",
-)
-"""Strategies that need only the mean of the updates; a test compares this list with
-`fedtrain.strategies`."""
+from fedoperator.api.strategy import SUMMING
 
 MIN_QUORUM = 3
 """Smallest quorum.minimum of a training with sealed updates."""
@@ -95,7 +83,7 @@ RULES = (
     ),
     _sealed(
         "strategy.name",
-        f"self.strategy.name in {list(SUMMING)}",
+        f"self.strategy.name in {SUMMING}",
         lambda spec: spec.strategy.name in SUMMING,
         "only the sum of sealed updates can be opened, and this strategy compares single updates "
         f"or scales them; use one of {', '.join(SUMMING)}",
@@ -138,5 +126,3 @@ RULES = (
     ),
 )
 """Validation rules between spec.privacy and other fields of the spec."""
-
-assert not set(SUMMING) & set(COUNTING), "these strategies scale single updates"

@@ -1,96 +1,58 @@
 """spec.strategy: how the accepted updates become the next global model.
 
-`fedtrain.strategies` implements each strategy in a file of its own. This module defines the fields
-of the strategies, and a test compares the fields with `fedtrain.strategies`.
-
-The parameters of all strategies are in one flat object. A CRD allows a oneOf only for validation: a
-oneOf has no defaults, and the API server reports the errors of each branch.
+Names, defaults and bounds come from `contract.STRATEGIES`. The parameters of all strategies share
+one flat object, because a oneOf in a CRD cannot have defaults and makes the API server report the
+errors of every branch.
 """
 
-from collections.abc import Mapping
-from typing import Annotated, Any, Literal, get_args
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 from pydantic import Field
 from pydantic.alias_generators import to_camel
 
 from fedoperator.api.base import Model, Rule
+from fedtrain.contract import PARAMETER_BOUNDS, STRATEGIES, StrategyInfo
 
-StrategyName = Literal[
-    "FedAvg",
-    "FedProx",
-    "SCAFFOLD",
-    "FedNova",
-    "FedAvgM",
-    "FedAdam",
-    "FedYogi",
-    "FedAdagrad",
-    "DiLoCo",
-    "Median",
-    "TrimmedMean",
-    "Krum",
-    "MultiKrum",
-    "Bulyan",
-    "GeometricMedian",
-    "CenteredClipping",
-]
-NAMES: tuple[StrategyName, ...] = get_args(StrategyName)
+NAMES = tuple(STRATEGIES)
+if TYPE_CHECKING:
+    StrategyName = str
+else:
+    StrategyName = Literal[NAMES]
 
-_ADAPTIVE = {"learning_rate": 0.01, "beta1": 0.9, "beta2": 0.99, "tau": 0.001}
-DEFAULTS: Mapping[StrategyName, Mapping[str, float | int | None]] = {
-    "FedAvg": {},
-    "FedProx": {"mu": 0.01},
-    "SCAFFOLD": {"learning_rate": 1.0},
-    "FedNova": {"mu": 0.0},
-    "FedAvgM": {"learning_rate": 1.0, "momentum": 0.9},
-    "FedAdam": _ADAPTIVE,
-    "FedYogi": _ADAPTIVE,
-    "FedAdagrad": {"learning_rate": 0.01, "beta1": 0.0, "tau": 0.001},
-    "DiLoCo": {"learning_rate": 0.7, "momentum": 0.9},
-    "Median": {},
-    "TrimmedMean": {"trim": 1},
-    "Krum": {"byzantine": 1},
-    "MultiKrum": {"byzantine": 1, "selected": None},
-    "Bulyan": {"byzantine": 1},
-    "GeometricMedian": {"iterations": 100, "epsilon": 1e-6},
-    "CenteredClipping": {"radius": 10.0, "iterations": 1},
-}
-"""The parameters of each strategy with their defaults."""
+# The names of the strategies that have a trait, for CEL rules and their messages.
+AVERAGING = [name for name in NAMES if STRATEGIES[name].averages]
+SUMMING = [name for name in NAMES if STRATEGIES[name].needs_only_mean]
+COUNTING = [name for name in NAMES if STRATEGIES[name].counts_steps]
+COORDINATEWISE = [name for name in NAMES if STRATEGIES[name].coordinatewise]
 
-MINIMUMS: Mapping[StrategyName, tuple[int, str, int]] = {
-    "Krum": (2, "byzantine", 3),
-    "MultiKrum": (2, "byzantine", 3),
-    "Bulyan": (4, "byzantine", 3),
-    "TrimmedMean": (2, "trim", 1),
-}
-"""Strategy → (a, parameter, b): the strategy needs at least a · parameter + b updates in a
-round."""
+LOWER_BOUNDS = {name: b.ge for name, b in PARAMETER_BOUNDS.items() if b.ge and b.gt is not None}
+"""Tiny lower bounds such as 1e-12. They are CEL rules, because the API server reads a schema's
+bound without a decimal point as an integer."""
 
-COORDINATEWISE: tuple[StrategyName, ...] = ("Median", "TrimmedMean", "Bulyan")
-"""Strategies that sort the values of each coordinate; all other strategies form weighted sums."""
 
-COUNTING: tuple[StrategyName, ...] = ("SCAFFOLD", "FedNova")
-"""Strategies that scale an update by the number of its participant's steps."""
+def cel_lacks_trait(trait: str, spec: str = "self") -> str:
+    """A CEL expression that is true if the strategy lacks a trait of `StrategyInfo`."""
+    names = (name for name in NAMES if getattr(STRATEGIES[name], trait))
+    return " && ".join(f"{spec}.strategy.name != '{name}'" for name in names)
 
-LOWER_BOUNDS: Mapping[str, float] = {"tau": 1e-12, "epsilon": 1e-30, "radius": 1e-30}
-"""Lower bounds of parameters for which "more than 0" is not enough. The lower bounds of parameters
-are CEL rules, because the API server reads a schema's bound without a decimal point as a whole
-number."""
 
-PARAMETERS = tuple(sorted({name for given in DEFAULTS.values() for name in given}))
-
-Fraction = Annotated[float, Field(ge=0, lt=1, allow_inf_nan=False)]
+def _bounded(parameter: str) -> Any:
+    """The pydantic constraints of a parameter."""
+    bounds = PARAMETER_BOUNDS[parameter]
+    ge = None if parameter in LOWER_BOUNDS else bounds.ge
+    finite: dict[str, Any] = {"allow_inf_nan": False} if bounds.kind is float else {}
+    return Field(gt=bounds.gt, ge=ge, lt=bounds.lt, le=bounds.le, **finite)
 
 
 def format_parameters(name: StrategyName) -> str:
     """The names of a strategy's parameters in one line, as a user writes them."""
-    return ", ".join(map(to_camel, DEFAULTS[name])) or "none"
+    return ", ".join(map(to_camel, STRATEGIES[name].defaults)) or "none"
 
 
 def _applicability_rule(parameter: str) -> Rule:
-    """A validation rule: the user may set the parameter only for a strategy that has this
-    parameter."""
+    """A rule that allows a parameter only for the strategies that have it."""
     field = to_camel(parameter)
-    owners = [name for name in NAMES if parameter in DEFAULTS[name]]
+    owners = [name for name in NAMES if parameter in STRATEGIES[name].defaults]
     texts = ", ".join(f"'{name}': '{format_parameters(name)}'" for name in NAMES)
     return Rule(
         field=field,
@@ -117,7 +79,7 @@ def _lower_bound_rule(field: str) -> Rule:
 
 _NORM_BOUND_RULE = Rule(
     field="normBound",
-    cel=f"!has(self.normBound) || !(self.name in {list(COUNTING)})",
+    cel=f"!has(self.normBound) || !(self.name in {COUNTING})",
     check=lambda strategy: strategy.norm_bound is None or strategy.name not in COUNTING,
     message=(
         "{0} scales bounded updates by what their participants report, so the bound has no "
@@ -132,7 +94,7 @@ class StrategySpec(Model):
     normBound works with all strategies except SCAFFOLD and FedNova."""
 
     rules = (
-        *map(_applicability_rule, PARAMETERS),
+        *map(_applicability_rule, sorted(PARAMETER_BOUNDS)),
         *map(_lower_bound_rule, LOWER_BOUNDS),
         _NORM_BOUND_RULE,
     )
@@ -154,70 +116,69 @@ class StrategySpec(Model):
     """Largest L2 norm of an update; the aggregator scales a larger update down to this norm.
     normBound works with every strategy except SCAFFOLD and FedNova."""
 
-    mu: Annotated[float, Field(ge=0, le=1e6, allow_inf_nan=False)] | None = None
+    mu: Annotated[float, _bounded("mu")] | None = None
     """FedProx, FedNova: weight of the proximal term in the participant's loss. Default: mu is 0.01
     for FedProx, and 0.0 for FedNova."""
 
-    learning_rate: Annotated[float, Field(gt=0, le=1e6, allow_inf_nan=False)] | None = None
+    learning_rate: Annotated[float, _bounded("learning_rate")] | None = None
     """FedAvgM, FedAdam, FedYogi, FedAdagrad, DiLoCo, SCAFFOLD: learning rate with which the
     aggregator changes the global model. Default: a learning rate of 1.0 for FedAvgM and SCAFFOLD,
     0.7 for DiLoCo, 0.01 for FedAdam, FedYogi and FedAdagrad."""
 
-    momentum: Fraction | None = None
+    momentum: Annotated[float, _bounded("momentum")] | None = None
     """FedAvgM, DiLoCo: momentum with which the aggregator changes the global model. Default:
     0.9."""
 
-    beta1: Fraction | None = None
+    beta1: Annotated[float, _bounded("beta1")] | None = None
     """FedAdam, FedYogi, FedAdagrad: decay of the first moment. Default: beta1 is 0.0 for
     FedAdagrad, and 0.9 for FedAdam and FedYogi."""
 
-    beta2: Fraction | None = None
+    beta2: Annotated[float, _bounded("beta2")] | None = None
     """FedAdam, FedYogi: decay of the second moment. Default: 0.99."""
 
-    tau: Annotated[float, Field(gt=0, le=1e6, allow_inf_nan=False)] | None = None
+    tau: Annotated[float, _bounded("tau")] | None = None
     """FedAdam, FedYogi, FedAdagrad: degree of adaptivity, added to the root of the second moment.
     Default: 0.001."""
 
-    trim: Annotated[int, Field(ge=0, le=499)] | None = None
+    trim: Annotated[int, _bounded("trim")] | None = None
     """TrimmedMean: for each coordinate, the number of largest values and of smallest values that
     the aggregator removes. quorum.minimum must be 2·trim + 1 or more. Default: 1."""
 
-    byzantine: Annotated[int, Field(ge=0, le=498)] | None = None
+    byzantine: Annotated[int, _bounded("byzantine")] | None = None
     """Krum, MultiKrum, Bulyan: number of participants that may be malicious. quorum.minimum must be
     2·byzantine + 3 or more, for Bulyan 4·byzantine + 3. Default: 1."""
 
-    selected: Annotated[int, Field(ge=1, le=1000)] | None = None
+    selected: Annotated[int, _bounded("selected")] | None = None
     """MultiKrum: number of updates that the aggregator averages. Default: MultiKrum averages all
     accepted updates except `byzantine` of them."""
 
-    iterations: Annotated[int, Field(ge=1, le=10000)] | None = None
+    iterations: Annotated[int, _bounded("iterations")] | None = None
     """GeometricMedian, CenteredClipping: number of steps that improve the estimated center of the
     updates. Default: 100 steps for GeometricMedian, 1 step for CenteredClipping."""
 
-    epsilon: Annotated[float, Field(gt=0, le=1, allow_inf_nan=False)] | None = None
+    epsilon: Annotated[float, _bounded("epsilon")] | None = None
     """GeometricMedian: lower limit for an update's distance from the center, by which the update's
     weight is divided. Default: 1e-06."""
 
-    radius: Annotated[float, Field(gt=0, le=1e15, allow_inf_nan=False)] | None = None
+    radius: Annotated[float, _bounded("radius")] | None = None
     """CenteredClipping: distance from the center at which the aggregator clips an update. Default:
     10.0."""
 
-    def parameter(self, name: str) -> float | int | None:
+    @property
+    def info(self) -> StrategyInfo:
+        return STRATEGIES[self.name]
+
+    def parameter(self, name: str) -> float | None:
         """The value of one of this strategy's parameters, or its default."""
-        given: float | int | None = getattr(self, name)
-        return DEFAULTS[self.name][name] if given is None else given
+        given: float | None = getattr(self, name)
+        return self.info.defaults[name] if given is None else given
 
     @property
     def minimum(self) -> int:
         """The smallest number of updates from which the strategy can make a global model."""
-        if self.name not in MINIMUMS:
-            return 1
-        factor, parameter, more = MINIMUMS[self.name]
-        return factor * int(self.parameter(parameter) or 0) + more
+        return self.info.min_updates(self.parameter)
 
-    @property
     def to_task(self) -> dict[str, Any]:
-        """The strategy's settings as `fedtrain.strategies` reads them: the name, and every
-        parameter with a value."""
-        values = {to_camel(name): self.parameter(name) for name in DEFAULTS[self.name]}
+        """The strategy's name and every parameter that has a value, as a task carries them."""
+        values = {to_camel(name): self.parameter(name) for name in self.info.defaults}
         return {"name": self.name, **{k: value for k, value in values.items() if value is not None}}

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from decimal import Decimal
 
+from fedoperator.api.field_types import parse_quantity
 from fedoperator.api.trainer import Resources
 from fedoperator.api.training import TrainingSpec
 from fedoperator.forecast import file_sizes
@@ -17,7 +18,6 @@ from fedoperator.resources import jobs
 from fedoperator.rounds.workloads import Workload
 from fedtrain.contract import Role
 
-_SUFFIXES = {"n": -3, "u": -2, "m": -1, "": 0, "k": 1, "M": 2, "G": 3, "T": 4, "P": 5, "E": 6}
 _AGGREGATOR_MEMORY = 64 * 2**20
 """Memory of an aggregator with two threads, in bytes; it is the same for any model and any number
 of updates. The benchmark measured 58 MiB with 8 and with 64 updates
@@ -25,7 +25,6 @@ of updates. The benchmark measured 58 MiB with 8 and with 64 updates
 _SORTING_MEMORY = 32 * 2**20
 """Additional memory of an aggregator whose strategy sorts values, in bytes; sorting needs a piece
 of every update at once."""
-_ORDERING = ("Median", "TrimmedMean", "Bulyan")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -129,7 +128,7 @@ def _add_sizes(result: Forecast, spec: TrainingSpec, run: DryRun, model: ModelSi
         moved_in_all=in_all,
         peak=peak,
         end=end,
-        memory=_AGGREGATOR_MEMORY + (_SORTING_MEMORY if spec.strategy.name in _ORDERING else 0),
+        memory=_AGGREGATOR_MEMORY + (_SORTING_MEMORY if spec.strategy.info.coordinatewise else 0),
         folded=moved[number].read[Role.AGGREGATE] - _base_bytes(model, spec, number),
     )
 
@@ -246,14 +245,3 @@ def _first_per_participant(workloads: Iterable[Workload]) -> tuple[Workload, ...
     for workload in workloads:
         found.setdefault((workload.key.role, workload.key.participant), workload)
     return tuple(found.values())
-
-
-def parse_quantity(text: str | int) -> Decimal:
-    """Convert a valid Kubernetes quantity, such as 100m, 1.5Gi or 2e3, to a number."""
-    given = str(text)
-    if given.endswith("i"):
-        return Decimal(given[:-2]) * Decimal(1024) ** "_KMGTPE".index(given[-2])
-    if given[-1:].isdigit() or given[-1:] == ".":
-        return Decimal(given)
-    thousands: Decimal = Decimal(given[:-1]) * Decimal(1000) ** _SUFFIXES[given[-1]]
-    return thousands

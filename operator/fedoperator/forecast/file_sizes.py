@@ -7,7 +7,7 @@ sizes with those of real files."""
 import fnmatch
 import json
 import math
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any, Literal
 
@@ -18,17 +18,6 @@ _ITEM_SIZE = {"F64": 8, "I64": 8, "F32": 4, "I32": 4, "F16": 2, "BF16": 2, "I16"
 _ITEM_SIZE |= {"I8": 1, "U8": 1, "BOOL": 1}
 _BUFFERS = ("running_mean", "running_var")
 
-SLOTS = {
-    "FedAvgM": ("momentum",),
-    "DiLoCo": ("momentum",),
-    "SCAFFOLD": ("control",),
-    "CenteredClipping": ("center",),
-    "FedAdam": ("m", "v"),
-    "FedYogi": ("m", "v"),
-    "FedAdagrad": ("m", "v"),
-}
-"""Strategy → the parts of its state, such as the momentum; each part is as large as all parameters
-of the model."""
 
 RECEIPT_BYTES = 640
 """Size in bytes of receipt.json, a participant's receipt for its update, with a few metrics."""
@@ -146,7 +135,7 @@ def global_bytes(model: ModelSize, spec: TrainingSpec, number: int, accepted: in
 def state_bytes(model: ModelSize, spec: TrainingSpec, number: int) -> int:
     """Size of the file server.safetensors with the strategy's state; the initial model has no such
     file."""
-    slots: Sequence[str] = SLOTS.get(spec.strategy.name, ()) if number else ()
+    slots = spec.strategy.info.slots if number else ()
     if not slots:
         return 0
     parameters = [t for t in model.tensors if t.kind == "parameter"]
@@ -192,7 +181,7 @@ def _encoded_tensors(tensor: Tensor, spec: TrainingSpec) -> list[Tensor]:
     """The tensors in an update for one tensor of the model: the tensor or its compressed parts."""
     if spec.compression is None or tensor.kind != "parameter":
         return [tensor]
-    given, name, count = spec.compression.to_task, tensor.name, tensor.count
+    given, name, count = spec.compression.to_task(), tensor.name, tensor.count
     if given["name"] == "BFloat16":
         return [Tensor(name, "BF16", tensor.shape)]
     if given["name"] == "Int8":

@@ -43,7 +43,15 @@ _OUTPUT_FOLDERS = {
     Role.ALONE: lambda task: contract.alone_folder(task.participant, task.round, task.attempt),
     Role.OPEN: lambda task: contract.opening_folder(task.participant, task.round, task.attempt),
 }
-_TASK_ADAPTER = pydantic.TypeAdapter(ParticipantTask)
+# Settings such as `sealing` only have to be mappings here, and must reach the trainer unchanged: it
+# may be newer than this agent, and participants sign the task.
+_FIELD_TYPES: dict[str, Any] = {
+    field.name: field.type for field in dataclasses.fields(ParticipantTask)
+}
+_FIELD_TYPES |= dict.fromkeys(("codec", "adapters", "budget", "sealing"), Mapping[str, Any] | None)
+_TASK_ADAPTER: pydantic.TypeAdapter[Any] = pydantic.TypeAdapter(
+    dataclasses.make_dataclass("Task", _FIELD_TYPES.items())
+)
 _MODEL_PATH = re.compile(r"global/[0-9]{1,9}/[0-9]{1,9}")
 _UPDATE_SET_PATH = re.compile(rf"global/[0-9]{{1,9}}/{contract.GATHERED_LABEL}[0-9]{{1,9}}")
 _DIGEST = re.compile(r"(sha256|blake3):[0-9a-f]{64}(\+(sha256|blake3):[0-9a-f]{64})?")
@@ -165,7 +173,7 @@ def _validate_types(task: ParticipantTask) -> ParticipantTask:
     `contract.decode_task` accepts any JSON values. Raises Unfit."""
     fields = {field.name: getattr(task, field.name) for field in dataclasses.fields(task)}
     try:
-        return _TASK_ADAPTER.validate_python(fields)
+        return ParticipantTask(**vars(_TASK_ADAPTER.validate_python(fields)))
     except pydantic.ValidationError as error:
         first = error.errors()[0]
         where = ".".join(map(str, first["loc"]))

@@ -4,13 +4,12 @@ and `fedtrain run` as processes."""
 import hashlib
 from dataclasses import dataclass, replace
 from datetime import timedelta
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from fedoperator.api.adapters import BaseCopy
 from fedoperator.api.base import parse_duration
 from fedoperator.api.round import FederatedRound, OpeningStatus, TaskStatus
 from fedoperator.api.status import FetchedModel
-from fedoperator.api.strategy import DEFAULTS
 from fedoperator.api.trainer import TrainerFields, processes_per_node
 from fedoperator.api.training import Data, Scratch, Training, TrainingSpec
 from fedoperator.rounds import baseline_alone
@@ -224,14 +223,14 @@ def _participant_task(
     parameters = spec.script_parameters
     if role is Role.PERSONALIZE and spec.fine_tune is not None:
         parameters = {**parameters, **spec.fine_tune.parameters}
-    codec = spec.compression.to_task if spec.compression is not None and trains else None
+    codec = spec.compression.to_task() if spec.compression is not None and trains else None
     adapters = None
     if spec.adapters is not None:
         # The initial adapter has the global adapter's rank, whichever participant makes it.
         own = None if role is Role.INIT else _adapter_rank(spec, status.name)
         adapters = spec.adapters.to_task(own)
     base = training.status.base or spec.model.base
-    pulled = trains and "mu" in DEFAULTS[spec.strategy.name]
+    pulled = trains and "mu" in spec.strategy.info.defaults
     return contract.ParticipantTask(
         role=role,
         training=training.name,
@@ -261,9 +260,11 @@ def _participant_task(
     )
 
 
-def budget_settings(spec: TrainingSpec) -> dict[str, float] | None:
-    """The privacy budget in the form that the tasks of participants contain."""
-    return None if spec.budget is None else {**spec.budget.to_dict(), "rounds": spec.rounds}
+def budget_settings(spec: TrainingSpec) -> contract.BudgetSettings | None:
+    """The privacy budget as a task carries it."""
+    if spec.budget is None:
+        return None
+    return {"epsilon": spec.budget.epsilon, "delta": spec.budget.delta, "rounds": spec.rounds}
 
 
 def _adapter_rank(spec: TrainingSpec, name: str) -> int | None:
@@ -284,7 +285,7 @@ def _aggregate_task(
     # The aggregation's result has room for the samples and digests of few participants.
     # Participants whose termination message was lost come first.
     order = sorted((c.name for c in candidates), key=lambda name: (name in learned, name))
-    adapters = None
+    adapters: contract.AdapterSettings | None = None
     if spec.adapters is not None:
         ranks = {
             c.name: rank for c in candidates if (rank := _adapter_rank(spec, c.name)) is not None
@@ -307,9 +308,9 @@ def _aggregate_task(
         candidates=tuple((c.name, c.attempt) for c in candidates),
         minimum=minimum,
         population=len(spec.participants),
-        strategy=spec.strategy.to_task,
+        strategy=spec.strategy.to_task(),
         norm_bound=spec.strategy.norm_bound,
-        codec=None if spec.compression is None else spec.compression.to_task,
+        codec=None if spec.compression is None else spec.compression.to_task(),
         precision=spec.aggregation.precision,
         shards=spec.aggregation.shards,
         weight=spec.weight.by,
@@ -327,20 +328,18 @@ def _aggregate_task(
 
 def _sealing_settings(
     spec: TrainingSpec, rnd: FederatedRound, role: Role, status: TaskStatus
-) -> dict[str, Any] | None:
-    """The settings for sealed updates in a task, or None if the task does not work with sealed
-    updates."""
+) -> contract.SealingSettings | None:
     if not spec.key_holders or role not in (Role.TRAIN, Role.GATHER, Role.OPEN, Role.AGGREGATE):
         return None
     if isinstance(status, OpeningStatus):
         return {"gathered": _gathered_folder(rnd), "seeds": list(status.seeds)}
-    sealing: dict[str, Any] = {
-        "bound": spec.strategy.norm_bound,
-        "parties": len(spec.participants),
-    }
+    assert spec.strategy.norm_bound is not None, "sealed updates have a bound"
+    sealing = contract.SealingSettings(
+        bound=spec.strategy.norm_bound, parties=len(spec.participants)
+    )
     if role is Role.TRAIN:
-        quorum = rnd.status.quorum or spec.quorum
-        sealing |= {"holders": list(spec.key_holders), "minimum": quorum.minimum}
+        sealing["holders"] = list(spec.key_holders)
+        sealing["minimum"] = (rnd.status.quorum or spec.quorum).minimum
     if role is Role.AGGREGATE:
         done = [task for task in rnd.status.openings if task.state == "Reported"]
         sealing["gathered"] = _gathered_folder(rnd)

@@ -27,11 +27,11 @@ from fedoperator.api.consent import (
     TaskLimits,
     TensorNames,
 )
+from fedoperator.api.field_types import parse_quantity
 from fedoperator.api.privacy import Budget
 from fedoperator.api.trainer import Resources, TrainerFields, processes_per_node
 from fedoperator.api.validation import messages, validate
 from fedoperator.api.validation.validate import FieldProblem
-from fedoperator.forecast.estimate import parse_quantity
 from fedoperator.resources.site_protocol import InvalidOffer, Offer
 
 CHECKED_FIELDS = frozenset(

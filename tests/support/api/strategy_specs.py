@@ -5,7 +5,8 @@ from typing import Any
 from hypothesis import strategies as st
 from pydantic.alias_generators import to_camel
 
-from fedoperator.api.strategy import DEFAULTS, NAMES
+from fedoperator.api.strategy import NAMES
+from fedtrain import contract
 
 VALUES: dict[str, st.SearchStrategy[float]] = {
     "mu": st.floats(0, 100),
@@ -26,7 +27,9 @@ VALUES: dict[str, st.SearchStrategy[float]] = {
 @st.composite
 def documents(draw: st.DrawFn) -> dict[str, Any]:
     name = draw(st.sampled_from(NAMES))
-    optional = {to_camel(parameter): VALUES[parameter] for parameter in DEFAULTS[name]}
+    optional = {
+        to_camel(parameter): VALUES[parameter] for parameter in contract.STRATEGIES[name].defaults
+    }
     return {"name": name, **draw(st.fixed_dictionaries({}, optional=optional))}
 
 

@@ -27,7 +27,14 @@ from fedtrain.aggregation.validate.headers import Requirements, inspect_all
 from fedtrain.aggregation.validate.verdicts import Verdicts
 from fedtrain.aggregation.work_units import plan_encoding
 from fedtrain.common.job_log import Stopwatch, log, peak_memory
-from fedtrain.contract import MANIFEST_FILE, SCHEMA_FILE, AggregateTask, Message, split_digest
+from fedtrain.contract import (
+    MANIFEST_FILE,
+    SCHEMA_FILE,
+    AggregateTask,
+    Message,
+    split_digest,
+    strategy_info,
+)
 from fedtrain.errors import ContractError
 from fedtrain.files import codecs, lora_pairs
 from fedtrain.files.manifest import Manifest
@@ -200,9 +207,9 @@ def _check_adapters(task: AggregateTask) -> None:
         raise ContractError("BadTask", f"adapters.aggregation: {aggregation!r} is unknown")
     if aggregation != "Product":
         return
-    codec = None if task.codec is None else task.codec.get("name")
+    codec = None if task.codec is None else task.codec["name"]
     for wrong, what in (
-        (task.strategy.get("name") not in lora_pairs.AVERAGING, task.strategy.get("name")),
+        (not strategy_info(task.strategy["name"]).averages, task.strategy.get("name")),
         (task.norm_bound is not None, "normBound"),
         (codec not in (None, "BFloat16"), codec),
         (task.precision == "Exact", "Exact"),

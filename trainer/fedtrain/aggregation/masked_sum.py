@@ -107,7 +107,7 @@ def _publish(task: AggregateTask, root: Path, threads: int) -> str:
             base=task.model.digest,
             tensors=tensors,
             roster=task.roster,
-            bound=float(task.sealing["bound"]),
+            bound=task.sealing["bound"],
             has_budget=task.budget is not None,
         )
         candidates, updates = validate_updates(task, required, threads, peers, opened)
@@ -185,7 +185,7 @@ def _build_update_set(
         round=task.round,
         base=base.manifest.digest,
         roster=task.roster,
-        bound=float(task.sealing["bound"]),
+        bound=task.sealing["bound"],
         total=total,
         members=tuple(
             Member(

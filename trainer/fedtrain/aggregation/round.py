@@ -250,10 +250,10 @@ class AggregationRound:
 
     @property
     def _aggregation(self) -> str:
-        return str((self.task.adapters or {}).get("aggregation", "Factors"))
+        return "Factors" if self.task.adapters is None else self.task.adapters["aggregation"]
 
     def _rank(self, participant: str) -> int | None:
-        ranks: Mapping[str, int] = (self.task.adapters or {}).get("ranks") or {}
+        ranks = self.task.adapters.get("ranks", {}) if self.task.adapters else {}
         return ranks.get(participant)
 
     def _all_gather(self, report: PassReport) -> list[PassReport]:

@@ -135,7 +135,7 @@ def publish(task: AggregateTask, root: Path, threads: int) -> str:
     volume fails, and another FedtrainError for other faults.
     """
     assert task.sealing is not None, "asked only for sealed updates"
-    bound, parties = float(task.sealing["bound"]), int(task.sealing["parties"])
+    bound, parties = task.sealing["bound"], task.sealing["parties"]
     strategy = load_strategy(task)
     with ExitStack() as opened:
         base = open_global_model(task, root, opened)
@@ -197,7 +197,7 @@ def _open_sources(
     VerdictsError if the opening of a key holder cannot be used.
     """
     assert task.sealing is not None, "asked only for sealed updates"
-    holders = tuple(sorted((str(name), int(n)) for name, n in task.sealing["openings"]))
+    holders = tuple(sorted((name, n) for name, n in task.sealing["openings"]))
     required = Requirements(
         root=root,
         training=task.uid,

@@ -18,10 +18,6 @@ from fedtrain.files.schema import Schema, TensorSpec
 AGGREGATIONS = ("Factors", "Product", "FrozenA")
 
 
-AVERAGING = ("FedAvg", "FedProx")
-"""Strategies that only average updates; the adapter aggregation Product works with no others."""
-
-
 _FACTOR_A = re.compile(r"(?P<layer>.*\.)?lora_(?P<kind>embedding_)?A(?P<end>\.weight)?")
 
 

@@ -5,12 +5,11 @@
 
 import hashlib
 import os
-from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, Self
+from typing import Self
 
-from fedtrain.contract import IDENTITY_ENV, Receipt
+from fedtrain.contract import IDENTITY_ENV, Receipt, SealingSettings
 from fedtrain.errors import ContractError
 from fedtrain.identity.keys import KeyInvalid, SecretKey
 from fedtrain.identity.roster import Roster, RosterInvalid
@@ -67,7 +66,7 @@ class ParticipantIdentity:
         """A secret text, from which the participant derives its random seeds in a training."""
         return hashlib.sha256(f"fedtrain {training} ".encode() + self.key.data).hexdigest()
 
-    def check_sealing(self, sealing: Mapping[str, Any] | None) -> None:
+    def check_sealing(self, sealing: SealingSettings | None) -> None:
         """Check that the roster's rules for sealed updates fit the training.
 
         Raises ContractError (RosterMismatch).

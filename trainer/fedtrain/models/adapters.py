@@ -14,11 +14,10 @@ aggregator combines the factors A and B:
 import os
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
-from typing import Any
 
 import numpy as np
 
-from fedtrain.contract import TASK_ENV, ParticipantTask, decode_task
+from fedtrain.contract import TASK_ENV, AdapterSettings, ParticipantTask, decode_task
 from fedtrain.errors import ContractError
 from fedtrain.files.layout import Array, Tiles
 from fedtrain.files.lora_pairs import AGGREGATIONS, find_pairs
@@ -29,7 +28,7 @@ _MAGNITUDE = "lora_magnitude_vector"
 """Name of DoRA's extra tensor; a DoRA layer does more than add the product B·A to a weight."""
 
 
-def wrap_adapters(weights: Weights, adapters: Mapping[str, Any] | None) -> Weights:
+def wrap_adapters(weights: Weights, adapters: AdapterSettings | None) -> Weights:
     """Wrap a model so that its LoRA factors are exchanged as `adapters` requires.
 
     adapters: how LoRA adapters are exchanged, as in `ParticipantTask.adapters`. Raises

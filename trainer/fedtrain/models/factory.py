@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from typing import Any
 
+from fedtrain.contract import AdapterSettings
 from fedtrain.distributed.collective import Ranks
 from fedtrain.errors import ContractError
 from fedtrain.models.adapters import wrap_adapters
@@ -17,7 +18,7 @@ METADATA = "__metadata__"
 def create_weights(
     model: Any,
     ranks: Ranks | None = None,
-    adapters: Mapping[str, Any] | None = None,
+    adapters: AdapterSettings | None = None,
     *,
     whole: bool = False,
 ) -> Weights:

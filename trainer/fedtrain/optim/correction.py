@@ -16,13 +16,10 @@ from typing import Any, Protocol
 
 import numpy as np
 
-from fedtrain.contract import STEP_LENGTH_RANGE
+from fedtrain.contract import STEP_LENGTH_RANGE, strategy_info
 from fedtrain.errors import ContractError, DataError
 from fedtrain.optim.proximal import Proximal
 from fedtrain.optim.round_length import RoundLength
-
-STEP_COUNTING_STRATEGIES = ("SCAFFOLD", "FedNova")
-"""Strategies that need the steps and learning rate of each participant in its receipt."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -97,7 +94,7 @@ class ArrayCorrection:
         return terms
 
     def count_steps(self, reported: Steps, momentum: float = 0.0) -> Steps:
-        if self._strategy not in STEP_COUNTING_STRATEGIES:
+        if not (traits := strategy_info(self._strategy)).counts_steps:
             return reported
         if reported.steps < 1 or reported.learning_rate is None:
             raise ContractError(
@@ -105,9 +102,9 @@ class ArrayCorrection:
                 f"{self._strategy} needs the steps of the participant; pass steps= and "
                 "learning_rate= to rnd.submit(...)",
             )
-        if self._strategy == "SCAFFOLD" and momentum:
+        if traits.control_variates and momentum:
             raise momentum_error(momentum)
-        if (self._proximal.mu or self._strategy == "SCAFFOLD") and not self._proximal.used:
+        if (self._proximal.mu or traits.control_variates) and not self._proximal.used:
             raise ContractError(
                 "TermsUnused",
                 f"{self._strategy} has terms to add: add rnd.gradient_terms() to the gradients",

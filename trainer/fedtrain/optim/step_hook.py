@@ -16,9 +16,9 @@ from typing import Any, Protocol
 import torch
 from torch import Tensor
 
+from fedtrain.contract import strategy_info
 from fedtrain.errors import ContractError
 from fedtrain.optim.correction import (
-    STEP_COUNTING_STRATEGIES,
     Steps,
     momentum_error,
     summarize_steps,
@@ -52,6 +52,7 @@ class TensorCorrection:
         control: Iterable[tuple[Tensor, Tensor]],
     ) -> None:
         self._strategy = strategy
+        self._traits = strategy_info(strategy)
         self._parameters = {id(parameter) for parameter in parameters}
         self._proximal = proximal
         self._control = [list(pair) for pair in control]
@@ -62,7 +63,7 @@ class TensorCorrection:
     def attach(self, optimizer: Any) -> None:
         while isinstance(getattr(optimizer, "optimizer", None), torch.optim.Optimizer):
             optimizer = optimizer.optimizer  # unwrap the optimizer from Accelerate
-        nothing = not self._proximal.mu and self._strategy not in STEP_COUNTING_STRATEGIES
+        nothing = not self._proximal.mu and not self._traits.counts_steps
         if nothing or any(optimizer is other for other in self._attached):
             return
         self._check_optimizer(optimizer)
@@ -79,7 +80,7 @@ class TensorCorrection:
         return terms
 
     def count_steps(self, reported: Steps, momentum: float = 0.0) -> Steps:
-        if self._strategy not in STEP_COUNTING_STRATEGIES:
+        if not self._traits.counts_steps:
             return reported
         if not self._attached:
             raise ContractError(
@@ -104,7 +105,7 @@ class TensorCorrection:
                 "the optimizer has no parameter of the model passed to rounds(...); wrap or "
                 "shard the model, then make the optimizer, then call rounds(...)",
             )
-        if self._strategy not in STEP_COUNTING_STRATEGIES:
+        if not self._traits.counts_steps:
             return
         if self._attached:
             raise _unsupported(self._strategy, "fedtrain cannot count a second optimizer's steps")
@@ -112,7 +113,7 @@ class TensorCorrection:
             kind = type(optimizer).__name__
             raise _unsupported(self._strategy, f"fedtrain cannot count the steps of {kind}")
         for group in optimizer.param_groups:
-            if self._strategy == "SCAFFOLD" and group["momentum"]:
+            if self._traits.control_variates and group["momentum"]:
                 raise momentum_error(float(group["momentum"]))
 
     def _before_step(
@@ -137,7 +138,7 @@ class TensorCorrection:
         return corrected
 
     def _count_step(self, optimizer: Any) -> None:
-        if self._strategy not in STEP_COUNTING_STRATEGIES:
+        if not self._traits.counts_steps:
             return
         settings = [_sgd_settings(group) for group in optimizer.param_groups]
         if any(other != settings[0] for other in settings):

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
 from fedtrain import errors
 from fedtrain.checkpoint.optimizer_state import OptimizerState
 from fedtrain.checkpoint.user_state import State
-from fedtrain.contract import ParticipantTask, Role
+from fedtrain.contract import ParticipantTask, Role, strategy_info
 from fedtrain.distributed import sync_steps
 from fedtrain.distributed.error_sync import SyncedRanks
 from fedtrain.errors import ContractError, FedtrainError
@@ -270,7 +270,7 @@ class Session:
     def _create_correction(self, proximal: Proximal) -> Correction:
         """The strategy's correction for this round, attached to the optimizer given to `rounds`."""
         drift: Iterable[tuple[str, Tiles]] = ()
-        if self.store.task.strategy == "SCAFFOLD":
+        if strategy_info(self.store.task.strategy).control_variates:
             if self.weights.sharded:
                 message = "SCAFFOLD: a sharded model has no control variates yet; use DDP"
                 raise ContractError("ModelUnsupported", message)

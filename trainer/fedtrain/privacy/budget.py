@@ -14,10 +14,16 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from fedtrain.contract import BUDGET_SPENT, LEDGER_ENV, SCRATCH_ENV, ParticipantTask, Role
+from fedtrain.contract import (
+    BUDGET_SPENT,
+    LEDGER_ENV,
+    SCRATCH_ENV,
+    ParticipantTask,
+    Role,
+    strategy_info,
+)
 from fedtrain.errors import ContractError, DataError, TryAgain, is_disk_full
 from fedtrain.log import log
-from fedtrain.optim.correction import STEP_COUNTING_STRATEGIES
 from fedtrain.privacy import accounting, ledger
 from fedtrain.privacy.ledger import Ledger, LedgerLine, Limit, PatientCount
 
@@ -252,14 +258,14 @@ def check_task(task: ParticipantTask, *, arrays: bool, sharded: bool, personal: 
     """
     if task.budget is None:
         return
+    traits = strategy_info(task.strategy)
     refused = {
         "personalization, which publishes metrics of patients": task.role is Role.PERSONALIZE,
         "a model of numpy arrays; use a torch module": arrays,
         "a sharded model; use the plain module on each rank": sharded,
         "a personal model; remove personal= and spec.personalization": personal
         or task.pull is not None,
-        f"{task.strategy}, which needs the steps of each participant": task.strategy
-        in STEP_COUNTING_STRATEGIES,
+        f"{task.strategy}, which needs the steps of each participant": traits.counts_steps,
     }
     for what, found in refused.items():
         if found:

@@ -30,7 +30,7 @@ from fedtrain.strategies.geometric_median import GeometricMedian
 from fedtrain.strategies.krum import Krum
 from fedtrain.strategies.median import Median
 from fedtrain.strategies.multi_krum import MultiKrum
-from fedtrain.strategies.parameters import read
+from fedtrain.strategies.parameters import parse_parameters
 from fedtrain.strategies.scaffold import Scaffold
 from fedtrain.strategies.trimmed_mean import TrimmedMean
 
@@ -62,7 +62,7 @@ STRATEGIES: Mapping[str, type[Strategy]] = {
 def create_strategy(document: Mapping[str, Any]) -> Strategy:
     """The strategy that `document` names, with defaults for the parameters that it leaves out.
 
-        strategy({"name": "FedAdam", "learningRate": 0.01})
+        create_strategy({"name": "FedAdam", "learningRate": 0.01})
 
     Raises ValueError, with a message of one sentence, for a name or a parameter that this version
     of fedtrain does not know.
@@ -71,4 +71,4 @@ def create_strategy(document: Mapping[str, Any]) -> Strategy:
     kind = STRATEGIES.get(name) if isinstance(name, str) else None
     if kind is None:
         raise ValueError(f"strategy.name: {name!r} is not one of {', '.join(STRATEGIES)}")
-    return read(kind, document)
+    return kind(**parse_parameters(kind.name, document))

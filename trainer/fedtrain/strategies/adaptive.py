@@ -10,7 +10,6 @@ import numpy as np
 
 from fedtrain.files.layout import Array
 from fedtrain.strategies.base import Strategy
-from fedtrain.strategies.parameters import number
 
 MAX_DELTA = 1e19
 """Largest |d| in the second moment v; its square fits into fp32, so v never overflows."""
@@ -24,9 +23,9 @@ class Adaptive(Strategy):
     starts at τ², and there is no bias correction.
     """
 
-    learning_rate: float = number(0.01, above=0)
-    beta1: float = number(0.9, least=0, below=1)
-    tau: float = number(0.001, least=1e-12)
+    learning_rate: float
+    beta1: float
+    tau: float
 
     @property
     def slots(self) -> Mapping[str, float]:

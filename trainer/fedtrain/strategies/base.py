@@ -13,6 +13,7 @@ from typing import ClassVar
 
 import numpy as np
 
+from fedtrain import contract
 from fedtrain.files.layout import Array
 from fedtrain.strategies.mean import weighted_mean
 
@@ -49,12 +50,16 @@ def uniform_weights(stats: UpdateStats) -> Array:
 
 
 class Strategy:
-    """The base class of strategies, which behaves like FedAvg; strategies override what differs.
+    """The base class of strategies. It behaves like FedAvg, and subclasses override what differs.
 
-    needs: the measurements that `UpdateStats` must hold. coordinatewise: whether `combine` replaces the
-    weighted sum of the updates. center: name of a tensor in the strategy's state that is measured
-    and summed like an additional last update, or None. counts_steps: whether each receipt must
-    state the participant's steps and learning rate.
+    A subclass sets `name`, and declares its parameters as dataclass fields. Their defaults and
+    bounds, and the strategy's traits, come from its entry in `contract.STRATEGIES`.
+
+    Attributes:
+        needs: the measurements that `UpdateStats` must hold.
+        coordinatewise: whether `combine` replaces the weighted sum of the updates.
+        center: the slot, if any, that is measured and summed like an additional last update.
+        counts_steps: whether each receipt must give the participant's steps and learning rate.
     """
 
     __slots__ = ()
@@ -65,10 +70,16 @@ class Strategy:
     center: ClassVar[str | None] = None
     counts_steps: ClassVar[bool] = False
 
+    def __init_subclass__(cls) -> None:
+        if hasattr(cls, "name"):
+            info = contract.STRATEGIES[cls.name]
+            cls.needs = Needs.PRODUCTS if info.pairwise else Needs.NOTHING
+            cls.coordinatewise, cls.counts_steps = info.coordinatewise, info.counts_steps
+
     @property
     def minimum(self) -> int:
         """The fewest accepted updates for which the strategy is defined."""
-        return 1
+        return contract.STRATEGIES[self.name].min_updates(lambda name: getattr(self, name))
 
     @property
     def slots(self) -> Mapping[str, float]:
@@ -76,7 +87,7 @@ class Strategy:
 
         A slot has one tensor for each parameter of the model.
         """
-        return {}
+        return dict.fromkeys(contract.STRATEGIES[self.name].slots, 0.0)
 
     def coefficients(self, stats: UpdateStats) -> Array:
         """The coefficients c_k of delta = sum_k c_k d_k: fp64 (K,), or (K+1,) with `center`.

@@ -8,10 +8,9 @@ from typing import ClassVar
 import numpy as np
 
 from fedtrain.files.layout import Array
-from fedtrain.strategies.base import Needs, Strategy, UpdateStats
+from fedtrain.strategies.base import Strategy, UpdateStats
 from fedtrain.strategies.distances import squared_distances
 from fedtrain.strategies.krum import krum_scores
-from fedtrain.strategies.parameters import whole
 from fedtrain.strategies.sorting import mean, median_of_sorted, normalize_zeros, sort_rows
 
 
@@ -31,13 +30,7 @@ class Bulyan(Strategy):
     """
 
     name: ClassVar[str] = "Bulyan"
-    needs: ClassVar[Needs] = Needs.PRODUCTS
-    coordinatewise: ClassVar[bool] = True
-    byzantine: int = whole(1, least=0)
-
-    @property
-    def minimum(self) -> int:
-        return 4 * self.byzantine + 3
+    byzantine: int
 
     def coefficients(self, stats: UpdateStats) -> Array:
         """The coefficients: 1 / θ for each update that Krum chooses, 0 for all other updates."""

@@ -9,9 +9,8 @@ from typing import ClassVar
 import numpy as np
 
 from fedtrain.files.layout import Array
-from fedtrain.strategies.base import Needs, Strategy, UpdateStats
+from fedtrain.strategies.base import Strategy, UpdateStats
 from fedtrain.strategies.distances import distances_to
-from fedtrain.strategies.parameters import number, whole
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -26,14 +25,9 @@ class CenteredClipping(Strategy):
     """
 
     name: ClassVar[str] = "CenteredClipping"
-    needs: ClassVar[Needs] = Needs.PRODUCTS
     center: ClassVar[str | None] = "center"
-    radius: float = number(10.0, least=1e-30, below=1e30)
-    iterations: int = whole(1, least=1, most=10_000)
-
-    @property
-    def slots(self) -> Mapping[str, float]:
-        return {"center": 0.0}
+    radius: float
+    iterations: int
 
     def coefficients(self, stats: UpdateStats) -> Array:
         """K+1 coefficients: one for each delta, then one for the last round's center v."""

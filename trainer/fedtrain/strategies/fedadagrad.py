@@ -9,7 +9,6 @@ import numpy as np
 
 from fedtrain.files.layout import Array
 from fedtrain.strategies.adaptive import MAX_DELTA, Adaptive
-from fedtrain.strategies.parameters import number
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -17,7 +16,6 @@ class FedAdagrad(Adaptive):
     """Server Adagrad: m ← β1 m + (1-β1) d; v ← v + d²; w ← w + η m / (√v + τ)."""
 
     name: ClassVar[str] = "FedAdagrad"
-    beta1: float = number(0.0, least=0, below=1)
 
     def second_moment(self, v: Array, square: Array) -> None:
         """Update the second moment: v ← v + d², limited so that the next sum cannot overflow."""

@@ -10,7 +10,6 @@ import numpy as np
 
 from fedtrain.files.layout import Array
 from fedtrain.strategies.base import Strategy
-from fedtrain.strategies.parameters import number
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -21,12 +20,8 @@ class FedAvgM(Strategy):
     """
 
     name: ClassVar[str] = "FedAvgM"
-    learning_rate: float = number(1.0, above=0)
-    momentum: float = number(0.9, least=0, below=1)
-
-    @property
-    def slots(self) -> Mapping[str, float]:
-        return {"momentum": 0.0}
+    learning_rate: float
+    momentum: float
 
     def step(self, base: Array, delta: Array, slots: Mapping[str, Array]) -> Array:
         """Update the momentum, v ← β v + d, and return w + η v."""

@@ -8,7 +8,6 @@ from typing import ClassVar
 
 from fedtrain.files.layout import Array
 from fedtrain.strategies.base import Strategy, UpdateStats
-from fedtrain.strategies.parameters import number
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -25,8 +24,7 @@ class FedNova(Strategy):
     """
 
     name: ClassVar[str] = "FedNova"
-    counts_steps: ClassVar[bool] = True
-    mu: float = number(0.0, least=0)
+    mu: float
 
     def coefficients(self, stats: UpdateStats) -> Array:
         """The coefficients p_i τ_eff / ‖a_i‖₁, which are p_i if all norms are equal.

@@ -6,7 +6,6 @@ from dataclasses import dataclass
 from typing import ClassVar
 
 from fedtrain.strategies.base import Strategy
-from fedtrain.strategies.parameters import number
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -20,4 +19,4 @@ class FedProx(Strategy):
     """
 
     name: ClassVar[str] = "FedProx"
-    mu: float = number(0.01, least=0)
+    mu: float

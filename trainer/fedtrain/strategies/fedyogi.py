@@ -9,7 +9,6 @@ import numpy as np
 
 from fedtrain.files.layout import Array
 from fedtrain.strategies.adaptive import Adaptive
-from fedtrain.strategies.parameters import number
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -17,7 +16,7 @@ class FedYogi(Adaptive):
     """Server Yogi: m ← β1 m + (1-β1) d; v ← v - (1-β2) d² sign(v - d²); w ← w + η m / (√v + τ)."""
 
     name: ClassVar[str] = "FedYogi"
-    beta2: float = number(0.99, least=0, below=1)
+    beta2: float
 
     def second_moment(self, v: Array, square: Array) -> None:
         """Update the second moment: v ← v - (1-β2) d² sign(v - d²)."""

@@ -9,9 +9,8 @@ from typing import ClassVar
 import numpy as np
 
 from fedtrain.files.layout import Array
-from fedtrain.strategies.base import Needs, Strategy, UpdateStats
+from fedtrain.strategies.base import Strategy, UpdateStats
 from fedtrain.strategies.distances import distances_to, squared_distances
-from fedtrain.strategies.parameters import number, whole
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -29,9 +28,8 @@ class GeometricMedian(Strategy):
     """
 
     name: ClassVar[str] = "GeometricMedian"
-    needs: ClassVar[Needs] = Needs.PRODUCTS
-    iterations: int = whole(100, least=1, most=10_000)
-    epsilon: float = number(1e-6, least=1e-30)
+    iterations: int
+    epsilon: float
 
     def coefficients(self, stats: UpdateStats) -> Array:
         """The coefficients β_k / sum_k β_k after the last iteration that changes them."""

@@ -8,9 +8,8 @@ from typing import ClassVar
 import numpy as np
 
 from fedtrain.files.layout import Array
-from fedtrain.strategies.base import Needs, Strategy, UpdateStats
+from fedtrain.strategies.base import Strategy, UpdateStats
 from fedtrain.strategies.distances import squared_distances
-from fedtrain.strategies.parameters import whole
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -24,13 +23,7 @@ class Krum(Strategy):
     """
 
     name: ClassVar[str] = "Krum"
-    needs: ClassVar[Needs] = Needs.PRODUCTS
-    byzantine: int = whole(1, least=0)
-
-    @property
-    def minimum(self) -> int:
-        """The fewest accepted updates for Krum: 2f + 3."""
-        return 2 * self.byzantine + 3
+    byzantine: int
 
     def scores(self, stats: UpdateStats) -> Array:
         """The score of each update, as (K,); the closer its neighbours, the smaller the score."""

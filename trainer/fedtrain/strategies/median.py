@@ -21,7 +21,6 @@ class Median(Strategy):
     """
 
     name: ClassVar[str] = "Median"
-    coordinatewise: ClassVar[bool] = True
 
     def coefficients(self, stats: UpdateStats) -> Array:
         """The coefficients, 1 / K each: all updates take part in the median."""

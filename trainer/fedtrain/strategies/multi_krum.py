@@ -11,7 +11,6 @@ import numpy as np
 from fedtrain.files.layout import Array
 from fedtrain.strategies.base import UpdateStats
 from fedtrain.strategies.krum import Krum
-from fedtrain.strategies.parameters import whole
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -25,7 +24,7 @@ class MultiKrum(Krum):
     """
 
     name: ClassVar[str] = "MultiKrum"
-    selected: int | None = whole(None, least=1, says=", or null for all but `byzantine`")
+    selected: int | None
 
     def coefficients(self, stats: UpdateStats) -> Array:
         """The coefficients: 1 / m for each selected update, 0 for all other updates."""

@@ -1,80 +1,65 @@
-"""Reads the parameters of a strategy: fields of its dataclass that state the values they accept.
+"""Checks a strategy's parameters against the bounds in `fedtrain.contract`.
 
-The fields accept the same values as `spec.strategy` in the API. The aggregator checks the values
-again because the aggregator may be older or newer than the operator that wrote the aggregator's
-task.
+The API has checked them already, but the aggregator may be older or newer than the operator that
+wrote its task.
 """
 
-import dataclasses
+import operator
 from collections.abc import Mapping
-from typing import Any, TypeVar
+from typing import Any
 
-S = TypeVar("S")
+from fedtrain.contract import PARAMETER_BOUNDS, STRATEGIES
 
-
-def number(
-    default: float, *, above: float | None = None, least: float | None = None, below: float = 1e9
-) -> Any:
-    """A dataclass field for a number that is > `above` or >= `least`, and < `below`; not NaN."""
-    low = f"above {above:g}" if above is not None else f"of at least {least:g}"
-    return dataclasses.field(
-        default=default,
-        metadata={
-            "says": f"a number {low} and below {below:g}",
-            "holds": lambda value: (
-                isinstance(value, int | float)
-                and not isinstance(value, bool)
-                and (above is None or value > above)
-                and (least is None or value >= least)
-                and value < below
-            ),
-            "read": float,
-        },
-    )
+_RELATIONS = {"gt": "above", "ge": "of at least", "lt": "below", "le": "at most"}
 
 
-def whole(default: int | None, *, least: int, most: int = 1000, says: str = "") -> Any:
-    """A dataclass field for a whole number from `least` to `most`, or None if `default` is None."""
-    return dataclasses.field(
-        default=default,
-        metadata={
-            "says": f"a whole number from {least} to {most}{says}",
-            "holds": lambda value: (
-                (value is None and default is None)
-                or (type(value) is int and least <= value <= most)
-            ),
-            "read": lambda value: value,
-        },
-    )
+def parse_parameters(name: str, document: Mapping[str, Any]) -> dict[str, Any]:
+    """All parameters of the strategy `name`: those in `document`, and defaults for the others.
 
-
-def read(kind: type[S], document: Mapping[str, Any]) -> S:
-    """The strategy of class `kind` with the parameters in `document`.
-
-    Raises ValueError, with a message of one sentence, for a parameter that `kind` does not accept.
+    Raises ValueError for an unknown parameter or an invalid value.
     """
-    fields = {_camel(field.name): field for field in dataclasses.fields(kind)}  # type: ignore[arg-type]
-    values: dict[str, Any] = {}
+    defaults = STRATEGIES[name].defaults
+    known = {camel_case(parameter): parameter for parameter in defaults}
+    values = dict(defaults)
     for key, value in document.items():
         if key == "name":
             continue
-        if key not in fields:
-            have = f"it has {', '.join(fields)}" if fields else "it has none"
-            raise ValueError(f"strategy.{key}: {kind.__name__} has no such parameter; {have}")
-        field = fields[key]
-        if not field.metadata["holds"](value):
+        if key not in known:
+            have = ", ".join(known) or "none"
+            raise ValueError(f"strategy.{key}: {name} has no such parameter; it has {have}")
+        parameter, default = known[key], defaults[known[key]]
+        if value is None and default is None:
+            continue
+        if not _is_valid(parameter, value):
+            usual = "its default" if default is None else f"{default:g}"
             raise ValueError(
-                f"strategy.{key}: {value!r} is not {field.metadata['says']}; "
-                f"use one, or leave it out for {_shown(field.default)}"
+                f"strategy.{key}: {value!r} is not {describe_bounds(parameter)}; "
+                f"use one, or leave it out for {usual}"
             )
-        values[field.name] = field.metadata["read"](value)
-    return kind(**values)
+        values[parameter] = PARAMETER_BOUNDS[parameter].kind(value)
+    return values
 
 
-def _camel(name: str) -> str:
+def describe_bounds(parameter: str) -> str:
+    """The valid values of a parameter, such as "a number above 0 and at most 1e+06"."""
+    limits = _limits(parameter)
+    if PARAMETER_BOUNDS[parameter].kind is int:
+        return f"a whole number from {limits['ge']} to {limits['le']}"
+    *_, lower, upper = (f"{_RELATIONS[relation]} {limit:g}" for relation, limit in limits.items())
+    return f"a number {lower} and {upper}"
+
+
+def camel_case(name: str) -> str:
     first, *rest = name.split("_")
     return first + "".join(word.capitalize() for word in rest)
 
 
-def _shown(default: Any) -> str:
-    return "its default" if default is None else f"{default:g}"
+def _is_valid(parameter: str, value: Any) -> bool:
+    if isinstance(value, bool) or not isinstance(value, (int, PARAMETER_BOUNDS[parameter].kind)):
+        return False
+    return all(getattr(operator, op)(value, limit) for op, limit in _limits(parameter).items())
+
+
+def _limits(parameter: str) -> dict[str, float]:
+    bounds = PARAMETER_BOUNDS[parameter]
+    return {op: limit for op in _RELATIONS if (limit := getattr(bounds, op)) is not None}

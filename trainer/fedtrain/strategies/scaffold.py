@@ -11,7 +11,6 @@ import numpy as np
 
 from fedtrain.files.layout import Array
 from fedtrain.strategies.base import Strategy, UpdateStats, uniform_weights
-from fedtrain.strategies.parameters import number
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -27,12 +26,7 @@ class Scaffold(Strategy):
     """
 
     name: ClassVar[str] = "SCAFFOLD"
-    counts_steps: ClassVar[bool] = True
-    learning_rate: float = number(1.0, above=0)
-
-    @property
-    def slots(self) -> Mapping[str, float]:
-        return {"control": 0.0}
+    learning_rate: float
 
     def coefficients(self, stats: UpdateStats) -> Array:
         """The coefficients of the deltas: 1 / |S| each."""

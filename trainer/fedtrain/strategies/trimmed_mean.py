@@ -8,7 +8,6 @@ from typing import ClassVar
 
 from fedtrain.files.layout import Array
 from fedtrain.strategies.base import Strategy, UpdateStats, uniform_weights
-from fedtrain.strategies.parameters import whole
 from fedtrain.strategies.sorting import mean, normalize_zeros, sort_rows
 
 
@@ -22,13 +21,7 @@ class TrimmedMean(Strategy):
     """
 
     name: ClassVar[str] = "TrimmedMean"
-    coordinatewise: ClassVar[bool] = True
-    trim: int = whole(1, least=0)
-
-    @property
-    def minimum(self) -> int:
-        """The fewest accepted updates: 2b + 1, so that one value is left after trimming."""
-        return 2 * self.trim + 1
+    trim: int
 
     def coefficients(self, stats: UpdateStats) -> Array:
         """The coefficients, 1 / K each, because each coordinate trims different participants."""

@@ -18,10 +18,11 @@ from fedoperator.api import (
     site,
 )
 from fedoperator.api.base import NAME_LIMIT, NAME_PATTERN, Rule
-from fedoperator.api.strategy import COORDINATEWISE, COUNTING, DEFAULTS, MINIMUMS
+from fedoperator.api.strategy import COORDINATEWISE, COUNTING, cel_lacks_trait
 from fedoperator.api.trainer import TrainerFields
 from fedoperator.api.training import TrainingSpec
 from fedoperator.api.validation import evaluation
+from fedtrain.contract import STRATEGIES
 
 
 def _count_participants(spec: TrainingSpec) -> int:
@@ -81,13 +82,13 @@ def _at_most_participants(field: str, cannot: str) -> Rule:
 
 
 def _cel_strategy_minimum() -> str:
-    """A CEL expression for the smallest number of updates that the strategy needs;
-    `StrategySpec.minimum` computes the same number in Python."""
+    """`StrategySpec.minimum` as a CEL expression."""
     needs = "1"
-    for name, (factor, parameter, more) in MINIMUMS.items():
-        field, default = f"self.strategy.{to_camel(parameter)}", DEFAULTS[name][parameter]
-        given = f"{factor} * (has({field}) ? {field} : {default}) + {more}"
-        needs = f"(self.strategy.name == '{name}' ? {given} : {needs})"
+    minimums = {name: info.minimum for name, info in STRATEGIES.items() if info.minimum}
+    for name, (factor, parameter, more) in sorted(minimums.items(), key=lambda item: item[1][1]):
+        field = f"self.strategy.{to_camel(parameter)}"
+        value = f"(has({field}) ? {field} : {STRATEGIES[name].defaults[parameter]})"
+        needs = f"(self.strategy.name == '{name}' ? {factor} * {value} + {more} : {needs})"
     return needs
 
 
@@ -132,10 +133,7 @@ SPEC_RULES = (
     ),
     Rule(
         field="aggregation.precision",
-        cel=(
-            "self.aggregation.precision != 'Exact' || "
-            f"!(self.strategy.name in {list(COORDINATEWISE)})"
-        ),
+        cel=(f"self.aggregation.precision != 'Exact' || !(self.strategy.name in {COORDINATEWISE})"),
         check=lambda spec: (
             spec.aggregation.precision != "Exact" or spec.strategy.name not in COORDINATEWISE
         ),
@@ -144,7 +142,7 @@ SPEC_RULES = (
     ),
     Rule(
         field="aggregation.precision",
-        cel=f"self.aggregation.precision != 'Exact' || !(self.strategy.name in {list(COUNTING)})",
+        cel=f"self.aggregation.precision != 'Exact' || !(self.strategy.name in {COUNTING})",
         check=lambda spec: (
             spec.aggregation.precision != "Exact" or spec.strategy.name not in COUNTING
         ),
@@ -157,11 +155,11 @@ SPEC_RULES = (
     Rule(
         field="strategy.name",
         cel=(
-            "self.strategy.name != 'SCAFFOLD' || "
+            f"{cel_lacks_trait('control_variates')} || "
             "self.participants.all(p, has(p.scratch) || has(p.site))"
         ),
         check=lambda spec: (
-            spec.strategy.name != "SCAFFOLD"
+            not spec.strategy.info.control_variates
             or all(participant.has_scratch for participant in spec.participants)
         ),
         message=(
@@ -171,8 +169,8 @@ SPEC_RULES = (
     ),
     Rule(
         field="compression",
-        cel="!has(self.compression) || self.strategy.name != 'SCAFFOLD'",
-        check=lambda spec: spec.compression is None or spec.strategy.name != "SCAFFOLD",
+        cel=f"!has(self.compression) || {cel_lacks_trait('control_variates')}",
+        check=lambda spec: spec.compression is None or not spec.strategy.info.control_variates,
         message=(
             "does not work with SCAFFOLD: compression loses precision, and the control variates "
             "would drift apart; remove it"
@@ -180,8 +178,8 @@ SPEC_RULES = (
     ),
     Rule(
         field="optimizerState",
-        cel="self.optimizerState == 'Reset' || self.strategy.name != 'FedNova'",
-        check=lambda spec: spec.optimizer_state == "Reset" or spec.strategy.name != "FedNova",
+        cel=f"self.optimizerState == 'Reset' || {cel_lacks_trait('normalizes')}",
+        check=lambda spec: spec.optimizer_state == "Reset" or not spec.strategy.info.normalizes,
         message=(
             "Keep does not work with FedNova, which counts only this round's steps and not the "
             "momentum of earlier rounds; use Reset"
@@ -191,12 +189,12 @@ SPEC_RULES = (
         field="compression.codec",
         cel=(
             "!has(self.compression) || self.compression.codec == 'BFloat16' || "
-            "self.strategy.name != 'FedNova'"
+            f"{cel_lacks_trait('normalizes')}"
         ),
         check=lambda spec: (
             spec.compression is None
             or spec.compression.codec == "BFloat16"
-            or spec.strategy.name != "FedNova"
+            or not spec.strategy.info.normalizes
         ),
         message=(
             "{0} adds values of earlier updates to this one (error feedback), but FedNova "

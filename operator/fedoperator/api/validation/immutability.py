@@ -7,6 +7,7 @@ from typing import Any
 from pydantic.alias_generators import to_camel
 
 from fedoperator.api.personalization import Personalization
+from fedoperator.api.strategy import cel_lacks_trait
 from fedoperator.api.training import Participant, TrainingSpec
 from fedoperator.api.validation.evaluation import cel_has_baseline
 
@@ -101,7 +102,7 @@ def transition_rules() -> Iterator[tuple[str, str, str]]:
     new, old = "self.spec.participants", "oldSelf.spec.participants"
     # In CEL, the sum of two lists keyed by name has each name once.
     same = f"size({new}) == size({old}) && size({new} + {old}) == size({old})"
-    other = "self.spec.strategy.name != 'SCAFFOLD'"
+    other = cel_lacks_trait("control_variates", "self.spec")
     yield "spec.participants", f"{before} || {other} || ({same})", _PARTICIPANTS_WITH_SCAFFOLD
     other = "!has(self.spec.privacy) || !has(self.spec.privacy.keyHolders)"
     yield "spec.participants", f"{before} || {other} || ({same})", _PARTICIPANTS_WITH_SEALING
@@ -150,7 +151,7 @@ def find_forbidden_changes(old: TrainingSpec, new: TrainingSpec) -> Iterator[tup
         yield "spec.evaluation.baselines", _BASELINE_ADDED
     there, here = ({p.name for p in spec.participants} for spec in (old, new))
     if there != here:
-        if new.strategy.name == "SCAFFOLD":
+        if new.strategy.info.control_variates:
             yield "spec.participants", _PARTICIPANTS_WITH_SCAFFOLD
         if new.key_holders:
             yield "spec.participants", _PARTICIPANTS_WITH_SEALING

@@ -15,6 +15,7 @@ from pathlib import Path
 
 from fedoperator.resources.site_protocol import input_path
 from fedoperator.sites.chunks import is_model_file
+from fedtrain import contract
 from fedtrain.contract import (
     MANIFEST_FILE,
     SCHEMA_FILE,
@@ -73,7 +74,8 @@ def _read_global_model(folder: Path) -> ModelFiles:
     manifest = json.loads((folder / MANIFEST_FILE).read_text())
     trimmed = {name: manifest[name] for name in _PUBLIC_MANIFEST_FIELDS if name in manifest}
     trimmed |= {"accepted": [], "rejected": []}
-    with_state = (manifest.get("strategy") or {}).get("name") == "SCAFFOLD"
+    strategy = str((manifest.get("strategy") or {}).get("name"))
+    with_state = contract.strategy_info(strategy).control_variates
     if not with_state:
         trimmed["digest"] = split_digest(manifest["digest"])[0]
     text = json.dumps(trimmed, indent=1, sort_keys=True).encode() + b"\n"

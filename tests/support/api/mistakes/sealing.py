@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from fedoperator.api.secure_aggregation import SUMMING
+from fedoperator.api.strategy import SUMMING
 from tests.support.api.mistakes.base import Mistake, participants
 
 ROSTER = "9f2c71d044abe1807b35c6aa10e2d94f"

@@ -5,11 +5,12 @@ from dataclasses import dataclass, field
 from decimal import Decimal
 from typing import TYPE_CHECKING, Any
 
+from fedoperator.api.field_types import parse_quantity
 from fedoperator.api.training import Training
 from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import format_bytes
 from fedoperator.forecast import estimate
-from fedoperator.forecast.estimate import Forecast, parse_quantity
+from fedoperator.forecast.estimate import Forecast
 from fedoperator.resources import volumes
 from fedoperator.rounds.workloads import Workload
 

@@ -10,6 +10,7 @@ from typing import Any
 
 from blake3 import blake3
 
+from fedoperator.api.field_types import parse_quantity
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.cli import parsing as common
 from fedoperator.cli.commands import run as run_command
@@ -217,7 +218,7 @@ def aggregator_cores(spec: TrainingSpec) -> float:
     core."""
     given = spec.aggregation.resources
     limit = (given.limits or {}).get("cpu") if given else None
-    each = float(estimate.parse_quantity(limit)) if limit is not None else 1.0
+    each = float(parse_quantity(limit)) if limit is not None else 1.0
     return max(each, 0.1) * spec.aggregation.shards
 
 

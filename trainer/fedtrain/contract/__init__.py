@@ -1,0 +1,21 @@
+"""The contract between the operator and the processes that it starts.
+
+A process gets a *task* and the path of its training's folder in two environment variables. It
+answers with its exit code, the files that it publishes, and a termination message. Because that
+message can get lost, the process also writes its results to the exchange volume.
+
+This is the part of the SDK that the operator depends on, so it imports only the standard library.
+Use every name as `contract.X`, whichever module defines it.
+"""
+# ruff: noqa: F403
+
+from fedtrain.contract.digests import *
+from fedtrain.contract.env import *
+from fedtrain.contract.hub import *
+from fedtrain.contract.paths import *
+from fedtrain.contract.results import *
+from fedtrain.contract.strategies import *
+from fedtrain.contract.tasks import *
+
+VERSION = "0.2.0"
+"""Version of fedtrain; the operator and the trainer library are released together."""

@@ -1,0 +1,75 @@
+"""The environment variables that fedtrain sets in the processes of a training."""
+
+TASK_ENV = "FEDTRAIN_TASK"
+"""The task that an aggregator's or participant's process must do, as one JSON document."""
+
+ROOT_ENV = "FEDTRAIN_ROOT"
+"""The training's folder on the exchange volume; all paths in a task are relative to this folder."""
+
+SCRATCH_ENV = "FEDTRAIN_SCRATCH"
+"""The participant's scratch folder; the folder outlives the pods if it is on a volume claim."""
+
+LEDGER_ENV = "FEDTRAIN_LEDGER"
+"""At a site, the participant's folder in the privacy ledger. Default: FEDTRAIN_SCRATCH."""
+
+BASE_ENV = "FEDTRAIN_BASE"
+"""Path of the read-only folder with the frozen base model; set if `spec.model.base` is set."""
+
+BASE_NAME_ENV = "FEDTRAIN_BASE_NAME"
+"""Name of the base model on the Hugging Face Hub; set if `spec.model.base.hub` is set."""
+
+BASE_REVISION_ENV = "FEDTRAIN_BASE_REVISION"
+"""Commit of the base model on the Hugging Face Hub; set if `spec.model.base.hub` is set."""
+
+DATA_CLAIM_ENV = "FEDTRAIN_DATA"
+"""Folder of the participant's data claim, which `fedtrain.data_dir()` returns. Unset without a
+claim, and empty if `fedtrain run` has no `--claim` for it."""
+
+DATA_ENV = "DATA"
+"""Folder with the participant's data: that of its data claim, unless `env` or the image sets the
+variable. At a site without Kubernetes, `fedtrain consent --data` sets it."""
+
+IDENTITY_ENV = "FEDTRAIN_IDENTITY"
+"""Folder with the participant's secret key and its roster; see `fedtrain.identity`."""
+
+DIGESTS_ENV = "FEDTRAIN_DIGESTS"
+"""Digest algorithm of a new training, "blake3". If unset, the initial model is hashed with
+sha256."""
+
+SHARD_ENV = "JOB_COMPLETION_INDEX"
+"""Index of this process in a sharded aggregation, which Kubernetes sets in Indexed Jobs."""
+
+MESSAGE_ENV = "FEDTRAIN_TERMINATION_LOG"
+"""Path of the file for the termination message; by default the path that Kubernetes uses."""
+
+OUTCOME_ENV = "FEDTRAIN_OUTCOME"
+"""Prefix of the files in which ranks tell `fedtrain.launch` why they failed."""
+
+HUB_ENV = "FEDTRAIN_HUB"
+"""Address (host:port) of the hub, which gives tasks to pods; set if `spec.pods` is Resident."""
+
+HUB_TOKEN_ENV = "FEDTRAIN_HUB_TOKEN"  # noqa: S105 - the string is a variable's name, not a token
+"""Token that the operator and the hub share; only the hub's pod has this variable."""
+
+CARRIER_ENV = "FEDTRAIN_CARRIER"
+"""UID of the Job that a resident pod belongs to; a later Job may have the same name."""
+
+HANG_ENV = "FEDTRAIN_HANG_TIMEOUT"
+"""Seconds without a training step before `fedtrain.launch` treats a rank as hung; none if unset."""
+
+FLUSH_ENV = "FEDTRAIN_FLUSH"
+"""Whether participants flush an update to disk before they report it. `fedtrain run` sets it to 0,
+because one machine runs the whole training; otherwise it is unset."""
+
+GRACE_ENV = "FEDTRAIN_GRACE"
+"""Seconds between SIGTERM and SIGKILL, the pod's termination grace period; 30 if unset."""
+
+FETCH_KEYS = (
+    *("HF_TOKEN", "HF_ENDPOINT", "HTTPS_PROXY", "HTTP_PROXY", "NO_PROXY"),
+    *("HF_HUB_DOWNLOAD_TIMEOUT", "HF_HUB_ETAG_TIMEOUT"),
+)
+"""The keys of the Secret `spec.model.base.secretName` that the fetch Job gets as variables."""
+
+RESERVED_ENV_PREFIXES = ("FEDTRAIN_", "PET_")
+RESERVED_ENV = frozenset({"HOME", "MASTER_ADDR", "MASTER_PORT", "RANK", "WORLD_SIZE", "LOCAL_RANK"})
+"""Environment variables that a user's `env` may not set, in addition to `RESERVED_ENV_PREFIXES`."""

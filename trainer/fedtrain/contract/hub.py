@@ -1,0 +1,40 @@
+"""Constants of the protocol between the operator, the hub and resident pods."""
+
+from collections.abc import Container, Iterable
+
+from fedtrain.contract.tasks import parse_task_id
+
+HUB_PORT = 7448
+"""Port on which the training's hub listens, in its pod and in its Service."""
+
+HUB_FILE = ".hub-token"
+"""File in updates/<participant>/ with the secret token that the hub and this participant share. No
+other participant can read that folder, so the token authenticates its owner."""
+
+HUB_LINE_LIMIT = 4 * 1024 * 1024
+"""Longest message between hub, operator and participants, in bytes; a message is a line of JSON."""
+
+HUB_BEAT = 3.0
+"""Seconds between two heartbeats on a connection to the hub, in each direction."""
+
+HUB_SILENCE = 3 * HUB_BEAT
+"""Seconds without a message after which either end treats a connection to the hub as broken."""
+
+HUB_REPORTS_EACH = 8
+"""Number of latest reports from each participant that the hub remembers."""
+
+
+def select_retained_tasks(
+    reported: Iterable[str], wanted: Container[str], oldest: int
+) -> list[str]:
+    """Choose the tasks that a hub must remember from `reported`, which lists the latest last.
+
+    The last task of each participant is always kept, so that the operator sees that it has ended.
+    """
+    parsed = {name: parse_task_id(name) for name in reported}
+    last = {participant: name for name, (_, _, participant, _) in parsed.items()}
+    return [
+        name
+        for name, (_, number, participant, _) in parsed.items()
+        if name in wanted or number >= oldest or name == last[participant]
+    ]

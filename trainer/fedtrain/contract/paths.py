@@ -1,0 +1,110 @@
+"""Mount points in a pod, and the layout of the exchange volume.
+
+Every path in a task is relative to `FEDTRAIN_ROOT`, the training's folder on the exchange volume:
+
+    base/hub/                                     the base model of spec.model.base.hub
+    global/<round>/<n>/                           model.safetensors, schema.json, manifest.json
+    global/<round>/gathered-<n>/                  sum.safetensors, set.json, schema, manifest
+    updates/<participant>/<round>/
+        <attempt>/, opening-<attempt>/            update.safetensors, receipt.json
+        evaluation-<attempt>/, alone-<attempt>/   receipt.json
+        personalization-<attempt>/                receipt.json
+
+Next to model.safetensors are the text files published with it, such as config.json, and
+server.safetensors with the tensors that a strategy keeps between rounds. A sharded aggregation
+splits a file into parts with an index, <file>.index.json.
+"""
+
+MOUNT = "/fedtrain"
+"""Folder where containers mount the training's folder of the exchange volume."""
+
+BASE_MOUNT = f"{MOUNT}/base"
+"""Folder where participants mount the volume claim of the base model."""
+
+LEDGER_MOUNT = f"{MOUNT}/ledger"
+"""Folder where participants at a cluster site mount the site's privacy ledger."""
+
+IDENTITY_MOUNT = f"{MOUNT}/identity"
+"""Folder where participants mount the Secret with their secret key and their roster."""
+
+IMPORT_MOUNT = "/model"
+"""Folder where the pod that imports an initial model mounts the volume claim with that model."""
+
+DEFAULT_MESSAGE_PATH = "/dev/termination-log"
+
+MODEL_FILE = "model.safetensors"
+MODEL_INDEX_FILE = "model.safetensors.index.json"
+"""Index of a model that is split into several files, in the layout of Hugging Face."""
+
+BASE_FOLDER = "base/hub"
+"""Folder with the base model that was fetched for `spec.model.base.hub`."""
+
+SERVER_FILE = "server.safetensors"
+"""File with the tensors that a strategy keeps between rounds, beside the global model."""
+
+UPDATE_FILE = "update.safetensors"
+RECEIPT_FILE = "receipt.json"
+SCHEMA_FILE = "schema.json"
+MANIFEST_FILE = "manifest.json"
+SUM_FILE = "sum.safetensors"
+"""File with the sum of a round's sealed (masked) updates."""
+
+SET_FILE = "set.json"
+"""File that lists the updates in a round's sealed sum."""
+
+LINEAGE_FOLDER = "lineage"
+"""Folder in global/ for the manifests of deleted models, if participants sign their updates."""
+
+TEMPORARY_PREFIX = ".tmp-"
+"""Prefix of an unpublished folder, before any label. The aggregator removes old ones."""
+
+EVALUATION_LABEL = "evaluation-"
+"""Label of an evaluation's temporary folder. The aggregator keeps these folders one round longer,
+because an evaluation overlaps the next round."""
+
+PERSONALIZATION_LABEL = "personalization-"
+"""Label in the name of the temporary folder for a participant's personalization."""
+
+ALONE_LABEL = "alone-"
+"""Label of the folders of the baseline Alone, on the exchange volume and the scratch volume."""
+
+OPENING_LABEL = "opening-"
+"""Label of a folder, temporary or published, with a key holder's opening (a sum of masks)."""
+
+GATHERED_LABEL = "gathered-"
+"""Label in the name of a folder, temporary or published, with a round's sum of sealed updates."""
+
+
+def global_folder(round_number: int, n: int) -> str:
+    """Folder for a round's aggregation number `n`; `status.globalModel` names the valid folder."""
+    return f"global/{round_number}/{n}"
+
+
+def update_folder(participant: str, round_number: int, attempt: int) -> str:
+    return f"updates/{participant}/{round_number}/{attempt}"
+
+
+def evaluation_folder(participant: str, round_number: int, attempt: int) -> str:
+    return f"updates/{participant}/{round_number}/evaluation-{attempt}"
+
+
+def personalization_folder(participant: str, round_number: int, attempt: int) -> str:
+    return f"updates/{participant}/{round_number}/personalization-{attempt}"
+
+
+def alone_folder(participant: str, round_number: int, attempt: int) -> str:
+    return f"updates/{participant}/{round_number}/{ALONE_LABEL}{attempt}"
+
+
+def gathered_folder(round_number: int, n: int) -> str:
+    """Folder with the sum of a round's sealed updates, and with the list of these updates."""
+    return f"global/{round_number}/{GATHERED_LABEL}{n}"
+
+
+def opening_folder(participant: str, round_number: int, attempt: int) -> str:
+    return f"updates/{participant}/{round_number}/{OPENING_LABEL}{attempt}"
+
+
+def training_folder(training: str, uid: str) -> str:
+    """A training's folder on the exchange volume; the UID separates trainings of the same name."""
+    return f"{training}-{uid[:8]}"

@@ -1,0 +1,305 @@
+"""The tasks that the operator gives to participants and to the aggregator, and their JSON form."""
+
+import dataclasses
+import enum
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any, NotRequired, TypedDict
+
+from fedtrain.contract.env import TASK_ENV
+
+
+class Role(enum.StrEnum):
+    """The kind of work that a Job of a training does."""
+
+    PREPARE = "prepare"
+    FETCH = "fetch"
+    INIT = "init"
+    TRAIN = "train"
+    GATHER = "gather"
+    OPEN = "open"
+    AGGREGATE = "aggregate"
+    EVALUATE = "evaluate"
+    PERSONALIZE = "personalize"
+    ALONE = "alone"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ModelRef:
+    """A reference to a published global model.
+
+    Attributes:
+        path: the model's folder, relative to FEDTRAIN_ROOT.
+        digest: digest of its tensors, followed by "+<digest>" if the strategy has a state.
+    """
+
+    path: str
+    digest: str
+
+
+class CodecSettings(TypedDict):
+    """spec.compression, with the defaults filled in; see `fedtrain.files.codecs`."""
+
+    name: str
+    block: NotRequired[int]
+    fraction: NotRequired[float]
+
+
+class AdapterSettings(TypedDict):
+    """How LoRA adapters are exchanged, from spec.adapters.
+
+    Attributes:
+        aggregation: how the aggregator combines LoRA factors.
+        rank: for a participant, the rank that its adapter must have.
+        ranks: for the aggregator, the rank of each participant that has its own.
+    """
+
+    aggregation: str
+    rank: NotRequired[int | None]
+    ranks: NotRequired[dict[str, int]]
+
+
+class BudgetSettings(TypedDict):
+    """The differential privacy budget of each patient over all rounds; see `fedtrain.privacy`."""
+
+    epsilon: float
+    delta: float
+    rounds: int
+
+
+class SealingSettings(TypedDict, total=False):
+    """Settings of secure aggregation; see `fedtrain.sealing`.
+
+    Attributes:
+        bound, parties: maximum norm of an update, and number of participants (except for OPEN).
+        holders, minimum: the key holders and the quorum (TRAIN).
+        gathered: folder with the sum of the sealed updates (OPEN and AGGREGATE).
+        seeds: names of the masks to add up (OPEN).
+        openings: the key holder and attempt of each sum of masks (AGGREGATE).
+    """
+
+    bound: float
+    parties: int
+    holders: list[str]
+    minimum: int
+    gathered: str
+    seeds: list[str]
+    openings: list[list[Any]]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ParticipantTask:
+    """A task for the pods of one participant.
+
+    Attributes:
+        role: INIT publishes the untrained model, and TRAIN the update of one round. EVALUATE
+            measures the global model, and PERSONALIZE does so before and after fine-tuning it. OPEN
+            adds up masks at a key holder. ALONE trains the initial model for rounds 1 to `round`
+            without exchanging anything, and publishes only its metrics.
+        output: folder in which the pods publish their files.
+        model: the global model to start from, or None for INIT.
+        deadline: seconds allowed once the pods are ready (per round for ALONE), or None.
+        codec: how the update is encoded, or None for fp32.
+        proximal: the weight μ of FedProx's proximal term, or 0.
+        unit: the unit in which the script counts its samples, `spec.weight.by`.
+        base: digest of the frozen base model, or None for that in the global model's manifest.
+        strategy: name of the aggregation strategy; some strategies also change local training.
+        optimizer_state: "Reset" to start empty, or "Keep" to continue from the last accepted round.
+        include, exclude: patterns that select the exchanged tensors by name.
+        pull: Ditto's weight λ, which pulls the personal model toward the global one, or None.
+        roster: fingerprint of the list of all public keys, or None if updates are not signed.
+    """
+
+    role: Role
+    training: str
+    uid: str
+    round: int
+    participant: str
+    attempt: int
+    output: str
+    model: ModelRef | None = None
+    seed: int = 0
+    parameters: Mapping[str, Any] = field(default_factory=dict)
+    deadline: float | None = None
+    codec: CodecSettings | None = None
+    proximal: float = 0.0
+    unit: str = "Samples"
+    adapters: AdapterSettings | None = None
+    base: str | None = None
+    strategy: str = "FedAvg"
+    optimizer_state: str = "Reset"
+    include: tuple[str, ...] = ()
+    exclude: tuple[str, ...] = ()
+    pull: float | None = None
+    budget: BudgetSettings | None = None
+    roster: str | None = None
+    sealing: SealingSettings | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PrepareTask:
+    """A task to create a training's folders on the exchange volume, and to test writing to them.
+
+    Attributes:
+        participants: names of the participants that need a folder `updates/<participant>/`.
+        fetches: True if a `FetchTask` follows, which needs the folder `base/`.
+    """
+
+    role: Role = Role.PREPARE
+    training: str
+    uid: str
+    round: int
+    attempt: int
+    participants: tuple[str, ...]
+    fetches: bool | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FetchTask:
+    """A task to fetch a model from the Hugging Face Hub, and to report its commit and digest.
+
+    Attributes:
+        hub, revision: the model's name, and a branch, tag or commit (None for main).
+        digest: the digest that the files must have, or None.
+        secret: name of the Secret that provides the variables `FETCH_KEYS`, or None.
+    """
+
+    role: Role = Role.FETCH
+    training: str
+    uid: str
+    round: int
+    attempt: int
+    hub: str
+    revision: str | None = None
+    digest: str | None = None
+    secret: str | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ImportTask:
+    """A task to publish the safetensors at `source` as the initial global model, in `output`.
+
+    Attributes:
+        source: absolute path of a safetensors file, of an index file, or of a folder with either.
+        include, exclude: patterns that select the imported tensors by name.
+    """
+
+    role: Role = Role.INIT
+    training: str
+    uid: str
+    round: int
+    attempt: int
+    source: str
+    output: str
+    include: tuple[str, ...] = ()
+    exclude: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AggregateTask:
+    """A task to aggregate the participants' updates, and to publish the next global model.
+
+    Attributes:
+        model, output: the global model that the updates started from, and the next one's folder.
+        candidates: (participant, attempt) of each update that may be accepted, sorted by name.
+        minimum: number of accepted updates that the aggregation needs.
+        population: number of participants in the training, invited or not.
+        strategy: the strategy's name and all its parameters, spelled as in the API.
+        norm_bound: the L2 norm to which larger updates are scaled down, or None.
+        codec: how updates are encoded, or None for fp32.
+        precision: the arithmetic of the sum, "Float32", "Float64" or "Exact".
+        shards: number of processes that share the work, indexed by JOB_COMPLETION_INDEX.
+        weight, weight_max: "Samples", "Tokens" or "Uniform", and the most that one update counts.
+        missing: participants whose termination message was lost; the aggregator reports for them.
+        keep_globals, keep_updates: number of latest rounds whose models and updates are kept.
+        keep: folders of global models that are never deleted.
+        budget: if set, the manifest and the message give the epsilon that each participant spent.
+        roster: fingerprint of the list of all public keys, or None if updates are not signed.
+    """
+
+    role: Role = Role.AGGREGATE
+    training: str
+    uid: str
+    round: int
+    attempt: int
+    model: ModelRef
+    output: str
+    candidates: tuple[tuple[str, int], ...]
+    minimum: int
+    population: int = 0
+    strategy: Mapping[str, Any] = field(default_factory=lambda: {"name": "FedAvg"})
+    norm_bound: float | None = None
+    codec: CodecSettings | None = None
+    precision: str = "Float32"
+    shards: int = 1
+    weight: str = "Samples"
+    weight_max: int | None = None
+    missing: tuple[str, ...] = ()
+    keep_globals: int = 3
+    keep: tuple[str, ...] = ()
+    keep_updates: int = 1
+    adapters: AdapterSettings | None = None
+    budget: BudgetSettings | None = None
+    roster: str | None = None
+    sealing: SealingSettings | None = None
+
+
+Task = ParticipantTask | PrepareTask | FetchTask | ImportTask | AggregateTask
+_KINDS: Mapping[str, type[Task]] = {
+    kind.__name__: kind
+    for kind in (ParticipantTask, PrepareTask, FetchTask, ImportTask, AggregateTask)
+}
+
+
+def task_id(task: Task) -> str:
+    """Name of a task, such as `train/3/north/1`; all processes of an attempt use the same name."""
+    return format_task_id(task.role, task.round, getattr(task, "participant", ""), task.attempt)
+
+
+def format_task_id(role: Role, round_number: int, participant: str, attempt: int) -> str:
+    return f"{role}/{round_number}/{participant}/{attempt}"
+
+
+def parse_task_id(text: str) -> tuple[Role, int, str, int]:
+    """Split a task's id into (role, round, participant, attempt). Raises ValueError."""
+    role, number, participant, attempt = text.split("/")
+    return Role(role), int(number), participant, int(attempt)
+
+
+_OMITTED_IF_NONE = frozenset(
+    {"budget", "epsilon", "roster", "seeds", "bound", "signature", "sealing", "task", "fetches"}
+)
+"""Optional fields of tasks and receipts that version 0.1 does not know. It rejects unknown fields,
+so they are left out when None, and images with that SDK keep working with a newer operator."""
+
+
+def encode_task(task: Task) -> str:
+    """Encode a task as one line of JSON for `FEDTRAIN_TASK`; `decode_task` reverses it."""
+    document = {"kind": type(task).__name__, **omit_new_fields(dataclasses.asdict(task))}
+    return json.dumps(document, separators=(",", ":"), sort_keys=True)
+
+
+def omit_new_fields(document: dict[str, Any]) -> dict[str, Any]:
+    return {k: v for k, v in document.items() if v is not None or k not in _OMITTED_IF_NONE}
+
+
+def decode_task(text: str) -> Task:
+    """Decode the task in `FEDTRAIN_TASK`. Raises ValueError if it is from an incompatible
+    version."""
+    document = json.loads(text)
+    kind = _KINDS.get(document.pop("kind", None))
+    if kind is None:
+        raise ValueError(f"{TASK_ENV} holds no task that this version of fedtrain knows")
+    document["role"] = Role(document["role"])
+    if document.get("model") is not None:
+        document["model"] = ModelRef(**document["model"])
+    if "candidates" in document:
+        document["candidates"] = tuple((str(p), int(a)) for p, a in document["candidates"])
+    for name in ("participants", "missing", "include", "exclude", "keep"):
+        if name in document:
+            document[name] = tuple(document[name])
+    try:
+        return kind(**document)
+    except TypeError as error:
+        raise ValueError(f"{TASK_ENV} does not fit this version of fedtrain: {error}") from error
