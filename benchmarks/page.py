@@ -11,9 +11,10 @@ from pathlib import Path
 import fedtrain
 
 RESULTS = Path(__file__).parent / "results"
+"""Git ignores this folder; the published figures are in docs/benchmarks/."""
 
 Row = tuple[str, str, str]
-"""A row of a table: (quantity, promised value, measured value)."""
+"""A row of a table: (quantity, target, measured value)."""
 
 
 def machine() -> str:
@@ -93,8 +94,8 @@ def versions(packages: Sequence[str]) -> str:
 
 
 def compared(title: str, rows: Sequence[Row]) -> str:
-    """A Markdown table that compares promised with measured values."""
-    lines = [f"## {title}", "", "| | promised | measured |", "|---|---|---|"]
+    """A Markdown table that compares measured values with their targets."""
+    lines = [f"## {title}", "", "| | target | measured |", "|---|---|---|"]
     return "\n".join([*lines, *(f"| {' | '.join(row)} |" for row in rows)])
 
 

@@ -27,13 +27,13 @@ from fedtrain.contract import DIGESTS_ENV
 NAMES = ("north", "south", "west")
 
 MASKING, KEYSTREAM, ADDING = 0.24e9, 1.3e9, 4.2e9
-"""The rates from which the benchmark computes the promised processor time: the bytes a second that
+"""The rates from which the benchmark computes its target processor time: the bytes a second that
 one core masks, computes of a keystream, and adds.
 """
 
 HOW = """\
 Three participants train a model of numpy arrays; all steps run one after the other in one process,
-on one machine. *Processor time* is that of all steps together. The promised value is 1.2 times what
+on one machine. *Processor time* is that of all steps together. The target is 1.2 times what
 the following rates of one core predict: a participant masks 0.24 GB/s, a key holder computes
 1.3 GB/s of a mask, and the aggregator adds 4.2 GB/s."""
 

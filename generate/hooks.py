@@ -1,8 +1,7 @@
 """Hooks of MkDocs, which add files outside of docs/ to the website, and adapt the links to them.
 
-READMEs and benchmark results stay where a reader of the repository expects them, and become pages
-of the website too. Links to source files lead to the published repository. Without a published
-repository, links to source files become file names.
+READMEs stay where a reader of the repository expects them, and also become pages of the website.
+Links to source files point to the published repository, or become plain text if there is none.
 """
 
 import re
@@ -14,7 +13,7 @@ from mkdocs.structure.files import File, Files
 ROOT = Path(__file__).parents[1]
 DOCS = ROOT / "docs"
 ELSEWHERE = ("CHANGELOG.md", "SECURITY.md", "charts/fedtrain/README.md", "devcluster/README.md")
-FOLDERS = ("examples/*/README.md", "examples/*/*.png", "benchmarks/results/*.md")
+FOLDERS = ("examples/*/README.md", "examples/*/*.png")
 LINK = re.compile(r"(?<!!)\[((?:`[^`]*`|[^\]`])*)\]\((?![a-z]+:|#)([^)\s#]+)(#[^)\s]*)?\)")
 FENCE = re.compile(r"^(```.*?^```$)", re.M | re.S)
 
@@ -22,7 +21,7 @@ FENCE = re.compile(r"^(```.*?^```$)", re.M | re.S)
 def outside() -> dict[str, str]:
     """Path in the repository → path on the website, for pages outside docs/."""
     found = [*ELSEWHERE, *(str(p.relative_to(ROOT)) for f in FOLDERS for p in sorted(ROOT.glob(f)))]
-    return {path: path.removeprefix("benchmarks/") for path in found}
+    return {path: path for path in found}
 
 
 def on_files(files: Files, config: Any) -> Files:
@@ -85,8 +84,5 @@ def _index(folder: str) -> str | None:
     """The page to which a link to a folder leads."""
     if (ROOT / folder / "README.md").exists() and f"{folder}/README.md" in outside():
         return f"{folder}/README.md"
-    indices = {
-        "benchmarks/results": "explanation/index.md",
-        "docs/decisions": "decisions/README.md",
-    }
+    indices = {"docs/benchmarks": "benchmarks/index.md", "docs/decisions": "decisions/README.md"}
     return indices.get(folder)

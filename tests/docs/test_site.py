@@ -98,7 +98,7 @@ def test_the_search_finds_a_field_and_leads_to_it(opened: Opened) -> None:
     assert "idle time after which" in row.inner_text().lower()
 
 
-def test_the_four_parts_are_a_click_away(opened: Opened) -> None:
+def test_each_section_is_a_click_away(opened: Opened) -> None:
     opened.go()
     tabs = opened.page.locator(".md-tabs__link")
     assert [t.strip() for t in tabs.all_inner_texts()] == [
@@ -107,8 +107,9 @@ def test_the_four_parts_are_a_click_away(opened: Opened) -> None:
         "How-to",
         "Reference",
         "Explanation",
+        "Benchmarks",
     ]
-    for part in ("Tutorial", "How-to", "Reference", "Explanation"):
+    for part in ("Tutorial", "How-to", "Reference", "Benchmarks", "Explanation"):
         opened.page.locator(".md-tabs__link", has_text=part).click()
         opened.page.wait_for_url(f"**/{part.lower()}/")
         assert opened.page.locator("h1").inner_text().startswith(part)
@@ -175,7 +176,7 @@ LONG = (
     "explanation/comparison/",
     "explanation/threats/",
     "how-to/from-flower/",
-    "results/2026-12-21-rounds/",
+    "benchmarks/rounds/",
 )
 """Pages with wide tables and long lines of code."""
 

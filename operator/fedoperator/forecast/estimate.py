@@ -21,7 +21,7 @@ from fedtrain.contract import Role
 _AGGREGATOR_MEMORY = 64 * 2**20
 """Memory of an aggregator with two threads, in bytes; it is the same for any model and any number
 of updates. The benchmark measured 58 MiB with 8 and with 64 updates
-(benchmarks/results/2026-12-21-aggregation.md)."""
+(docs/benchmarks/aggregation.md)."""
 _SORTING_MEMORY = 32 * 2**20
 """Additional memory of an aggregator whose strategy sorts values, in bytes; sorting needs a piece
 of every update at once."""
