@@ -1,7 +1,7 @@
 # The documentation as a site: `make docs`. The site loads nothing from other servers: no fonts, no
 # scripts, no counting of visitors.
 site_name: fedtrain
-site_description: Federated training of large models as a Kubernetes resource
+site_description: Federated learning for large models on Kubernetes
 copyright: Apache-2.0
 docs_dir: docs
 site_dir: site
@@ -109,31 +109,41 @@ nav:
     - From FLARE: how-to/from-flare.md
 - Reference:
   - reference/index.md
+  - Glossary: reference/glossary.md
   - FederatedTraining: reference/training.md
   - FederatedRound: reference/round.md
+  - FederatedSite: reference/site.md
   - FederatedConsent: reference/consent.md
   - FederatedAllowlist: reference/allowlist.md
+  - Command line: reference/cli.md
   - Training data: reference/data.md
   - Strategies: reference/strategies.md
   - Formulas: reference/formulas.md
   - Failures and reasons: reference/failures.md
-  - Commands: reference/cli.md
   - Metrics: reference/metrics.md
-  - The contract: reference/contract.md
+  - Task contract: reference/contract.md
   - Changelog: CHANGELOG.md
 - Explanation:
   - explanation/index.md
   - How a round works: explanation/round.md
-  - Resident pods: explanation/resident.md
   - Limits: explanation/limits.md
-  - Privacy of patients: explanation/privacy.md
+  - Comparison: explanation/comparison.md
+  - Resident pods: explanation/resident.md
+  - Differential privacy: explanation/privacy.md
+  - Secure aggregation: explanation/sealed.md
+  - Consent: explanation/consent.md
   - Threat model: explanation/threats.md
   - Report a vulnerability: SECURITY.md
-  - Consent: explanation/consent.md
-  - Signed and sealed updates: explanation/sealed.md
-  - Comparison: explanation/comparison.md
+  - Fault tolerance: explanation/faults.md
   - Numerics: explanation/numerics.md
-  - Faults: explanation/faults.md
-  - Why kopf only watches: explanation/kopf.md
-  - Decisions: decisions/
-  - Measured: results/
+  - How the operator uses kopf: explanation/kopf.md
+  - Design decisions: decisions/
+- Benchmarks:
+  - benchmarks/index.md
+  - benchmarks/rounds.md
+  - benchmarks/aggregation.md
+  - benchmarks/operator.md
+  - benchmarks/sites.md
+  - benchmarks/secure-aggregation.md
+  - benchmarks/fine-tuning.md
+  - benchmarks/convergence.md

@@ -5,9 +5,18 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
-from fedoperator.api import allowlist, base, consent, round, status, training
-from fedoperator.api.codegen import crd
-from fedoperator.api.validation import cross_field, immutability
+from fedoperator.api import (
+    allowlist,
+    base,
+    changes,
+    consent,
+    crd,
+    round,
+    rules,
+    site,
+    status,
+    training,
+)
 from generate.text import FRONT_MATTER, cell, code, flowing, plain, table
 
 Schema = dict[str, Any]
@@ -36,6 +45,14 @@ ROUND = f"""{FRONT_MATTER}
 The operator writes one `FederatedRound` (short name `fedr`) for each round. `kubectl get fedr`
 shows the history of a training, and which model came from which.
 """
+SITE = f"""{FRONT_MATTER}
+# FederatedSite
+
+A `FederatedSite` (short name `feds`) lets the agent of a [site](../how-to/sites.md) connect to the
+coordinator's gateway. The coordinator creates it, usually with `fedtrain site add`, and a
+participant refers to it by name in `participants[].site`. It holds only digests of the site's keys,
+so it is not a secret. `kubectl get feds` shows which sites are connected.
+"""
 CONSENT = f"""{FRONT_MATTER}
 # FederatedConsent
 
@@ -57,6 +74,7 @@ def files() -> dict[str, str]:
     return {
         "docs/reference/training.md": training_page(),
         "docs/reference/round.md": round_page(),
+        "docs/reference/site.md": site_page(),
         "docs/reference/consent.md": consent_page(),
         "docs/reference/allowlist.md": "\n".join(
             [ALLOWLIST, *sections(allowlist.AllowlistSpec, "spec")]
@@ -92,6 +110,10 @@ def round_page() -> str:
     return "\n".join(
         [ROUND, *sections(round.RoundSpec, "spec"), *sections(round.RoundStatus, "status")]
     )
+
+
+def site_page() -> str:
+    return "\n".join([SITE, *sections(site.SiteSpec, "spec"), *sections(site.SiteStatus, "status")])
 
 
 def consent_page() -> str:
