@@ -115,6 +115,7 @@ nav:
   - FederatedSite: reference/site.md
   - FederatedConsent: reference/consent.md
   - FederatedAllowlist: reference/allowlist.md
+  - Python API: reference/python.md
   - Command line: reference/cli.md
   - Training data: reference/data.md
   - Strategies: reference/strategies.md

@@ -1,20 +1,7 @@
-"""Writes all generated files of the repository: `python -m generate`.
+"""Writes the repository's generated files: CRDs, chart files, dashboards and reference pages.
 
-fedtrain's wheel does not contain the package `generate`.
-
-    `crds`         Writes the CustomResourceDefinitions and the admission policy.
-    `values`       Copies descriptions of the chart's values into the chart's schema and README.
-    `dashboards`   Writes two dashboards for Grafana, with the panels of `panels`.
-    `install`      Writes the chart's objects as one file, for a cluster without Helm.
-    `resources`    Writes the pages with the fields of trainings, rounds and consents.
-    `contract`     Writes the page about tasks, receipts and exit codes.
-    `formulas`     Writes the page with the formula of each strategy.
-    `metrics`      Writes the page with all metrics of the operator and the gateway.
-    `commands`     Writes the page with all commands of `fedtrain`.
-    `text`         Formats the Markdown of the generated pages.
-    `hooks`        Adds files outside of docs/ to the website, when MkDocs builds it.
-
-The function `files` of each module returns {path in the repository: content}.
+Run it with `python -m generate`. Each generator module has a function `files`, which returns
+{path in the repository: content}. This package is not part of fedtrain's wheel.
 """
 
 import pathlib

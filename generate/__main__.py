@@ -19,6 +19,7 @@ from generate import (
     formulas,
     install,
     metrics,
+    python,
     resources,
     values,
 )
@@ -32,6 +33,7 @@ KINDS: Mapping[str, Callable[[], dict[str, str]]] = {
     "formulas": formulas.files,
     "metrics": metrics.files,
     "commands": commands.files,
+    "python": python.files,
     "install": install.files,  # last: it renders files of the chart, and needs Go to build helm
 }
 

@@ -11,11 +11,12 @@ from generate import HEADER
 INTRODUCTION = f"""\
 <!-- {HEADER} -->
 
-# The command line
+# Command line
 
-`fedtrain` and `kubectl fedtrain` are the same program. NAME is a training on the cluster that your
-kubeconfig names, or the `--out` folder of a `fedtrain run`. `NAMESPACE/NAME` replaces `-n`. Output
-to a pipe is plain text. An error is one sentence on standard error.
+`fedtrain` and `kubectl fedtrain` are the same program. Wherever a command takes a NAME, you can
+give either a training on the cluster in your kubeconfig or the `--out` folder of a `fedtrain run`.
+You can write `NAMESPACE/NAME` instead of using `-n`. Piped output is plain text, and errors go to
+standard error.
 """
 
 

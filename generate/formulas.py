@@ -10,10 +10,11 @@ from fedtrain.strategies.parameters import camel_case, describe_bounds
 from generate.text import FRONT_MATTER, cell, code, flowing, plain, table
 
 INTRODUCTION = f"""{FRONT_MATTER}
-# Formulas of the strategies
+# Formulas
 
-The formulas come from the files in `trainer/fedtrain/strategies`. d_k is the update of participant
-k, n_k its weight, w the global model. [Strategies](strategies.md) says which one to choose.
+This page gives the formula and the paper for each [strategy](strategies.md), taken from the source
+in `trainer/fedtrain/strategies`. Throughout, w is the global model, d_k is the update of
+participant k, and n_k is that participant's weight.
 """
 
 
@@ -35,7 +36,7 @@ def _section(kind: Any) -> str:
     ]
     parts = [f"## {kind.name}\n", f"{plain(first)}\n", f"{plain(rest)}\n", f"*{plain(paper)}*\n"]
     if rows:
-        parts.append(table(["parameter", "default", "takes"], rows))
+        parts.append(table(["Parameter", "Default", "Allowed values"], rows))
     return "\n".join(part for part in parts if part.strip())
 
 

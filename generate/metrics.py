@@ -14,16 +14,14 @@ INTRODUCTION = f"""\
 
 # Metrics
 
-The operator exports these metrics at `/metrics`, port 8080.
+The operator and the gateway each export Prometheus metrics at `/metrics` on port 8080.
 
-Metrics of trainings are gauges. At each scrape the operator reads them from the training's status
-and its newest records. So they survive a restart of the operator, and end when the training is
-deleted. Metrics of rounds and participants end an hour after the training has ended.
+Training metrics are gauges that the operator reads from the training's status and its latest
+FederatedRounds on every scrape, so they survive an operator restart and disappear when the training
+is deleted. Round and participant metrics disappear an hour after the training has ended.
 
-The label `namespace` is that of the training, so Prometheus must set `honor_labels: true`. Two
-replicas may export the same training for a moment: take the `max` over them.
-
-The gateway for participants at sites exports its own metrics at the same path and port.
+The `namespace` label is the training's namespace, so set `honor_labels: true` in Prometheus. Two
+replicas may briefly export the same training, so aggregate over them with `max`.
 
 | Name | Type | Labels | Unit | Meaning | From |
 |---|---|---|---|---|---|

@@ -36,14 +36,14 @@ TRAINING = f"""{FRONT_MATTER}
 # FederatedTraining
 
 This page lists every field of a `FederatedTraining` (`fedtrain.dev/v1alpha1`, short name `fedt`).
-`kubectl explain fedt.spec` prints the same text. Write a duration like `90s`, `30m` or `1h30m`, and
-a quantity like `4`, `500m` or `2Gi`. The API server refuses unknown fields.
+`kubectl explain fedt.spec` prints the same descriptions. Durations are written like `90s`, `30m` or
+`1h30m`, and quantities like `4`, `500m` or `2Gi`. The API server rejects unknown fields.
 """
 ROUND = f"""{FRONT_MATTER}
 # FederatedRound
 
-The operator writes one `FederatedRound` (short name `fedr`) for each round. `kubectl get fedr`
-shows the history of a training, and which model came from which.
+The operator records each round in a `FederatedRound` (short name `fedr`). `kubectl get fedr` shows
+a training's history, including which model each round started from and which it produced.
 """
 SITE = f"""{FRONT_MATTER}
 # FederatedSite
@@ -56,17 +56,18 @@ so it is not a secret. `kubectl get feds` shows which sites are connected.
 CONSENT = f"""{FRONT_MATTER}
 # FederatedConsent
 
-The owner of data answers a training in a `FederatedConsent` (short name `fedc`), one for each
-participant. [Consent](../explanation/consent.md) explains what it protects. Without Kubernetes, the
-same object is the file `consents/TRAINING.PARTICIPANT.yaml` of `fedtrain site run`.
+A `FederatedConsent` (short name `fedc`) holds a data owner's decision about one participant of a
+training. [Consent](../explanation/consent.md) explains what it protects. At a site without
+Kubernetes, `fedtrain site run` stores the same object in `consents/TRAINING.PARTICIPANT.yaml`.
 """
 ALLOWLIST = f"""{FRONT_MATTER}
 # FederatedAllowlist
 
-At a site with Kubernetes, the API server accepts a Job of the agent only if it uses what the
-`FederatedAllowlist` named `fedtrain-allowed` (short name `feda`) lists for the Job's
-[consent](consent.md). `fedtrain consent` and `fedtrain allowlist` write it for you; with GitOps,
-you can [write it yourself](../../charts/fedtrain/README.md#the-allowlist).
+The `FederatedAllowlist` (short name `feda`) named `fedtrain-allowed` lists the images, claims and
+Secrets that each [consent](consent.md) permits. At a site with Kubernetes, the API server rejects
+any of the agent's Jobs that uses something else. `fedtrain consent` and `fedtrain allowlist`
+maintain the list for you. With GitOps, you can
+[write it yourself](../../charts/fedtrain/README.md#the-allowlist).
 """
 
 
@@ -161,7 +162,7 @@ def _section(
 ) -> str:
     """A section about one pydantic model. written: whether the operator writes the fields; their
     table then has no defaults."""
-    head = ["field", "type", *([] if written else ["default"]), "what it is"]
+    head = ["Field", "Type", *([] if written else ["Default"]), "Description"]
     required = schema.get("required", ())
     rows = []
     for field, found in schema.get("properties", {}).items():
@@ -226,7 +227,7 @@ def _default(schema: Schema) -> str:
     if default is None:
         return ""
     if default == {} and "$ref" in schema:
-        return "its fields'"
+        return "see its fields"
     return code(json.dumps(default) if not isinstance(default, str) else default or '""')
 
 
