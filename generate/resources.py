@@ -5,18 +5,9 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
-from fedoperator.api import (
-    allowlist,
-    base,
-    changes,
-    consent,
-    crd,
-    round,
-    rules,
-    site,
-    status,
-    training,
-)
+from fedoperator.api import allowlist, base, consent, round, site, status, training
+from fedoperator.api.codegen import crd
+from fedoperator.api.validation import cross_field, immutability
 from generate.text import FRONT_MATTER, cell, code, flowing, plain, table
 
 Schema = dict[str, Any]
