@@ -1,4 +1,4 @@
-"""Links on all pages of the documentation lead to existing files and headings."""
+"""The documentation's links, paths and modules exist, and its reference pages are complete."""
 
 import re
 from pathlib import Path
@@ -7,6 +7,7 @@ import pytest
 import yaml
 from pydantic.alias_generators import to_camel
 
+from benchmarks.page import RESULTS
 from fedtrain.contract import STRATEGIES
 from generate import hooks
 from tests.support.docs import DOCS, ROOT
@@ -16,6 +17,14 @@ PAGES = sorted(
     for folder in ("docs", "examples", "charts", "devcluster")
     for page in (ROOT / folder).rglob("*.md")
 ) + [ROOT / name for name in ("README.md", "CONTRIBUTING.md", "CHANGELOG.md", "SECURITY.md")]
+
+CITED_PATH = re.compile(
+    r"`((?:benchmarks|charts|devcluster|docs|examples|generate|manifests|operator|tests|trainer)"
+    r"/[\w/.-]*)(?:::(test_\w+))?`"
+)
+CITED_MODULE = re.compile(
+    r"python3? -m ((?:benchmarks|devcluster|fedoperator|fedtrain|generate|tests)(?:\.\w+)*)"
+)
 
 
 def slug(heading: str) -> str:
@@ -39,14 +48,17 @@ def test_links_lead_to_files_and_headings_that_exist(page: Path) -> None:
             assert anchor in map(slug, headings), target
 
 
-def test_every_test_that_a_page_names_exists() -> None:
-    named = [
-        (page.name, *found)
-        for page in PAGES
-        for found in re.findall(r"`(tests/[\w/]+\.py)::(test_\w+)`", page.read_text())
-    ]
-    for page, file, name in named:
-        assert re.search(rf"^(async )?def {name}\(", (ROOT / file).read_text(), re.M), (page, name)
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+def test_cited_paths_tests_and_modules_exist(page: Path) -> None:
+    text = page.read_text()
+    for path, test in CITED_PATH.findall(text):
+        assert (ROOT / path).exists() or ROOT / path == RESULTS, path
+        if test:
+            assert re.search(rf"^(async )?def {test}\(", (ROOT / path).read_text(), re.M), test
+    for module in CITED_MODULE.findall(text):
+        homes = [ROOT.joinpath(top, *module.split(".")) for top in ("", "operator", "trainer")]
+        files = [file for home in homes for file in (home / "__main__.py", home.with_suffix(".py"))]
+        assert any(file.exists() for file in files), module
 
 
 def test_every_field_of_a_training_is_in_the_reference() -> None:
