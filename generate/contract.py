@@ -14,11 +14,11 @@ from fedtrain.contract import digests, env, hub, paths, results
 from generate.text import FRONT_MATTER, cell, code, flowing, plain, table
 
 INTRODUCTION = f"""{FRONT_MATTER}
-# The contract
+# Task contract
 
-The contract says how the operator gives tasks to the processes that it starts, and how they answer.
-Scripts do not need it, because `fedtrain.rounds` and `fedtrain.launch` follow it. Read this page to
-write another aggregator or another kind of participant. The source is
+This contract defines how the operator passes tasks to the processes that it starts, and how they
+report back. `fedtrain.rounds` and `fedtrain.launch` implement it for your training scripts, so you
+need this page only to write your own aggregator or another kind of participant. The source is in
 `trainer/fedtrain/contract/`.
 """
 TASKS = (
@@ -40,15 +40,15 @@ def files() -> dict[str, str]:
 
 def page() -> str:
     source = "\n".join(map(inspect.getsource, (contract, env, hub, paths, digests, results)))
-    said = dict(_constants(ast.parse(source)))
+    docs = dict(_constants(ast.parse(source)))
     environment = [
         [code(getattr(contract, name)), cell(text)]
-        for name, text in said.items()
+        for name, text in docs.items()
         if name.endswith("_ENV") and isinstance(getattr(contract, name), str)
     ]
     others = [
         [code(name), code(getattr(contract, name)), cell(text)]
-        for name, text in said.items()
+        for name, text in docs.items()
         if not name.endswith("_ENV") and isinstance(getattr(contract, name), str | int | float)
     ]
     reserved = ", ".join(
@@ -62,18 +62,19 @@ def page() -> str:
         [
             INTRODUCTION,
             f"## Paths\n\n{_paths()}",
-            f"## Environment\n\n{table(['variable', 'what it holds'], environment)}",
-            f"`trainer.env` may not set {reserved}.\n",
-            f"## Exit codes\n\n{table(['code', 'name', 'what it says'], _exits(source))}",
-            f"## Constants\n\n{table(['name', 'value', 'what it is'], others)}",
-            "## Tasks\n\n`FEDTRAIN_TASK` is a JSON document: `kind` and the fields of that kind. "
-            f"A role is {', '.join(map(code, contract.Role))}.\n",
-            *map(_record, TASKS),
-            "## Receipt\n\n`receipt.json`, beside the files that it describes.\n",
-            _record(contract.Receipt),
+            f"## Environment\n\n{table(['Variable', 'Description'], environment)}",
+            f"`trainer.env` must not set any of {reserved}.\n",
+            f"## Exit codes\n\n{table(['Code', 'Name', 'Meaning'], _exits(source))}",
+            f"## Constants\n\n{table(['Name', 'Value', 'Description'], others)}",
+            "## Tasks\n\n`FEDTRAIN_TASK` holds a JSON object with a `kind` and that kind's fields. "
+            f"The roles are {', '.join(map(code, contract.Role))}.\n",
+            *map(_type_section, TASKS),
+            "## Receipt\n\nA task writes `receipt.json` next to the files that it describes.\n",
+            _type_section(contract.Receipt),
             "## Termination message\n\n"
-            f"At most {contract.MESSAGE_LIMIT} bytes of JSON in `/dev/termination-log`.\n",
-            _record(contract.Message),
+            f"A task writes at most {contract.MESSAGE_LIMIT} bytes of JSON "
+            "to `/dev/termination-log`.\n",
+            _type_section(contract.Message),
         ]
     )
 
@@ -100,38 +101,40 @@ def _exits(source: str) -> list[list[str]]:
     (node,) = (
         n for n in ast.parse(source).body if isinstance(n, ast.ClassDef) and n.name == "Exit"
     )
-    said = {}
+    docs = {}
     for member, following in zip(node.body, [*node.body[1:], None], strict=True):
         if isinstance(member, ast.Assign) and isinstance(member.targets[0], ast.Name):
             text: object = ""
             if isinstance(following, ast.Expr) and isinstance(following.value, ast.Constant):
                 text = following.value.value
-            said[member.targets[0].id] = str(text)
-    return [[code(e.value), code(e.name), cell(said[e.name] or "Done.")] for e in contract.Exit]
+            docs[member.targets[0].id] = str(text)
+    return [[code(e.value), code(e.name), cell(docs[e.name] or "Success.")] for e in contract.Exit]
 
 
-def _record(kind: Any) -> str:
+def _type_section(kind: Any) -> str:
     """The section about a dataclass or a TypedDict, with a table of its fields."""
     types = get_type_hints(kind)
     defaults = {} if is_typeddict(kind) else {f.name: _default(f) for f in dataclasses.fields(kind)}
-    summary, described = _parted(flowing(kind.__doc__.replace("Attributes:", "")), list(types))
+    summary, described = _split_docstring(
+        flowing(kind.__doc__.replace("Attributes:", "")), list(types)
+    )
     rows = [
         [code(name), code(_type(hint)), defaults.get(name, ""), cell(described.get(name, ""))]
         for name, hint in types.items()
     ]
-    head = ["field", "type", "default", "what it is"]
+    head = ["Field", "Type", "Default", "Description"]
     return f"### {kind.__name__}\n\n{plain(summary)}\n\n{table(head, rows)}"
 
 
-def _parted(text: str, names: list[str]) -> tuple[str, dict[str, str]]:
+def _split_docstring(text: str, names: list[str]) -> tuple[str, dict[str, str]]:
     """Split a docstring into its general text and the text of each field ("name, other: text.")."""
     name = "|".join(names)
     parts = re.split(rf"(?:^|(?<=\.)|(?<=\n))\s*((?:{name})(?:(?:, | and )(?:{name}))*): ", text)
-    said: dict[str, str] = {}
-    for heard, sentence in zip(parts[1::2], parts[2::2], strict=True):
-        for each in re.split(", | and ", heard):
-            said[each] = sentence[:1].upper() + sentence[1:].strip()
-    return parts[0].strip(), said
+    docs: dict[str, str] = {}
+    for fields, description in zip(parts[1::2], parts[2::2], strict=True):
+        for each in re.split(", | and ", fields):
+            docs[each] = description[:1].upper() + description[1:].strip()
+    return parts[0].strip(), docs
 
 
 def _type(annotation: Any) -> str:

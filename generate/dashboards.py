@@ -80,7 +80,7 @@ def _labels(label: str, series: str) -> dashboard.QueryVariable:
 def _panel(panel: panels.Panel) -> Any:
     """The builder of a panel, typed as Any, as Grafana's builders have no common type."""
     made: Any = BUILDERS[panel.kind]()
-    made.title(panel.title).description(panel.says).datasource(SOURCE).unit(panel.unit)
+    made.title(panel.title).description(panel.description).datasource(SOURCE).unit(panel.unit)
     made.span(panel.width).height(panel.height)
     for number, (expression, legend) in enumerate(panel.queries.items()):
         query = prometheus.Dataquery().ref_id(chr(ord("A") + number)).expr(expression)

@@ -46,5 +46,5 @@ def _default(default: Any) -> str:
 
 def _norm_bound() -> str:
     paper = flowing(norm_bound.__doc__).partition(": ")[2]
-    says = flowing(inspect.getdoc(norm_bound.scales)).partition("\n\n")[0]
-    return f"## normBound\n\n{plain(says)}\n\n*{plain(paper)}*\n"
+    summary = flowing(inspect.getdoc(norm_bound.scales)).partition("\n\n")[0]
+    return f"## normBound\n\n{plain(summary)}\n\n*{plain(paper)}*\n"

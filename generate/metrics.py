@@ -77,8 +77,8 @@ def files() -> dict[str, str]:
 
 def page() -> str:
     return INTRODUCTION + "".join(
-        f"| `{name}` | {kind} | {', '.join(labels)} | {_unit(name)} | {says} | {source} |\n"
-        for name, kind, labels, says, source in (*rows(), *gateway_rows())
+        f"| `{name}` | {kind} | {', '.join(labels)} | {_unit(name)} | {meaning} | {source} |\n"
+        for name, kind, labels, meaning, source in (*rows(), *gateway_rows())
     )
 
 

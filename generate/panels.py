@@ -15,7 +15,7 @@ OF_METRIC = '{namespace="$namespace",training="$training",metric=~"$metric"}'
 
 @dataclass(frozen=True, slots=True)
 class Panel:
-    """A panel of a Grafana dashboard. says: the panel's description. queries: expression → legend.
+    """A panel of a Grafana dashboard. queries: expression → legend.
 
     kind: timeseries, stat, gauge or statetimeline. below: whether the axis may begin below zero.
     named: whether a stat shows its legend instead of its value. right: legends of the series that
@@ -23,7 +23,7 @@ class Panel:
     """
 
     title: str
-    says: str
+    description: str
     queries: Mapping[str, str]
     unit: str = "short"
     _: KW_ONLY
@@ -62,27 +62,29 @@ def or_none(expression: str, label: str) -> str:
 
 
 def of_each(
-    title: str, says: str, metric: str, unit: str = "short", *, below: bool = False
+    title: str, description: str, metric: str, unit: str = "short", *, below: bool = False
 ) -> Panel:
     """A panel with a line for each participant."""
-    return Panel(title, says, {best(metric, EACH): "{{participant}}"}, unit, width=6, below=below)
+    return Panel(
+        title, description, {best(metric, EACH): "{{participant}}"}, unit, width=6, below=below
+    )
 
 
 def memory_of(process: str, own: str) -> Panel:
     """A panel with the memory of a process. own: a metric that only this process exports."""
     query = f"process_resident_memory_bytes and on (job, instance) {own}"
-    says = f"Memory of the {process}'s processes."
-    return Panel("Memory", says, {query: "{{instance}}"}, "bytes", width=6)
+    description = f"Memory of the {process}'s processes."
+    return Panel("Memory", description, {query: "{{instance}}"}, "bytes", width=6)
 
 
-def number(title: str, says: str, query: str, unit: str = "short") -> Panel:
-    return Panel(title, says, {query: title.lower()}, unit, kind="stat", width=4, height=4)
+def number(title: str, description: str, query: str, unit: str = "short") -> Panel:
+    return Panel(title, description, {query: title.lower()}, unit, kind="stat", width=4, height=4)
 
 
-def word(title: str, says: str, query: str, label: str) -> Panel:
+def word(title: str, description: str, query: str, label: str) -> Panel:
     """A panel that shows the value of a label."""
     shown = {query: f"{{{{{label}}}}}"}
-    return Panel(title, says, shown, kind="stat", width=4, height=4, named=True)
+    return Panel(title, description, shown, kind="stat", width=4, height=4, named=True)
 
 
 PHASE = f"{best('training_phase', 'phase')} == 1"

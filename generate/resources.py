@@ -76,7 +76,7 @@ def files() -> dict[str, str]:
 
 def training_page() -> str:
     own = "".join(
-        f"- {plain(_sentence(rule))}\n"
+        f"- {plain(_rule_message(rule))}\n"
         for rule in (*cross_field.SPEC_RULES, *cross_field.ROOT_RULES)
     )
     return "\n".join(
@@ -93,9 +93,9 @@ def training_page() -> str:
 def _transitions() -> str:
     """The fields that may not change once a training has started, grouped by the error message."""
     fields: dict[str, list[str]] = {}
-    for field, _, sentence in immutability.transition_rules():
-        fields.setdefault(sentence, []).append(code(field))
-    return "".join(f"- {', '.join(names)} {plain(says)}\n" for says, names in fields.items())
+    for field, _, message in immutability.transition_rules():
+        fields.setdefault(message, []).append(code(field))
+    return "".join(f"- {', '.join(names)} {plain(message)}\n" for message, names in fields.items())
 
 
 def round_page() -> str:
@@ -123,25 +123,25 @@ def sections(model: type[base.Model], name: str) -> Iterator[str]:
     """A section for a pydantic model, then one for each model that its fields use, in order of
     use."""
     schema = model.model_json_schema(by_alias=True, schema_generator=crd.SchemaGenerator)
-    models, left, told = schema.pop("$defs", {}), list(_used(schema)), {name}
-    classes = {kind.__name__: kind for kind in _below(base.Model)}
+    models, left, seen = schema.pop("$defs", {}), list(_referenced_models(schema)), {name}
+    classes = {kind.__name__: kind for kind in _subclasses(base.Model)}
     written = issubclass(model, base.StatusModel)
     yield _section(f"`{name}`", schema, models, (), written)
     while left:
         used = left.pop(0)
-        if used not in told:
-            told.add(used)
+        if used not in seen:
+            seen.add(used)
             yield _section(used, models[used], models, classes[used].rules, written)
-            left += _used(models[used])
+            left += _referenced_models(models[used])
 
 
-def _below(kind: type[base.Model]) -> Iterator[type[base.Model]]:
+def _subclasses(kind: type[base.Model]) -> Iterator[type[base.Model]]:
     for each in kind.__subclasses__():
         yield each
-        yield from _below(each)
+        yield from _subclasses(each)
 
 
-def _used(schema: Schema) -> list[str]:
+def _referenced_models(schema: Schema) -> list[str]:
     """Names of the pydantic models to which a model's fields refer, without duplicates, in
     order."""
     found = re.findall(r'"#/\$defs/(\w+)"', json.dumps(schema.get("properties", {})))
@@ -160,10 +160,12 @@ def _section(
         row = [code(field), _type(found)]
         if not written:
             row.append("**required**" if field in required else _default(found))
-        rows.append([*row, " ".join([cell(_description(found, models)), *_more(found)]).strip()])
+        rows.append(
+            [*row, " ".join([cell(_description(found, models)), *_constraints(found)]).strip()]
+        )
     text = f"## {name}\n\n{plain(flowing(schema.get('description')))}\n\n{table(head, rows)}"
     if own:
-        text += "\n" + "".join(f"- {plain(_sentence(rule))}\n" for rule in own)
+        text += "\n" + "".join(f"- {plain(_rule_message(rule))}\n" for rule in own)
     return text
 
 
@@ -178,10 +180,10 @@ def _description(schema: Schema, models: dict[str, Schema]) -> str:
     return ""
 
 
-def _sentence(rule: base.Rule) -> str:
+def _rule_message(rule: base.Rule) -> str:
     """The message of a rule with its field; three dots stand for values of a training."""
-    says = rule.message.format(*("..." for _ in rule.values))
-    return f"`{rule.field}` {says}" if rule.field else says
+    message = rule.message.format(*("..." for _ in rule.values))
+    return f"`{rule.field}` {message}" if rule.field else message
 
 
 def _members(schema: Schema) -> list[Schema]:
@@ -222,20 +224,22 @@ def _default(schema: Schema) -> str:
     return code(json.dumps(default) if not isinstance(default, str) else default or '""')
 
 
-def _more(schema: Schema) -> Iterator[str]:
+def _constraints(schema: Schema) -> Iterator[str]:
     """The bounds of a field and the kind of its text, in parentheses."""
     for member in _members(schema):
         title = member.get("title", "text")
-        said = [] if title in ("text", "duration") or title[0].isupper() else [title]
+        notes = [] if title in ("text", "duration") or title[0].isupper() else [title]
         if title != "duration":
-            said += [
-                f.format(_number(member[key])) for key, f in BOUNDS.items() if _tells(member, key)
+            notes += [
+                f.format(_number(member[key]))
+                for key, f in BOUNDS.items()
+                if _has_bound(member, key)
             ]
-        if said:
-            yield plain(f"({', '.join(said)})")
+        if notes:
+            yield plain(f"({', '.join(notes)})")
 
 
-def _tells(schema: Schema, key: str) -> bool:
+def _has_bound(schema: Schema, key: str) -> bool:
     """Whether the schema has a bound `key` that is stricter than the limit of JSON numbers."""
     return key in schema and abs(schema[key]) < base.MAX_SAFE_INTEGER
 

@@ -35,21 +35,21 @@ class Value:
 
 def values(text: str) -> Iterator[Value]:
     """The fields of a values.yaml, in order. Raises ValueError if a field has no comment."""
-    said: list[str] = []
+    comments: list[str] = []
     path: list[str] = []
     for line in text.splitlines():
         comment = re.fullmatch(r" *# ?(.*)", line)
         if comment:
-            said.append(comment[1])
+            comments.append(comment[1])
             continue
         field = _FIELD.fullmatch(line)
         if field:
             indent, name, default = field.groups()
             path = [*path[: len(indent) // 2], name]
-            if not said:
+            if not comments:
                 raise ValueError(f"{'.'.join(path)}: has no description; write a comment above it")
-            yield Value(tuple(path), default, " ".join(said))
-        said = []
+            yield Value(tuple(path), default, " ".join(comments))
+        comments = []
 
 
 def schema(text: str, described: list[Value]) -> str:
@@ -75,7 +75,7 @@ def readme(text: str, described: list[Value]) -> str:
 
 
 def _table(described: list[Value]) -> Iterator[str]:
-    yield "\n| value | default | what it is |\n|---|---|---|\n"
+    yield "\n| Value | Default | Description |\n|---|---|---|\n"
     for value in described:
         if value.default is not None:
             text = value.text.replace("|", "\\|")
