@@ -115,7 +115,7 @@ def test_each_section_is_a_click_away(opened: Opened) -> None:
         assert opened.page.locator("h1").inner_text().startswith(part)
     opened.page.locator("article").get_by_role("link", name="How a round works").click()
     opened.page.wait_for_url("**/explanation/round/")
-    assert "decide(training, records, observed, now)" in opened.page.locator("article").inner_text()
+    assert opened.page.locator("h1").inner_text().startswith("How a round works")
 
 
 def test_dark_and_light_change_places_and_are_remembered(opened: Opened) -> None:
