@@ -27,6 +27,7 @@ from fedtrain.contract import (
     ParticipantTask,
     encode_task,
 )
+from fedtrain.distributed.error_sync import SyncedRanks
 from fedtrain.errors import ContractError, DataError, ExchangeError, FedtrainError, TryAgain
 from fedtrain.files import publication, tensorfile
 from fedtrain.files.tensorfile import TensorFile, TensorWriter, plan
@@ -454,7 +455,7 @@ def test_all_ranks_end_with_the_same_error_and_none_waits_for_ever(
     task, ranks, ends = exchange.train(), Threads(3), ["", "", ""]
 
     def live(rank: int) -> None:
-        model, own = arrays(), ranks.of(rank)
+        model, own = arrays(), SyncedRanks(ranks.of(rank))
         session = Session(
             store=exchange_store.Store(root=exchange.root, task=task),
             ranks=own,

@@ -6,22 +6,8 @@
         train_one_epoch(model, data)  # your own training loop
         rnd.submit(samples=len(data), metrics={"loss": loss})
 
-`import fedtrain` loads neither torch nor numpy; the first use of `rounds` loads them.
-
-Training scripts and users import `rounds`, `hf`, `errors`, `launch`, `export` and `verify`.
-Packages:
-
-    `contract`      defines the tasks, paths and messages between the operator and its processes.
-    `participant`   does a participant's task: loads the global model, trains, publishes the update.
-    `models`        reads and changes the tensors of a script's model, by name.
-    `steps`         adds a strategy's terms to the gradients in each optimizer step.
-    `ranks`         lets the ranks of a participant exchange messages, and write files together.
-    `scratch`       saves a participant's state between rounds.
-    `files`         reads and writes models and updates as files.
-    `supervisor`    runs the training script, as the first process of a participant's container.
-    `hub`           sends tasks to resident pods, which stay between rounds.
-    `aggregation`   checks the participants' updates and makes the next global model.
-    `strategies`    computes how the aggregator combines the updates.
+The SDK consists of the names in `__all__`, `fedtrain.hf` and `fedtrain.errors`. `import fedtrain`
+loads neither torch nor numpy, because each name is imported on its first use.
 """
 
 import importlib

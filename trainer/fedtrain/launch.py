@@ -1,12 +1,10 @@
 """PID 1 of a participant's container: `python -m fedtrain.launch -- <command...>`.
 
-`fedtrain.launch` runs any command, usually torchrun, with the environment that fedtrain and
-torchrun need. PID 1 forwards SIGTERM and SIGINT to the command and reaps zombies. When the command
-ends, `fedtrain.launch` turns the files that the ranks left into the exit code and the termination
-message of `fedtrain.contract`. A receipt on the exchange volume counts as the command's result, no
-matter when the receipt appeared. If a receipt exists at the start, `fedtrain.launch` runs the
-command only in a resident pod. `fedtrain.launch` imports the standard library only, never torch or
-numpy.
+The launcher runs any command, usually torchrun, with the environment that fedtrain and torchrun
+need. It forwards SIGTERM and SIGINT, reaps zombies, and turns the files that the ranks left into
+the container's exit code and termination message. A receipt on the exchange volume counts as the
+command's result whenever it appeared, so if one exists at the start, only a resident pod runs the
+command. The launcher imports only the standard library, never torch or numpy.
 """
 
 import contextlib
@@ -38,15 +36,15 @@ from fedtrain.contract import (
     Message,
     ParticipantTask,
     Role,
-    decode_task,
     parse_result,
 )
-from fedtrain.errors import FedtrainError, TryAgain
+from fedtrain.errors import ContractError, FedtrainError, TryAgain
 from fedtrain.files import hf_hub, publication
 from fedtrain.log import log
 from fedtrain.supervisor.hang_detection import HangWatchdog
 from fedtrain.supervisor.outcome import CommandResult, Verdict, decide_verdict
 from fedtrain.supervisor.process import ProcessGroup
+from fedtrain.supervisor.task import read_task
 
 LINGER_SECONDS = 15.0
 RESOLVE_SECONDS = 60.0
@@ -61,31 +59,25 @@ Hugging Face's libraries count the records, and their warnings quote lengths and
 
 def main(arguments: Sequence[str]) -> int:
     """Run the command after `--` and return the exit code of the container."""
-    command = list(arguments[1:] if arguments[:1] == ["--"] else arguments)
-    if not command:
-        return _finish(
-            _contract_failure("NoCommand", "usage: python -m fedtrain.launch -- COMMAND...")
-        )
     try:
-        task = decode_task(os.environ[TASK_ENV])
-        if not isinstance(task, ParticipantTask):
-            raise ValueError(f"{TASK_ENV} holds a {type(task).__name__}, not a ParticipantTask")
-    except KeyError:
-        return _finish(
-            _contract_failure("NoTask", f"{TASK_ENV} is not set; run the script without launch")
-        )
-    except ValueError as error:
-        return _finish(_contract_failure("BadTask", str(error)))
-    folder = Path(os.environ.get(ROOT_ENV, MOUNT)) / task.output
-    try:
-        previous = read_result(task.role, folder)
-        if previous is not None and not is_resident():
-            log(f"{task.output} has a receipt already; the command does not run again")
-            return _finish(Verdict(exit=Exit.OK, message=previous))
-        return _finish(_run(command, task, folder))
+        verdict = _launch(list(arguments[1:] if arguments[:1] == ["--"] else arguments))
     except FedtrainError as error:
-        message = Message(reason=error.reason, message=str(error))
-        return _finish(Verdict(exit=error.exit, message=message))
+        verdict = Verdict.failure(error.exit, error.reason, str(error))
+    return _finish(verdict)
+
+
+def _launch(command: list[str]) -> Verdict:
+    if not command:
+        raise ContractError("NoCommand", "usage: python -m fedtrain.launch -- COMMAND...")
+    task = read_task()
+    if task is None:
+        raise ContractError("NoTask", f"{TASK_ENV} is not set; run the script directly instead")
+    folder = Path(os.environ.get(ROOT_ENV, MOUNT)) / task.output
+    previous = read_result(task.role, folder)
+    if previous is not None and not is_resident():
+        log(f"{task.output} already has a receipt; skipping the command")
+        return Verdict(exit=Exit.OK, message=previous)
+    return _run(command, task, folder)
 
 
 def _run(command: list[str], task: ParticipantTask, folder: Path) -> Verdict:
@@ -98,7 +90,8 @@ def _run(command: list[str], task: ParticipantTask, folder: Path) -> Verdict:
     with hide_other_files(environment), ProcessGroup(environment) as process:
         master = environment.get("PET_MASTER_ADDR", "")
         if nodes > 1 and not wait_for_dns(master, process.linger):
-            return _unresolved_failure(master)
+            message = f"node 0's name {master!r} did not resolve within {RESOLVE_SECONDS:.0f} s"
+            raise TryAgain("MasterUnresolved", message)
         timeout = float(environment[HANG_ENV]) if environment.get(HANG_ENV) else None
         watch = HangWatchdog(process.prefix, timeout, nodes, process.kill)
         try:
@@ -106,7 +99,7 @@ def _run(command: list[str], task: ParticipantTask, folder: Path) -> Verdict:
                 code = process.run(command)
         except OSError as error:
             message = f"{command[0]!r} cannot be started: {error.strerror or error}"
-            return _contract_failure("CommandNotFound", message)
+            raise ContractError("CommandNotFound", message) from error
         result = read_result(task.role, folder)
         if is_resident():
             # In a resident pod, the receipt of the first round may be deleted by now, and says
@@ -117,7 +110,7 @@ def _run(command: list[str], task: ParticipantTask, folder: Path) -> Verdict:
             # The receipt counts even if the script failed afterwards: after a restart this
             # container would find the receipt and exit with 0.
             if code != 0:
-                log(f"the command exited with {code} after it had published its result")
+                log(f"the command exited with {code} after publishing its result")
             return Verdict(exit=Exit.OK, message=result)
         if watch.verdict is not None:
             return watch.verdict
@@ -133,9 +126,9 @@ def _run(command: list[str], task: ParticipantTask, folder: Path) -> Verdict:
             )
         )
         if verdict.linger:
-            log(f"lost its peers; waits {LINGER_SECONDS:.0f} s so that the faulty pod fails first")
+            log(f"peers lost; waiting {LINGER_SECONDS:.0f} s so that the faulty pod fails first")
             if process.linger(LINGER_SECONDS):
-                log("a signal has ended the wait")
+                log("the wait was interrupted by a signal")
         return verdict
 
 
@@ -147,11 +140,9 @@ def is_resident() -> bool:
 def prepare_environment(environment: MutableMapping[str, str], nodes: int) -> None:
     """Set the environment variables that the command needs and the user has not set.
 
-    Each process gets one OpenMP thread. A single thread always adds numbers in the same order, so
-    repeated runs give identical results. With single threads, participants on a shared machine do
-    not compete for its cores. On a single node, torchrun makes its own rendezvous on a free
-    loopback port, so that several participants can run on one machine. Flags of torchrun on the
-    user's command line override the PET_ variables.
+    Each process gets one OpenMP thread, which makes sums reproducible and keeps participants on a
+    shared machine from competing for cores. On a single node, torchrun meets on a free loopback
+    port, so several participants can run on one machine. torchrun's flags override PET_ variables.
     """
     environment.setdefault("OMP_NUM_THREADS", "1")
     environment.setdefault("PYTHONUNBUFFERED", "1")
@@ -192,10 +183,9 @@ def hide_other_files(environment: MutableMapping[str, str]) -> Iterator[None]:
 def skip_torchrun_agent(command: list[str], environment: MutableMapping[str, str]) -> list[str]:
     """Run a single process of `torchrun train.py` as `python train.py`, and set its environment.
 
-    torchrun's agent imports torch a second time. The second import costs over a second of CPU time
-    and half a gigabyte in every round of every small participant. The agent would only watch a
-    process that `fedtrain.launch` watches already. `skip_torchrun_agent` does not change a command with
-    options for torchrun, or with several processes.
+    torchrun's agent imports torch a second time, which costs over a second of CPU time and half a
+    gigabyte in every round, only to watch a process that the launcher watches already. A command
+    with torchrun options or several processes is left as it is.
     """
     single = (environment.get("PET_NNODES"), environment.get("PET_NPROC_PER_NODE")) == ("1", "1")
     plain = Path(command[0]).name == "torchrun" and command[1:2] and command[1].endswith(".py")
@@ -226,7 +216,7 @@ def wait_for_dns(
             if time.monotonic() - started >= seconds:
                 return False
             if not logged:
-                log(f"waits up to {seconds:.0f} s for {name!r} to resolve ({error})")
+                log(f"waiting up to {seconds:.0f} s for {name!r} to resolve ({error})")
                 logged = True
         if pause(min(1.0, seconds)):
             return False
@@ -246,16 +236,6 @@ def read_result(role: Role, folder: Path) -> Message | None:
     except ValueError as error:
         message = f"{folder / name} is not a receipt: {error}"
         raise TryAgain("ReceiptBroken", message) from error
-
-
-def _contract_failure(reason: str, message: str) -> Verdict:
-    return Verdict(exit=Exit.CONTRACT, message=Message(reason=reason, message=message))
-
-
-def _unresolved_failure(name: str) -> Verdict:
-    text = f"{name!r}, the name of node 0, did not resolve within {RESOLVE_SECONDS:.0f} s"
-    message = Message(reason="MasterUnresolved", message=text)
-    return Verdict(exit=Exit.TRY_AGAIN, message=message)
 
 
 def _finish(verdict: Verdict) -> int:

@@ -1,4 +1,4 @@
-"""Turn a script's model, optimizers and other objects into the contents of a snapshot, and back.
+"""Turn a script's model, optimizers and other objects into the contents of a checkpoint, and back.
 
 A torch model and its optimizers become tensors by name, and each rank writes and reads its own
 shards. Each rank saves its own copy of numpy arrays, and of objects such as schedulers.
@@ -15,11 +15,10 @@ from fedtrain.errors import ContractError
 
 
 class CheckpointContents:
-    """The objects of a script that a snapshot holds.
+    """The objects of a script that a checkpoint holds.
 
     parts: torch optimizers of the model, or objects with state_dict and load_state_dict, by name.
-    with_model: whether the snapshot also holds the model. groups: whether a snapshot also restores
-    the optimizers' hyperparameters.
+    with_model: whether it also holds the model. groups: whether it restores hyperparameters too.
     """
 
     def __init__(
@@ -60,18 +59,16 @@ class CheckpointContents:
         return tensors, own
 
     def restore(self, saved: Checkpoint, own: Mapping[str, Any], ranks: Ranks) -> None:
-        """Restore the script's objects from a snapshot; collective.
+        """Restore the script's objects from a checkpoint; collective.
 
-        Raises SnapshotError if the snapshot does not fit. After a SnapshotError `parts` have their
-        earlier state, but the model and the optimizers may have changed.
+        Raises CheckpointError if the checkpoint does not fit. `parts` then have their earlier
+        state, but the model and the optimizers may have changed.
         """
         if own["optimizers"].keys() != self._optimizers.keys() or (
             own["parts"].keys() != self._parts.keys()
         ):
             before = ", ".join([*own["optimizers"], *own["parts"]]) or "nothing"
-            raise CheckpointError(
-                f"the snapshot has other parts than those that the script passes: {before}"
-            )
+            raise CheckpointError(f"it has different parts than the script passes: {before}")
         tensors = self._model_tensors()
         known = saved.list_tensors() if self._optimizers else {}
         for name, optimizer in self._optimizers.items():
@@ -106,6 +103,6 @@ def _fill_arrays(model: Mapping[str, Any], saved: Mapping[str, Any] | None) -> N
         return {name: (array.dtype, array.shape) for name, array in arrays.items()}
 
     if saved is None or kinds(model) != kinds(saved):
-        raise CheckpointError("the script's model has other arrays now")
+        raise CheckpointError("the script's model has different arrays now")
     for name, array in model.items():
         array[...] = saved[name]

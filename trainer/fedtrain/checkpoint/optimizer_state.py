@@ -5,11 +5,9 @@ optimizer state of this participant's last *accepted* update:
 
     $FEDTRAIN_SCRATCH/<training>-<uid8>/<participant>/optimizer/<round>-<attempt>/
 
-The optimizer's folder is a snapshot, written before the update is published, like `rnd.state`
-(`fedtrain.checkpoint.round_state`). If an update is lost or refused, nobody reads the snapshot that was
-written for it. The snapshot holds the optimizer's tensors and counters. Learning rates and other
-hyperparameters belong to the script: each round begins with the hyperparameters from the call of
-`rounds(...)`. So one process for all rounds gives the same result as a new process for each round.
+Like `rnd.state`, this checkpoint is written before the update is published, and never read if the
+update is lost or rejected. It holds the optimizer's tensors and counters. Hyperparameters belong to
+the script, so each round starts with those from the call of `rounds(...)`, as a new process would.
 """
 
 from collections.abc import Mapping
@@ -80,8 +78,7 @@ class OptimizerState:
             raise TryAgain("StateUnreadable", message) from error
 
     def save(self, task: ParticipantTask, accepted: tuple[int, int] | None) -> None:
-        """Save the optimizer's state for this attempt, before its update is published;
-        collective."""
+        """Save the optimizer's state for this attempt, before it is published; collective."""
         if task.optimizer_state != KEEP:
             return
         tensors, own = self._contents().collect()

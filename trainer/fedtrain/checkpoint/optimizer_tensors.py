@@ -34,8 +34,7 @@ class NamedOptimizer:
         }
 
     def metadata(self) -> dict[str, Any]:
-        """The optimizer's state without tensors, for `pickle`: hyperparameters, numbers,
-        placements."""
+        """The optimizer's state without tensors: hyperparameters, numbers and placements."""
         layouts, others = {}, {}
         for name, parameter in self._parameters():
             for slot, value in self._optimizer.state.get(parameter, {}).items():
@@ -51,7 +50,7 @@ class NamedOptimizer:
     def allocate(self, metadata: Mapping[str, Any], known: Mapping[str, Any]) -> dict[str, Tensor]:
         """Create empty tensors for a saved optimizer state. known: the tensors' shapes and dtypes.
 
-        Raises SnapshotError if the saved optimizer had different parameters.
+        Raises CheckpointError if the saved optimizer had different parameters.
         """
         parameters = dict(self._parameters())
         if set(parameters) != set(metadata["names"]):
@@ -71,7 +70,7 @@ class NamedOptimizer:
     ) -> None:
         """Set the optimizer's state from the saved tensors and `metadata`, all other saved values.
 
-        groups: restore the hyperparameters, too. Raises SnapshotError if the number of parameter
+        groups: restore the hyperparameters, too. Raises CheckpointError if the number of parameter
         groups has changed.
         """
         parameters = dict(self._parameters())

@@ -1,21 +1,18 @@
-"""A participant's memory between rounds: `rnd.state`, error feedback and other kept tensors.
+"""What a participant keeps between rounds: `rnd.state`, error feedback and other local tensors.
 
-    $FEDTRAIN_SCRATCH/<training>-<uid8>/<participant>/state/<round>-<attempt>/ holds
-        state.json, state.safetensors, residual.safetensors, control.safetensors,
-        layers.safetensors and personal.safetensors.
+    $FEDTRAIN_SCRATCH/<training>-<uid8>/<participant>/state/<round>-<attempt>/
+        state.json, state.safetensors   `rnd.state`
+        residual.safetensors            what the codec left out, to be added to the next update
+        control.safetensors             SCAFFOLD's control variate
+        layers.safetensors              the layers that are not exchanged
+        personal.safetensors            Ditto's personal model
 
-`rnd.submit` saves the folder <round>-<attempt>, in one rename, before the update is published. A
-round begins with the folder of this participant's last accepted (round, attempt), which the global
-model's manifest names. So the saved state always matches the global model with which the round
-begins. If an update was lost, refused or late, nobody reads the update's folder, and the next round
-removes that folder.
+`rnd.submit` saves this folder with one rename, before the update is published. A round starts from
+the folder of the last accepted attempt, which the global model's manifest names, so the state
+always matches the model. The next round removes the folder of a lost, rejected or late update.
 
-residual.safetensors is error feedback: the part of the update that the codec left out, which is
-added to the next update. Seide and others (2014, "1-bit stochastic gradient descent") and
-Karimireddy and others (2019, "Error feedback fixes SignSGD") describe error feedback. `RoundStateWriter`
-writes error feedback to this file in tiles, like the tensors of the model. control.safetensors is
-SCAFFOLD's control variate, see `fedtrain.participant.scaffold`. layers.safetensors and
-personal.safetensors hold tensors that are never exchanged, see `fedtrain.participant.local_layers`.
+The residual is error feedback, as in Seide et al. 2014 ("1-bit stochastic gradient descent") and
+Karimireddy et al. 2019 ("Error feedback fixes SignSGD").
 """
 
 import atexit
@@ -56,10 +53,7 @@ class SavedTensors(Protocol):
     """Tensors that are saved and restored together with `rnd.state`."""
 
     def write(self, folder: Path) -> None:
-        """Write the tensors to a file in `folder`.
-
-        Raises OSError or ValueError if writing fails.
-        """
+        """Write the tensors to a file in `folder`. Raises OSError or ValueError."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -67,7 +61,7 @@ class RoundState:
     """The folder with one participant's saved states.
 
     accepted: (round, attempt) of the participant's last update in the global model, or None.
-    lasting: whether the folder outlives this process.
+    persistent: whether the folder outlives this process.
     """
 
     folder: Path
@@ -78,12 +72,8 @@ class RoundState:
     @classmethod
     def from_task(cls, task: ParticipantTask, accepted: tuple[int, int] | None) -> Self:
         """A participant's saved states, on its scratch volume or else in a temporary folder."""
-        return cls(
-            folder=participant_folder(task) / "state",
-            task=task,
-            accepted=accepted,
-            persistent=is_persistent(),
-        )
+        folder = participant_folder(task) / "state"
+        return cls(folder=folder, task=task, accepted=accepted, persistent=is_persistent())
 
     @property
     def _accepted_folder(self) -> Path | None:
@@ -97,13 +87,6 @@ class RoundState:
         """The `rnd.state` that this round begins with. Raises TryAgain for an unreadable state."""
         with _scratch_errors("StateUnreadable"):
             return State(read_state(self._accepted_folder) if self._accepted_folder else None)
-
-    def open_residual(self) -> TensorFile | None:
-        """Open the part that the codec left out of the last accepted update, if it was saved.
-
-        Raises TryAgain (StateUnreadable) if the file cannot be opened.
-        """
-        return self.open_tensors(RESIDUAL_FILE)
 
     def open_tensors(self, file: str) -> TensorFile | None:
         """Open a file of the last accepted attempt, or return None if the attempt did not save it.
@@ -191,7 +174,7 @@ class RoundStateWriter:
             parameters = [spec for spec in self._schema.tensors if spec.kind == "parameter"]
             infos = plan((spec.name, "F32", spec.shape) for spec in parameters)
             with ExitStack() as opened, _scratch_errors("StateNotSaved"):
-                self._old_residual = self._round_state.open_residual()
+                self._old_residual = self._round_state.open_tensors(RESIDUAL_FILE)
                 if self._old_residual is not None:
                     opened.enter_context(self._old_residual)
                 self._check_shared_volume()
@@ -316,5 +299,5 @@ def _scratch_errors(reason: str) -> Iterator[None]:
         yield
     except (OSError, ValueError) as error:
         full = isinstance(error, OSError) and is_disk_full(error)
-        word = "ScratchFull" if full else reason
-        raise TryAgain(word, f"the state on {SCRATCH_ENV}: {error}") from error
+        message = f"the state on {SCRATCH_ENV}: {error}"
+        raise TryAgain("ScratchFull" if full else reason, message) from error

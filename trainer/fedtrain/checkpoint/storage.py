@@ -1,12 +1,11 @@
-"""A snapshot is a folder that the ranks of one participant save together, and publish as a whole.
+"""Writes and reads a checkpoint: a folder that all ranks save together and publish as a whole.
 
-    snapshot.json names the snapshot's round, the number of ranks, and each file's size and sha256.
-    rank-<r>.pickle holds the objects that rank <r> saved for itself, such as schedulers.
-    __<r>_0.distcp and .metadata hold the tensors' shards (torch.distributed.checkpoint).
+    snapshot.json              the round, the number of ranks, and each file's size and sha256
+    rank-<r>.pickle            the objects that rank <r> saved for itself, such as schedulers
+    __<r>_0.distcp, .metadata  the tensors' shards (torch.distributed.checkpoint)
 
-Snapshots lie only on the participant's own scratch volume: pickle runs code from the file, so
-nobody may unpickle files of other parties. All functions of `snapshot` are collective, and return
-or raise on all ranks alike. Without tensors, `snapshot` does not load torch.
+Checkpoints stay on the participant's own scratch volume, because unpickling another party's file
+would run its code. All functions are collective. torch is loaded only if there are tensors.
 """
 
 import hashlib
@@ -30,14 +29,14 @@ T = TypeVar("T")
 
 
 class CheckpointError(Exception):
-    """A snapshot cannot be written or used. All ranks raise this error with the same message."""
+    """A checkpoint cannot be written or used. All ranks raise this error with the same message."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Checkpoint:
-    """A snapshot whose files have the sizes and hashes in snapshot.json.
+    """A checkpoint whose files have the sizes and hashes in snapshot.json.
 
-    about: identifies the snapshot's round. world: the number of ranks that wrote the snapshot.
+    metadata: identifies the checkpoint's round. world: the number of ranks that wrote it.
     """
 
     folder: Path
@@ -52,7 +51,7 @@ class Checkpoint:
         ]
 
     def list_tensors(self) -> dict[str, tuple[tuple[int, ...], Any]]:
-        """Shape and dtype of each tensor in the snapshot, by name."""
+        """Shape and dtype of each tensor in the checkpoint, by name."""
         from torch.distributed.checkpoint.filesystem import FileSystemReader
         from torch.distributed.checkpoint.metadata import TensorStorageMetadata
 
@@ -68,7 +67,7 @@ class Checkpoint:
     def load(self, tensors: dict[str, Any], ranks: Ranks) -> None:
         """Fill the tensors in place, each rank its own shards; the saved sharding may differ.
 
-        Raises SnapshotError, and fills no tensor if a name or a shape is missing in the snapshot.
+        Raises CheckpointError, and fills nothing, if the checkpoint lacks a name or a shape.
         """
         if not tensors:
             return
@@ -91,11 +90,11 @@ def write(
     rank_objects: Any,
     metadata: Mapping[str, Any],
 ) -> None:
-    """Write a snapshot durably, in place of an earlier snapshot in `folder`.
+    """Write a checkpoint durably, in place of an earlier checkpoint in `folder`.
 
-    tensors: tensors by name; rank 0 writes the tensors that are not sharded. own: this rank's own
-    objects, such as schedulers, which pickle must be able to save. Raises SnapshotError, for
-    example if the disk is full, and ContractError if `own` cannot be pickled.
+    tensors: tensors by name; rank 0 writes the tensors that are not sharded. rank_objects: this
+    rank's own objects, such as schedulers. Raises CheckpointError, for example if the disk is full,
+    and ContractError if `rank_objects` cannot be pickled.
     """
     new = publication.Publication(folder, INDEX_FILE, label=f"{folder.name}-")
     path = folder.parent / ranks.broadcast(new.path.name)
@@ -120,7 +119,7 @@ def write(
 
 
 def read(folder: Path, ranks: Ranks) -> Checkpoint:
-    """Open a snapshot after checking every byte of it. Raises SnapshotError."""
+    """Open a checkpoint after checking every byte of it. Raises CheckpointError."""
 
     def document() -> Any:
         index = json.loads(read_text(folder / INDEX_FILE))
@@ -168,8 +167,7 @@ def _on_rank_zero(ranks: Ranks, act: Callable[[], T]) -> T:
 def _pickle(path: Path, own: Any) -> None:
     if not path.parent.is_dir():
         raise CheckpointError(
-            "the nodes of this participant do not share their scratch; use a claim with "
-            "ReadWriteMany"
+            "this participant's nodes do not share a scratch volume; use a ReadWriteMany claim"
         )
     with open(path, "xb") as file:
         try:
@@ -201,11 +199,7 @@ def _save_tensors(path: Path, tensors: dict[str, Any], ranks: Ranks) -> None:
 
 
 def _call_dcp(act: Callable[..., Any], ranks: Ranks) -> None:
-    """Save or load a torch checkpoint on all ranks together.
-
-    act: the function of torch.distributed.checkpoint to call. Raises SnapshotError on all ranks if
-    one rank fails.
-    """
+    """Call `save` or `load` of torch.distributed.checkpoint; a failure raises on all ranks."""
     from torch.distributed.checkpoint.api import CheckpointException
 
     group = getattr(ranks, "group", None)

@@ -1,14 +1,13 @@
 """`rnd.state`: values that a participant keeps from round to round, by name.
 
-A value is a numpy array, a torch tensor (restored on the CPU), or anything that JSON can hold. On
-disk, arrays and tensors are in a safetensors file, and all other values are JSON; nothing is
-pickled. torch is loaded only to restore a tensor. `fedtrain.checkpoint.round_state` decides when and where
-the state is saved.
+Numpy arrays and torch tensors (restored on the CPU) are saved in a safetensors file and all other
+values as JSON, so nothing is pickled. torch is loaded only to restore a tensor.
 """
 
 import json
 import sys
-from collections.abc import Iterator, Mapping, MutableMapping
+from collections import UserDict
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -30,44 +29,30 @@ _TORCH_DTYPES = frozenset(
 )
 
 
-class State(MutableMapping[str, Any]):
-    """Values that a participant keeps from round to round, if the federation accepts its updates.
+class State(UserDict[str, Any]):
+    """Values that a participant keeps between rounds, as long as its updates are accepted.
 
-    `rnd.submit` saves the state before the update is published. A round begins with the state of
-    this participant's last *accepted* update, so a round whose update was lost or refused does not
-    change the state. Every rank may set values; only rank 0's values are saved, and all ranks begin
-    the next round with rank 0's values. Raises ContractError (BadState) for a value that cannot be
-    kept.
+    `rnd.submit` saves rank 0's values, and all ranks start a round with those of the last
+    *accepted* update, so a lost or rejected update leaves the state unchanged. Setting a value that
+    cannot be saved raises ContractError (BadState).
     """
 
     def __init__(self, values: Mapping[str, Any] | None = None) -> None:
-        self._values = dict(values or {})
-
-    def __getitem__(self, name: str) -> Any:
-        return self._values[name]
+        self.data = dict(values or {})
 
     def __setitem__(self, name: str, value: Any) -> None:
         _check_value(name, value)
-        self._values[name] = value
-
-    def __delitem__(self, name: str) -> None:
-        del self._values[name]
-
-    def __iter__(self) -> Iterator[str]:
-        return iter(self._values)
-
-    def __len__(self) -> int:
-        return len(self._values)
+        self.data[name] = value
 
     def __repr__(self) -> str:
-        return f"State({', '.join(self._values)})"
+        return f"State({', '.join(self.data)})"
 
     def write(self, folder: Path) -> str:
         """Write the tensors to `folder`, and return the text for its state.json."""
         arrays: dict[str, Any] = {}
         rest: dict[str, Any] = {}
         torch_names = []
-        for name, value in self._values.items():
+        for name, value in self.data.items():
             _check_value(name, value)  # the script may have changed a list in `rnd.state`
             if isinstance(value, np.ndarray):
                 arrays[name] = value
@@ -107,24 +92,23 @@ def read_state(folder: Path) -> dict[str, Any]:
 
 def _check_value(name: Any, value: Any) -> None:
     if not isinstance(name, str) or not name.isprintable() or name.startswith(RESERVED):
-        raise _bad_state(name, f"use a name of printable text that does not begin with {RESERVED}")
+        raise _bad_state(name, f"use a printable string that does not start with {RESERVED}")
     if isinstance(value, np.ndarray):
         try:
             dtype_name(value)
         except TensorFileError as error:
-            raise _bad_state(name, f"an array of {value.dtype} cannot be kept") from error
+            raise _bad_state(name, f"arrays of {value.dtype} cannot be saved") from error
     elif _is_tensor(value):
         dtype = str(value.dtype).removeprefix("torch.")
         if dtype not in _TORCH_DTYPES or value.is_sparse or hasattr(value, "full_tensor"):
-            raise _bad_state(name, f"a tensor of {dtype} ({type(value).__name__}) cannot be kept")
+            raise _bad_state(name, f"a tensor of {dtype} ({type(value).__name__}) cannot be saved")
     elif odd := next(_find_non_json(value), None):
         raise _bad_state(
             name,
-            f"{odd}, which JSON cannot hold; give each array or tensor its own name in "
-            "rnd.state, and turn keys into text and tuples into lists"
+            f"{odd}, which is not JSON; give each array or tensor its own name in rnd.state, and "
+            "use strings as keys and lists instead of tuples"
             if isinstance(value, dict | list)
-            else f"{odd}, which cannot be kept; use numpy arrays, torch tensors, or what "
-            "JSON holds (None, bools, numbers, text, lists, and mappings with text as keys)",
+            else f"{odd}, which cannot be saved; use numpy arrays, torch tensors or JSON values",
         )
 
 

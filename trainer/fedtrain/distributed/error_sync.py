@@ -1,21 +1,21 @@
-"""Ranks that all raise the same error if one rank fails.
+"""Makes all ranks raise the same error if one of them fails.
 
-Without a `SyncedRanks`, ranks would wait for ever for the next message of a failed rank. So every
-message in a `SyncedRanks` also says whether its sender has failed. If the sender has failed, the other
-ranks receive its error instead of a value, and every rank ends with the same error.
+Ranks would otherwise wait forever for a failed rank's next message. So every message also says
+whether its sender has failed, and if so the others receive its error instead of a value.
 """
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from fedtrain.distributed.collective import Ranks
 from fedtrain.errors import FedtrainError
+from fedtrain.log import log
 
 T = TypeVar("T")
 
 
 class SyncedRanks:
-    """`Ranks` that also tell each other if `act` has failed on one of them."""
+    """`Ranks` that also tell each other when one of them has failed."""
 
     def __init__(self, ranks: Ranks) -> None:
         self._ranks = ranks
@@ -46,6 +46,23 @@ class SyncedRanks:
             raise failure.error from None
         return result
 
+    def on_rank_zero(self, act: Callable[[], T]) -> T:
+        """Run `act` on rank 0, and return its result or raise its error on all ranks."""
+        own: FedtrainError | None = None
+        try:
+            result = act() if self.rank == 0 else None
+        except FedtrainError as error:
+            own, result = error, None
+        received, result = self.broadcast((own, result))
+        if received is not None:
+            raise own or received
+        return cast(T, result)
+
+    def log(self, line: str) -> None:
+        """Log a line once for all ranks, on rank 0."""
+        if self.rank == 0:
+            log(line)
+
     def _exchange(self, message: tuple[FedtrainError | None, Any]) -> list[Any]:
         messages = self._ranks.gather(message)
         for rank, (error, _) in enumerate(messages):
@@ -55,7 +72,7 @@ class SyncedRanks:
 
 
 class _RankFailed(Exception):
-    """The failure of a rank, raised inside `act` when every rank has received the error."""
+    """Raised inside `on_all_ranks` once every rank has received the error of a failed rank."""
 
     def __init__(self, rank: int, error: FedtrainError) -> None:
         super().__init__(str(error))

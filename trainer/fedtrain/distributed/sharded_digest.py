@@ -75,9 +75,8 @@ def joint_digest(
 ) -> str:
     """The digest of the file that holds `tensors`, the same on every rank; collective.
 
-    whole: whether the ranks must have hashed every element of the tensors. If `whole` is false,
-    `joint_digest` reads and hashes the elements that no rank has hashed. Raises Differs on the rank
-    that finds changed bytes, and ValueError on all ranks if elements are missing.
+    whole: whether the ranks must have hashed every element; otherwise the rest is read here. Raises
+    ContentMismatch on a rank that finds changed bytes, and ValueError if elements are missing.
     """
     seen: dict[str, list[Piece]] = {}
     for reported in ranks.gather(pieces.finish()):
@@ -112,7 +111,7 @@ def joint_digest(
 def _hash_tile(
     info: TensorInfo, begin: int, end: int, pieces: list[Piece], read: Read, algorithm: str
 ) -> bytes:
-    """The hash of a tile. Raises Differs if the tile's bytes differ from one of the pieces."""
+    """The hash of a tile. Raises ContentMismatch if its bytes differ from one of the pieces."""
     item = item_size(info.dtype)
     step = PIECE_BYTES // item
     whole, found = new_hash(algorithm), [new_hash(algorithm) for _ in pieces]

@@ -11,7 +11,6 @@ import os
 from collections.abc import Mapping
 from contextlib import ExitStack
 from pathlib import Path
-from types import TracebackType
 from typing import Self
 
 from fedtrain.contract import RECEIPT_FILE, TILE_BYTES
@@ -44,11 +43,8 @@ class SharedPublication:
     def commit(self, text: str, files: Mapping[str, str] | None = None) -> str:
         """Publish the folder like `Publication.commit`, after every rank has called `commit`."""
         self._ranks.gather(None)
-        return str(
-            self._ranks.broadcast(
-                self._publication.commit(text, files) if self._ranks.rank == 0 else ""
-            )
-        )
+        committed = self._publication.commit(text, files) if self._ranks.rank == 0 else ""
+        return str(self._ranks.broadcast(committed))
 
     def __exit__(self, *exception: object) -> None:
         if self._ranks.rank == 0:
@@ -134,29 +130,21 @@ class SharedWriter:
                 message = f"{self._path.name} does not hold what was written: {error}"
                 raise TryAgain("ExchangeFailed", message) from error
 
-    def close(self) -> None:
+    def close(self, *, flush: bool = True) -> None:
         """Close the file; flush it first if it must last, or if several ranks write it."""
         if self._fd >= 0:
             try:
-                if self._flushes:
+                if flush and self._flushes:
                     os.fsync(self._fd)
             finally:
-                self._close_fd()
-
-    def _close_fd(self) -> None:
-        os.close(self._fd)
-        self._fd = -1
+                os.close(self._fd)
+                self._fd = -1
 
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, _: BaseException | None, __: TracebackType | None
-    ) -> None:
-        if kind is None:
-            self.close()
-        elif self._fd >= 0:
-            self._close_fd()
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        self.close(flush=kind is None)
 
 
 def _check_same_headers(headers: list[bytes]) -> None:
@@ -164,6 +152,6 @@ def _check_same_headers(headers: list[bytes]) -> None:
         if header != headers[0]:
             raise ContractError(
                 "ModelUnsupported",
-                f"rounds(model): rank {rank} has other tensors than rank 0; give every rank "
-                "the whole model, or shards of it",
+                f"rounds(model): rank {rank} and rank 0 have different tensors; give each "
+                "rank the whole model, or a shard of it",
             )

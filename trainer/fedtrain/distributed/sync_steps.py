@@ -45,9 +45,8 @@ class SyncSteps:
         Raises ContractError (StepsDisagree) if ranks are at different steps, or one has submitted.
         """
         now = time.monotonic()
-        mine = SyncMessage(
-            steps=steps, terminated=terminated, due=due, next=self._propose_next(steps, now)
-        )
+        proposed = self._propose_next(steps, now)
+        mine = SyncMessage(steps=steps, terminated=terminated, due=due, next=proposed)
         messages = self._ranks.gather(mine)
         check_same_step(messages)
         self.next, self._last = messages[0].next, (steps, now)
@@ -77,5 +76,5 @@ def check_same_step(messages: list[Any]) -> None:
             )
             raise ContractError(
                 "StepsDisagree",
-                f"{first}, {other}; every rank must call rnd.step equally often",
+                f"{first}, {other}; all ranks must call rnd.step the same number of times",
             )

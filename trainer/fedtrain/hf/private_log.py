@@ -7,13 +7,14 @@ Losses and counts have no noise, and the coordinator may be able to read the pod
 
 import json
 import logging
-import os
 from typing import Any
 
 from transformers import PrinterCallback, ProgressCallback, Trainer, TrainerCallback
 
 from fedtrain.checkpoint import round_state
-from fedtrain.contract import TASK_ENV, ParticipantTask, decode_task
+from fedtrain.contract import ParticipantTask
+from fedtrain.errors import ContractError
+from fedtrain.supervisor.task import read_task
 
 LOG_FILE = "trainer-log.jsonl"
 
@@ -21,10 +22,10 @@ LOG_FILE = "trainer-log.jsonl"
 def find_private_task() -> ParticipantTask | None:
     """This process's first task if it has a privacy budget, as its later tasks then have too."""
     try:
-        task = decode_task(os.environ[TASK_ENV])
-    except (KeyError, ValueError):  # `rounds` trains locally, or reports the bad task
+        task = read_task()
+    except ContractError:  # `rounds` reports the bad task
         return None
-    return task if isinstance(task, ParticipantTask) and task.budget is not None else None
+    return task if task is not None and task.budget is not None else None
 
 
 def redirect_log(trainer: Trainer, task: ParticipantTask) -> None:

@@ -9,9 +9,7 @@ from transformers import (
     ProcessorMixin,
     Trainer,
     TrainerCallback,
-    TrainerControl,
     TrainerState,
-    TrainingArguments,
     set_seed,
 )
 from transformers.trainer_utils import align_special_tokens, has_length
@@ -45,19 +43,24 @@ def train_each_round(
     before_round: BeforeRound | None = None,
     patients: Patients | EllipsisType = ...,
 ) -> None:
-    """Call `trainer.train()` once in each round and submit the result.
+    """Call `trainer.train()` once in each round, and submit the result.
 
-    evaluate: a function that takes the model and returns metrics, as for `rounds`; the default is
-    `trainer.evaluate()` if there is an `eval_dataset`. With weight.by Samples, the participant's
-    weight is the length of the trainer's `train_dataset`. If the dataset has no length, the weight
-    is the number of samples that the participant trained on. With weight.by Tokens the weight is
-    the number of tokens that the participant trained on. before_round: a function that gets each
-    round before it is trained, so that it can adjust the trainer to `rnd.number` and
-    `rnd.parameters`. Raises ContractError if fedtrain does not support the trainer's settings.
+    The learning rate schedule, the data order and the step count restart in each round. The
+    update's weight is the length of `train_dataset`, or the number of trained samples if it has no
+    length, or the number of trained tokens if `spec.weight.by` is `Tokens`.
 
-    With a privacy budget, DP-SGD takes the place of `train()`, and `patients` is required: the
-    column of the `train_dataset` with each record's patient, a function from that dataset to these
-    ids, or None to state that every record is another person's. Without a budget it has no effect.
+    Args:
+        trainer: A Transformers `Trainer`, or a subclass such as TRL's `SFTTrainer`.
+        evaluate: A function that takes the model and returns metrics, as for `rounds`. Defaults to
+            `trainer.evaluate()` if the trainer has an `eval_dataset`.
+        before_round: A function that is called with each `Round` before training, so you can adjust
+            the trainer to `rnd.number` and `rnd.parameters`.
+        patients: Required with a privacy budget, when DP-SGD replaces `train()`, and ignored
+            otherwise. The column of `train_dataset` with each record's patient, a function from the
+            dataset to these ids, or None if no patient has two records.
+
+    Raises:
+        ContractError: fedtrain does not support the trainer's settings.
     """
     if (task := find_private_task()) is not None:
         _train_privately(trainer, task, patients, evaluate, before_round, every=None)
@@ -76,13 +79,9 @@ def train_each_round(
             result = trainer.train()
         finally:
             trainer.remove_callback(progress)
-        rnd.submit(
-            samples=_count_samples(
-                trainer, rnd, result.global_step, trainer.state.num_input_tokens_seen
-            ),
-            steps=result.global_step,
-            metrics={"loss": result.training_loss},
-        )
+        steps, tokens = result.global_step, trainer.state.num_input_tokens_seen
+        samples = _count_samples(trainer, rnd, steps, tokens)
+        rnd.submit(samples=samples, steps=steps, metrics={"loss": result.training_loss})
 
 
 def train_across_rounds(
@@ -95,14 +94,19 @@ def train_across_rounds(
 ) -> None:
     """Call `trainer.train()` once, and exchange the model after every `every` optimizer steps.
 
-    `max_steps` in the trainer's arguments is the number of steps of the learning rate schedule over
-    all rounds. If a callback stops the training, only the current round ends early. The trainer's
-    log counts rounds as epochs. `evaluate`, `before_round`, `patients` and the participant's weight
-    are the same as in `train_each_round`. Raises ContractError if fedtrain does not support the
-    trainer, if the schedule is too short, or if the learning rate depends on more than the step.
+    One learning rate schedule of `max_steps` steps spans all rounds, so round n starts after step
+    (n - 1) * every. The trainer's log counts rounds as epochs, and a callback that stops training
+    ends only the current round. The other arguments and the weight are as in `train_each_round`.
+
+    Args:
+        every: The number of optimizer steps in a round.
+
+    Raises:
+        ContractError: fedtrain does not support the trainer's settings, `max_steps` is too small,
+            or the learning rate depends on more than the step.
     """
     if every < 1:
-        raise ContractError("BadSchedule", f"every={every} is not a number of steps; use 1 or more")
+        raise ContractError("BadSchedule", f"every={every} must be at least 1")
     if trainer.args.max_steps < every:
         raise ContractError("ScheduleTooShort", _TOO_SHORT.format(trainer.args.max_steps, every))
     if (task := find_private_task()) is not None:
@@ -138,8 +142,8 @@ def _train_privately(
         if not (patients is None or isinstance(patients, str) or callable(patients)):
             raise ContractError(
                 "BadPatients",
-                "a privacy budget protects patients; give fedtrain.hf the column with their ids, "
-                "as in patients='patient_id', or patients=None if every record is another person's",
+                "a privacy budget needs patient ids; pass their column to fedtrain.hf, as in "
+                "patients='patient_id', or patients=None if no patient has two records",
             )
         redirect_log(trainer, task)
         check_trainer(trainer)
@@ -169,14 +173,10 @@ class _ProgressCallback(TrainerCallback):
     def __init__(self, rnd: Round) -> None:
         self._round = rnd
 
-    def on_step_end(
-        self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any
-    ) -> None:
+    def on_step_end(self, args: Any, state: TrainerState, control: Any, **_: Any) -> None:
         self._round.step()
 
-    def on_prediction_step(
-        self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any
-    ) -> None:
+    def on_prediction_step(self, args: Any, state: TrainerState, control: Any, **_: Any) -> None:
         self._round.alive()
 
 
@@ -197,39 +197,26 @@ class _ExchangeCallback(_ProgressCallback):
         self._losses = _MeanLoss(0)
         self._tokens = 0
 
-    def on_train_begin(
-        self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any
-    ) -> None:
+    def on_train_begin(self, args: Any, state: TrainerState, control: Any, **_: Any) -> None:
         self._enter_round(state)
 
-    def on_epoch_begin(
-        self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any
-    ) -> None:
+    def on_epoch_begin(self, args: Any, state: TrainerState, control: Any, **_: Any) -> None:
         set_seed(self._round.seed)  # seed again: an evaluation may have drawn random numbers
 
-    def on_step_end(
-        self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any
-    ) -> None:
+    def on_step_end(self, args: Any, state: TrainerState, control: Any, **_: Any) -> None:
         self._round.step()
         if state.global_step >= self._round.number * self._every or control.should_training_stop:
             control.should_log = True  # make the Trainer log the round's loss
             control.should_epoch_stop = True
 
-    def on_log(
-        self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **given: Any
-    ) -> None:
+    def on_log(self, args: Any, state: TrainerState, control: Any, **given: Any) -> None:
         self._losses.add(given["logs"], state.global_step)
 
-    def on_epoch_end(
-        self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any
-    ) -> None:
+    def on_epoch_end(self, args: Any, state: TrainerState, control: Any, **_: Any) -> None:
         steps = state.global_step - (self._round.number - 1) * self._every
         tokens = state.num_input_tokens_seen - self._tokens
-        self._round.submit(
-            samples=_count_samples(self._trainer, self._round, steps, tokens),
-            steps=steps,
-            metrics=self._losses.metrics(),
-        )
+        samples = _count_samples(self._trainer, self._round, steps, tokens)
+        self._round.submit(samples=samples, steps=steps, metrics=self._losses.metrics())
         following = next(self._rounds, None)
         control.should_training_stop = following is None
         if following is not None:
@@ -269,9 +256,9 @@ class _MeanLoss:
 
 
 class _RepeatingLoader:
-    """The data loader of each round, repeated until the `_ExchangeCallback` callback ends the round.
+    """The data loader of each round, repeated until `_ExchangeCallback` ends the round.
 
-    `_RepeatingLoader` has no length on purpose: with a length, train() would count epochs of its own.
+    It has no length on purpose, because train() would then count epochs of its own.
     """
 
     def __init__(self, trainer: Trainer, make: Callable[[], Any]) -> None:
@@ -289,8 +276,7 @@ class _RepeatingLoader:
                 if not batches:
                     raise DataError("NoSamples", "the train_dataset does not fill a single batch")
         finally:
-            # End the loader, since accelerate would keep an interrupted loader and its workers for
-            # ever.
+            # Accelerate would otherwise keep an interrupted loader and its workers forever.
             loader.end()
             prepared.remove(loader)
 
@@ -348,10 +334,10 @@ def _keep_seeds(trainer: Trainer, evaluate: Evaluate) -> Evaluate:
 
 
 def measured(trainer: Trainer) -> dict[str, Any]:
-    """The metrics of `trainer.evaluate()`, and the number of samples.
+    """Return the metrics of `trainer.evaluate()` and the number of samples, as `evaluate` should.
 
-    `measured` removes the prefix eval_ from the metrics' names, and leaves out timings and the
-    counters of trained tokens, which describe the process and not the model.
+    Names lose their prefix `eval_`. Timings and counts of trained tokens are left out, because they
+    describe the process rather than the model.
     """
     left_out = [*_TIMINGS, "num_input_tokens_seen"]
     if any(kind.__module__.startswith("trl.") for kind in type(trainer).__mro__):

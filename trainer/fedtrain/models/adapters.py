@@ -76,10 +76,12 @@ def has_base_layers(schema: Schema) -> bool:
 
 
 def adapter_rank(default: int) -> int:
-    """The LoRA rank that the federation sets for this participant's adapter.
+    """Return the LoRA rank that the federation sets for this participant's adapter.
 
-    default: the rank outside a federation, or if the federation sets no rank. Call `adapter_rank`
-    before `rounds`, as in `LoraConfig(r=adapter_rank(8), ...)`.
+    Call it before `rounds`, as in `LoraConfig(r=adapter_rank(8), ...)`.
+
+    Args:
+        default: The rank to use outside a federation, or if the training sets none.
     """
     text = os.environ.get(TASK_ENV)
     if text is None:
@@ -103,11 +105,7 @@ class ScaledWeights(WrappedWeights):
     def __init__(self, inner: Weights, scaling: Mapping[str, float]) -> None:
         super().__init__(inner)
         self._scaling = {name: np.float32(scale) for name, scale in scaling.items() if scale != 1}
-
-    @property
-    def scaling(self) -> Mapping[str, float]:
-        """The scaling is empty, because the published values already include the factor α/r."""
-        return {}
+        self.scaling = {}  # the published values already include the factor α/r
 
     def fill(self, name: str, tiles: Tiles) -> None:
         self._inner.fill(name, self._unscale(name, tiles))
@@ -137,14 +135,10 @@ class FrozenWeights(WrappedWeights):
 
     def __init__(self, inner: Weights, names: frozenset[str]) -> None:
         super().__init__(inner)
-        self._schema = Schema.from_specs(
+        self.schema = Schema.from_specs(
             replace(spec, kind="frozen") if spec.name in names else spec
             for spec in inner.schema.tensors
         )
-
-    @property
-    def schema(self) -> Schema:
-        return self._schema
 
 
 def check_frozen(name: str, deltas: Tiles) -> None:

@@ -1,10 +1,8 @@
-"""Choose the tensors that are exchanged, by the patterns `spec.exchange.include` and `exclude`.
+"""Chooses the tensors that are exchanged, by the patterns `spec.exchange.include` and `exclude`.
 
-Tensors that are not exchanged stay with each participant as its own layers. FedPer keeps the last
-layers local (Arivazhagan and others 2019, "Federated learning with personalization layers"). FedBN
-keeps the batch norms local (Li and others 2021, "FedBN: federated learning on non-IID features via
-local batch normalization"). `ExchangedWeights` hides a participant's own layers from all code that reads
-or writes the exchange volume.
+The others stay with each participant. FedPer keeps the last layers local (Arivazhagan et al. 2019,
+"Federated learning with personalization layers"), and FedBN the batch norms (Li et al. 2021,
+"FedBN: federated learning on non-IID features via local batch normalization").
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -54,25 +52,19 @@ def split_weights(
 
 
 class ExchangedWeights(WrappedWeights):
-    """The exchanged tensors of a model, as `Weights`."""
+    """Hides a model's local layers from all code that reads or writes the exchange volume."""
 
     def __init__(self, whole: Weights, names: frozenset[str]) -> None:
         super().__init__(whole)
-        self._schema = Schema.from_specs(
-            spec for spec in whole.schema.tensors if spec.name in names
-        )
-
-    @property
-    def schema(self) -> Schema:
-        return self._schema
+        self._names = names
+        self.schema = Schema.from_specs(spec for spec in whole.schema.tensors if spec.name in names)
 
     def names(self) -> Mapping[str, str]:
-        own = {spec.name for spec in self.schema.tensors}
-        return {name: owner for name, owner in super().names().items() if owner in own}
+        return {name: owner for name, owner in super().names().items() if owner in self._names}
 
     def proximal(
         self, mu: float, names: Collection[str] | None = None, around: Weights | None = None
     ) -> Proximal:
         """FedProx's term for the exchanged tensors; other tensors have no global value."""
-        own = {spec.name for spec in self.schema.tensors}
-        return super().proximal(mu, own if names is None else own & set(names), around)
+        exchanged = self._names if names is None else self._names.intersection(names)
+        return super().proximal(mu, exchanged, around)

@@ -43,24 +43,15 @@ class RenamedWeights(WrappedWeights):
     def __init__(self, inner: Weights, old: str, new: str) -> None:
         super().__init__(inner)
         self._old, self._new = old, new
-        self._schema = Schema.from_specs(
-            replace(
-                spec,
-                name=self._global_name(spec.name),
-                aliases=tuple(map(self._global_name, spec.aliases)),
-            )
+        rename = self._global_name
+        self.schema = Schema.from_specs(
+            replace(spec, name=rename(spec.name), aliases=tuple(map(rename, spec.aliases)))
             for spec in inner.schema.tensors
         )
 
-    @property
-    def schema(self) -> Schema:
-        return self._schema
-
     def names(self) -> Mapping[str, str]:
-        return {
-            self._global_name(name): self._global_name(owner)
-            for name, owner in super().names().items()
-        }
+        rename = self._global_name
+        return {rename(name): rename(owner) for name, owner in super().names().items()}
 
     def fill(self, name: str, tiles: Tiles) -> None:
         super().fill(self._local_name(name), tiles)

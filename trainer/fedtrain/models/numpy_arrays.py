@@ -9,7 +9,7 @@ import numpy as np
 from fedtrain.errors import ContractError
 from fedtrain.files.layout import FLOATING, Array, TensorFileError, Tiles, dtype_name
 from fedtrain.files.schema import Schema, TensorSpec
-from fedtrain.models.weights import Weights, published_dtype, tile_ranges
+from fedtrain.models.weights import Weights, tile_ranges
 from fedtrain.optim.correction import ArrayCorrection
 from fedtrain.optim.proximal import ArrayProximal
 
@@ -35,9 +35,7 @@ class ArrayWeights:
         return {name: name for name in self._arrays}
 
     def fill(self, name: str, tiles: Tiles) -> None:
-        flat = self._arrays[name].reshape(-1)
-        for start, tile in tiles:
-            flat[start : start + tile.size] = tile
+        _fill(self._arrays[name], tiles)
 
     def _flat(self, name: str) -> Array:
         """Flatten array `name`. Raises ContractError if the array's shape or dtype changed."""
@@ -80,17 +78,20 @@ class ArrayWeights:
 
     def _from_tiles(self, name: str, tiles: Tiles) -> Array:
         """A new array with the shape and dtype of array `name`, filled from `tiles`."""
-        array: Array = np.empty_like(self._arrays[name])
-        flat = array.reshape(-1)
-        for start, tile in tiles:
-            flat[start : start + tile.size] = tile
-        return array
+        return _fill(np.empty_like(self._arrays[name]), tiles)
 
     def correction(
         self, strategy: str, proximal: ArrayProximal, drift: Iterable[tuple[str, Tiles]]
     ) -> ArrayCorrection:
         control = {name: self._from_tiles(name, tiles) for name, tiles in drift}
         return ArrayCorrection(strategy, proximal, control)
+
+
+def _fill(array: Array, tiles: Tiles) -> Array:
+    flat = array.reshape(-1)
+    for start, tile in tiles:
+        flat[start : start + tile.size] = tile
+    return array
 
 
 def _spec(name: str, array: Any) -> TensorSpec:
@@ -113,7 +114,7 @@ def _spec(name: str, array: Any) -> TensorSpec:
     floating = dtype in FLOATING
     return TensorSpec(
         name=name,
-        dtype=published_dtype(name, dtype),
+        dtype="F32" if floating else dtype,
         shape=array.shape,
         kind="parameter" if floating else "integer",
     )

@@ -103,7 +103,7 @@ class GatheredTensor:
             return
         # Allocate the memory with numpy: the heap would not reuse torch's aligned blocks.
         room = np.empty(tensor.numel() * tensor.element_size(), np.uint8)
-        whole = torch.from_numpy(room).view(tensor.dtype).view(tensor.shape)
+        whole = torch.fromto_numpy(room).view(tensor.dtype).view(tensor.shape)
         _fill(whole, 0, tiles)
         tensor.to_local().copy_(_local_shard(whole, tensor))
 
@@ -134,7 +134,7 @@ class GatheredTensor:
 
 
 def create_accessor(tensor: Callable[[], Tensor], ranks: Ranks) -> TensorAccessor:
-    """Choose `PlainTensor`, `RowShardedTensor` or `GatheredTensor` for the tensor that the function `tensor` returns."""
+    """Choose the accessor that fits the placement of the tensor which `tensor` returns."""
     now = tensor()
     if not is_sharded(now):
         return PlainTensor(tensor, ranks.rank == 0)
@@ -204,8 +204,8 @@ def read_local_values(tensor: Any, positions: Array) -> Array:
     index = np.stack(np.unravel_index(positions, shape), axis=1) - begins
     here = ((index >= 0) & (index < lengths)).all(axis=1)
     if here.any():
-        local = torch.from_numpy(index[here]).to(tensor.device)
-        values[here] = _numpy(tensor.reshape(lengths)[local.unbind(dim=1)].float())
+        local = torch.fromto_numpy(index[here]).to(tensor.device)
+        values[here] = to_numpy(tensor.reshape(lengths)[local.unbind(dim=1)].float())
     return values
 
 
@@ -217,7 +217,7 @@ def get_placement(tensor: Any) -> tuple[Any, tuple[bool, ...]]:
 def sum_over_shards(place: tuple[Any, tuple[bool, ...]], scalar: Tensor) -> Tensor:
     """Sum a scalar over the ranks that hold different shards, with its gradient; one all-reduce.
 
-    `sum_over_shards` avoids DTensor's `sum`, which gives a gradient row even to a rank without rows.
+    It avoids DTensor's `sum`, which gives a gradient row even to a rank without rows.
     """
     from torch.distributed.tensor import DTensor, Partial, Replicate
 
@@ -256,7 +256,7 @@ def _fill(tensor: Tensor, offset: int, tiles: Tiles) -> None:
     flat = tensor.view(-1) if tensor.is_contiguous() else torch.empty_like(tensor).reshape(-1)
     for start, tile in tiles:
         at = start - offset
-        flat[at : at + tile.size].copy_(torch.from_numpy(tile))
+        flat[at : at + tile.size].copy_(torch.fromto_numpy(tile))
     if not tensor.is_contiguous():
         tensor.copy_(flat.view(tensor.shape))
 
@@ -265,7 +265,7 @@ def _values(flat: Tensor, offset: int, start: int, stop: int) -> Iterator[tuple[
     floating = flat.is_floating_point()
     for first, last in tile_ranges(stop - start):
         tile = flat[start - offset + first : start - offset + last]
-        yield start + first, _numpy(tile.to(torch.float32) if floating else tile)
+        yield start + first, to_numpy(tile.to(torch.float32) if floating else tile)
 
 
 def _deltas(
@@ -274,10 +274,10 @@ def _deltas(
     wide = torch.promote_types(flat.dtype, torch.float32)
     for at, tile in slice_tiles(base, start, stop) if start < stop else ():
         local = flat[at - offset : at - offset + tile.size]
-        loaded = torch.from_numpy(tile).to(flat.device).to(flat.dtype)
-        yield at, _numpy((local.to(wide) - loaded.to(wide)).to(torch.float32))
+        loaded = torch.fromto_numpy(tile).to(flat.device).to(flat.dtype)
+        yield at, to_numpy((local.to(wide) - loaded.to(wide)).to(torch.float32))
 
 
-def _numpy(tensor: Tensor) -> Array:
+def to_numpy(tensor: Tensor) -> Array:
     array: Array = tensor.cpu().numpy()
     return array

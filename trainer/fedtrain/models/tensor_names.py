@@ -1,8 +1,7 @@
 """The tensors of a torch module, and their published names.
 
-A published name is the tensor's name in the module without wrappers. `named_slots` leaves out the parts
-of names that wrappers add: `module` for DDP, `_orig_mod` for torch.compile, and the parts for FSDP
-and activation checkpointing. So a tensor has the same published name with and without wrappers.
+A published name leaves out the parts that wrappers add (`module` for DDP, `_orig_mod` for
+torch.compile, and those of FSDP and activation checkpointing), so it is the same without them.
 """
 
 from collections.abc import Iterator, MutableMapping

@@ -1,8 +1,7 @@
-"""Decides which tensors of a torch module are exchanged, and finds the tensors that are tied.
+"""The `Weights` of a torch module: which of its tensors are exchanged, and which are tied.
 
-`named_slots` defines the tensors' names, and `sharding` reads and writes tensors in tiles. The module
-keeps its dtype and device; only one tile at a time is copied to the host. `ModuleWeights` exchanges
-complex tensors as pairs of real numbers.
+The module keeps its dtype and device, and only one tile at a time is copied to the host. Complex
+tensors are exchanged as pairs of real numbers.
 """
 
 import sys
@@ -19,18 +18,17 @@ from fedtrain.distributed.collective import Ranks, SingleRank
 from fedtrain.errors import ContractError
 from fedtrain.files.layout import Array, Tiles
 from fedtrain.files.schema import Schema, TensorSpec
-from fedtrain.models.sharding import (
-    create_accessor,
-    get_placement,
-    is_sharded,
-    sum_over_shards,
-    to_local,
-)
+from fedtrain.models import sharding
+from fedtrain.models.sharding import is_sharded, to_local, to_numpy
 from fedtrain.models.tensor_names import TensorSlot, as_real, named_slots
 from fedtrain.models.weights import Weights, tile_ranges
 from fedtrain.optim.step_hook import TensorCorrection
 
 _DTYPES: Mapping[torch.dtype, str] = {
+    torch.float64: "F64",
+    torch.float32: "F32",
+    torch.float16: "F16",
+    torch.bfloat16: "BF16",
     torch.int64: "I64",
     torch.int32: "I32",
     torch.int16: "I16",
@@ -38,21 +36,10 @@ _DTYPES: Mapping[torch.dtype, str] = {
     torch.uint8: "U8",
     torch.bool: "BOOL",
 }
-_FLOATING: Mapping[torch.dtype, str] = {
-    torch.float64: "F64",
-    torch.float32: "F32",
-    torch.float16: "F16",
-    torch.bfloat16: "BF16",
-}
-_NAMES = {**_DTYPES, **_FLOATING}
 
 
 class ModuleWeights:
-    """The parameters and persistent buffers of a module, by their published names.
-
-    left_out: the reason why a buffer cannot be exchanged, by the buffer's name; these buffers stay
-    local.
-    """
+    """The parameters and persistent buffers of a module, by their published names."""
 
     rank: int | None = None
     scaling: Mapping[str, float] = MappingProxyType({})
@@ -66,9 +53,7 @@ class ModuleWeights:
                 "is wrapped in FullyShardedDataParallel (FSDP1), which fedtrain cannot read; "
                 "use torch.distributed.fsdp.fully_shard (FSDP2)",
             )
-        self._fsdp_modules: list[Any] = [
-            part for part in module.modules() if _is_fully_sharded(part)
-        ]
+        self._fsdp_modules = _find_fsdp_modules(module)
         self._reshard()
         self._slots: dict[str, TensorSlot] = {}
         self.skipped_buffers: dict[str, str] = {}
@@ -100,9 +85,10 @@ class ModuleWeights:
         # shards.
         self._shards = {n: t for n, p in self._slots.items() if is_sharded(t := p.tensor)}
         self.sharded = bool(self._shards)
-        sharing = ranks if self.sharded and ranks is not None else SingleRank()
+        owners = ranks if self.sharded and ranks is not None else SingleRank()
         self._accessors = {
-            owner: create_accessor(partial(self._real_tensor, owner), sharing) for owner in tied
+            name: sharding.create_accessor(partial(self._real_tensor, name), owners)
+            for name in tied
         }
 
     def tensors(self) -> Mapping[str, Tensor]:
@@ -136,7 +122,7 @@ class ModuleWeights:
 
     def raw_values(self, name: str) -> tuple[str, Iterator[tuple[int, Array]]]:
         flat = self._real_tensor(name).reshape(-1)
-        return _NAMES[flat.dtype], (
+        return _DTYPES[flat.dtype], (
             (start, _bits(flat[start:stop])) for start, stop in tile_ranges(len(flat))
         )
 
@@ -169,11 +155,8 @@ class ModuleWeights:
     ) -> TensorCorrection:
         tensors = [self._tensor(name) for name in self._slots]
         parameters = [tensor for tensor in tensors if tensor.requires_grad]
-        return TensorCorrection(strategy, parameters, proximal, self._drift(drift))
-
-    def _drift(self, drift: Iterable[tuple[str, Tiles]]) -> list[tuple[Tensor, Tensor]]:
-        """Pairs of a parameter and SCAFFOLD's correction c − c_i, sharded in the same way."""
-        return [(self._tensor(name), self._from_tiles(name, tiles)) for name, tiles in drift]
+        control = [(self._tensor(name), self._from_tiles(name, tiles)) for name, tiles in drift]
+        return TensorCorrection(strategy, parameters, proximal, control)
 
     @torch.no_grad()
     def _from_tiles(self, name: str, tiles: Tiles) -> Tensor:
@@ -191,9 +174,8 @@ class TensorProximal:
 
     The copies of the global model w_t follow the parameters to another device, and are sharded like
     the parameters. For a sharded module `term` is collective: every rank gets the whole value, and
-    the gradient of its own rows. begin: the global value w_t of each parameter; the default is the
-    current value. elsewhere: whether hooks in the optimizer's step add the term's gradient, see
-    `fedtrain.optim.step_hook`; `term` is then zero.
+    the gradient of its own rows. anchors: each parameter's global value w_t, by default its current
+    one. in_step_hook: whether an optimizer hook adds the gradient instead, so that `term` is zero.
     """
 
     def __init__(
@@ -216,12 +198,12 @@ class TensorProximal:
             wide = torch.promote_types(parameter.dtype, torch.float32)
             squares = as_real((to_local(parameter) - to_local(anchor)).to(wide)).square().sum()
             if is_sharded(parameter):
-                placement = get_placement(parameter)
+                placement = sharding.get_placement(parameter)
                 sums[placement] = sums[placement] + squares if placement in sums else squares
             else:
                 total = total + squares.to(device)
         for placement, squares in sums.items():
-            total = total + sum_over_shards(placement, squares).to(device)
+            total = total + sharding.sum_over_shards(placement, squares).to(device)
         return total * (self.mu / 2)
 
     def gradient_terms(self) -> Iterator[tuple[Tensor, Tensor]]:
@@ -242,14 +224,13 @@ class TensorProximal:
 
 def reshard(module: nn.Module) -> None:
     """Make FSDP2 put a module's shards back in place of the parameters that it gathered."""
-    parts: Iterable[Any] = filter(_is_fully_sharded, module.modules())
-    for part in parts:
+    for part in _find_fsdp_modules(module):
         part.reshard()
 
 
-def _is_fully_sharded(part: nn.Module) -> bool:
+def _find_fsdp_modules(module: nn.Module) -> list[Any]:
     fsdp = sys.modules.get("torch.distributed.fsdp")
-    return fsdp is not None and isinstance(part, fsdp.FSDPModule)
+    return [part for part in module.modules() if fsdp and isinstance(part, fsdp.FSDPModule)]
 
 
 def _storage_key(tensor: Any) -> tuple[object, ...]:
@@ -280,7 +261,7 @@ def _check_materialized(name: str, tensor: Any) -> None:
     if nn.parameter.is_lazy(tensor):
         raise _unsupported(name, "is lazy; run one forward pass before rounds(...)")
     if tensor.device.type == "meta":
-        raise _unsupported(name, "is on the meta device; materialise it before rounds(...)")
+        raise _unsupported(name, "is on the meta device; materialize it before rounds(...)")
     if is_sharded(tensor) and any(one.is_partial() for one in tensor.placements):
         raise _unsupported(name, "is a DTensor of partial sums; give it another placement")
 
@@ -302,7 +283,7 @@ def _find_problem(tensor: Any) -> str | None:
     """The reason why a tensor cannot be averaged, or None if it can be averaged."""
     if tensor.layout != torch.strided:
         return f"is {tensor.layout}"
-    if as_real(tensor).dtype not in _NAMES:
+    if as_real(tensor).dtype not in _DTYPES:
         return f"is {tensor.dtype}"
     if isinstance(tensor, nn.Parameter) or is_sharded(tensor) or tensor.isfinite().all():
         return None
@@ -316,10 +297,5 @@ def _unsupported(name: str, why: str) -> ContractError:
 
 def _bits(tensor: Tensor) -> Array:
     if tensor.dtype == torch.bfloat16:
-        return _numpy(tensor.view(torch.int16)).view(np.uint16)
-    return _numpy(tensor)
-
-
-def _numpy(tensor: Tensor) -> Array:
-    array: Array = tensor.cpu().numpy()
-    return array
+        return to_numpy(tensor.view(torch.int16)).view(np.uint16)
+    return to_numpy(tensor)

@@ -1,9 +1,7 @@
 """Reads and writes the tensors of a model in tiles, for any framework.
 
-`fedtrain.models.factory` chooses the implementation: `arrays` for a mapping of numpy arrays,
-`checkpoint` for a torch module. Tiles are (start, array) pairs; `start` is the index of the tile's
-first element in the flattened tensor. Participants exchange floating-point values as float32, and
-integers and bools unchanged.
+A tile is a (start, array) pair, where `start` is the index of its first element in the flattened
+tensor. Floating-point values are exchanged as float32, and integers and bools unchanged.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -11,7 +9,7 @@ from typing import Any, Protocol, runtime_checkable
 
 import numpy as np
 
-from fedtrain.files.layout import FLOATING, Array, Tiles
+from fedtrain.files.layout import Array, Tiles
 from fedtrain.files.schema import Schema
 from fedtrain.optim.correction import Correction
 from fedtrain.optim.proximal import Proximal
@@ -36,9 +34,8 @@ class SeekableTiles(Protocol):
 class Weights(Protocol):
     """A script's model, which can be described, filled, read, and compared with a global model.
 
-    For a sharded model `values` and `deltas` return each rank's part, and all ranks must ask for
-    the same tensors in the same order. For a model that is not sharded, `values` and `deltas`
-    return the whole tensor.
+    For a sharded model, `values` and `deltas` return each rank's part instead of the whole tensor,
+    and all ranks must ask for the same tensors in the same order.
     """
 
     @property
@@ -109,30 +106,9 @@ class WrappedWeights:
 
     def __init__(self, inner: Weights) -> None:
         self._inner = inner
-
-    @property
-    def schema(self) -> Schema:
-        return self._inner.schema
-
-    @property
-    def sharded(self) -> bool:
-        return self._inner.sharded
-
-    @property
-    def skipped_buffers(self) -> Mapping[str, str]:
-        return self._inner.skipped_buffers
-
-    @property
-    def rank(self) -> int | None:
-        return self._inner.rank
-
-    @property
-    def scaling(self) -> Mapping[str, float]:
-        return self._inner.scaling
-
-    @property
-    def experts(self) -> str | None:
-        return self._inner.experts
+        self.schema, self.sharded = inner.schema, inner.sharded
+        self.skipped_buffers = inner.skipped_buffers
+        self.rank, self.scaling, self.experts = inner.rank, inner.scaling, inner.experts
 
     def tensors(self) -> Mapping[str, Any]:
         return self._inner.tensors()
@@ -195,7 +171,3 @@ def align_tiles(tiles: Tiles, unit: int | None) -> Iterator[tuple[int, Array]]:
         begin, rest = begin + whole, values[whole:]
     if rest.size:
         yield begin, rest
-
-
-def published_dtype(name: str, dtype: str) -> str:
-    return "F32" if dtype in FLOATING else dtype

@@ -1,7 +1,4 @@
-"""Terms and counters that a strategy adds to a participant's optimizer steps.
+"""What FedProx, SCAFFOLD and FedNova add to a participant's optimizer steps: terms and counters.
 
-`correction`   adds SCAFFOLD's terms to gradients, and counts steps for SCAFFOLD and FedNova.
-`proximal`     computes FedProx's term.
-`stephook`     adds a strategy's terms to the gradients in each step of a torch optimizer.
-`length`       computes the length of a round from its optimizer steps and learning rates.
+Of fedtrain, it imports only `contract` and `errors`.
 """

@@ -4,15 +4,14 @@
     SCAFFOLD adds c − c_i to the gradients, see `fedtrain.participant.scaffold`.
     FedNova adds nothing to the gradients, or FedProx's term.
 
-SCAFFOLD and FedNova also need the length η ‖a‖₁ of a participant's round, see
-`fedtrain.optim.round_length`. For a torch module, hooks in the optimizer's step add the terms and count
-the steps, see `fedtrain.optim.step_hook`. A script with numpy arrays adds `rnd.gradient_terms()` to
-its gradients, and passes its steps to `rnd.submit(...)`.
+SCAFFOLD and FedNova also need the length η ‖a‖₁ of the round (`round_length`). For a torch module,
+hooks in the optimizer's step add the terms and count the steps (`step_hook`). A script with numpy
+arrays adds `rnd.gradient_terms()` to its gradients, and passes its steps to `rnd.submit(...)`.
 """
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Any
 
 import numpy as np
 
@@ -24,15 +23,15 @@ from fedtrain.optim.round_length import RoundLength
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Steps:
-    """The optimizer steps of a round, as a receipt records them; see `fedtrain.optim.round_length`."""
+    """The optimizer steps of a round, as a receipt records them; see `round_length`."""
 
     steps: int
     learning_rate: float | None = None
     norm: float | None = None
 
 
-class Correction(Protocol):
-    """The terms that a strategy adds in one round, made before the first step changes the model."""
+class Correction:
+    """What a strategy adds to one round's optimizer steps. This base class adds nothing."""
 
     def attach(self, optimizer: Any) -> None:
         """Until `detach`, count the optimizer's steps and add the strategy's terms to gradients.
@@ -45,6 +44,7 @@ class Correction(Protocol):
 
     def add_terms(self, terms: dict[str, Any]) -> dict[str, Any]:
         """Add the strategy's terms to `terms`, a mapping of names to numpy arrays."""
+        return terms
 
     def count_steps(self, reported: Steps, momentum: float = 0.0) -> Steps:
         """The round's steps, which fedtrain counted or the script passed.
@@ -52,41 +52,19 @@ class Correction(Protocol):
         Raises ContractError if the script passed no steps or added no terms, and DataError if the
         round's length is out of range.
         """
-
-
-class NoCorrection:
-    """The correction of a strategy that does not change the training."""
-
-    def attach(self, optimizer: Any) -> None:
-        pass
-
-    def detach(self) -> None:
-        pass
-
-    def add_terms(self, terms: dict[str, Any]) -> dict[str, Any]:
-        return terms
-
-    def count_steps(self, reported: Steps, momentum: float = 0.0) -> Steps:
         return reported
 
 
-class ArrayCorrection:
-    """The correction for numpy arrays: the script adds the terms, and reports its steps.
+class ArrayCorrection(Correction):
+    """The correction for numpy arrays: the script adds the terms and reports its steps itself.
 
-    control: SCAFFOLD's correction c − c_i by parameter name, without parameters whose correction is
-    zero.
+    control: SCAFFOLD's c − c_i by parameter name, without the parameters for which it is zero.
     """
 
     def __init__(self, strategy: str, proximal: Proximal, control: Mapping[str, Any]) -> None:
         self._strategy = strategy
         self._proximal = proximal
         self._control = control
-
-    def attach(self, optimizer: Any) -> None:
-        """Do nothing: no hook can reach the gradients, so the script adds the terms itself."""
-
-    def detach(self) -> None:
-        pass
 
     def add_terms(self, terms: dict[str, Any]) -> dict[str, Any]:
         for name, control in self._control.items():

@@ -40,7 +40,7 @@ class Proximal(Protocol):
 class ArrayProximal:
     """The proximal term for numpy arrays, which have no automatic gradients.
 
-    begin: the global values w_t by array name; without a global value, an array's term is zero.
+    anchors: the global values w_t by array name; without a global value, an array's term is zero.
     """
 
     def __init__(self, arrays: Mapping[str, Any], mu: float, anchors: Mapping[str, Any]) -> None:

@@ -2,10 +2,9 @@
 
 An update is x − y = η Σ_k a_k g_k, with the gradients g_k of the round's steps, and its *length* is
 η ‖a‖₁. Wang and others use the norm ‖a‖₁ in "Tackling the objective inconsistency problem in
-heterogeneous federated optimization" (2020, section 4). The length is the distance that SGD would
-go if every gradient were one. `RoundLength` computes the length with the optimizer's arithmetic on one
-number, so momentum, Nesterov, dampening, schedules and a proximal term all count. With plain SGD
-‖a‖₁ is the number of steps K.
+heterogeneous federated optimization" (2020, section 4). The length is how far SGD would move if
+every gradient were one. It is computed with the optimizer's arithmetic on one number, so momentum,
+Nesterov, dampening, schedules and a proximal term all count. For K plain SGD steps, ‖a‖₁ = K.
 """
 
 from dataclasses import dataclass
@@ -13,12 +12,9 @@ from dataclasses import dataclass
 
 @dataclass(slots=True)
 class RoundLength:
-    """Computes the length of a round, step by step.
+    """Computes the length of a round, step by step. mu: the weight μ of a proximal term, or 0.
 
-    mu: the weight μ of a proximal term in the gradients, or 0.
-
-    `RoundLength` treats the gradients' coefficients a_k as positive, which is true unless η μ is about
-    one or more.
+    It treats the coefficients a_k as positive, which is true unless η μ is about one or more.
     """
 
     mu: float = 0.0

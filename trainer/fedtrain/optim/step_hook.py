@@ -1,13 +1,11 @@
-"""Apply a strategy's correction to a torch module, by a hook in the optimizer's step.
+"""Applies a strategy's correction to a torch module, with a hook before the optimizer's step.
 
-The hook runs before the optimizer's step and adds the strategy's terms to `.grad`. The hook adds
-the terms after gradient accumulation, after clipping (so only the loss's gradients are clipped),
-and after the reduction of DDP or FSDP; each rank adds the terms to its own shard.
+The hook adds the strategy's terms to `.grad` after gradient accumulation, after clipping (so only
+the loss's gradients are clipped), and after the reduction of DDP or FSDP, each rank to its shard.
 
-A GradScaler has unscaled the gradients before the hook runs, except for fused optimizers, which
-unscale inside their step. For fused optimizers the hook scales the terms, too, and does not count a
-step that will be skipped. `step(closure)` computes the gradients inside the step, so fedtrain wraps
-the closure.
+A GradScaler has unscaled the gradients by then, except for fused optimizers, which unscale inside
+their step. For those the hook scales the terms too, and does not count a step that will be skipped.
+`step(closure)` computes the gradients inside the step, so the hook wraps the closure.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -19,6 +17,7 @@ from torch import Tensor
 from fedtrain.contract import strategy_info
 from fedtrain.errors import ContractError
 from fedtrain.optim.correction import (
+    Correction,
     Steps,
     momentum_error,
     summarize_steps,
@@ -37,7 +36,7 @@ class TensorTerm(Protocol):
         """(parameter, its term μ (w − w_t)) for each trainable parameter; nothing if μ is zero."""
 
 
-class TensorCorrection:
+class TensorCorrection(Correction):
     """A strategy's terms for one round, added in the steps of the attached optimizers.
 
     parameters: the trainable parameters of the model. control: (parameter, SCAFFOLD's correction c
@@ -75,9 +74,6 @@ class TensorCorrection:
         while self._handles:
             self._handles.pop().remove()
         self._attached.clear()
-
-    def add_terms(self, terms: dict[str, Any]) -> dict[str, Any]:
-        return terms
 
     def count_steps(self, reported: Steps, momentum: float = 0.0) -> Steps:
         if not self._traits.counts_steps:
@@ -177,7 +173,7 @@ class TensorCorrection:
 
 
 def _sgd_settings(group: Mapping[str, Any]) -> tuple[float, float, float, bool]:
-    """A parameter group's hyperparameters, as arguments for `Length.step`."""
+    """A parameter group's hyperparameters, as arguments for `RoundLength.step`."""
     return (
         float(group["lr"]),
         float(group["momentum"]),

@@ -26,7 +26,6 @@ from fedtrain.errors import ContractError, DataError, TryAgain
 from fedtrain.files.layout import Array
 from fedtrain.files.lora_pairs import find_pairs
 from fedtrain.files.schema import TensorSpec
-from fedtrain.log import log
 from fedtrain.models.weights import Weights
 from fedtrain.participant.exchange_store import Store, Submission
 from fedtrain.participant.local_layers import MODEL_FILE, LocalTensors
@@ -42,31 +41,27 @@ def train_alone(session: Session, evaluate: Evaluate | None) -> Iterator[Round]:
 
     Raises ContractError if the task has a privacy budget, or the script cannot evaluate.
     """
-    task, is_first = session.store.task, session.ranks.rank == 0
+    task, ranks = session.store.task, session.ranks
     if task.budget is not None:
         message = "a privacy budget does not work with the baseline Alone, which publishes metrics"
         raise ContractError("BudgetUnsupported", message)
     if evaluate is None:
         raise ContractError("NoEvaluate", "the baseline Alone needs evaluate= in rounds(...)")
     can_resume = not session.layers.all_weights.sharded
-    previous = session.on_rank_zero(lambda: _find_progress(task, can_resume=can_resume))
+    previous = ranks.on_rank_zero(lambda: _find_progress(task, can_resume=can_resume))
     for number in range(previous[0] + 1 if previous else 1, task.round + 1):
-        if is_first:
-            log(f"training alone: round {number} of {task.round}")
+        ranks.log(f"training alone: round {number} of {task.round}")
         yield from _local_session(session, Role.TRAIN, number, previous).run(evaluate)
         previous = number, task.attempt
     yield from _local_session(session, Role.EVALUATE, task.round, previous).run(evaluate)
-    if is_first:
+    if ranks.rank == 0:
         _remove_progress(task)
 
 
 def _find_progress(task: ParticipantTask, *, can_resume: bool) -> Attempt | None:
     """The last round that an earlier attempt saved. Without one, clear away all leftovers."""
-    saved = (
-        RoundState.from_task(task, None).folder.glob(f"[0-9]*-[0-9]*/{STATE_FILE}")
-        if can_resume
-        else ()
-    )
+    folder = RoundState.from_task(task, None).folder
+    saved = folder.glob(f"[0-9]*-[0-9]*/{STATE_FILE}") if can_resume else ()
     names = (file.parent.name.partition("-") for file in saved)
     last = max(((int(number), int(attempt)) for number, _, attempt in names), default=None)
     if last is None:
@@ -88,17 +83,10 @@ def _local_session(session: Session, role: Role, number: int, previous: Attempt 
             session.report_done(alone_task, receipt)
 
     task = replace(alone_task, role=role, round=number, roster=None)  # there is no update to sign
-    store = _LocalStore(
-        root=session.store.root,
-        task=task,
-        ranks=session.store.ranks,
-        previous=previous,
-        model=LocalTensors(
-            session.layers.all_weights,
-            [spec.name for spec in session.layers.exchanged.schema.tensors],
-            MODEL_FILE,
-        ),
-    )
+    names = [spec.name for spec in session.layers.exchanged.schema.tensors]
+    model = LocalTensors(session.layers.all_weights, names, MODEL_FILE)
+    root, ranks = session.store.root, session.store.ranks
+    store = _LocalStore(root=root, task=task, ranks=ranks, previous=previous, model=model)
     shared = {field.name: getattr(session, field.name) for field in fields(session)}
     return _LocalSession(**shared | {"store": store, "report_done": report_done})
 
@@ -118,7 +106,7 @@ class _LocalStore(Store):
         weights: Weights,
         submission: Submission,
         state: State | None = None,
-        kept: Sequence[SavedTensors] = (),
+        saved: Sequence[SavedTensors] = (),
     ) -> str:
         """Save the model and `state`. Raises DataError (NotFinite) and TryAgain."""
         for spec in weights.schema.tensors:
@@ -126,10 +114,9 @@ class _LocalStore(Store):
                 message = f"tensor {spec.name!r} holds NaN or infinite values after round"
                 raise DataError("NotFinite", f"{message} {self.task.round} of training alone")
         # No rank has all of a sharded model, so it stays in memory for the next round.
-        tensors = kept if weights.sharded else (*kept, self.model)
-        with RoundStateWriter(
-            self.round_state(), weights.schema, feedback=False, ranks=self.ranks
-        ) as writer:
+        tensors = saved if weights.sharded else (*saved, self.model)
+        target = self.round_state()
+        with RoundStateWriter(target, weights.schema, feedback=False, ranks=self.ranks) as writer:
             writer.commit(State() if state is None else state, tensors)
         return ""
 
@@ -144,13 +131,11 @@ class _LocalSession(Session):
         if store.previous is None:
             super()._load()
             return
-        if self.layers.saved:
-            self.layers.restore(store.round_state(), self.on_rank_zero)
-        if not self.weights.sharded and not store.model.restore(
-            store.round_state(), self.on_rank_zero
-        ):
-            folder = Path(*store.round_state().folder.parts[-2:])
-            raise TryAgain("StateUnreadable", f"the model in {folder} on the scratch is gone")
+        saved, on_rank_zero = store.round_state(), self.ranks.on_rank_zero
+        self.layers.restore(saved, on_rank_zero)
+        if not self.weights.sharded and not store.model.restore(saved, on_rank_zero):
+            folder = Path(*saved.folder.parts[-2:])
+            raise TryAgain("StateUnreadable", f"{folder} on the scratch volume has no model")
         if (store.task.adapters or {}).get("aggregation") == "Product":
             self._factorize()
 

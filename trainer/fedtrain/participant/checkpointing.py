@@ -1,17 +1,16 @@
-"""Continue an interrupted round: the code behind `rnd.resume` and `rnd.step`.
+"""Checkpoints within a round: the code behind `rnd.resume` and `rnd.step`.
 
     $FEDTRAIN_SCRATCH/<training>-<uid8>/<participant>/midround/<round>-<base digest>/<step>/
 
-A folder `<step>` holds one snapshot (`fedtrain.checkpoint.storage`): the model, optimizers, other
-objects of the script, the random generators of every rank, and the last progress given to
-`rnd.step`. A snapshot belongs to a round and the global model that the round began with; every
-attempt at that round may use the snapshot. fedtrain treats snapshots as a cache, because a snapshot
-may be missing or damaged at any time.
+A checkpoint holds the model, the optimizers, the script's other objects, every rank's random
+generators, and the last progress given to `rnd.step`. It belongs to a round and its global model,
+so every attempt at that round may use it. It is only a cache, and may be missing or damaged.
 
-All ranks save a snapshot after the same step; `fedtrain.distributed.sync_steps` chooses the step.
+All ranks save after the same step, which `fedtrain.distributed.sync_steps` chooses.
 """
 
 import contextlib
+import functools
 import json
 import operator
 import os
@@ -27,12 +26,11 @@ from fedtrain.checkpoint.contents import CheckpointContents
 from fedtrain.checkpoint.storage import Checkpoint, CheckpointError
 from fedtrain.contract import Exit, ParticipantTask
 from fedtrain.distributed import collective
-from fedtrain.distributed.collective import Ranks
+from fedtrain.distributed.error_sync import SyncedRanks
 from fedtrain.distributed.sync_steps import SyncSteps
 from fedtrain.errors import ContractError
 from fedtrain.files import publication
 from fedtrain.identity.statements import digest_task
-from fedtrain.log import log
 from fedtrain.participant import seeds
 from fedtrain.participant.sigterm import SigtermFlag
 from fedtrain.supervisor import outcome
@@ -41,25 +39,25 @@ from fedtrain.supervisor.heartbeat import Heartbeat
 DEFAULT_EVERY = timedelta(minutes=10)
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class Checkpointer:
     """Saves and restores the progress of one round on one rank.
 
-    folder: the folder for the snapshots, or None to save nothing. about: the training, round,
-    participant and global model that a snapshot must belong to. begin_again: a function that loads
-    the global model again and resets the optimizer. secret: the participant's secret for its random
-    seeds, see `fedtrain.participant.seeds`.
+    task: None outside a federation. There, and without a scratch volume, all calls work but nothing
+    is saved. restart: loads the global model again and resets the optimizer. secret: the
+    participant's secret for its random seeds, see `fedtrain.participant.seeds`.
     """
 
     task: ParticipantTask | None
     model: Any
-    ranks: Ranks
-    folder: Path | None
-    metadata: Mapping[str, Any]
-    restart: Callable[[], None]
-    heartbeat: Heartbeat
+    ranks: SyncedRanks
+    restart: Callable[[], None] = lambda: None
     secret: str = ""
     stopped: bool = False
+    _folder: Path | None = None
+    _metadata: dict[str, Any] = field(default_factory=dict)
+    """The training, round, participant and global model that a checkpoint must belong to."""
+    _heartbeat: Heartbeat = field(init=False)
     _steps: int = 0
     _progress: dict[str, Any] = field(default_factory=dict)
     _contents: CheckpointContents | None = None
@@ -71,6 +69,18 @@ class Checkpointer:
 
     def __post_init__(self) -> None:
         self._sync_steps = SyncSteps(self.ranks)
+        self._heartbeat = _get_heartbeat(self.ranks.rank)
+        task = self.task
+        if task is None or not round_state.is_persistent():
+            return
+        digest = task.model.digest if task.model is not None else ""
+        short = digest.partition(":")[2][:16] or "none"
+        self._folder = round_state.participant_folder(task) / "midround" / f"{task.round}-{short}"
+        self._metadata.update(uid=task.uid, round=task.round, participant=task.participant)
+        self._metadata["base"] = digest
+        if task.sealing is not None:
+            # The participant signs its task, so no part of the update may come from another one.
+            self._metadata["task"] = digest_task(task)
 
     def resume(self, every: int | timedelta, parts: Mapping[str, Any]) -> dict[str, Any]:
         """See `Round.resume`."""
@@ -81,10 +91,10 @@ class Checkpointer:
         else:
             self._every_steps = operator.index(every)
         if self._every_seconds <= 0 and self._every_steps <= 0:
-            message = f"rnd.resume(every={every!r}): use a timedelta, or 1 step or more"
+            message = f"rnd.resume(every={every!r}): use a timedelta or a positive number of steps"
             raise ContractError("BadEvery", message)
         self._contents = CheckpointContents(self.model, parts)
-        if self.folder is None:
+        if self._folder is None:
             return {}
         if self.ranks.rank == 0:
             self._remove_stale()
@@ -115,17 +125,16 @@ class Checkpointer:
 
     def close(self, *, submitted: bool) -> None:
         """End the round on this rank, and act on a SIGTERM that came after the last step."""
-        self.heartbeat.beat(0, watched=False, saves=False)
-        if submitted and self.ranks.rank == 0 and self.folder is not None:
-            _remove(self.folder.parent)
+        self._heartbeat.beat(0, watched=False, saves=False)
+        if submitted and self.ranks.rank == 0 and self._folder is not None:
+            _remove(self._folder.parent)
         self._sigterm.uninstall(reraise=submitted)
 
     def _sync(self) -> None:
         elapsed = time.monotonic() - self._saved_at
         due = self._is_save_step() or 0 < self._every_seconds <= elapsed
-        terminated, due = self._sync_steps.sync(
-            self._steps, terminated=self._sigterm.received, due=due
-        )
+        received = self._sigterm.received
+        terminated, due = self._sync_steps.sync(self._steps, terminated=received, due=due)
         if terminated:
             self._stop()
         elif due:
@@ -135,10 +144,10 @@ class Checkpointer:
         return self._every_steps > 0 and self._steps % self._every_steps == 0
 
     def _stop(self) -> None:
-        """Save a snapshot and end this process; the next attempt continues after this step."""
+        """Save a checkpoint and end this process; the next attempt continues after this step."""
         saved = self._save()
         self.stopped = True
-        next_time = "the next attempt goes on from there" if saved else "this step was not saved"
+        next_time = "the next attempt resumes from there" if saved else "this step was not saved"
         outcome.Outcome(
             exit=Exit.TRY_AGAIN,
             reason=outcome.TERMINATED,
@@ -150,11 +159,8 @@ class Checkpointer:
         raise SystemExit(int(Exit.TRY_AGAIN))
 
     def _save(self) -> bool:
-        """Save the round's progress in a new snapshot.
-
-        If the snapshot cannot be written, log why, and continue the training.
-        """
-        if self.folder is None or self._contents is None:
+        """Save the round's progress in a checkpoint; if that fails, log why and keep training."""
+        if self._folder is None or self._contents is None:
             return False
         # Read the states of the random generators first, because saving may draw random numbers.
         generators = seeds.get_rng_states()
@@ -162,22 +168,22 @@ class Checkpointer:
         try:
             progress = json.loads(json.dumps(self._progress))
         except (TypeError, ValueError) as error:
-            message = f"rnd.step(...): {error}; pass values that JSON can hold, such as numbers"
+            message = f"rnd.step(...): {error}; pass only JSON-serializable values"
             raise ContractError("BadProgress", message) from error
         tensors, contents = self._contents.collect()
         own = {"contents": contents, "generators": generators}
-        metadata = {**self.metadata, "steps": self._steps, "progress": progress}
+        metadata = {**self._metadata, "steps": self._steps, "progress": progress}
         started = time.monotonic()
         try:
-            target = self.folder / str(self._steps)
+            target = self._folder / str(self._steps)
             storage.write(target, self.ranks, tensors=tensors, rank_objects=own, metadata=metadata)
         except CheckpointError as error:
-            self._log(f"step {self._steps} was not saved: {error}")
+            self.ranks.log(f"step {self._steps} was not saved: {error}")
             return False
         finally:
             self._saved_at = time.monotonic()
             self._beat()
-        self._log(f"step {self._steps} was saved in {self._saved_at - started:.1f} s")
+        self.ranks.log(f"step {self._steps} was saved in {self._saved_at - started:.1f} s")
         if self.ranks.rank == 0:
             for folder in self._list_checkpoints():
                 if folder.name != str(self._steps):
@@ -185,29 +191,26 @@ class Checkpointer:
         return True
 
     def _restore_latest(self, contents: CheckpointContents) -> dict[str, Any]:
-        """Restore the script's objects from the newest intact snapshot, and return its progress."""
-        for folder in self.ranks.broadcast(
-            self._list_checkpoints() if self.ranks.rank == 0 else None
-        ):
+        """Restore the script's objects from the newest intact checkpoint; return its progress."""
+        for folder in self.ranks.on_rank_zero(self._list_checkpoints):
             try:
                 saved = storage.read(folder, self.ranks)
-                if any(saved.metadata.get(name) != value for name, value in self.metadata.items()):
+                if any(saved.metadata.get(name) != value for name, value in self._metadata.items()):
                     raise CheckpointError("it belongs to another round")
                 self._restore(saved, contents)
             except CheckpointError as error:
-                self._log(f"the snapshot of step {folder.name} is not used: {error}")
+                self.ranks.log(f"ignoring the checkpoint of step {folder.name}: {error}")
                 continue
             progress = dict(saved.metadata["progress"])
             # With a privacy budget, the script's progress may hold losses, which have no noise.
             is_private = self.task is not None and self.task.budget is not None
             shown = "" if is_private else f" {json.dumps(progress)}"
-            self._log(f"continues after step {self._steps}{shown}")
+            self.ranks.log(f"resuming after step {self._steps}{shown}")
             return progress
         return {}
 
     def _restore(self, saved: Checkpoint, contents: CheckpointContents) -> None:
-        """Restore the script's objects from a snapshot. If the snapshot does not fit, return to the
-        round's start and raise SnapshotError."""
+        """Restore the script's objects, or else restart the round and raise CheckpointError."""
         own = saved.load_rank_objects(self.ranks)
         try:
             contents.restore(saved, own["contents"], self.ranks)
@@ -218,91 +221,34 @@ class Checkpointer:
         if saved.world == self.ranks.world:
             seeds.set_rng_states(own["generators"])
         else:  # the saved random generators fit only the old number of ranks, so derive new seeds
-            number, participant = int(self.metadata["round"]), str(self.metadata["participant"])
+            number, participant = int(self._metadata["round"]), str(self._metadata["participant"])
             rank = self.ranks.rank
             seeds.reseed(seeds.derive(self._steps, number, participant, rank, self.secret))
 
     def _list_checkpoints(self) -> list[Path]:
-        """Folders with snapshots of this round, the newest first."""
-        assert self.folder is not None
+        """Folders with checkpoints of this round, the newest first."""
+        assert self._folder is not None
         try:
-            names = [name for name in os.listdir(self.folder) if name.isdigit()]
+            names = [name for name in os.listdir(self._folder) if name.isdigit()]
         except OSError:
             return []
-        return [self.folder / name for name in sorted(names, key=int, reverse=True)]
+        return [self._folder / name for name in sorted(names, key=int, reverse=True)]
 
     def _remove_stale(self) -> None:
-        """Remove snapshots of earlier rounds, and unfinished snapshots."""
-        assert self.folder is not None
-        for folder in [*self.folder.parent.glob("*"), *self.folder.glob(".tmp-*")]:
-            if folder != self.folder:
+        """Remove checkpoints of earlier rounds, and unfinished checkpoints."""
+        assert self._folder is not None
+        for folder in [*self._folder.parent.glob("*"), *self._folder.glob(".tmp-*")]:
+            if folder != self._folder:
                 _remove(folder)
 
     def _beat(self, *, watched: bool = True) -> None:
-        self.heartbeat.beat(self._steps, watched=watched, saves=self._sigterm.installed)
-
-    def _log(self, line: str) -> None:
-        if self.ranks.rank == 0:
-            log(line)
+        self._heartbeat.beat(self._steps, watched=watched, saves=self._sigterm.installed)
 
 
-def create_checkpointer(
-    task: ParticipantTask,
-    model: Any,
-    ranks: Ranks,
-    restart: Callable[[], None],
-    secret: str = "",
-) -> Checkpointer:
-    """Make the object that saves a round's progress; without a scratch volume it saves nothing."""
-    digest = task.model.digest if task.model is not None else ""
-    short = digest.partition(":")[2][:16] or "none"
-    folder = (
-        round_state.participant_folder(task) / "midround" / f"{task.round}-{short}"
-        if round_state.is_persistent()
-        else None
-    )
-    metadata = {
-        "uid": task.uid,
-        "round": task.round,
-        "participant": task.participant,
-        "base": digest,
-    }
-    if task.sealing is not None:
-        # The participant signs its task, so no part of the update may come from another one.
-        metadata["task"] = digest_task(task)
-    return Checkpointer(
-        task=task,
-        model=model,
-        ranks=ranks,
-        folder=folder,
-        metadata=metadata,
-        restart=restart,
-        heartbeat=_get_heartbeat(ranks.rank),
-        secret=secret,
-    )
-
-
-def create_standalone_checkpointer(model: Any, ranks: Ranks) -> Checkpointer:
-    """The `Checkpointer` of a run outside a federation, which allows all calls and saves nothing."""
-    return Checkpointer(
-        task=None,
-        model=model,
-        ranks=ranks,
-        folder=None,
-        metadata={},
-        restart=lambda: None,
-        heartbeat=_get_heartbeat(ranks.rank),
-    )
-
-
-_heartbeats: dict[int, Heartbeat] = {}
-
-
+@functools.cache
 def _get_heartbeat(rank: int) -> Heartbeat:
     """The object that writes this rank's heartbeats, the same for all rounds of the process."""
-    if rank not in _heartbeats:
-        _heartbeats[rank] = Heartbeat(rank)
-    return _heartbeats[rank]
+    return Heartbeat(rank)
 
 
 def _remove(folder: Path) -> None:

@@ -1,16 +1,12 @@
 """Ditto: the participant also trains a personal model v_k, which is pulled to the global model.
 
-The participant minimises its loss F_k(v_k) plus λ/2 ‖v_k − w*‖² over v_k; each step is
-v_k ← v_k − η (∇F_k(v_k) + λ (v_k − w_t)).
+The participant minimizes F_k(v_k) + λ/2 ‖v_k − w_t‖², where w_t is the global model at the start of
+the round, so each step is v_k ← v_k − η (∇F_k(v_k) + λ (v_k − w_t)). This is Algorithm 1 of "Ditto:
+fair and robust federated learning through personalization" (Li et al. 2021).
 
-Ditto is Algorithm 1 of "Ditto: fair and robust federated learning through personalization" (Li and
-others 2021). In each round the participant trains the global model as in any strategy. The
-participant also trains its personal model v_k, with the term λ (v_k − w_t), where w_t is the global
-model at the start of the round. The participant never sends its personal model v_k. With λ = 0 only
-the participant's own data shape the personal model v_k. Layers that are not exchanged have no
-global value w_t, and Ditto adds no term to their gradients. Ditto's term is FedProx's term around
-the global model w_t, not around the round's first v_k. Hooks in the optimizer's steps add the terms
-of Ditto and FedProx to the gradients, see `fedtrain.optim.step_hook`.
+The global model is trained as in any strategy, and v_k is never sent. With λ = 0, only the local
+data shape it. Layers that are not exchanged have no w_t, so they get no term. The term is
+FedProx's, but around w_t instead of the round's first v_k, and `fedtrain.optim.step_hook` adds it.
 """
 
 from collections.abc import Mapping
@@ -22,7 +18,7 @@ from fedtrain.errors import ContractError
 from fedtrain.files.schema import Schema
 from fedtrain.models.factory import create_weights
 from fedtrain.models.weights import Weights
-from fedtrain.optim.correction import Correction, NoCorrection
+from fedtrain.optim.correction import Correction
 from fedtrain.optim.proximal import Proximal
 
 
@@ -36,7 +32,7 @@ class PersonalModel:
         self._is_arrays = isinstance(model, Mapping)
         self._optimizer_state = OptimizerState(model, optimizer, SingleRank())
         self._term: Proximal | None = None
-        self._correction: Correction = NoCorrection()
+        self._correction = Correction()
         if self._is_arrays and optimizer is not None:
             message = "with arrays use rnd.personal_gradients(), not personal_optimizer="
             raise ContractError("ModelUnsupported", message)
@@ -47,9 +43,9 @@ class PersonalModel:
         for spec in exchanged.tensors:
             mine = own.get(spec.name)
             if mine is None or mine.shape != spec.shape:
-                here = "lacks it" if mine is None else f"has it as {list(mine.shape)}"
-                message = f"the model has {spec.name!r} {list(spec.shape)}, the personal one {here}"
-                raise ContractError("PersonalMismatch", f"{message}; build two models alike")
+                here = "is missing" if mine is None else f"has the shape {list(mine.shape)}"
+                message = f"{spec.name!r} {list(spec.shape)} {here} in the personal model"
+                raise ContractError("PersonalMismatch", f"{message}; build both the same way")
 
     def copy_from(self, model: Weights) -> None:
         """Copy the loaded global model into the personal model, before its first round."""
@@ -88,4 +84,4 @@ class PersonalModel:
     def detach(self) -> None:
         """Remove the round's hooks from the personal model's optimizer."""
         self._correction.detach()
-        self._term, self._correction = None, NoCorrection()
+        self._term, self._correction = None, Correction()

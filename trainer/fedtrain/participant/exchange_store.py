@@ -1,10 +1,8 @@
-"""Read the global model from the exchange volume, and publish a participant's results there.
+"""Reads the global model from the exchange volume, and publishes a participant's results there.
 
-`Store` hashes the global model when it loads the model, and again when it computes the update (see
-`fedtrain.participant.global_model`). So an update is always relative to the global model whose
-digest the update's receipt names. `Store` reads and writes tensors in tiles, without torch or
-another framework. All ranks of a sharded model publish together, each rank its own part; for any
-other model only rank 0 publishes.
+The global model is hashed when it is loaded and again when the update is computed, so an update is
+always relative to the model whose digest its receipt names. Tensors are read and written in tiles,
+without torch. Each rank of a sharded model publishes its own part; otherwise rank 0 publishes.
 """
 
 import contextlib
@@ -42,6 +40,7 @@ from fedtrain.files.digest import algorithm_of
 from fedtrain.files.layout import Array
 from fedtrain.files.lora_pairs import CONFIG_FILE, unscale_config
 from fedtrain.files.manifest import Manifest
+from fedtrain.files.publication import Publication
 from fedtrain.files.schema import Schema, TensorSpec
 from fedtrain.files.tensorfile import read_text
 from fedtrain.identity.statements import digest_task
@@ -49,7 +48,7 @@ from fedtrain.log import log
 from fedtrain.models.adapters import check_frozen, has_base_layers
 from fedtrain.models.name_prefixes import match_names
 from fedtrain.models.weights import Weights, align_tiles
-from fedtrain.participant.global_model import GlobalModel, check_schema, open_global_model
+from fedtrain.participant.global_model import GlobalModel, check_schema, model_errors
 from fedtrain.sealing import fixed_point
 
 if TYPE_CHECKING:
@@ -62,9 +61,8 @@ class Submission:
     """The result that a script submits for a round.
 
     seconds: time from the start of the loop's body to `submit`. steps, learning_rate, norm: the
-    round's optimizer steps, see `fedtrain.optim.round_length`; learning_rate and norm are None if the
-    strategy does not need them. epsilon: the privacy budget that the participant's patients have
-    spent in this training, or None without a budget.
+    round's optimizer steps, see `fedtrain.optim.round_length`; the last two are None unless the
+    strategy needs them. epsilon: what this training has spent of the privacy budget, if it has one.
     """
 
     samples: int
@@ -84,8 +82,8 @@ class Submission:
 
 
 MODEL_UNCHANGED = (
-    "nothing in the model changed since the round began; train the very module, or change the very "
-    "arrays, that were given to rounds(...)"
+    "the model did not change in this round; make sure you train the module or arrays that you "
+    "passed to rounds(...), not a copy"
 )
 
 
@@ -180,10 +178,8 @@ class Store:
         Raises ExchangeError (ExchangeUnreadable), TryAgain (BaseUnreadable).
         """
         text = publication.read_receipt_checked(self.root / self._model.path, MANIFEST_FILE)
-        try:
+        with model_errors(self._model):
             return None if text is None else Manifest.from_json(text)
-        except ValueError as error:
-            raise TryAgain("BaseUnreadable", f"{self._model.path}: {error}") from error
 
     def check_base_model(self) -> str | None:
         """The digest of the frozen base model, or None without a base model.
@@ -199,10 +195,8 @@ class Store:
 
         Raises TryAgain (BaseUnreadable).
         """
-        try:
+        with model_errors(self._model):
             return read_from_schema(read_text(self.root / self._model.path / SCHEMA_FILE))
-        except (OSError, ValueError) as error:
-            raise TryAgain("BaseUnreadable", f"{self._model.path}: {error}") from error
 
     def has_base_layers(self) -> bool:
         """Whether the task has a global model with an adapter's base layers. Raises TryAgain."""
@@ -217,9 +211,9 @@ class Store:
         Raises ExchangeError (ExchangeUnreadable), TryAgain (BaseUnreadable).
         """
         manifest = self.read_manifest()
-        if manifest is None:  # without a manifest, no update was accepted yet
-            return RoundState.from_task(self.task, None)
-        return RoundState.from_task(self.task, manifest.last_accepted.get(self.task.participant))
+        # Without a manifest, no update was accepted yet.
+        accepted = None if manifest is None else manifest.last_accepted.get(self.task.participant)
+        return RoundState.from_task(self.task, accepted)
 
     def publish_update(
         self,
@@ -228,7 +222,7 @@ class Store:
         state: State | None = None,
         saved: Sequence[SavedTensors] = (),
     ) -> str:
-        """Save `state` and `saved`, then publish the update: the local model minus the global model.
+        """Save `state` and `saved`, then publish the update: the local minus the global model.
 
         Integer tensors are published unchanged, not as a difference. Returns the published receipt.
         Raises DataError (NotFinite) with the tensor's name, ExchangeError if the exchange is full,
@@ -327,7 +321,7 @@ class Store:
     def _load_identity(self) -> "ParticipantIdentity | None":
         if self.task.roster is None or self.task.role is not Role.TRAIN:
             return None
-        # Import `folder` only here, because only signed updates need the package `cryptography`.
+        # Only signed updates need the package `cryptography`, which this import loads.
         from fedtrain.identity import credentials
 
         identity = credentials.load_identity(self.task.participant, self.task.roster)
@@ -336,15 +330,13 @@ class Store:
 
     def publish_evaluation(self, submission: Submission) -> str:
         """Publish this participant's metrics for the task's global model."""
-        label = EVALUATION_LABEL
-        with _exchange_errors(), publication.Publication(self.output, label=label) as new:
+        with _exchange_errors(), Publication(self.output, label=EVALUATION_LABEL) as new:
             return new.commit(self._build_receipt(submission, None, 0).to_json())
 
     def publish_personalization(self, submission: Submission, before: Mapping[str, float]) -> str:
         """Publish the metrics from before and after a participant's personalization."""
         receipt = replace(self._build_receipt(submission, None, 0), before=before)
-        label = PERSONALIZATION_LABEL
-        with _exchange_errors(), publication.Publication(self.output, label=label) as new:
+        with _exchange_errors(), Publication(self.output, label=PERSONALIZATION_LABEL) as new:
             return new.commit(receipt.to_json())
 
     def _build_receipt(self, submission: Submission, digest: str | None, size: int) -> Receipt:
@@ -380,10 +372,10 @@ class Store:
     def open_model(self, *, hashed: bool = True) -> GlobalModel:
         """Open the task's global model for reading. Raises TryAgain if the model cannot be read.
 
-        hashed: whether `Base.verify` will be called.
+        hashed: whether `GlobalModel.verify` will be called.
         """
         rank = (self.task.adapters or {}).get("rank")
-        return open_global_model(self.root, self._model, self.ranks, rank, hashed=hashed)
+        return GlobalModel(self.root, self._model, self.ranks, rank, hashed=hashed)
 
     def _prepare_files(self, files: Mapping[str, str]) -> dict[str, str]:
         """The texts to publish with the model. Raises ContractError if a text is not allowed."""

@@ -11,7 +11,6 @@ from torch import Tensor
 from fedtrain.distributed.error_sync import SyncedRanks
 from fedtrain.errors import ContractError, DataError
 from fedtrain.files.base_fingerprint import Fingerprint
-from fedtrain.log import log
 from fedtrain.models.added_tokens import check_added_tokens
 from fedtrain.models.frozen_changes import Baseline, has_changed, take_baselines
 from fedtrain.models.frozen_parameters import BaseParameter, find_base_parameters, take_fingerprint
@@ -55,14 +54,14 @@ class FrozenBase:
         different = [name for name in common if not self.fingerprint[name].matches(expected[name])]
         if len(common) < len(expected):
             missing = min(expected.keys() - common)
-            self._log(
+            self._ranks.log(
                 f"{len(expected) - len(common)} frozen tensors, such as {missing!r}, are absent or "
                 "unreadable here, so they were not compared with the federation's base model"
             )
         if different and all(name.startswith("pooler.") for name in different):
             # Transformers gives a bare encoder a random pooler if its checkpoint has none, as
             # RoBERTa's does, and most scripts never use its output.
-            self._log(
+            self._ranks.log(
                 f"the frozen {different[0]!r} differs between participants; if the script uses "
                 "pooler_output, add 'pooler' to the adapter's modules_to_save"
             )
@@ -80,7 +79,7 @@ class FrozenBase:
         self._baselines = take_baselines(self._find_parameters(), self._ranks.rank)
 
     def on_resume(self) -> None:
-        """Accept the frozen values of a snapshot, which another process has initialized."""
+        """Accept the frozen values of a checkpoint, which another process has initialized."""
         trainable = {name: one for name, one in self._baselines.items() if one.checksum is not None}
         self.begin_round()
         self._baselines |= trainable
@@ -114,7 +113,7 @@ class FrozenBase:
                 now.detach().copy_(first)
                 changed.append(name)
         if changed:
-            self._log(
+            self._ranks.log(
                 f"{len(changed)} buffers, such as {changed[0]!r}, changed outside the adapter and "
                 "were reset; to train and exchange them, name their layers in modules_to_save"
             )
@@ -122,10 +121,6 @@ class FrozenBase:
     def _find_parameters(self) -> list[BaseParameter]:
         reshard(self._model)
         return find_base_parameters(self._model, list(self._adapter.tensors().values()))
-
-    def _log(self, message: str) -> None:
-        if self._ranks.rank == 0:
-            log(message)
 
 
 def _is_small(buffer: Tensor) -> bool:

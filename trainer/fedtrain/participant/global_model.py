@@ -1,9 +1,6 @@
-"""Reads the global model of a participant's task, to load the model and to compute deltas.
+"""Reads the global model of a participant's task, and checks it against the task's digest."""
 
-`GlobalModel` hashes the bytes that it reads, and `Base.verify` compares their digest with the digest in
-the task.
-"""
-
+import contextlib
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -17,26 +14,19 @@ from fedtrain.files import codecs
 from fedtrain.files.digest import algorithm_of
 from fedtrain.files.layout import Array, TensorFileError, Tiles, item_size
 from fedtrain.files.lora_pairs import narrow_schema, truncate_factor
-from fedtrain.files.modelfiles import ModelFiles, open_model
+from fedtrain.files.modelfiles import open_model
 from fedtrain.files.schema import Schema
 from fedtrain.files.tensorfile import bytes_of, read_text
 from fedtrain.models.weights import TILE, Weights
 
 
-def open_global_model(
-    root: Path, model: ModelRef, ranks: Ranks, rank: int | None, *, hashed: bool = True
-) -> "GlobalModel":
-    """Open the global model `model` in `root` as a `GlobalModel`.
-
-    Raises TryAgain (BaseUnreadable) if the schema or the tensors cannot be read.
-    """
-    folder = root / model.path
+@contextlib.contextmanager
+def model_errors(model: ModelRef) -> Iterator[None]:
+    """Turn an error in reading a file of the global model into TryAgain (BaseUnreadable)."""
     try:
-        schema = Schema.from_json(read_text(folder / SCHEMA_FILE))
-        file = open_model(folder)
+        yield
     except (OSError, ValueError) as error:
         raise TryAgain("BaseUnreadable", f"{model.path}: {error}") from error
-    return GlobalModel(file, schema, model, ranks, rank, hashed=hashed)
 
 
 class GlobalModel:
@@ -48,19 +38,13 @@ class GlobalModel:
     """
 
     def __init__(
-        self,
-        file: ModelFiles,
-        schema: Schema,
-        model: ModelRef,
-        ranks: Ranks,
-        rank: int | None,
-        *,
-        hashed: bool = True,
+        self, root: Path, model: ModelRef, ranks: Ranks, rank: int | None, *, hashed: bool = True
     ) -> None:
-        self.schema = narrow_schema(schema, rank)
-        self._full_schema = schema
+        with model_errors(model):
+            self._full_schema = Schema.from_json(read_text(root / model.path / SCHEMA_FILE))
+            self._file = open_model(root / model.path)
+        self.schema = narrow_schema(self._full_schema, rank)
         self._shapes = {spec.name: spec.shape for spec in self.schema.tensors}
-        self._file = file
         self._model = model
         self._ranks = ranks
         self._pieces = PieceHashes(algorithm_of(model.digest)) if hashed else None
@@ -103,10 +87,8 @@ class GlobalModel:
     def verify(self) -> None:
         """Compare the digest of the global model's files with the digest in the task; collective.
 
-        Raises TryAgain if the digests differ.
-
-        The digest covers the whole model, so `verify` reads the parts that no rank has read.
-        `verify` also raises TryAgain if the files changed since a rank read them.
+        The digest covers the whole model, so this reads the parts that no rank has read. Raises
+        TryAgain if the digests differ, or if the files changed since a rank read them.
         """
         assert self._pieces is not None, "opened with hashed=False"
         try:
@@ -152,7 +134,7 @@ def check_schema(schema: Schema, weights: Weights) -> None:
     covered = set()
     for spec in schema.tensors:
         if spec.name not in names:
-            message = f"the global model has {spec.name!r}, the script's model has not"
+            message = f"{spec.name!r} is in the global model but not in the script's"
             raise _mismatch(message, _USE_BASE_MODEL)
         mine = own[names[spec.name]]
         if mine.shape != spec.shape:
@@ -164,16 +146,16 @@ def check_schema(schema: Schema, weights: Weights) -> None:
         covered.add(mine.name)
     missing = sorted(own.keys() - covered)
     if missing:
-        message = f"the script's model has {missing[0]!r}, the global model has not"
+        message = f"{missing[0]!r} is in the script's model but not in the global one"
         raise _mismatch(message, _USE_BASE_MODEL)
 
 
 _SAME_MODEL = "build the same model in every role"
 _USE_BASE_MODEL = (
-    f"{_SAME_MODEL}; for a Hugging Face model, replace spec.model.claimName by spec.model.base with "
-    "init: {}, and load fedtrain.base_model()"
+    f"{_SAME_MODEL}; for a Hugging Face model, replace spec.model.claimName with spec.model.base "
+    "and init: {}, and load fedtrain.base_model()"
 )
 
 
 def _mismatch(message: str, remedy: str = _SAME_MODEL) -> ContractError:
-    return ContractError("SchemaMismatch", f"{message}: {remedy}")
+    return ContractError("SchemaMismatch", f"{message}; {remedy}")

@@ -1,12 +1,8 @@
 """The tensors that stay with a participant: layers that are not exchanged, and a personal model.
 
-    layers.safetensors holds tensors that `spec.exchange` leaves out (`fedtrain.models.exchange_filter`).
-    personal.safetensors holds the personal model v_k of Ditto (`fedtrain.participant.ditto`).
-
-`fedtrain.checkpoint.round_state` saves layers.safetensors and personal.safetensors beside `rnd.state`. A
-round begins with the saved tensors of the participant's last *accepted* attempt. `LocalTensors`
-saves and restores tensors in tiles, in the model's own dtype. Rank 0 reads the saved tensors and
-sends them to the other ranks.
+They are saved beside `rnd.state`, in layers.safetensors (what `spec.exchange` leaves out) and
+personal.safetensors (Ditto's personal model), in the model's own dtype. A round starts from those
+of the last *accepted* attempt, which rank 0 reads in tiles and broadcasts.
 """
 
 import math
@@ -21,8 +17,8 @@ from fedtrain.errors import ContractError
 from fedtrain.files import codecs
 from fedtrain.files.layout import Array, numpy_dtype, plan
 from fedtrain.files.tensorfile import TensorFile, TensorWriter
-from fedtrain.models import exchange_filter
 from fedtrain.models.adapters import unscaled
+from fedtrain.models.exchange_filter import split_weights
 from fedtrain.models.weights import Weights, tile_ranges
 from fedtrain.participant.ditto import PersonalModel
 
@@ -34,19 +30,19 @@ T = TypeVar("T")
 
 
 class OnRankZero(Protocol):
-    """The type of `Session.on_rank_zero`: run `act` on rank 0, and return its result on all ranks."""
+    """The type of `SyncedRanks.on_rank_zero`."""
 
     def __call__(self, act: Callable[[], T], /) -> T: ...
 
 
 class LocalTensors:
-    """Tensors of a model that a participant saves in one file on its scratch volume."""
+    """The tensors `names` of a model (None for all), saved in one file on the scratch volume."""
 
-    def __init__(self, weights: Weights, names: Sequence[str], file: str) -> None:
+    def __init__(self, weights: Weights, names: Sequence[str] | None, file: str) -> None:
         self.file = file
         self._weights = unscaled(weights)
-        self._names = tuple(names)
         self._shapes = {spec.name: spec.shape for spec in weights.schema.tensors}
+        self._names = tuple(self._shapes if names is None else names)
         self._initial: dict[str, tuple[str, list[tuple[int, Array]]]] | None = None
 
     def write(self, folder: Path) -> None:
@@ -71,8 +67,7 @@ class LocalTensors:
             if file is None:
                 return None
             opened.append(file)
-            # Ignore the buffers in `left_out`, which versions of fedtrain up to commit fbe87c5
-            # saved, too.
+            # Ignore the buffers in `skipped_buffers`, which version 0.1.0 saved too.
             return {
                 name: (info.dtype, info.shape)
                 for name, info in file.tensors.items()
@@ -88,7 +83,7 @@ class LocalTensors:
                 return False
             shapes = {name: shape for name, (_, shape) in saved.items()}
             if shapes != {name: self._shapes[name] for name in self._names}:
-                message = f"{self.file} belongs to another model; build the same model each time"
+                message = f"{self.file} is from a different model; build the same model each time"
                 raise ContractError("SchemaMismatch", message)
             for name, (dtype, _) in saved.items():
                 self._weights.fill(name, self._tiles(name, dtype, read))
@@ -124,13 +119,11 @@ def _widen(tile: Array, dtype: str) -> Array:
     return codecs.to_fp32(tile) if dtype == "BF16" else tile
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class LocalLayers:
     """A script's model, split into exchanged tensors and tensors that stay with the participant.
 
-    A process uses the same `LocalLayers` object for all its rounds. whole: all tensors of the script's
-    model. weights: the tensors that participants exchange. layers: the tensors that are not
-    exchanged, or None. personal: the script's personal model, or None.
+    A process uses one instance for all its rounds. excluded: the tensors that are not exchanged.
     """
 
     all_weights: Weights
@@ -142,19 +135,15 @@ class LocalLayers:
     _personal_tensors: LocalTensors | None = field(init=False, default=None)
 
     def __post_init__(self) -> None:
-        self.exchanged, names = exchange_filter.split_weights(
-            self.all_weights, self.include, self.exclude
-        )
+        self.exchanged, names = split_weights(self.all_weights, self.include, self.exclude)
         if self.all_weights.sharded and (names or self.personal is not None):
-            message = "own layers and personal models do not work with a sharded model yet"
+            message = "local layers and personal models do not work with a sharded model yet"
             raise ContractError("ModelUnsupported", f"rounds(model): {message}; use DDP")
         if names:
             self.excluded = LocalTensors(self.all_weights, names, LAYERS_FILE)
         if self.personal is not None:
             self.personal.check_schema(self.exchanged.schema)
-            personal = self.personal.weights
-            everything = [spec.name for spec in personal.schema.tensors]
-            self._personal_tensors = LocalTensors(personal, everything, PERSONAL_FILE)
+            self._personal_tensors = LocalTensors(self.personal.weights, None, PERSONAL_FILE)
 
     @property
     def saved(self) -> tuple[LocalTensors, ...]:
@@ -162,17 +151,15 @@ class LocalLayers:
         return tuple(one for one in (self.excluded, self._personal_tensors) if one is not None)
 
     def restore(self, round_state: RoundState, on_rank_zero: OnRankZero) -> None:
-        """Restore the participant's own tensors; call `restore` after the global model is loaded."""
+        """Restore the participant's own tensors, after the global model is loaded."""
         if self.excluded is not None and not self.excluded.restore(round_state, on_rank_zero):
             self.excluded.restore_initial()
-        if self._personal_tensors is not None and not self._personal_tensors.restore(
-            round_state, on_rank_zero
-        ):
-            assert self.personal is not None, "_twin is set only with a personal model"
+        tensors = self._personal_tensors
+        if self.personal and tensors and not tensors.restore(round_state, on_rank_zero):
             self.personal.copy_from(self.all_weights)
 
     def attach_ditto(self, task: ParticipantTask) -> None:
-        """Pull the personal model towards the loaded global model, in each step until `detach_ditto`."""
+        """Pull the personal model towards the global model in each step, until `detach_ditto`."""
         if self.personal is not None:
             self.personal.attach(self.exchanged, task.pull or 0.0)
         elif task.pull is not None:
@@ -192,9 +179,5 @@ class LocalLayers:
 
         Raises TryAgain (StateNotSaved).
         """
-        names = [spec.name for spec in self.all_weights.schema.tensors]
-        models = [LocalTensors(self.all_weights, names, MODEL_FILE)]
-        round_state.publish_personal(
-            [*models, self._personal_tensors] if self._personal_tensors is not None else models,
-            metrics,
-        )
+        models = LocalTensors(self.all_weights, None, MODEL_FILE), self._personal_tensors
+        round_state.publish_personal([one for one in models if one is not None], metrics)

@@ -1,12 +1,4 @@
-"""`rounds`: the loop that turns a training script into a participant of a federation.
-
-    for rnd in rounds(model, optimizer=optimizer, evaluate=evaluate):
-        train_one_epoch(model, optimizer)  # your own training loop
-        rnd.submit(samples=len(data), metrics={"loss": loss})
-
-`FEDTRAIN_TASK` says what the process does: publish untrained weights, train one round or several,
-or evaluate. Without `FEDTRAIN_TASK` the same script trains locally.
-"""
+"""`rounds`: the loop that turns a training script into a participant of a federation."""
 
 import os
 import sys
@@ -14,17 +6,17 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 from types import MappingProxyType, TracebackType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from fedtrain.checkpoint.optimizer_state import OptimizerState
 from fedtrain.checkpoint.user_state import State
-from fedtrain.contract import MOUNT, ROOT_ENV, TASK_ENV, ParticipantTask, Role, decode_task
+from fedtrain.contract import MOUNT, ROOT_ENV, TASK_ENV, Role
 from fedtrain.distributed import collective
 from fedtrain.distributed.error_sync import SyncedRanks
-from fedtrain.errors import ContractError
 from fedtrain.log import log
 from fedtrain.models.factory import create_weights, zero_proximal
-from fedtrain.participant import checkpointing, seeds
+from fedtrain.participant import seeds
+from fedtrain.participant.checkpointing import Checkpointer
 from fedtrain.participant.ditto import PersonalModel
 from fedtrain.participant.exchange_store import Store
 from fedtrain.participant.local_layers import LocalLayers
@@ -38,6 +30,11 @@ from fedtrain.participant.submission import (
 )
 from fedtrain.participant.task_source import TaskSource
 from fedtrain.supervisor import outcome
+from fedtrain.supervisor.task import read_task
+
+if TYPE_CHECKING:
+    from fedtrain.participant.frozen_base import FrozenBase
+    from fedtrain.participant.reset import InitialState
 
 
 def rounds(
@@ -49,96 +46,105 @@ def rounds(
     personal: Any = None,
     personal_optimizer: Any = None,
 ) -> Iterator[Round]:
-    """Yield each round that this process trains; load, evaluate and publish as the task says.
+    """Yield each round that this process has to train, with the global model loaded into `model`.
 
-    model: a torch module (plain, wrapped in DDP or torch.compile, or sharded by fully_shard), or a
-    mapping of names to numpy arrays, which are changed in place. If the model has an adapter
-    from `get_peft_model` or `add_adapter`, only that is exchanged, and the rest must stay frozen.
-    optimizer: the torch optimizer. Each round resets the optimizer's
-    state, or continues it if `spec.optimizerState` is Keep. Hooks in the optimizer's steps add the
-    strategy's terms to the gradients, see `Round.attach`. evaluate: a function that takes the model
-    and returns metrics by name, and as "samples" the number of evaluated samples. files: texts by
-    file name that are published with each global model, so that Transformers and PEFT can load the
-    model: config.json, tokenizer.json, adapter_config.json. personal: a second model for this
-    participant alone, which the loop's body trains, too. The personal model begins as the global
-    model, continues from the last accepted round, and is never sent. personal_optimizer: the torch
-    optimizer of `personal`; its steps pull the personal model towards the global one (Ditto).
-    Raises ContractError if the script does not fit the training's specification, and DataError if
-    the participant's data or numbers cannot be used.
+        for rnd in rounds(model, optimizer=optimizer, evaluate=evaluate):
+            train_one_epoch(model, optimizer)  # your own training loop
+            rnd.submit(samples=len(data), metrics={"loss": loss})
+
+    The same script serves every role: when its task is to publish the initial model or to evaluate,
+    the body of the loop does not run. Outside a federation, it trains one round locally.
+
+    Args:
+        model: A torch module (plain, wrapped in DDP or `torch.compile`, or sharded with
+            `fully_shard`), or a mapping of names to numpy arrays, which are changed in place. If it
+            has a PEFT adapter, only the adapter is exchanged, and the rest must stay frozen.
+        optimizer: The model's torch optimizer. Its state is reset in each round unless
+            `spec.optimizerState` is `Keep`, and it is attached as with `Round.attach`.
+        evaluate: A function that takes the model and returns metrics by name. It can report the
+            number of evaluated samples under the key `"samples"`.
+        files: Text files to publish with each global model, by name, such as the `config.json` and
+            `tokenizer.json` that Transformers needs to load it.
+        personal: A second model that you also train in the loop, and that is never sent. It starts
+            as the global model, and continues from your last accepted round.
+        personal_optimizer: The torch optimizer of `personal`. With Ditto, its steps pull the
+            personal model towards the global one.
+
+    Raises:
+        ContractError: The script does not match the training's spec.
+        DataError: The participant's data or numbers cannot be used.
     """
-    text = os.environ.get(TASK_ENV)
-    if text is None:
-        yield from _run_standalone(model, evaluate, personal, personal_optimizer)
-        return
-    _install_excepthook()
-    try:
-        first = decode_task(text)
-    except ValueError as error:
-        raise ContractError("BadTask", str(error)) from error
-    if not isinstance(first, ParticipantTask):
-        raise ContractError("BadTask", f"{TASK_ENV} holds a {type(first).__name__}")
-    root = Path(os.environ.get(ROOT_ENV, MOUNT))
+    if TASK_ENV in os.environ:
+        _install_excepthook()
+    first = read_task()
     ranks = SyncedRanks(collective.join(torch_model=not isinstance(model, Mapping)))
-    source, optimizer_state = (
-        TaskSource(root, first, ranks),
-        OptimizerState(model, optimizer, ranks),
-    )
+    if first is None:
+        yield from _run_standalone(model, evaluate, personal, personal_optimizer, ranks)
+        return
+    source = TaskSource(Path(os.environ.get(ROOT_ENV, MOUNT)), first, ranks)
+    optimizer_state = OptimizerState(model, optimizer, ranks)
     layers: LocalLayers | None = None
-    initial_state: Any = None
-    frozen = None
-    for task in source.tasks():
-        store = Store(root=root, task=task)
-        receipt = ranks.broadcast(
-            store.read_receipt()
-        )  # all ranks use the receipt that rank 0 has read
-        if receipt is not None:
-            log(f"{task.output} has a receipt already; the task is not done again")
-            source.report_done(task, receipt)
-            continue
-        if layers is None:
-            adapted, whole = _find_adapter(model, store, ranks)
-            layers = LocalLayers(
-                all_weights=create_weights(model, ranks, task.adapters, whole=whole),
-                include=task.include,
-                exclude=task.exclude,
-                personal=None
-                if personal is None
-                else PersonalModel(personal, personal_optimizer, whole=whole),
-            )
-            if adapted is not None:
-                from fedtrain.participant.frozen_base import FrozenBase
-
-                frozen = FrozenBase(adapted, layers.all_weights, ranks)
-            if ranks.rank == 0:
-                for name, why in layers.all_weights.skipped_buffers.items():
-                    log(f"buffer {name!r} {why}: it is not exchanged")
-            if not isinstance(model, Mapping):
-                from fedtrain.participant.reset import InitialState
-
-                models = [model] if personal is None else [model, personal]
-                initial_state = InitialState(
-                    models, multi_round=source.is_resident or task.role is Role.ALONE
-                )
-        if layers.all_weights.sharded:
-            store = replace(store, ranks=ranks)
+    for store in _pending_tasks(source, ranks):
+        is_alone = store.task.role is Role.ALONE
+        if layers is None:  # the first task decides how the models are read, for all later ones too
+            layers, frozen = _split_models(model, personal, personal_optimizer, store, ranks)
+            initial = _capture_state(model, personal, multi_round=source.is_resident or is_alone)
         session = Session(
-            store=store,
+            store=replace(store, ranks=ranks) if layers.all_weights.sharded else store,
             ranks=ranks,
             layers=layers,
             model=model,
             optimizer=optimizer,
             optimizer_state=optimizer_state,
-            initial_state=initial_state,
+            initial_state=initial,
             frozen=frozen,
             files=files,
             report_done=source.report_done,
         )
-        if task.role is Role.ALONE:
+        if is_alone:
             from fedtrain.participant.alone_baseline import train_alone
 
             yield from train_alone(session, evaluate)
         else:
             yield from session.run(evaluate)
+
+
+def _pending_tasks(source: TaskSource, ranks: SyncedRanks) -> Iterator[Store]:
+    """Yield the store of each task, unless rank 0 finds that an earlier process has finished it."""
+    for task in source.tasks():
+        store = Store(root=source.root, task=task)
+        receipt = ranks.broadcast(store.read_receipt())
+        if receipt is None:
+            yield store
+        else:
+            log(f"{task.output} already has a receipt; skipping the task")
+            source.report_done(task, receipt)
+
+
+def _split_models(
+    model: Any, personal: Any, personal_optimizer: Any, store: Store, ranks: SyncedRanks
+) -> tuple[LocalLayers, "FrozenBase | None"]:
+    """Split the script's models into exchanged tensors, local ones, and an adapter's base."""
+    task, frozen = store.task, None
+    adapted, whole = _find_adapter(model, store, ranks)
+    weights = create_weights(model, ranks, task.adapters, whole=whole)
+    own = None if personal is None else PersonalModel(personal, personal_optimizer, whole=whole)
+    layers = LocalLayers(weights, include=task.include, exclude=task.exclude, personal=own)
+    if adapted is not None:
+        from fedtrain.participant.frozen_base import FrozenBase
+
+        frozen = FrozenBase(adapted, weights, ranks)
+    for name, why in weights.skipped_buffers.items():
+        ranks.log(f"buffer {name!r} {why}: it is not exchanged")
+    return layers, frozen
+
+
+def _capture_state(model: Any, personal: Any, *, multi_round: bool) -> "InitialState | None":
+    if isinstance(model, Mapping):
+        return None
+    from fedtrain.participant.reset import InitialState
+
+    return InitialState([model] if personal is None else [model, personal], multi_round=multi_round)
 
 
 def _find_adapter(model: Any, store: Store, ranks: SyncedRanks) -> tuple[Any, bool]:
@@ -157,26 +163,24 @@ def _find_adapter(model: Any, store: Store, ranks: SyncedRanks) -> tuple[Any, bo
 
 
 def _run_standalone(
-    model: Any, evaluate: Evaluate | None, personal: Any, personal_optimizer: Any
+    model: Any,
+    evaluate: Evaluate | None,
+    personal: Any,
+    personal_optimizer: Any,
+    ranks: SyncedRanks,
 ) -> Iterator[Round]:
-    """Run one round outside a federation; log the result, and do not publish it."""
-    ranks = collective.join(torch_model=not isinstance(model, Mapping))
+    """Run one round outside a federation, and log its result instead of publishing it."""
     seeds.reseed(seeds.derive(0, 1, "local", ranks.rank))
-
     submitted = False
 
-    def submit(told: Any) -> None:
+    def submit(result: Any) -> None:
         nonlocal submitted
         if submitted:
             raise submitted_twice_error()
         submitted = True
-        submission = check_submissions(ranks.gather(told), ranks.rank)
-        if ranks.rank == 0:
-            log(
-                f"trained on {submission.samples} samples {format_metrics(submission.metrics)}".rstrip()
-            )
+        result = check_submissions(ranks.gather(result), ranks.rank)
+        ranks.log(f"trained on {result.samples} samples {format_metrics(result.metrics)}".rstrip())
 
-    checkpointer = checkpointing.create_standalone_checkpointer(model, ranks)
     yield Round(
         number=1,
         participant="local",
@@ -184,17 +188,16 @@ def _run_standalone(
         seed=seeds.derive(0, 1, "local"),
         deadline=None,
         state=State(),
-        _checkpointer=checkpointer,
+        _checkpointer=Checkpointer(None, model, ranks),
         _proximal=zero_proximal(model),
         _personal=None if personal is None else PersonalModel(personal, personal_optimizer),
         _submit=submit,
     )
-    if not submitted and ranks.rank == 0:
-        log(f"in a federation this fails (NoSubmit): {outcome.NO_SUBMIT}")
+    if not submitted:
+        ranks.log(f"in a federation this would fail (NoSubmit): {outcome.NO_SUBMIT}")
     if evaluate is not None:
         metrics, _ = parse_evaluation(evaluate(model))
-        if ranks.rank == 0:
-            log(f"evaluated {format_metrics(metrics)}".rstrip())
+        ranks.log(f"evaluated {format_metrics(metrics)}".rstrip())
 
 
 def _install_excepthook() -> None:

@@ -1,10 +1,8 @@
-"""Restores the state of the script's model before each round, if a process trains several rounds.
+"""Resets the script's model before each round, if a process trains several rounds.
 
-A new process starts with the model and the optimizers as the script made them. A resident process
-would continue with the state after its last round: a model in evaluation mode, momentum, a lowered
-learning rate. So a resident process gives the same result as new processes only if `InitialState`
-restores the script's first state. `fedtrain.checkpoint.optimizer_state` restores the optimizer that
-the script passed to `rounds`.
+A resident process would otherwise start a round with what the last one left behind, such as a model
+in evaluation mode, momentum or a lowered learning rate, and get a different result than a new one.
+The optimizer that was passed to `rounds` is handled by `fedtrain.checkpoint.optimizer_state`.
 """
 
 import copy
@@ -23,9 +21,7 @@ from fedtrain.log import log
 class InitialState:
     """The state of a script's models when `rounds` was called, except their weights.
 
-    stays: whether the process will train several rounds. For several rounds, `InitialState` also
-    remembers the state of every optimizer, scheduler and gradient scaler that the process uses for
-    the models.
+    With `multi_round`, it includes every optimizer, scheduler and gradient scaler of the models.
     """
 
     def __init__(self, models: Sequence[nn.Module], *, multi_round: bool) -> None:

@@ -11,10 +11,9 @@ from typing import TYPE_CHECKING, Any
 from fedtrain.checkpoint import round_state
 from fedtrain.checkpoint.user_state import State
 from fedtrain.errors import ContractError, FedtrainError
-from fedtrain.optim.correction import Correction, NoCorrection, Steps
+from fedtrain.optim.correction import Correction, Steps
 from fedtrain.optim.proximal import Proximal
-from fedtrain.participant import checkpointing
-from fedtrain.participant.checkpointing import Checkpointer
+from fedtrain.participant.checkpointing import DEFAULT_EVERY, Checkpointer
 from fedtrain.participant.ditto import PersonalModel
 from fedtrain.participant.exchange_store import Submission
 from fedtrain.participant.submission import clean_metrics, parse_samples
@@ -23,25 +22,28 @@ if TYPE_CHECKING:
     from fedtrain.privacy.private_round import PrivateRound
 
 
+Submit = Callable[[Submission | FedtrainError], None]
+
 PRIVATE_KEY = "rnd.private"
-"""Name under which a snapshot has the progress of `rnd.private`; no argument of `Round.resume` can
-have this name.
-"""
+"""The name of `rnd.private`'s progress in a checkpoint, which no keyword argument can have."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Round:
-    """One round of training that this process takes part in.
+    """One round of training, as `rounds` yields it to your script.
 
-    number: the round's number, from 1. parameters: the training's `spec.parameters`, read-only.
-    deadline: seconds that the operator allows for the round after the pods are ready, or None for
-    no limit. seed: a seed for the order of the data, the same on all ranks, different for each
-    round and participant. state: a mapping of names to arrays, tensors or JSON values, restored
-    from this participant's last *accepted* round. Every rank may set values in `state`; `submit`
-    saves the values of rank 0, and all ranks begin the next round with them. unit: whether
-    `samples` counts "Samples" or "Tokens", or has no effect on the participant's weight
-    ("Uniform"). final: whether the participant trains the global model for its own use, after the
-    last round.
+    Attributes:
+        number: The round's number, starting at 1.
+        participant: The name of this participant.
+        parameters: The training's `spec.parameters`, read-only.
+        seed: A seed for shuffling your data. It is the same on all ranks, and different for each
+            round and participant.
+        deadline: The seconds allowed for the round once the pods are ready, or None for no limit.
+        state: Arrays, tensors or JSON values to keep between rounds, by name. `submit` saves those
+            of rank 0, and all ranks start a round with those of your last *accepted* round.
+        unit: What `samples` counts in `submit`: `"Samples"` or `"Tokens"`, or `"Uniform"` if all
+            participants have the same weight.
+        final: Whether this is the extra round in which you fine-tune the model for your own use.
     """
 
     number: int
@@ -55,8 +57,8 @@ class Round:
     final: bool = False
     _proximal: Proximal = field(repr=False)
     _personal: PersonalModel | None = field(repr=False, default=None)
-    _submit: Callable[[Submission | FedtrainError], None] = field(repr=False)
-    _correction: Correction = field(repr=False, default_factory=NoCorrection)
+    _submit: Submit = field(repr=False)
+    _correction: Correction = field(repr=False, default_factory=Correction)
     _private: "PrivateRound | None" = field(repr=False, default=None)
     _on_resume: Callable[[], None] | None = field(repr=False, default=None)
     _started: float = field(repr=False, default_factory=time.monotonic)
@@ -70,18 +72,24 @@ class Round:
         learning_rate: float | None = None,
         momentum: float = 0.0,
     ) -> None:
-        """Submit the result of this round; call `submit` once, on all ranks together.
+        """Send the trained model as this round's update. Call it once per round, on all ranks.
 
-        samples: the *participant's* total over all ranks, in the unit of `spec.weight`. steps:
-        number of optimizer steps. learning_rate, momentum: the parameters of SGD. A script with
-        numpy arrays passes steps, learning_rate and momentum for SCAFFOLD and FedNova; with a torch
-        optimizer fedtrain reads these values itself. Raises ContractError or DataError, the same
-        error on every rank.
+        Args:
+            samples: The participant's total over all ranks, counted in `unit`.
+            metrics: Numbers to report, by name, such as `{"loss": 0.5}`.
+            steps: The number of optimizer steps. With numpy arrays, SCAFFOLD and FedNova need it
+                and the next two arguments; with torch, fedtrain reads them from the optimizer.
+            learning_rate: The learning rate of SGD.
+            momentum: The momentum of SGD.
+
+        Raises:
+            ContractError: It was called twice or with bad arguments, or the ranks disagree.
+            DataError: There are no samples, or the model has values that are not finite.
         """
         self._checkpointer.pause_hang_detection()
-        seconds = time.monotonic() - self._started
+        seconds, private = time.monotonic() - self._started, self._private is not None
         try:
-            count = parse_samples(samples, private=self._private is not None)
+            count = parse_samples(samples, private=private)
             reported = Steps(steps=operator.index(steps), learning_rate=learning_rate)
             counted = self._correction.count_steps(reported, momentum)
             result: Submission | FedtrainError = Submission(
@@ -90,9 +98,7 @@ class Round:
                 learning_rate=counted.learning_rate,
                 norm=counted.norm,
                 seconds=seconds,
-                metrics=clean_metrics(
-                    {} if metrics is None else metrics, private=self._private is not None
-                ),
+                metrics=clean_metrics({} if metrics is None else metrics, private=private),
             )
         except FedtrainError as error:
             result = error
@@ -110,7 +116,7 @@ class Round:
         steps: int | None = None,
         microbatch: int | None = None,
     ) -> tuple[Any, Any, Any]:
-        """Train within the privacy budget `spec.privacy.budget`; call `private` once, on all ranks.
+        """Train with DP-SGD, within `spec.privacy.budget`. Call it once per round, on all ranks.
 
             net, optimizer, loader = rnd.private(model, optimizer, data, patients=ids, batch=64)
             for x, y in loader:
@@ -118,12 +124,11 @@ class Round:
                 criterion(net(x), y).backward()
                 optimizer.step()
 
-        Run the loader once, to its end, and call `optimizer.step()` for each batch. Without a
-        budget the loader is an ordinary shuffled loader over `epochs` passes, and `private` changes
-        nothing else.
+        Iterate over the loader once, to its end, and call `optimizer.step()` for each batch.
+        Without a budget, you get an ordinary shuffled loader that makes `epochs` passes.
 
         Args:
-            model: The torch module that `rounds` got, without DDP.
+            model: The torch module that you passed to `rounds`, without DDP.
             optimizer: Any torch optimizer for the model's parameters.
             data: A dataset with a length, or a DataLoader, whose sampler is not used. Every rank
                 passes all data in the same order.
@@ -136,79 +141,73 @@ class Round:
                 Otherwise the loss must be the mean of one loss per record. Step a scheduler only if
                 `loader.ends_step` is true.
 
+        Returns:
+            The model, the optimizer and the loader to use in your training loop.
+
         Raises:
             DataError: The round would exceed the budget (BudgetSpent).
             ContractError: The budget does not cover the model, the optimizer, the data or the loss.
         """
         if steps is not None and (type(steps) is not int or steps < 1 or epochs != 1):
-            message = f"rnd.private: steps={steps!r} must be a whole number from 1"
+            message = f"rnd.private: steps={steps!r} must be a positive integer"
             raise ContractError("BadSteps", f"{message}, and cannot be combined with epochs=")
-        if self._private is not None:
-            wrapped = self._private.wrap(
-                model,
-                optimizer,
-                data,
-                patients=patients,
-                batch=batch,
-                epochs=epochs,
-                steps=steps,
-                microbatch=microbatch,
-            )
-            # The script's optimizer steps only with noisy gradients, so FedProx's term joins them
-            # after the clipping. Attaching also turns `proximal_term` into zero.
-            self._correction.attach(optimizer)
-            return wrapped
-        from fedtrain.privacy import non_private
+        length: dict[str, Any] = {"batch": batch, "epochs": epochs, "steps": steps}
+        if self._private is None:
+            from fedtrain.privacy import non_private
 
-        ranks = self._checkpointer.ranks
-        return non_private.wrap(
-            model,
-            optimizer,
-            data,
-            batch=batch,
-            epochs=epochs,
-            steps=steps,
-            seed=self.seed,
-            ranks=ranks,
+            ranks = self._checkpointer.ranks
+            return non_private.wrap(model, optimizer, data, seed=self.seed, ranks=ranks, **length)
+        wrapped = self._private.wrap(
+            model, optimizer, data, patients=patients, microbatch=microbatch, **length
         )
+        # The script's optimizer steps only with noisy gradients, so FedProx's term joins them after
+        # the clipping. Attaching also turns `proximal_term` into zero.
+        self._correction.attach(optimizer)
+        return wrapped
 
     def attach(self, optimizer: Any) -> None:
-        """Attach an optimizer that the script makes inside the loop, after the call of `rounds`.
+        """Let the strategy use an optimizer that you create inside the loop.
 
-        Until the round ends, each step of the optimizer adds the strategy's term to the gradients
-        (FedProx, SCAFFOLD), and the steps are counted (SCAFFOLD, FedNova). With other strategies
-        `attach` changes nothing. Raises ContractError if the strategy is not defined for this
-        optimizer.
+        Until the round ends, its steps add the strategy's term to the gradients (FedProx, SCAFFOLD)
+        and are counted (SCAFFOLD, FedNova). With other strategies, this does nothing.
+
+        Raises:
+            ContractError: The strategy does not work with this optimizer.
         """
         self._correction.attach(optimizer)
 
     def gradient_terms(self) -> dict[str, Any]:
-        """Terms that the strategy adds to the gradients of numpy arrays, by name, or zeros.
+        """Return what the strategy adds to the gradients of numpy arrays, by name, or zeros.
 
-        The terms are computed from the current arrays:
-        w −= learning_rate · (gradient + rnd.gradient_terms()["w"]).
+        model["w"] -= learning_rate * (gradient + rnd.gradient_terms()["w"])
         """
         return self._correction.add_terms(self._proximal.gradients())
 
     @property
     def scratch(self) -> Path:
-        """The participant's own folder for caches; its contents may be deleted at any time."""
+        """A folder for your own files, such as caches or your best model.
+
+        On a `scratch` volume it lasts across rounds, and fedtrain never deletes it. Without one it
+        is lost with the pod or process. The baseline Alone gets a separate, temporary folder.
+        """
         return round_state.cache_folder(self._checkpointer.task)
 
-    def resume(
-        self, *, every: int | timedelta = checkpointing.DEFAULT_EVERY, **parts: Any
-    ) -> dict[str, Any]:
-        """Continue an interrupted attempt at this round; call `resume` once, on all ranks.
+    def resume(self, *, every: int | timedelta = DEFAULT_EVERY, **parts: Any) -> dict[str, Any]:
+        """Turn on checkpoints, and continue from the last one. Call it once, on all ranks.
 
             progress = rnd.resume(optimizer=optimizer, scheduler=scheduler)
             for epoch in range(progress.get("epoch", 0), epochs):
 
-        parts: everything besides the model that must be restored: torch optimizers, and any object
-        with state_dict() and load_state_dict(). If the scratch volume holds a checkpoint of this
-        round, `resume` restores the model, the parts and the random generators from the checkpoint.
-        The return value is the progress that `step` saved in the checkpoint, or {} without a
-        checkpoint. every: how often `step` saves a checkpoint, as a number of steps (int) or a
-        time. `step` also saves on SIGTERM.
+        If an earlier attempt at this round left a checkpoint on the scratch volume, this restores
+        the model, `parts` and the random generators from it.
+
+        Args:
+            every: How often `step` saves a checkpoint, as a number of steps or a `timedelta`.
+            **parts: What to save besides the model: optimizers, and any other object with
+                `state_dict()` and `load_state_dict()`.
+
+        Returns:
+            The progress that you passed to `step` at the checkpoint, or `{}` if there is none.
         """
         if self._private is not None:
             if not self._private.is_wrapped:
@@ -220,12 +219,13 @@ class Round:
         return progress
 
     def step(self, **progress: Any) -> None:
-        """Report an optimizer step; call `step` after each optimizer step, on all ranks.
+        """Report an optimizer step. Call it after each step, on all ranks.
 
-        progress: JSON values, the same on all ranks, that say where to continue. `step` takes
-        microseconds unless it saves a checkpoint. After a SIGTERM `step` saves a checkpoint and
-        ends the process (exit code 75). With a privacy budget and `microbatch`, only the call after
-        the last batch of a private step counts.
+        It takes microseconds unless a checkpoint is due. After a SIGTERM, it saves one and exits
+        with code 75. With a privacy budget and `microbatch`, only a step's last call counts.
+
+        Args:
+            **progress: JSON values that say where to continue, the same on all ranks.
         """
         if self._private is not None and self._private.is_mid_step:
             # A checkpoint lacks the sums of an unfinished step, and a count of batches would show
@@ -235,27 +235,24 @@ class Round:
             self._checkpointer.step(progress)
 
     def alive(self) -> None:
-        """Report progress, as `step` does, during work that is longer than trainer.hangTimeout."""
+        """Report progress during work other than steps that may outlast `trainer.hangTimeout`."""
         self._checkpointer.alive()
 
     def proximal_term(self) -> Any:
-        """FedProx's term μ/2·‖w − w_t‖² over the trainable parameters of a torch model:
+        """Return FedProx's term μ/2·‖w − w_t‖² for a torch model, as a differentiable scalar.
 
             loss = criterion(model(x), y) + rnd.proximal_term()
 
-        Use this term if the script updates the parameters without a torch.optim.Optimizer. An
-        attached optimizer adds the term's gradient in its steps, and `proximal_term` is zero. The
-        term is a scalar tensor with a gradient; with strategies other than FedProx it is a zero
-        that costs nothing (Li et al. 2020, see `fedtrain.optim.proximal`). Under DDP every rank
-        adds the whole term.
+        You need it only if you update the parameters without a `torch.optim.Optimizer`. It is zero
+        if an attached optimizer already adds its gradient, and with strategies other than FedProx.
+        Under DDP, every rank adds the whole term.
         """
         return self._proximal.term()
 
     def personal_gradients(self) -> dict[str, Any]:
-        """Ditto's term for a personal model of numpy arrays: {name: λ (v_k − w_t)}.
+        """Return Ditto's term λ (v_k − w_t) for a personal model of numpy arrays, by name.
 
-        Add the term to the personal model's gradients. Without `spec.personalization.ditto` the
-        term is zero.
+        Add it to the personal model's gradients. Without `spec.personalization.ditto` it is zero.
         """
         if self._personal is None:
             message = "rnd.personal_gradients() needs rounds(..., personal=a second model)"

@@ -5,12 +5,10 @@ ICML 2020, arXiv:1910.06378).
 In a round the participant trains a copy y of the global model x. Each step is y ← y − η (g(y) − c_i
 + c), and after K steps the new control variate is c_i⁺ = c_i − c + (x − y) / (K η).
 
-The aggregator saves the server's control variate c as the strategy's state, in a file beside the
-global model. `rnd.submit` saves the participant's control variate c_i with `rnd.state`, see
-`fedtrain.checkpoint.round_state`. The saved c_i always belongs to the last accepted update, so that the
-server's c stays the mean of all c_i. The participant sends only its update: the server computes the
-change of c_i from the update, the steps K and the learning rate η. `fedtrain.optim.round_length` computes
-K η, the length of the round.
+The aggregator saves the server's control variate c in a file beside the global model, and
+`rnd.submit` saves c_i with `rnd.state`. The saved c_i always belongs to the last accepted update,
+so c stays the mean of all c_i. The participant sends only its update, because the server can
+compute the change of c_i from it and the round's length K η (`fedtrain.optim.round_length`).
 """
 
 import contextlib
@@ -31,7 +29,7 @@ from fedtrain.files.schema import TensorSpec
 from fedtrain.files.tensorfile import TensorFile, TensorWriter, bytes_of, tensor_tiles
 from fedtrain.log import log
 from fedtrain.models.weights import Weights
-from fedtrain.participant.exchange_store import Store, Submission
+from fedtrain.participant.exchange_store import Store
 
 CONTROL_FILE = "control.safetensors"
 SLOT = "control"
@@ -47,13 +45,15 @@ CONTROL_LOST = (
 class ControlVariates:
     """The control variates of server (c) and participant (c_i) at the start of a round.
 
-    remembered: whether the participant's scratch volume holds a saved c_i.
+    is_saved: whether the scratch volume holds a c_i. length: the round's length K η, which `write`
+    needs and which is known only after the training.
     """
 
     store: Store
     round_state: RoundState
     weights: Weights
     is_saved: bool
+    length: float = 0.0
 
     def drift(self) -> Iterator[tuple[str, Tiles]]:
         """(name, SCAFFOLD's correction c − c_i) for each parameter; nothing while c and c_i are 0.
@@ -72,12 +72,8 @@ class ControlVariates:
                 message = f"{self._model.path}/{SERVER_FILE} does not have the digest {digest}"
                 raise TryAgain("BaseDigestMismatch", message)
 
-    def updated(self, submission: Submission) -> "UpdatedControl":
-        """c_i⁺, the control variate after this round, to be saved with `rnd.state`."""
-        return UpdatedControl(self, submission.length)
-
-    def write(self, folder: Path, length: float) -> None:
-        """Write the new control variate c_i, after the update was made.
+    def write(self, folder: Path) -> None:
+        """Write the new control variate c_i⁺, after the update was made.
 
         `drift` has verified the server's c, and `Store.publish_update` has verified the base.
         """
@@ -90,7 +86,7 @@ class ControlVariates:
         ):
             for spec in parameters:
                 for start, delta in self.weights.deltas(spec.name, base.tiles(spec.name)):
-                    after = np.multiply(delta, np.float32(-1 / length))
+                    after = np.multiply(delta, np.float32(-1 / self.length))
                     stop = start + delta.size
                     if own is not None:
                         after += own.read(spec.name, start, stop)
@@ -127,19 +123,6 @@ class ControlVariates:
                     raise TryAgain("StateUnreadable", message)
                 opened.enter_context(own)
             yield server, own
-
-
-@dataclass(frozen=True, slots=True)
-class UpdatedControl:
-    """The control variate c_i⁺ after a round. length: the round's length K η, for K steps with
-    learning rate η.
-    """
-
-    control: ControlVariates
-    length: float
-
-    def write(self, folder: Path) -> None:
-        self.control.write(folder, self.length)
 
 
 def has_saved_control(round_state: RoundState) -> bool:

@@ -4,9 +4,8 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Any
 
-from fedtrain import errors
 from fedtrain.checkpoint.optimizer_state import OptimizerState
 from fedtrain.checkpoint.user_state import State
 from fedtrain.contract import ParticipantTask, Role, strategy_info
@@ -14,14 +13,14 @@ from fedtrain.distributed import sync_steps
 from fedtrain.distributed.error_sync import SyncedRanks
 from fedtrain.errors import ContractError, FedtrainError
 from fedtrain.files.layout import Tiles
-from fedtrain.log import log
 from fedtrain.models.weights import Weights
-from fedtrain.optim.correction import Correction, NoCorrection
+from fedtrain.optim.correction import Correction
 from fedtrain.optim.proximal import TERM_UNUSED, Proximal
-from fedtrain.participant import checkpointing, seeds
+from fedtrain.participant import seeds
+from fedtrain.participant.checkpointing import Checkpointer
 from fedtrain.participant.exchange_store import Store, Submission
 from fedtrain.participant.local_layers import LocalLayers
-from fedtrain.participant.round import Round
+from fedtrain.participant.round import Round, Submit
 from fedtrain.participant.scaffold import ControlVariates, has_saved_control
 from fedtrain.participant.submission import (
     check_submissions,
@@ -36,16 +35,10 @@ from fedtrain.supervisor import outcome
 
 if TYPE_CHECKING:
     from fedtrain.participant.frozen_base import FrozenBase
+    from fedtrain.participant.reset import InitialState
     from fedtrain.privacy.private_round import PrivateRound
 
 Evaluate = Callable[[Any], Mapping[str, Any]]
-T = TypeVar("T")
-
-
-class Restorable(Protocol):
-    """The state of the script's model when `rounds` began, except its weights; see `putback`."""
-
-    def restore(self) -> None: ...
 
 
 @dataclass(slots=True, kw_only=True)
@@ -57,7 +50,7 @@ class Session:
     layers: LocalLayers
     model: Any
     optimizer_state: OptimizerState
-    initial_state: Restorable | None = None
+    initial_state: "InitialState | None" = None
     """The model's state at the start of `rounds`, or None if the model is a mapping of arrays."""
     frozen: "FrozenBase | None" = None
     """The base model, if only an adapter is exchanged."""
@@ -79,31 +72,35 @@ class Session:
 
         Yields a round only if the script must train.
         """
-        task = self.store.task
-        check_task(
-            task,
-            arrays=isinstance(self.model, Mapping),
-            sharded=self.layers.all_weights.sharded,
-            personal=self.layers.personal is not None,
-        )
-        self.on_rank_zero(lambda: check_limit(task))
-        base = self.on_rank_zero(self.store.check_base_model)
-        if task.role is Role.INIT:
-            self._publish_untrained(base)
+        role = self.store.task.role
+        self._check_privacy()
+        base_digest = self.ranks.on_rank_zero(self.store.check_base_model)
+        if role is Role.INIT:
+            self._publish_untrained(base_digest)
             return
         self._reset_model()
         self._load()
-        self._compare_frozen(has_digest=base is not None)
+        self._compare_frozen(has_digest=base_digest is not None)
         self.optimizer_state.reset()
-        self.secret = self.on_rank_zero(self.store.seed_secret)
-        rank = self.ranks.rank
-        seeds.reseed(seeds.derive(task.seed, task.round, task.participant, rank, self.secret))
-        if task.role is Role.EVALUATE:
+        self._seed_generators()
+        if role is Role.EVALUATE:
             self.evaluate(evaluate)
-        elif task.role is Role.PERSONALIZE:
+        elif role is Role.PERSONALIZE:
             yield from self.personalize(evaluate)
         else:
             yield from self.train()
+
+    def _check_privacy(self) -> None:
+        """Check that the task's budget covers the script, or that the task may run without one."""
+        task, arrays = self.store.task, isinstance(self.model, Mapping)
+        sharded, personal = self.layers.all_weights.sharded, self.layers.personal is not None
+        check_task(task, arrays=arrays, sharded=sharded, personal=personal)
+        self.ranks.on_rank_zero(lambda: check_limit(task))
+
+    def _seed_generators(self) -> None:
+        task, rank = self.store.task, self.ranks.rank
+        self.secret = self.ranks.on_rank_zero(self.store.seed_secret)
+        seeds.reseed(seeds.derive(task.seed, task.round, task.participant, rank, self.secret))
 
     def _publish_untrained(self, base: str | None) -> None:
         if self.frozen is not None:
@@ -117,11 +114,11 @@ class Session:
         """Compare the base model with the one that the initial adapter was made for."""
         if self.frozen is None:
             return
-        expected = self.on_rank_zero(self.store.read_fingerprint)
+        expected = self.ranks.on_rank_zero(self.store.read_fingerprint)
         if expected is not None:
             self.frozen.compare(expected)
-        elif not has_digest and self.ranks.rank == 0:
-            log(
+        elif not has_digest:
+            self.ranks.log(
                 "the frozen base model is unchecked, because the initial adapter has no "
                 "fingerprint of it; set spec.model.base to compare its files"
             )
@@ -136,7 +133,7 @@ class Session:
         """Load the global model, and the tensors that belong to this participant alone."""
         self.loaded = self.ranks.on_all_ranks(lambda: self.store.load(self.layers.exchanged))
         if self.layers.saved:
-            self.layers.restore(self.store.round_state(), self.on_rank_zero)
+            self.layers.restore(self.store.round_state(), self.ranks.on_rank_zero)
 
     @property
     def weights(self) -> Weights:
@@ -146,34 +143,27 @@ class Session:
     def train(self) -> Iterator[Round]:
         """Yield the round to the script. Raises ContractError if the script does not submit."""
         task = self.store.task
-        self.on_rank_zero(lambda: check_exported_files(self.store, self.files))
+        self.ranks.on_rank_zero(lambda: check_exported_files(self.store, self.files))
         # Rank 0 reads the saved state for all ranks, because other nodes may have other volumes.
-        self.state = self.on_rank_zero(lambda: self.store.round_state().load_state())
-        self.accepted = self.on_rank_zero(lambda: self.store.round_state().accepted)
+        self.state = self.ranks.on_rank_zero(lambda: self.store.round_state().load_state())
+        self.accepted = self.ranks.on_rank_zero(lambda: self.store.round_state().accepted)
         self.optimizer_state.restore(task, self.accepted)
         if task.budget is not None:
             from fedtrain.privacy.private_round import PrivateRound
 
             budget, tensors = AttemptBudget(task, self.accepted), self.layers.all_weights.tensors
-            self.private = PrivateRound(budget, self.model, tensors, self.ranks, self.on_rank_zero)
+            self.private = PrivateRound(budget, self.model, tensors, self.ranks)
         proximal = self.weights.proximal(task.proximal)
         correction = self._create_correction(proximal)
         self.layers.attach_ditto(task)
-        rnd = self._create_round(task.round, self.submit, proximal=proximal, correction=correction)
-        yield from self._run_round(rnd)
-        if task.proximal and not proximal.used and self.ranks.rank == 0:
-            log(TERM_UNUSED)
+        yield from self._run_round(self._create_round(self.submit, proximal, correction))
+        if task.proximal and not proximal.used:
+            self.ranks.log(TERM_UNUSED)
 
-    def _create_round(
-        self,
-        number: int,
-        submit: Callable[[Submission | FedtrainError], None],
-        *,
-        proximal: Proximal,
-        correction: Correction,
-        final: bool = False,
-    ) -> Round:
+    def _create_round(self, submit: Submit, proximal: Proximal, correction: Correction) -> Round:
         task = self.store.task
+        final = task.role is Role.PERSONALIZE
+        number = task.round + 1 if final else task.round
         return Round(
             number=number,
             participant=task.participant,
@@ -183,7 +173,7 @@ class Session:
             state=self.state,
             final=final,
             unit=task.unit,
-            _checkpointer=checkpointing.create_checkpointer(
+            _checkpointer=Checkpointer(
                 task, self.model, self.ranks, self._restart_round, self.secret
             ),
             _proximal=proximal,
@@ -203,9 +193,8 @@ class Session:
             if not self.submitted:
                 rnd._submit(_no_submit())
         except GeneratorExit:
-            # A `break` in the script's loop raises GeneratorExit in the generator `_run_round`.
-            # Python also raises GeneratorExit there when it exits, if an exception has left the
-            # generator open.
+            # The script left its loop with `break`, or an exception left this generator open until
+            # Python exited.
             if not self.submitted and not rnd._checkpointer.stopped:
                 outcome.from_exception(_no_submit(), self.ranks.rank).write(overwrite=False)
             raise
@@ -222,7 +211,7 @@ class Session:
         if self.private is not None:
             submission = self._spend_budget(submission, self.private)
         self.optimizer_state.save(self.store.task, self.accepted)
-        control = () if self.control is None else (self.control.updated(submission),)
+        control = () if self.control is None else (replace(self.control, length=submission.length),)
         saved = (*self.layers.saved, *control)
         self.publish(lambda: self.store.publish_update(self.weights, submission, self.state, saved))
         self.published = True
@@ -235,15 +224,14 @@ class Session:
         """
         line = self.ranks.on_all_ranks(private.check)
         self._save_local_metrics(submission)
-        epsilon = self.on_rank_zero(lambda: private.spend(line))
+        epsilon = self.ranks.on_rank_zero(lambda: private.spend(line))
         return Submission(samples=line.patients, steps=line.steps, metrics={}, epsilon=epsilon)
 
     def _save_local_metrics(self, submission: Submission) -> None:
         """Write numbers that have no noise to the scratch volume; collective."""
         task, samples = self.store.task, submission.samples
-        file = self.on_rank_zero(lambda: save_metrics(task, samples, submission.metrics))
-        if self.ranks.rank == 0:
-            log(f"metrics stay at this participant, in {file}")
+        file = self.ranks.on_rank_zero(lambda: save_metrics(task, samples, submission.metrics))
+        self.ranks.log(f"metrics stay at this participant, in {file}")
 
     def _gather_submission(self, result: Submission | FedtrainError) -> Submission:
         """Compare the submissions of all ranks, and return the submission of rank 0.
@@ -261,7 +249,7 @@ class Session:
         return submission
 
     def _restart_round(self) -> None:
-        """Return to the start of the round, after a snapshot turned out to be unusable."""
+        """Return to the start of the round, after a checkpoint turned out to be unusable."""
         self._load()
         self.optimizer_state.restore(self.store.task, self.accepted)
         if self.private is not None:
@@ -272,10 +260,10 @@ class Session:
         drift: Iterable[tuple[str, Tiles]] = ()
         if strategy_info(self.store.task.strategy).control_variates:
             if self.weights.sharded:
-                message = "SCAFFOLD: a sharded model has no control variates yet; use DDP"
+                message = "SCAFFOLD does not support sharded models yet; use DDP"
                 raise ContractError("ModelUnsupported", message)
             round_state = self.store.round_state()
-            is_saved = self.on_rank_zero(lambda: has_saved_control(round_state))
+            is_saved = self.ranks.on_rank_zero(lambda: has_saved_control(round_state))
             self.control = ControlVariates(
                 store=self.store, round_state=round_state, weights=self.weights, is_saved=is_saved
             )
@@ -292,24 +280,18 @@ class Session:
         """
         started = time.monotonic()
         metrics, samples = self._measure(evaluate)
-        submission = Submission(
-            samples=samples, metrics=metrics, seconds=time.monotonic() - started
-        )
+        seconds = time.monotonic() - started
+        submission = Submission(samples=samples, metrics=metrics, seconds=seconds)
         if self.store.task.budget is not None:
             self._save_local_metrics(submission)
             submission = Submission(samples=0, metrics={})
-        receipt = self.on_rank_zero(lambda: self.store.publish_evaluation(submission))
+        receipt = self.ranks.on_rank_zero(lambda: self.store.publish_evaluation(submission))
         self.report_done(self.store.task, receipt)
 
     def publish(self, write: Callable[[], str]) -> None:
-        """Publish the result on all ranks if the model is sharded, else on rank 0.
-
-        act: a function that publishes the result, and returns its receipt.
-        """
-        receipt = (
-            self.ranks.on_all_ranks(write) if self.weights.sharded else self.on_rank_zero(write)
-        )
-        self.report_done(self.store.task, receipt)
+        """Call `write` on all ranks of a sharded model, else on rank 0, and report its receipt."""
+        run = self.ranks.on_all_ranks if self.weights.sharded else self.ranks.on_rank_zero
+        self.report_done(self.store.task, run(write))
 
     def personalize(self, evaluate: Evaluate | None) -> Iterator[Round]:
         """Yield one more round, in which the participant trains the global model for its own use.
@@ -320,28 +302,23 @@ class Session:
         task = self.store.task
         before, _ = self._measure(evaluate)
         self._reset_model()
-        number = task.round + 1
         # Seed again, because the random numbers that evaluate() drew must not change the training.
-        seeds.reseed(seeds.derive(task.seed, number, task.participant, self.ranks.rank))
+        seeds.reseed(seeds.derive(task.seed, task.round + 1, task.participant, self.ranks.rank))
         self.layers.attach_ditto(task)
 
-        def submit(told: Submission | FedtrainError) -> None:
-            submission = self._gather_submission(told)
+        def submit(result: Submission | FedtrainError) -> None:
+            submission = self._gather_submission(result)
             if self.frozen is not None:
                 self.frozen.restore_buffers()
             after, samples = self._measure(evaluate)
             final = replace(submission, metrics=after, samples=samples)
-            receipt = self.on_rank_zero(lambda: self._publish_personal(final, before))
+            receipt = self.ranks.on_rank_zero(lambda: self._publish_personal(final, before))
             self.report_done(task, receipt)
             self.published = True
 
-        self.state = self.on_rank_zero(lambda: self.store.round_state().load_state())
-        proximal = self.weights.proximal(0)
-        yield from self._run_round(
-            self._create_round(
-                number, submit, proximal=proximal, correction=NoCorrection(), final=True
-            )
-        )
+        self.state = self.ranks.on_rank_zero(lambda: self.store.round_state().load_state())
+        rnd = self._create_round(submit, self.weights.proximal(0), Correction())
+        yield from self._run_round(rnd)
 
     def _publish_personal(self, submission: Submission, before: Mapping[str, float]) -> str:
         metrics = {"before": before, "after": submission.metrics}
@@ -351,31 +328,15 @@ class Session:
     def _measure(self, evaluate: Evaluate | None) -> tuple[dict[str, float], int]:
         """Measure the model, and a personal model, whose metrics get the prefix `personal_`."""
         if evaluate is None:
-            message = "the task is an evaluation; pass evaluate= to rounds(...)"
+            message = "this task evaluates the model; pass evaluate= to rounds(...)"
             raise ContractError("NoEvaluate", message)
-        metrics, samples = parse_evaluation(
-            evaluate(self.model), private=self.store.task.budget is not None
-        )
+        private = self.store.task.budget is not None
+        metrics, samples = parse_evaluation(evaluate(self.model), private=private)
         if self.layers.personal is not None:
             own, _ = parse_evaluation(evaluate(self.layers.personal.model))
             named = {f"personal_{name}": value for name, value in own.items()}
             metrics = clean_metrics({**metrics, **named})
         return metrics, samples
-
-    def on_rank_zero(self, act: Callable[[], T]) -> T:
-        """Run `act` on rank 0, and return its result or raise its error on all ranks."""
-        failed: tuple[int, str, str] | None = None
-        mine: BaseException | None = None
-        result: T | None = None
-        if self.ranks.rank == 0:
-            try:
-                result = act()
-            except FedtrainError as error:
-                mine, failed = error, (int(error.exit), error.reason, str(error))
-        failed, received = self.ranks.broadcast((failed, result))
-        if failed is not None:
-            raise mine or errors.from_exit_code(*failed)
-        return cast(T, received)
 
 
 def _no_submit() -> ContractError:

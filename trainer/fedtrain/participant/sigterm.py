@@ -8,10 +8,7 @@ from typing import Any
 
 
 class SigtermFlag:
-    """told: whether a SIGTERM came after the call of `install`.
-
-    A second SIGTERM ends the process at once.
-    """
+    """Sets `received` at the first SIGTERM after `install`; a second one ends the process."""
 
     def __init__(self) -> None:
         self.received = False
@@ -20,17 +17,13 @@ class SigtermFlag:
         self._previous: Any = None
 
     def install(self) -> None:
-        """Install a handler that only sets `told` at a SIGTERM. Outside the main thread `install` does
-        nothing, because Python accepts signal handlers only in the main thread."""
+        """Install the signal handler, unless this is not the main thread, where Python cannot."""
         if threading.current_thread() is threading.main_thread():
             self._previous = signal.signal(signal.SIGTERM, self._handle)
             self.installed = True
 
     def uninstall(self, *, reraise: bool) -> None:
-        """Restore the signal handler that `install` replaced.
-
-        heed: if a SIGTERM came after `install`, raise it again for the restored handler.
-        """
+        """Restore the previous handler; with `reraise`, pass it a SIGTERM that was received."""
         if self.installed and threading.current_thread() is threading.main_thread():
             self.installed = False
             signal.signal(signal.SIGTERM, self._previous)

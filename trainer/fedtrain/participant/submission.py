@@ -36,7 +36,7 @@ def check_submissions(results: list[Any], rank: int, *, private: bool = False) -
         if submission.samples != first.samples and not private:
             raise ContractError(
                 "SamplesDisagree",
-                f"ranks disagree on samples: rank 0 says {first.samples}, rank {other} says "
+                f"ranks disagree on samples: rank 0 passed {first.samples}, rank {other} passed "
                 f"{submission.samples}; each must pass the participant's total over all ranks",
             )
     return first
@@ -55,12 +55,11 @@ def clean_metrics(metrics: Any, *, private: bool = False) -> dict[str, float]:
     checked: dict[str, float] = {}
     if not isinstance(metrics, Mapping):
         kind = type(metrics).__name__
-        log(f'metrics was left out: it is a {kind}; pass metrics by name, as {{"loss": 0.5}}')
+        log(f'ignoring metrics, which is a {kind}; pass a dict such as {{"loss": 0.5}}')
         return checked
     for name, value in metrics.items():
         try:
-            # Detach a tensor first: torch warns if a tensor with a gradient is converted to a
-            # number.
+            # torch warns if a tensor with a gradient is converted to a number.
             number = float(value.detach() if hasattr(value, "detach") else value)
         except (TypeError, ValueError, OverflowError, RuntimeError):
             number = math.nan
@@ -74,7 +73,7 @@ def clean_metrics(metrics: Any, *, private: bool = False) -> dict[str, float]:
             checked[name] = number
             continue
         if not private:
-            log(f"metrics[{name!r:.80}] was left out: {why}")
+            log(f"ignoring metrics[{name!r:.80}]: {why}")
     return checked
 
 
@@ -84,7 +83,7 @@ def parse_evaluation(metrics: Any, *, private: bool = False) -> tuple[dict[str, 
     private: whether the result has to stay secret, also from the log and from errors.
     """
     if not isinstance(metrics, Mapping):
-        message = f"evaluate(model) returned a {type(metrics).__name__}; return metrics by name"
+        message = f"evaluate(model) returned a {type(metrics).__name__}; return a dict of metrics"
         raise ContractError("BadMetric", message)
     rest = dict(metrics)
     samples = parse_samples(rest.pop("samples", 1), private=private)
@@ -101,9 +100,9 @@ def parse_samples(samples: Any, *, private: bool = False) -> int:
         whole = isinstance(samples, float | np.floating) and float(samples).is_integer()
         count = int(samples) if whole else operator.index(samples)
     except TypeError as error:
-        raise ContractError("BadSamples", f"{given} is not a whole number") from error
+        raise ContractError("BadSamples", f"{given} is not an integer") from error
     if isinstance(samples, bool) or count < 0:
-        raise ContractError("BadSamples", f"{given} is not a number of samples")
+        raise ContractError("BadSamples", f"{given} must be a positive integer")
     if count > MAX_SAMPLES:
         raise ContractError("BadSamples", f"{given} is more than 2**53")
     if count == 0 and not private:

@@ -17,7 +17,7 @@ class TaskSource:
     """
 
     def __init__(self, root: Path, first: ParticipantTask, ranks: Ranks) -> None:
-        self._first = first
+        self.root, self._first = root, first
         self._ranks = ranks
         self._hub = resident_client.connect(root, first)
         self._received: ParticipantTask | None = first

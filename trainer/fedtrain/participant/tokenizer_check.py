@@ -2,10 +2,11 @@
 
 from collections.abc import Mapping
 
-from fedtrain.errors import ContractError, TryAgain
+from fedtrain.errors import ContractError
 from fedtrain.files import config_diff, text_files
 from fedtrain.log import log
 from fedtrain.participant.exchange_store import Store
+from fedtrain.participant.global_model import model_errors
 
 _REMEDY = (
     "instead of spec.model.claimName use model: {init: {}, base: ...} and load "
@@ -26,10 +27,8 @@ def check_exported_files(store: Store, files: Mapping[str, str] | None) -> None:
     manifest = store.read_manifest()
     if manifest is None:
         return
-    try:
+    with model_errors(task.model):
         published = text_files.read(store.root / task.model.path, manifest.files)
-    except (OSError, ValueError) as error:
-        raise TryAgain("BaseUnreadable", f"{task.model.path}: {error}") from error
     if files == published:
         return
     conflict = config_diff.find_conflict(files, published)

@@ -1,6 +1,6 @@
 """Differential privacy for each patient (DP-SGD): `spec.privacy.budget` and `rnd.private`.
 
-Start reading at `private`, which runs one round. `accounting`, `ledger` and `budget` decide how
-much noise a round needs and record what it spent; the other modules draw the patients, clip their
-gradients, add the noise, and refuse what the budget does not cover.
+Start reading at `private_round`. `accounting`, `ledger` and `budget` decide how much noise a round
+needs and record what it spent; the other modules draw the patients, clip their gradients, add the
+noise, and reject what the budget does not cover.
 """

@@ -130,7 +130,7 @@ def plan(
     the exact one, which the result and the errors would reveal. batch: mean number of patients in a
     step. epochs: how often a round draws each patient, in the mean. count: the noise in `patients`,
     by default `count_noise`. steps: the steps of a round, in place of `epochs`. Raises ValueError
-    with a sentence that names the number to change.
+    with a message that names the number to change.
     """
     rounds, patients = operator.index(budget["rounds"]), operator.index(patients)
     limit, delta = float(budget["epsilon"]), float(budget["delta"])
@@ -142,11 +142,11 @@ def plan(
     # The advice leaves room for the noise, with which the next training counts fewer patients.
     if not 1 <= batch <= patients / 2:
         raise ValueError(
-            f"batch={batch} does not fit about {patients} patients; use a batch from 1 to "
+            f"batch={batch} is out of range for about {patients} patients; use a batch from 1 to "
             f"{patients // 3}, a third of the patients"
         )
     if not 0 < epochs < math.inf:
-        raise ValueError(f"epochs={epochs} is not a number of epochs; use a positive number")
+        raise ValueError(f"epochs={epochs} must be a positive number")
     if delta * patients >= 1:
         raise ValueError(
             f"delta {delta:g} is too large for about {patients} patients; use a delta below "

@@ -102,7 +102,7 @@ class AttemptBudget:
         folder = _open_ledger()
         if folder is None:
             message = "a privacy budget needs a scratch volume for its ledger"
-            raise ContractError("NoScratch", f"{message}; give {self._task.participant} a scratch")
+            raise ContractError("NoScratch", f"{message}; set scratch for {self._task.participant}")
         return folder
 
     def _check_history(self, known: Ledger) -> None:
@@ -111,14 +111,16 @@ class AttemptBudget:
         if self._accepted is None or known.has_attempt(task.uid, *self._accepted):
             return
         number, attempt = self._accepted
-        remedy = "give it the ledger of that round, or see `fedtrain privacy recover --help`"
+        remedy = "restore the ledger it used then, or see `fedtrain privacy recover --help`"
         if known.lines_of(task.uid):
             remedy = (
                 "if the ledger is from a backup, add the missing rounds with `fedtrain privacy "
                 f"recover {task.uid} --round {number} --attempt {attempt} --folder {known.folder}`"
             )
-        message = f"{task.participant} took part in round {number}, which its ledger lacks"
-        raise DataError("LedgerMissing", f"{message}; nothing is trained; {remedy}")
+        message = (
+            f"{task.participant} took part in round {number}, but its ledger has no record of it"
+        )
+        raise DataError("LedgerMissing", f"{message}, so it will not train; {remedy}")
 
     def _with_count(self, known: Ledger, patients: int) -> Ledger:
         """The ledger with this training's noisy patient count, if the limit has room for the whole
@@ -151,8 +153,8 @@ class AttemptBudget:
                 lower = f"start a new training with epsilon {left:.2f} or less, or " if left else ""
                 raise DataError(
                     BUDGET_SPENT,
-                    f"the limit of all trainings with the data of {self._task.participant}, "
-                    f"epsilon {limit.epsilon:g}, leaves {left:.2f} for this training, which asks "
+                    f"the limit of epsilon {limit.epsilon:g} for all trainings on the data of "
+                    f"{self._task.participant} leaves {left:.2f} for this training, which asks "
                     f"for {self._budget.epsilon:g}; {lower}ask the owner to raise the limit",
                 )
 
@@ -214,7 +216,7 @@ def check_limit(task: ParticipantTask) -> None:
         if not known.allows_unbounded(task.uid):
             raise DataError(
                 "BudgetRequired",
-                f"the owner of the data of {task.participant} has set a privacy limit, and the "
+                f"the data owner of {task.participant} has set a privacy limit, but the "
                 f"task to {task.role} has no budget; the owner can allow it with `fedtrain privacy "
                 f"allow {task.uid} --folder {folder}`",
             )

@@ -166,15 +166,15 @@ class Ledger:
         return not self.owner_limits or any(e.allowed and e.uid == uid for e in entries)
 
     def check_limits(self, uid: str) -> None:
-        """Raises Spent if the site is beyond a limit that applies to the training `uid`."""
+        """Raises BudgetSpentError if the site is beyond a limit for the training `uid`."""
         for limit in self.limits_for(uid):
             if (spent := self.epsilon(limit.delta)) > limit.epsilon:
                 raise BudgetSpentError(
-                    spent, limit.epsilon, "the limit of all trainings with these data"
+                    spent, limit.epsilon, "the limit for all trainings on this data"
                 )
 
     def check_budget(self, uid: str, budget: Limit) -> None:
-        """Raises Changed if another participant of the site has another budget under this uid.
+        """Raises BudgetChangedError if this uid has a different budget elsewhere at the site.
 
         The coordinator chooses the uid, and could otherwise pass a new training off as the first.
         """
@@ -189,8 +189,8 @@ class Ledger:
     def with_line(self, line: LedgerLine) -> Self:
         """Return the ledger with `line` added.
 
-        Raises Changed if the training began with other numbers, and Spent if the line exceeds the
-        budget of the training, or the limit of all trainings.
+        Raises BudgetChangedError if the training began with other numbers, and BudgetSpentError if
+        the line exceeds the budget of the training, or the limit of all trainings.
         """
         for first in self.lines_of(line.uid)[:1]:
             for name in _FIXED_FIELDS:
@@ -284,7 +284,7 @@ def update(folder: Path, decide: Callable[[Ledger], Ledger]) -> Ledger:
 
 
 def record(folder: Path, line: LedgerLine) -> Ledger:
-    """Add a line to the ledger and flush it to the disk. Raises Changed and Spent; see `update`."""
+    """Add a line to the ledger and flush it to the disk; see `Ledger.with_line` and `update`."""
     return update(folder, lambda known: known.with_line(line))
 
 

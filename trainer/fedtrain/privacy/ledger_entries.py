@@ -110,11 +110,11 @@ def _check_range(name: str, value: float, low: float, high: float) -> None:
 def _check_strings(entry: object, *names: str) -> None:
     for name in names:
         if not isinstance(getattr(entry, name), str):
-            raise ValueError(f"{name} is not a text")
+            raise ValueError(f"{name} is not a string")
 
 
 def _check_positive_ints(entry: object, *names: str) -> None:
     for name in names:
         value = getattr(entry, name)
         if type(value) is not int or value < 1:
-            raise ValueError(f"{name} is {value!r}, not a whole number from 1")
+            raise ValueError(f"{name} is {value!r}, not a positive integer")

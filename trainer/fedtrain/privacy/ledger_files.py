@@ -27,8 +27,8 @@ class LedgerError(ValueError):
 
 
 def find_site(folder: Path) -> Path | None:
-    """The site's folder that `folder` is or lies in, or None if its ledger stands alone. A link
-    belongs to a site both if it lies in one and if it leads into one."""
+    """The site's folder that is or contains `folder`, or None if its ledger stands alone. A link
+    belongs to a site both if it is inside one and if it points into one."""
     around = (folder, Path(os.path.abspath(folder)).parent, folder.resolve().parent)
     return next((one.resolve() for one in around if (one / FOLDER / SITE_FILE).exists()), None)
 

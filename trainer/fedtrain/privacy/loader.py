@@ -111,8 +111,8 @@ class PrivateLoader:
             if self.schedule.waiting is not None:
                 raise ContractError(
                     "StepMismatch",
-                    "a batch had no optimizer.step(); call it for every batch, also if the loss is "
-                    "large or NaN, because the noise counts on it",
+                    "a batch had no optimizer.step(); call it for every batch, even if the loss is "
+                    "large or NaN, because the privacy accounting assumes it",
                 )
 
     def _sample_batches(self) -> Iterator[list[int]]:
@@ -136,8 +136,8 @@ def as_data_loader(data: Any) -> "DataLoader[Any]":
     source = data if isinstance(data, DataLoader) else DataLoader(data)
     if isinstance(source.dataset, IterableDataset) or not hasattr(source.dataset, "__len__"):
         kind = type(source.dataset).__name__
-        message = f"rnd.private: a {kind} has no length or no records by index"
-        raise ContractError("DataUnsupported", f"{message}; pass a dataset with both")
+        message = f"rnd.private: a {kind} is not a map-style dataset"
+        raise ContractError("DataUnsupported", f"{message}; pass one with __len__ and __getitem__")
     return source
 
 

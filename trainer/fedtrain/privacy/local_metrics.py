@@ -26,7 +26,7 @@ def save_metrics(task: ParticipantTask, samples: int, metrics: Mapping[str, floa
     """
     if not round_state.is_persistent():
         message = "with a privacy budget, metrics stay on the scratch volume"
-        raise ContractError("NoScratch", f"{message}; give {task.participant} a scratch")
+        raise ContractError("NoScratch", f"{message}; set scratch for {task.participant}")
     name = EVALUATIONS_FILE if task.role is Role.EVALUATE else METRICS_FILE
     line = {"round": task.round, "attempt": task.attempt, "samples": samples, "metrics": metrics}
     return round_state.append(task, name, json.dumps(line) + "\n")

@@ -53,7 +53,7 @@ _UNKNOWN = "fedtrain cannot tell that it is the mean of one loss per record"
 class _Reduction:
     """What is known about a value that was reduced over the batch.
 
-    fault: why the value couples the records, if it does. is_sum: whether it still needs a division
+    problem: why the value couples the records, if so. is_sum: whether it still needs a division
     by the number of records. scales: for each term, the weight of one of its elements times the
     number of records, which must be the same in every batch.
     """
@@ -66,8 +66,8 @@ class _Reduction:
 class LossCheck(TorchFunctionMode):
     """Checks the losses of one round; call `begin` before each batch, and `end` after it.
 
-    is_single_batch: whether the round may have no second batch to compare scales with. fault: why a
-    loss of this round coupled its records, or None.
+    is_single_batch: whether the round may have no second batch to compare scales with. problem: why
+    a loss of this round coupled its records, or None.
     """
 
     def __init__(self, *, is_single_batch: bool = False) -> None:
@@ -94,8 +94,8 @@ class LossCheck(TorchFunctionMode):
             remedy = "use the mean of one loss per record, or pass microbatch=1"
             raise ContractError(
                 "LossUnsupported",
-                f"rnd.private: the privacy budget does not cover this loss, because {self.problem}; "
-                f"{_KEEP_WEIGHTS if self.problem == _WEIGHTS else remedy}",
+                f"rnd.private: the privacy budget does not cover this loss, because "
+                f"{self.problem}; {_KEEP_WEIGHTS if self.problem == _WEIGHTS else remedy}",
             )
 
     def __torch_function__(

@@ -41,9 +41,9 @@ class MutationCheck:
 
     @torch.no_grad()
     def reset(self, changed: str | None = None) -> None:
-        """Accept all tensors as they are, after the global model or a snapshot was loaded.
+        """Accept all tensors as they are, after the global model or a checkpoint was loaded.
 
-        changed: a tensor that `changed` returned when the snapshot was saved.
+        changed: a tensor that `changed` returned when the checkpoint was saved.
         """
         self._changed_earlier, self._differ, self._copies, self._versions = changed, {}, {}, {}
         self._checksums = {}

@@ -137,7 +137,7 @@ class PrivateOptimizer(torch.optim.Optimizer):
             return
         now = [(id(tensor), tensor._version) for tensor in self._state_tensors()]
         if now != [(id(tensor), version) for tensor, version in self._state]:
-            message = "the optimizer's state was changed by something other than a private step"
+            message = "the optimizer's state was changed outside a private step"
             raise ContractError("ChangedOutsideBudget", f"{message}; nothing was sent")
 
     def remove(self) -> None:
@@ -171,7 +171,7 @@ class PrivateOptimizer(torch.optim.Optimizer):
         self._inner.load_state_dict(state_dict)
 
     def add_param_group(self, param_group: dict[str, Any]) -> None:
-        raise _unsupported("it gets no new parameters; pass all of them before rnd.private")
+        raise _unsupported("parameters cannot be added; pass all of them before rnd.private")
 
 
 def _add_clipped(sums: list[Tensor], gradients: list[Tensor]) -> None:

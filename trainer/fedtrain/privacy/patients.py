@@ -34,7 +34,7 @@ class Patients:
             numbers, digest = _number_patients(ids, records)
         for rank, other in enumerate(ranks.gather(digest)):
             if other != digest:
-                message = f"rank {ranks.rank} and rank {rank} have other patients"
+                message = f"rank {ranks.rank} and rank {rank} have different patients"
                 raise _bad_patients(f"{message}; pass all data to every rank, in the same order")
         self.count = int(numbers.max()) + 1 if records else 0
         self._sizes = torch.bincount(numbers, minlength=self.count)
@@ -58,7 +58,7 @@ def _number_patients(ids: Iterable[Any], records: int) -> tuple[Tensor, str]:
     if len(given) != records:
         how = "more" if len(given) > records else "fewer"
         raise _bad_patients(
-            f"patients= has {how} ids than the data have records; pass one for each record"
+            f"patients= has {how} ids than there are records; pass one id per record"
         )
     numbers: dict[Any, int] = {}
     for each in given:

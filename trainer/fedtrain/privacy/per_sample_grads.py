@@ -24,8 +24,8 @@ _log = list(_root.handlers), _root.level
 try:
     from opacus.grad_sample import GradSampleHooks
 except ModuleNotFoundError as error:
-    sentence = "rnd.private needs the package opacus; install fedtrain[private] in the image"
-    raise ContractError("OpacusMissing", sentence) from error
+    message = "rnd.private needs the package opacus; install fedtrain[private] in the image"
+    raise ContractError("OpacusMissing", message) from error
 finally:  # importing Opacus changes the script's logging settings
     _root.handlers[:] = _log[0]
     _root.setLevel(_log[1])
@@ -102,7 +102,7 @@ class SampleGradients:
             elif gradients is None:
                 why = (
                     f"{name!r} got no gradient; with gradient checkpointing, LoRA on embeddings "
-                    f"or a mixture of experts, {_USE_MICROBATCH}; otherwise freeze the parameter, or "
+                    f"or a mixture of experts, {_USE_MICROBATCH}; otherwise freeze it or "
                     "use it in the loss"
                 )
             elif isinstance(gradients, list):

@@ -21,16 +21,11 @@ from fedtrain.privacy.mutation_check import MutationCheck
 from fedtrain.privacy.optimizer import PrivateOptimizer
 from fedtrain.privacy.patients import Patients
 
-Wrapped = tuple[Any, Any, Any]
-"""(model, optimizer, loader) for the script's loop."""
-
 
 class PrivateRound:
     """The private training of one round.
 
-    model: the script's model, as `rounds` got it. tensors: a function that returns the model's
-    tensors by name, which hold the global model at first. together: a function that runs another
-    function on rank 0, see `Session.on_rank_zero`.
+    tensors: returns the tensors of `model` by name, which hold the global model at first.
     """
 
     def __init__(
@@ -39,12 +34,11 @@ class PrivateRound:
         model: Any,
         tensors: Callable[[], Mapping[str, Tensor]],
         ranks: SyncedRanks,
-        on_rank_zero: Callable[[Callable[[], LedgerLine]], LedgerLine],
     ) -> None:
         self._budget = budget
         self._model = model
         self._ranks = ranks
-        self._on_rank_zero = on_rank_zero
+
         self._line: LedgerLine | None = None
         self._schedule = Schedule(planned=0)
         self._gradients: Gradients | None = None
@@ -62,7 +56,7 @@ class PrivateRound:
         epochs: float,
         steps: int | None,
         microbatch: int | None,
-    ) -> Wrapped:
+    ) -> tuple[Any, Any, Any]:
         """Make the model, optimizer and loader that `Round.private` returns; collective."""
         if self._line is not None:
             raise ContractError("PrivateTwice", "rnd.private was called twice in one round")
@@ -70,11 +64,11 @@ class PrivateRound:
             optimizer = optimizer.optimizer
         self._check_model(model, optimizer)
         if microbatch is not None and microbatch < 1:
-            message = f"rnd.private: microbatch={microbatch} is not a number of records"
-            raise ContractError("BadMicrobatch", f"{message}; use 1 or more")
+            message = f"rnd.private: microbatch={microbatch} must be at least 1"
+            raise ContractError("BadMicrobatch", message)
         source = as_data_loader(data)
         own = self._ranks.on_all_ranks(lambda: Patients(patients, len(source.dataset), self._ranks))  # type: ignore[arg-type]
-        self._line = line = self._on_rank_zero(
+        self._line = line = self._ranks.on_rank_zero(
             lambda: self._budget.plan(own.count, batch, epochs, steps)
         )
         self._schedule.planned = line.steps
@@ -104,15 +98,15 @@ class PrivateRound:
 
     def _check_model(self, model: Any, optimizer: Any) -> None:
         if model is not self._model:
-            message = "rnd.private needs the very model that rounds(...) got"
+            message = "rnd.private needs the same model that you passed to rounds(...)"
             raise ContractError("ModelUnsupported", f"{message}, without a wrapper")
         wrappers = (nn.parallel.DistributedDataParallel, nn.DataParallel)
         if isinstance(model, wrappers) or hasattr(model, "_orig_mod"):
-            message = f"rounds(...) got a model wrapped in {type(model).__name__}"
-            remedy = "pass the plain module; rnd.private adds the gradients of all ranks itself"
+            message = f"the model is wrapped in {type(model).__name__}"
+            remedy = "pass the plain module; rnd.private sums the ranks' gradients itself"
             raise ContractError("ModelUnsupported", f"{message}; {remedy}")
         if not isinstance(optimizer, torch.optim.Optimizer):
-            message = f"a {type(optimizer).__name__} is no torch.optim.Optimizer"
+            message = f"a {type(optimizer).__name__} is not a torch.optim.Optimizer"
             raise ContractError("OptimizerUnsupported", f"rnd.private: {message}")
 
     @property
@@ -155,7 +149,7 @@ class PrivateRound:
         return self._budget.spend(line)
 
     def state_dict(self) -> dict[str, Any]:
-        """The progress that a snapshot of the round needs, see `Round.resume`."""
+        """The progress that a checkpoint of the round needs, see `Round.resume`."""
         if self._optimizer is not None:
             self._optimizer.check_state()
         return {
@@ -165,12 +159,12 @@ class PrivateRound:
         }
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
-        """Continue after the steps of a snapshot, whose model was loaded before.
+        """Continue after the steps of a checkpoint, whose model was loaded before.
 
-        Raises ValueError if the snapshot's steps had another noise.
+        Raises ValueError if the checkpoint's steps used a different noise level.
         """
         if self._line is None or state["event"] != self._line.event:
-            raise ValueError("its steps had another noise")
+            raise ValueError("it was trained with a different noise level")
         self._schedule.taken = state["taken"]
         self.mutations.reset(state["changed"])
 

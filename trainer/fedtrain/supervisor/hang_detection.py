@@ -1,10 +1,9 @@
-"""Find a rank that makes no progress, name the rank, and end the command instead of waiting.
+"""Finds a rank that makes no progress, names it, and ends the command instead of waiting.
 
-`fedtrain.launch` reads the heartbeats of its ranks. `fedtrain.launch` watches a rank from its first
-`rnd.step` to its `rnd.submit`. If a rank makes no step for `trainer.hangTimeout`, `fedtrain.launch`
-asks all ranks for their stacks. Ranks train in lock step, so all ranks stop when one rank hangs.
-The hung rank made fewer steps than the other ranks, does not answer, or is outside the collective
-in which the other ranks wait. `hang` imports the standard library only.
+The launcher watches each rank's heartbeat from its first `rnd.step` to its `rnd.submit`, and asks
+all ranks for their stacks if one takes no step for `trainer.hangTimeout`. Ranks train in lockstep,
+so they all stop when one hangs. The hung one has taken fewer steps than the others, does not
+answer, or is outside the collective in which the others wait.
 """
 
 import re
@@ -13,7 +12,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
-from fedtrain.contract import Exit, Message
+from fedtrain.contract import Exit
 from fedtrain.log import log
 from fedtrain.supervisor import heartbeat
 from fedtrain.supervisor.heartbeat import Beat
@@ -33,8 +32,7 @@ _WAITING = re.compile(
 class HangWatchdog:
     """A thread that watches the ranks of one node; a context manager.
 
-    end: a function that ends the command, called if a rank hangs. verdict: the exit code and
-    message for the command whose rank hung.
+    If a rank hangs, it sets `verdict` and calls `kill` to end the command.
     """
 
     def __init__(
@@ -73,9 +71,8 @@ class HangWatchdog:
                 continue
             for one, text in stacks.items():
                 log(f"rank {one} is at\n{text}")
-            description = describe_hang(rank, beats, stacks, now)
-            message = Message(reason="RankHung", message=description)
-            self.verdict = Verdict(exit=Exit.TRY_AGAIN, message=message)
+            message = describe_hang(rank, beats, stacks, now)
+            self.verdict = Verdict.failure(Exit.TRY_AGAIN, "RankHung", message)
             self._kill()
             return
 
@@ -116,7 +113,7 @@ def describe_hang(
     if rank is None:
         longest = max(now - beat.at for beat in beats.values())
         ranks = f"rank {', '.join(map(str, beats))}"
-        return f"{ranks}: no step for {longest:.0f} s; all of them wait in a collective"
+        return f"{ranks}: no progress for {longest:.0f} s; all are waiting in a collective"
     beat, frames = beats[rank], _parse_frames(stacks[rank], beats[rank].main)
     where = (
         f"it is at {_describe_frames(frames)}"
@@ -126,7 +123,7 @@ def describe_hang(
     since = f"for {now - beat.at:.0f} s, since step {beat.steps}"
     others = ", ".join(str(other) for other in beats if other != rank)
     waiting = f"; waiting for it: rank {others}" if others else ""
-    return f"rank {rank} has made no step {since}: {where}{waiting}"
+    return f"rank {rank} has made no progress {since}: {where}{waiting}"
 
 
 def _parse_frames(stack: str, main: int) -> list[tuple[str, str, str]]:

@@ -3,10 +3,9 @@
 The shared folder is the folder of the path in FEDTRAIN_OUTCOME:
 
     heart.<rank> holds the rank's last heartbeat, which the rank overwrites at each step.
-    stacks.<rank> holds the rank's thread stacks, after `fedtrain.launch` sent the signal `STACK_SIGNAL`.
+    stacks.<rank> holds the rank's thread stacks, after the launcher has sent `STACK_SIGNAL`.
 
-A heartbeat is a write to mapped memory, which takes about a microsecond. `heartbeat` imports the
-standard library only.
+A heartbeat is a write to mapped memory, which takes about a microsecond.
 """
 
 import contextlib

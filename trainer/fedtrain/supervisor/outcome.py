@@ -64,7 +64,7 @@ class Outcome:
     def write(self, *, overwrite: bool = True) -> None:
         """Write the outcome to a file with the prefix FEDTRAIN_OUTCOME, unless that is unset.
 
-        over_another: replace an earlier outcome of this rank.
+        overwrite: replace an earlier outcome of this rank.
         """
         prefix = os.environ.get(OUTCOME_ENV)
         if prefix is None:
@@ -139,9 +139,8 @@ def read_outcomes(prefix: Path) -> tuple[Outcome, ...]:
 class CommandResult:
     """The facts about a command that ended without a receipt.
 
-    code: the exit code, or minus the signal that killed the command. told: the signal that was
-    forwarded to the command, or 0. tail: the end of the command's standard error. nodes, node: the
-    number of nodes, and the index of this node.
+    code: the exit code, or minus the signal that killed the command. forwarded_signal: 0 if there
+    was none. tail: the end of its standard error. node: this node's index among `nodes`.
     """
 
     role: Role
@@ -178,6 +177,10 @@ class Verdict:
     message: Message
     linger: bool = False
 
+    @classmethod
+    def failure(cls, code: Exit, reason: str, message: str, *, linger: bool = False) -> "Verdict":
+        return cls(exit=code, message=Message(reason=reason, message=message), linger=linger)
+
 
 def decide_verdict(result: CommandResult) -> Verdict:
     """Decide the exit code and message for a command that left no receipt, by the best evidence."""
@@ -187,23 +190,22 @@ def decide_verdict(result: CommandResult) -> Verdict:
     # NoSubmit if a signal killed the rank.
     unwound = cause is not None and cause.reason == "NoSubmit" and result.killed_by
     if cause is not None and not unwound and (terminated or not result.forwarded_signal):
-        rank = f"rank {cause.rank}: " if cause.rank else ""
-        verdict = _failure(Exit(cause.exit), cause.reason, f"{rank}{cause.message}")
+        message = f"rank {cause.rank}: {cause.message}" if cause.rank else cause.message
         # Let the evicted pod fail first: an eviction does not count against the retries, but this
         # pod's failure would.
         linger = terminated and not result.forwarded_signal and result.nodes > 1
-        return Verdict(exit=verdict.exit, message=verdict.message, linger=linger)
+        return Verdict.failure(Exit(cause.exit), cause.reason, message, linger=linger)
     if result.code == 0:
         if result.node != 0:
             return Verdict(exit=Exit.OK, message=Message(message=f"node {result.node} is done"))
         message = NO_SUBMIT if result.role in _TRAINING_ROLES else NEVER_ENTERED
-        return _failure(Exit.CONTRACT, "NoSubmit", message)
+        return Verdict.failure(Exit.CONTRACT, "NoSubmit", message)
     if result.forwarded_signal:
         name = signal.Signals(result.forwarded_signal).name
-        return _failure(Exit.TRY_AGAIN, TERMINATED, f"stopped by {name} before it was done")
+        return Verdict.failure(Exit.TRY_AGAIN, TERMINATED, f"stopped by {name} before it finished")
     if result.code == 127:
-        message = "the shell did not find the command; check that the image contains it"
-        return _failure(Exit.CONTRACT, "CommandNotFound", message)
+        message = "command not found; check that the image contains it"
+        return Verdict.failure(Exit.CONTRACT, "CommandNotFound", message)
     return _decide_without_outcome(result)
 
 
@@ -217,17 +219,13 @@ def _decide_without_outcome(result: CommandResult) -> Verdict:
     if killed:
         name = signal.Signals(killed).name if killed in set(signal.Signals) else str(killed)
         hint = " (out of memory?)" if killed == signal.SIGKILL else ""
-        return _failure(Exit.TRY_AGAIN, "ScriptKilled", f"a process was killed by {name}{hint}")
+        return Verdict.failure(
+            Exit.TRY_AGAIN, "ScriptKilled", f"a process was killed by {name}{hint}"
+        )
     if lost:
-        message = f"another process of this participant went away: {lost}"
-        verdict = _failure(Exit.TRY_AGAIN, "PeersLost", message)
-        return Verdict(exit=verdict.exit, message=verdict.message, linger=result.nodes > 1)
-    message = last or _last_error_line(result)
-    return _failure(Exit.TRY_AGAIN, "ScriptFailed", message)
-
-
-def _failure(code: Exit, reason: str, message: str) -> Verdict:
-    return Verdict(exit=code, message=Message(reason=reason, message=message))
+        message = f"lost the connection to another rank: {lost}"
+        return Verdict.failure(Exit.TRY_AGAIN, "PeersLost", message, linger=result.nodes > 1)
+    return Verdict.failure(Exit.TRY_AGAIN, "ScriptFailed", last or _last_error_line(result))
 
 
 def _last_error_line(result: CommandResult) -> str:

@@ -17,7 +17,7 @@ from types import FrameType
 from typing import Any, Self
 
 from fedtrain.contract import GRACE_ENV, OUTCOME_ENV
-from fedtrain.supervisor.heartbeat import read_beats
+from fedtrain.supervisor.heartbeat import Beat, read_beats
 from fedtrain.supervisor.outcome import Outcome, read_outcomes, was_published
 
 TAIL_BYTES = 16 * 1024
@@ -33,10 +33,9 @@ _PR_SET_CHILD_SUBREAPER = 36  # <linux/prctl.h>
 class ProcessGroup:
     """One command in its own process group; all its descendants become children of this process.
 
-    told: the last signal that was forwarded to the command, or 0. Ranks that save on SIGTERM get
-    the signal directly and have the grace period to save. torchrun would kill ranks that still save
-    30 s after its own SIGTERM. `ProcessGroup` is a context manager: at the end it kills all
-    descendants of the command, and restores the signal handlers.
+    Ranks that save on SIGTERM get that signal directly and have the whole grace period, because
+    torchrun would kill them 30 s after its own SIGTERM. On exit, the context manager kills all
+    descendants of the command and restores the signal handlers.
     """
 
     def __init__(self, environment: dict[str, str]) -> None:
@@ -116,12 +115,14 @@ class ProcessGroup:
 
     def kill(self) -> None:
         """End the command at once, with its hung ranks; `run` then returns."""
-        beats = read_beats(self.prefix) if self.prefix is not None else {}
-        self._signal(signal.SIGKILL, [beat.pid for beat in beats.values()])
+        self._signal(signal.SIGKILL, [beat.pid for beat in self._read_beats()])
+
+    def _read_beats(self) -> list[Beat]:
+        return [] if self.prefix is None else list(read_beats(self.prefix).values())
 
     def has_published(self) -> bool:
         """Whether the command reported that it published a result."""
-        return self._folder is not None and was_published(self._folder / "outcome")
+        return self.prefix is not None and was_published(self.prefix)
 
     def tail(self) -> str:
         """The end of the command's standard error; empty if standard error is a terminal."""
@@ -141,8 +142,7 @@ class ProcessGroup:
     def _forward_signal(self) -> None:
         if not self._pid or not self.forwarded_signal:
             return
-        beats = read_beats(self.prefix) if self.prefix is not None else {}
-        saving = [beat.pid for beat in beats.values() if beat.saves]
+        saving = [beat.pid for beat in self._read_beats() if beat.saves]
         again = self._grace_timer is not None
         if self.forwarded_signal != signal.SIGTERM or not saving or again:
             self._signal(self.forwarded_signal, [])

@@ -1,8 +1,8 @@
 """Turns a participant's files into tokens and labels, without torch or Transformers.
 
-`files` finds the files and picks a reader, `shapes` makes an example of each record, `tokens`
-applies the chat template, and `cache` stores the result. No message or log line of this package
-contains anything that was read from a file, because logs leave the hospital.
+`files` finds the files and picks a reader, `examples` turns records into conversations or texts,
+`tokens` applies the chat template, and `cache` stores the result. No message or log line of this
+package contains anything that was read from a file, because logs leave the hospital.
 """
 
 from fedtrain.recipes.data.cache import TokenDataset

@@ -74,5 +74,5 @@ class Columns:
             wanted += f", together with {self.name('patient')}"
         return DataError(
             "ColumnMissing",
-            f"{location}: expected columns named {wanted}; name yours in recipe.data.columns",
+            f"{location}: expected columns named {wanted}; map yours in recipe.data.columns",
         )

@@ -36,7 +36,7 @@ def build_example(values: Mapping[str, object], columns: Columns) -> Example:
     """Return the example of a record whose values `Columns` picked.
 
     Raises:
-        Unusable: A value is missing or of the wrong kind.
+        UnusableRecord: A value is missing or of the wrong kind.
     """
 
     def text(role: str, *, required: bool = True) -> str:
@@ -61,7 +61,7 @@ def build_example(values: Mapping[str, object], columns: Columns) -> Example:
     else:
         conversation = turns("messages" if "messages" in values else "conversations")
     if not any(turn.learned for turn in conversation):
-        raise UnusableRecord("the conversation has no answer of the assistant")
+        raise UnusableRecord("the conversation has no assistant message")
     return add_system_prompt(tuple(conversation), text("system", required=False))
 
 

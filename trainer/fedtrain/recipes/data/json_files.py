@@ -21,7 +21,7 @@ SPACE = re.compile(r"[\s\ufeff]*")
 WRAPPER = re.compile(r'\{\s*"(data|records|rows|items|examples)"\s*:\s*(?=\[)', re.IGNORECASE)
 # A file whose first line ends inside an object or a list is JSON, whatever its extension says.
 DOCUMENT = re.compile(r"\s*(\[|\{[ \t]*\n)")
-AMBIGUOUS = UnusableRecord("is in the record twice")
+AMBIGUOUS = UnusableRecord("appears twice in the record")
 
 
 def _build_object(pairs: list[tuple[str, object]]) -> dict[str, object]:
@@ -83,7 +83,7 @@ def _pick_columns(
             yield Record(here, {role: value.get(name) for role, name in roles.items()})
         else:
             first = first or here
-            yield Record(here, UnusableRecord("the record lacks a column"))
+            yield Record(here, UnusableRecord("the record is missing a column"))
     if first and not roles:
         raise columns.missing_error(first)
 

@@ -40,7 +40,7 @@ class DataOptions:
         if sum(bool(roles & s) for s in ({"messages"}, {"prompt", "completion"}, {"text"})) > 1:
             return "recipe.data.columns: name either messages, or prompt and completion, or text"
         if not 0 <= self.hold_out < 1:
-            return f"recipe.data.holdOut: {self.hold_out} is not a share; use e.g. 0.05"
+            return f"recipe.data.holdOut: {self.hold_out} must be a fraction below 1, e.g. 0.05"
         if self.hold_out and self.test_files:
             return "recipe.data.holdOut: set either holdOut or testFiles"
         if self.max_length < 2:

@@ -96,7 +96,7 @@ def read_workbook(
             header = tables.find_header(top, columns)
             if header is None or sheet.sheet_state != "visible":
                 if top:
-                    notes.append(f"{here} is left out, because it is hidden or lacks the columns")
+                    notes.append(f"{here} is skipped because it is hidden or lacks the columns")
                 continue
             found = True
             rest = itertools.chain(top, rows)
@@ -110,7 +110,7 @@ def _refuse_error_cells(record: Record, columns: Columns) -> Record:
     if not isinstance(record.values, UnusableRecord):
         for role, value in record.values.items():
             if value == ERROR_CELL:
-                cause = f"column {columns.name(role)} has the error of a formula"
+                cause = f"column {columns.name(role)} has a formula error"
                 return Record(record.location, UnusableRecord(cause))
     return record
 

@@ -49,7 +49,7 @@ def read_rows(
         if filled == width and sorted(folded := _fold(cells[:filled])) == sorted(titles):
             if folded == titles:
                 continue
-            cause = "a second header has the columns in another order; put that table in a new file"
+            cause = "a second header has the columns in a different order; split the file there"
             raise unreadable_error(location.at(number), cause)
         is_wide = filled > width or len(cells) > max(shortest, len(names))
         if delimited and (is_wide or len(cells) < width):

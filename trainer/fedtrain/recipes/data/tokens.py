@@ -51,7 +51,7 @@ class Encoder:
         """Return the tokens of an example.
 
         Raises:
-            Unusable: The template refuses the example, or no token is left to learn.
+            UnusableRecord: The template refuses the example, or no token is left to learn.
         """
         if isinstance(example, str):
             end = self._tokenizer.eos_token
@@ -146,7 +146,7 @@ class Encoder:
         except jinja2.TemplateError:
             # The template's own message may quote the conversation.
             raise UnusableRecord(
-                "the model's chat template refuses the conversation; it may not allow a system "
+                "the model's chat template rejects the conversation; it may not allow a system "
                 "prompt, or need turns that alternate"
             ) from None
 

@@ -19,7 +19,7 @@ from transformers.utils import logging
 
 import fedtrain
 from fedtrain import hf
-from fedtrain.contract import SCRATCH_ENV, TASK_ENV, ParticipantTask, decode_task
+from fedtrain.contract import SCRATCH_ENV
 from fedtrain.distributed.collective import get_rank
 from fedtrain.errors import ContractError, FedtrainError
 from fedtrain.recipes.data import DataOptions, TokenDataset, prepare
@@ -28,6 +28,7 @@ from fedtrain.recipes.sft.private import PrivateRecipeTrainer, prepare_privately
 from fedtrain.recipes.sft.settings import parse_arguments, read_tuning
 from fedtrain.recipes.sft.trainer import RecipeTrainer
 from fedtrain.supervisor import outcome
+from fedtrain.supervisor.task import read_task
 
 
 def main(argv: Sequence[str] | None = None) -> None:
@@ -103,19 +104,6 @@ def train(args: argparse.Namespace, temporary: Path) -> None:
         before_round=plan_round,
         patients=TokenDataset.list_patients,
     )
-
-
-def read_task() -> ParticipantTask | None:
-    """This process's first task, or None outside a federation."""
-    if TASK_ENV not in os.environ:
-        return None
-    try:
-        task = decode_task(os.environ[TASK_ENV])
-    except ValueError as error:
-        raise ContractError("BadTask", str(error)) from error
-    if not isinstance(task, ParticipantTask):
-        raise ContractError("BadTask", f"{TASK_ENV} holds a {type(task).__name__}")
-    return task
 
 
 if __name__ == "__main__":

@@ -47,7 +47,7 @@ def _parse_column(text: str) -> tuple[str, str]:
 
 def _parse_size(text: str) -> int:
     if not text.isdecimal() or int(text) < 1:
-        raise argparse.ArgumentTypeError(f"{text!r} is not a number of records; use 1 or more")
+        raise argparse.ArgumentTypeError(f"{text!r} is not a positive integer")
     return int(text)
 
 
@@ -122,7 +122,7 @@ def read_tuning(parameters: Mapping[str, Any], *, lora: bool) -> Tuning:
         )
     warmup, schedule = parameters.get("warmup", 0.0), parameters.get("schedule", "Constant")
     if type(warmup) not in (int, float) or not 0 <= warmup <= 1:
-        raise _bad_parameter("warmup", warmup, "use a share of all steps, from 0 to 1")
+        raise _bad_parameter("warmup", warmup, "use a fraction of all steps, from 0 to 1")
     if schedule not in SCHEDULES:
         raise _bad_parameter("schedule", schedule, f"use one of {', '.join(SCHEDULES)}")
     quantization = parameters.get("quantization")

@@ -11,7 +11,7 @@ class TimeLimit(TrainerCallback):
     """Measures a round's training time, and stops the Trainer after the step that reaches `limit`.
 
     All ranks use the time of rank 0, because they must agree on the last step and on the learning
-    rates. `seconds` includes the time before the snapshot from which the round resumed.
+    rates. `seconds` includes the time before the checkpoint from which the round resumed.
     """
 
     def __init__(self) -> None:

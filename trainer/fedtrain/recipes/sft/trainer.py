@@ -93,7 +93,7 @@ class RecipeTrainer(Trainer):
     def plan_round(self, rnd: Round, records: Records, tuning: Tuning) -> None:
         """Set the batches and the learning rates of the next `train()`; collective.
 
-        If an earlier attempt at the round left a snapshot, `train()` continues from there.
+        If an earlier attempt at the round left a checkpoint, `train()` continues from there.
         """
         assert self.optimizer is not None
         optimizer = getattr(self.optimizer, "optimizer", self.optimizer)  # Accelerate wraps it
@@ -202,7 +202,7 @@ class RecipeTrainer(Trainer):
 
 
 class _ProgressState(TrainerCallback):
-    """The Trainer's counters as a part of a snapshot, so that a resumed round reports all steps."""
+    """Puts the Trainer's counters into checkpoints, so that a resumed round reports all steps."""
 
     def __init__(self, trainer: Trainer) -> None:
         self._trainer = trainer
