@@ -106,7 +106,7 @@ def test_a_limit_holds_for_all_trainings_together(tmp_path, capsys) -> None:
     assert main.main(["privacy", "limit", "0.5", "--claim", "--folder", str(tmp_path)]) == 0
     told = "All trainings together have spent epsilon 0.00 of 0.5 for each patient, at delta 1e-05."
     assert capsys.readouterr().out == f"{told}\n"
-    with pytest.raises(ledger.BudgetSpentError, match="the limit of all trainings"):
+    with pytest.raises(ledger.BudgetSpentError, match="the limit for all trainings"):
         spend(tmp_path, "1a2b3c4d", 1, 2, 3, 4)
 
 

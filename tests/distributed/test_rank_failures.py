@@ -119,7 +119,7 @@ def test_a_failure_of_one_rank_is_the_outcome_of_all(forked: Any) -> None:
         said[name] = (ended.code, ended.message.reason, ended.message.message)
         assert not (exchange.root / exchange.train(name).output).exists()
     assert said["disagree"][:2] == (64, "SamplesDisagree")
-    assert "rank 0 says 8, rank 1 says 9" in said["disagree"][2]
+    assert "rank 0 passed 8, rank 1 passed 9" in said["disagree"][2]
     assert said["raise"] == (75, "ScriptFailed", "rank 1: ValueError: bad sector (train.py:19)")
     assert said["killed"][:2] == (75, "ScriptKilled")
 
@@ -138,11 +138,11 @@ def test_a_node_that_lost_its_peers_lets_the_guilty_one_fail_first(exchange: Any
     )
     ended = guilty.end()
     assert (ended.code, ended.message.reason) == (75, "ScriptFailed")
-    bystander.wait_for("lost its peers; waits 15 s")
+    bystander.wait_for("peers lost; waiting 15 s")
     assert bystander.process.poll() is None
     bystander.process.send_signal(signal.SIGTERM)
     ended = bystander.end()
-    bystander.wait_for("a signal has ended the wait")
+    bystander.wait_for("interrupted by a signal")
     assert (ended.code, ended.message.reason) == (75, "PeersLost")
 
 

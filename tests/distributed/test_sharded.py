@@ -210,7 +210,7 @@ def test_a_sharded_module_on_the_meta_device_is_told_to_become_real() -> None:
     with torch.device("meta"):
         model = nn.Linear(4, 2)
     fsdp.fully_shard(model)
-    with pytest.raises(ContractError, match="'weight' is on the meta device; materialise it"):
+    with pytest.raises(ContractError, match="'weight' is on the meta device; materialize it"):
         create_weights(model)
     create_weights(model.to_empty(device="cpu"))
 

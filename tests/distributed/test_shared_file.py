@@ -189,7 +189,7 @@ def test_ranks_with_different_models_are_refused(tmp_path: Path) -> None:
 
     errors = Threads(3).run(write)
     assert all(isinstance(error, ContractError) for error in errors)
-    assert "rank 2 has other tensors than rank 0" in str(errors[1])
+    assert "rank 2 and rank 0 have different tensors" in str(errors[1])
 
 
 def test_a_file_that_needs_no_digest_is_written_without_hashes(

@@ -110,7 +110,7 @@ class Attempts:
             return {name: file.read(name).astype(np.float64) for name in file.tensors}
 
     @property
-    def snapshots(self) -> list[Path]:
+    def checkpoints(self) -> list[Path]:
         return sorted(self.scratch.glob("digits-0123-456/north/midround/*/*"))
 
 
@@ -125,14 +125,14 @@ def test_killed_or_told_to_stop_and_resumed_by_as_many_ranks_the_bits_are_the_sa
     attempts.write(SCRIPT)
     attempts.succeed(2, NOISY="1")
     undisturbed = attempts.digest
-    assert attempts.snapshots == []
+    assert attempts.checkpoints == []
 
     killed = attempts.run(2, NOISY="1", KILL="14")
     assert (killed.code, killed.message.reason) == (75, "ScriptKilled"), killed.log
     resumed = attempts.succeed(2, NOISY="1")
     assert "began with {'step': 12}" in resumed.log
     assert attempts.digest == undisturbed
-    assert attempts.snapshots == []
+    assert attempts.checkpoints == []
 
     running = attempts.start(2, NOISY="1", SLOW="", SHOW="5")
     running.wait_for("reached 5")
@@ -141,8 +141,8 @@ def test_killed_or_told_to_stop_and_resumed_by_as_many_ranks_the_bits_are_the_sa
     ended = running.end(seconds=20)
     assert time.monotonic() - told < 10
     assert (ended.code, ended.message.reason) == (75, "Terminated"), ended.log
-    assert "the next attempt goes on from there" in ended.message.message
-    (saved,) = attempts.snapshots
+    assert "the next attempt resumes from there" in ended.message.message
+    (saved,) = attempts.checkpoints
     resumed = attempts.succeed(2, NOISY="1")
     assert f"began with {{'step': {saved.name}}}" in resumed.log
     assert attempts.digest == undisturbed
@@ -174,7 +174,7 @@ def test_a_real_torchrun_does_not_cut_the_saving_short(attempts: Attempts) -> No
     running.process.send_signal(signal.SIGTERM)
     ended = running.end(seconds=60)
     assert (ended.code, ended.message.reason) == (75, "Terminated"), ended.log
-    (saved,) = attempts.snapshots
+    (saved,) = attempts.checkpoints
     assert f"began with {{'step': {saved.name}}}" in attempts.succeed(2, NOISY="1").log
 
 
@@ -279,7 +279,7 @@ def site(federation: Any) -> Any:
     return train
 
 
-def snapshots(federation: Any) -> list[Path]:
+def checkpoints(federation: Any) -> list[Path]:
     return sorted(Path(federation.scratch).glob("digits-0123-456/north/midround/*/*"))
 
 
@@ -288,11 +288,11 @@ def test_a_model_of_arrays_continues_with_its_generators_and_parts(
 ) -> None:
     _, undisturbed = site(loader=Loader())
     site(stop=5, loader=Loader())
-    assert [path.name for path in snapshots(federation)] == ["4"]
+    assert [path.name for path in checkpoints(federation)] == ["4"]
     loader = Loader()
     assert site(loader=loader) == ({"step": 4}, undisturbed)
     assert loader.drawn == 7
-    assert snapshots(federation) == []  # fedtrain removes snapshots at the end of the round
+    assert checkpoints(federation) == []  # fedtrain removes checkpoints at the end of the round
 
 
 def test_signals_are_as_they_were_when_the_round_is_over(site: Any) -> None:
@@ -331,11 +331,11 @@ def test_a_damaged_or_foreign_checkpoint_is_not_used_and_the_log_says_so(
     site: Any, federation: Any, damage: Callable[[Path], None], capsys: pytest.CaptureFixture[str]
 ) -> None:
     site(stop=5)
-    damage(snapshots(federation)[0])
+    damage(checkpoints(federation)[0])
     progress, resumed = site()
     assert progress == {}
     assert resumed == site()[1]
-    assert "the snapshot of step 4 is not used: " in capsys.readouterr().err
+    assert "ignoring the checkpoint of step 4: " in capsys.readouterr().err
 
 
 def test_other_parts_than_those_that_were_saved_start_over(
@@ -343,16 +343,13 @@ def test_other_parts_than_those_that_were_saved_start_over(
 ) -> None:
     site(stop=5, loader=Loader())
     assert site(sampler=Loader())[0] == {}
-    assert (
-        "the snapshot has other parts than those that the script passes: loader"
-        in capsys.readouterr().err
-    )
+    assert "it has different parts than the script passes: loader" in capsys.readouterr().err
 
 
 def test_a_checkpoint_is_of_one_round(site: Any, federation: Any) -> None:
     site(number=1, stop=5)
     assert site(number=2, stop=5)[0] == {}
-    (left,) = snapshots(federation)
+    (left,) = checkpoints(federation)
     assert left.parent.name.startswith("2-")
 
 

@@ -144,7 +144,7 @@ def test_another_head_than_was_kept_is_refused_and_a_broken_file_tried_again(
     north.train(a_model(), 1, by=1.0)
     north.federation.accept(1, {"north": (1, 1)})
     wider = a_model() | {"head.w": np.zeros((2, 4))}
-    with pytest.raises(ContractError, match=r"layers\.safetensors belongs to another model"):
+    with pytest.raises(ContractError, match=r"layers\.safetensors is from a different model"):
         north.train(wider, 2, by=1.0)
     (file,) = north.federation.scratch.rglob("layers.safetensors")
     file.write_bytes(file.read_bytes()[:-1])

@@ -224,8 +224,8 @@ def test_the_learning_rate_of_a_round_before_is_no_longer_that_of_the_personal_o
     ("options", "says"),
     [
         ({}, r"pass rounds\(\.\.\., personal=a second model"),
-        ({"personal": {"w": np.zeros(5, np.float32)}}, r"'w' \[4\], the personal one has it as"),
-        ({"personal": {"v": np.zeros(4, np.float32)}}, "the personal one lacks it"),
+        ({"personal": {"w": np.zeros(5, np.float32)}}, r"'w' \[4\] has the shape \[5\]"),
+        ({"personal": {"v": np.zeros(4, np.float32)}}, "is missing in the personal model"),
         ({"personal": zeros(), "personal_optimizer": object()}, "use rnd.personal_gradients"),
     ],
 )

@@ -155,7 +155,7 @@ def test_names_may_differ_by_a_prefix(
 def test_another_name_is_no_prefix(exchange: Any, begun: Any, perform: Any) -> None:
     begun({"fc.w": np.ones(3, np.float32)})
     perform(exchange.train())
-    with pytest.raises(ContractError, match=r"the global model has 'fc\.w'"):
+    with pytest.raises(ContractError, match=r"'fc\.w' is in the global model"):
         train({"head.w": np.ones(3, np.float32)})
 
 
@@ -324,8 +324,8 @@ def test_a_global_model_that_is_not_there_yet_is_tried_again(
 @pytest.mark.parametrize(
     ("model", "sentence"),
     [
-        ({"w": np.zeros(3, np.float32)}, "the global model has 'n', the script's model has not"),
-        (arrays() | {"v": np.zeros(1)}, "the script's model has 'v', the global model has not"),
+        ({"w": np.zeros(3, np.float32)}, "'n' is in the global model but not in the script's"),
+        (arrays() | {"v": np.zeros(1)}, "'v' is in the script's model but not in the global one"),
         (arrays() | {"w": np.zeros(4)}, "'w' is [3] in the global model, [4] in the script's"),
         (arrays() | {"n": np.zeros(1)}, "'n' is I64 in the global model, F32 in the script's"),
     ],
@@ -403,7 +403,7 @@ def test_metrics_become_floats_and_the_log_names_those_that_are_not_finite(
 ) -> None:
     told = {"a": torch.tensor(2.0), "b": np.int64(3), "c": float("nan"), "d": True}
     assert clean_metrics(told) == {"a": 2.0, "b": 3.0, "d": 1.0}
-    assert "metrics['c'] was left out: nan is not a finite number" in capsys.readouterr().err
+    assert "ignoring metrics['c']: nan is not a finite number" in capsys.readouterr().err
 
 
 def test_names_of_metrics_are_free() -> None:
@@ -417,7 +417,7 @@ def test_a_metric_never_costs_a_round(
     odd: Any, value: Any, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert clean_metrics({**odd, "b": value, "loss": 0.5}).keys() - {"b"} == {"loss"}
-    assert "was left out" in capsys.readouterr().err
+    assert "ignoring metrics[" in capsys.readouterr().err
 
 
 def test_only_the_first_twenty_metrics_count(capsys: pytest.CaptureFixture[str]) -> None:
@@ -430,7 +430,7 @@ def test_ranks_that_disagree_are_told_both_numbers() -> None:
         return Submission(samples=samples, metrics={})
 
     assert check_submissions([says(3), says(3)], rank=1).samples == 3
-    with pytest.raises(ContractError, match="rank 0 says 3, rank 2 says 4"):
+    with pytest.raises(ContractError, match="rank 0 passed 3, rank 2 passed 4"):
         check_submissions([says(3), says(3), says(4)], rank=0)
 
 
@@ -514,7 +514,7 @@ def test_a_script_that_trains_a_copy_of_its_model_is_told_so(exchange: Any) -> N
     exchange.publish_initial(TRAINS_A_COPY)
     ended = exchange.run(TRAINS_A_COPY, exchange.train())
     assert ended.code == 0, ended.log
-    assert "nothing in the model changed since the round began" in ended.log
+    assert "the model did not change in this round" in ended.log
 
 
 def test_an_array_that_became_another_one_is_refused(exchange: Any) -> None:

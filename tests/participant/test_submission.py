@@ -12,7 +12,7 @@ def test_any_whole_number_is_a_number_of_samples(samples: float) -> None:
 
 def test_a_metric_without_a_name_is_left_out(capsys: pytest.CaptureFixture[str]) -> None:
     assert clean_metrics(0.5) == {}
-    assert "metrics was left out: it is a float; pass metrics by name" in capsys.readouterr().err
+    assert "ignoring metrics, which is a float; pass a dict" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("samples", [8.5, float("nan"), float("inf"), 10**400, "8", None, True, -1])

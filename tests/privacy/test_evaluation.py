@@ -48,13 +48,13 @@ def test_it_spends_nothing_and_runs_although_the_limit_is_used_up(hospital):
 
 
 def test_an_error_about_the_samples_does_not_name_their_number(hospital):
-    with pytest.raises(ContractError, match=r"^samples \(a Tensor\) is not a whole number$"):
+    with pytest.raises(ContractError, match=r"^samples \(a Tensor\) is not an integer$"):
         evaluate(hospital, {"samples": torch.tensor(31719.0)})
 
 
 def test_it_needs_a_scratch_volume(hospital, monkeypatch):
     monkeypatch.delenv(SCRATCH_ENV)
-    with pytest.raises(ContractError, match="give north a scratch"):
+    with pytest.raises(ContractError, match="set scratch for north"):
         evaluate(hospital, RESULT)
     assert hospital.sent() == []
 

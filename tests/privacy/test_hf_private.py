@@ -280,7 +280,7 @@ def test_trainers_and_data_that_the_budget_does_not_cover_are_refused(script):
     for text, trainer in refused.items():
         with pytest.raises(ContractError, match=text):
             script.run(trainer)
-    with pytest.raises(ContractError, match="the column with their ids"):
+    with pytest.raises(ContractError, match="needs patient ids"):
         script.run(script.plain(), patients=[row["id"] for row in ORDINARY])
     assert script.hospital.sent() == []
 

@@ -32,7 +32,7 @@ def test_a_training_spends_until_its_budget_and_not_more(tmp_path):
 def test_the_first_training_binds_all_later_ones_without_a_limit_of_the_owner(tmp_path):
     ledger.record(tmp_path, LINE)
     generous = replace(LINE, uid="77aa", epsilon=100, noise=0.5)
-    with pytest.raises(BudgetSpentError, match="of 3, the limit of all trainings"):
+    with pytest.raises(BudgetSpentError, match="of 3, the limit for all trainings"):
         ledger.record(tmp_path, generous)
     ledger.set_limit(tmp_path, 1000, 1e-5)
     assert len(ledger.record(tmp_path, generous).lines) == 2
@@ -40,7 +40,7 @@ def test_the_first_training_binds_all_later_ones_without_a_limit_of_the_owner(tm
 
 def test_the_owners_limit_binds_the_first_training_too(tmp_path):
     ledger.set_limit(tmp_path, 0.5, 1e-5)
-    with pytest.raises(BudgetSpentError, match=r"of 0\.5, the limit of all trainings"):
+    with pytest.raises(BudgetSpentError, match=r"of 0\.5, the limit for all trainings"):
         ledger.record(tmp_path, LINE)
     assert ledger.read(tmp_path).limit == Limit(epsilon=0.5, delta=1e-5)
     assert not (tmp_path / "privacy" / "ledger.json").exists()

@@ -130,10 +130,10 @@ def test_the_limit_of_a_site_ends_a_training_in_the_middle_and_the_next_one_at_o
     hospital.train(1)
     spent = hospital.ledger.epsilon(1e-5)
     ledger.set_limit(hospital.federation.scratch, spent * 1.01, 1e-5)
-    with pytest.raises(DataError, match="the limit of all trainings") as raised:
+    with pytest.raises(DataError, match="the limit for all trainings") as raised:
         hospital.train(2)
     assert raised.value.reason == "BudgetSpent"
-    with pytest.raises(DataError, match="the limit of all trainings") as raised:
+    with pytest.raises(DataError, match="the limit for all trainings") as raised:
         hospital.train(1, 3, changes={"training": "another", "uid": "9999-0000"})
     assert raised.value.reason == "BudgetSpent"
     assert len(hospital.ledger.lines) == 1
@@ -160,7 +160,7 @@ def test_a_damaged_ledger_stops_the_participant(hospital):
 
 def test_a_budget_needs_a_scratch_volume(hospital, monkeypatch):
     monkeypatch.delenv(SCRATCH_ENV)
-    with pytest.raises(ContractError, match="give north a scratch") as raised:
+    with pytest.raises(ContractError, match="set scratch for north") as raised:
         hospital.train()
     assert raised.value.reason == "NoScratch"
 

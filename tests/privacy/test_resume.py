@@ -17,7 +17,7 @@ class Interrupted(Exception):
 
 
 def attempt(hospital, number, *, until=99, before=lambda: None, **private):
-    """Run an attempt that saves a snapshot every second step; return the number of its steps."""
+    """Run an attempt that saves a checkpoint every second step; return the number of its steps."""
     steps = 0
     for rnd in hospital.enter(attempt=number):
         sgd = torch.optim.SGD(hospital.model.parameters(), lr=0.1, momentum=0.9)
@@ -41,7 +41,7 @@ def test_an_interrupted_round_takes_the_planned_steps_in_all(hospital):
     with pytest.raises(Interrupted):
         attempt(hospital, 1, until=5)
     assert hospital.ledger.lines == ()
-    assert attempt(hospital, 2) == 2  # attempt 2 continues from the snapshot of step 4
+    assert attempt(hospital, 2) == 2  # attempt 2 continues from the checkpoint of step 4
     (line,) = hospital.ledger.lines
     assert (line.attempt, line.steps) == (2, 6)
 
@@ -65,7 +65,7 @@ def test_weights_that_were_changed_before_an_interruption_are_not_sent(hospital)
 
     with pytest.raises(Interrupted):
         attempt(hospital, 1, until=4, before=by_hand)
-    with pytest.raises(ContractError, match=r"tensor '0\.bias' was changed by something else"):
+    with pytest.raises(ContractError, match=r"tensor '0\.bias' was changed outside"):
         attempt(hospital, 2)
     assert hospital.sent() == []
 
@@ -73,8 +73,8 @@ def test_weights_that_were_changed_before_an_interruption_are_not_sent(hospital)
 def test_a_checkpoint_of_steps_with_another_noise_is_not_used(hospital, capfd):
     with pytest.raises(Interrupted):
         attempt(hospital, 1, until=4)
-    assert attempt(hospital, 2, batch=30) == 4  # attempt 2 begins at step 1, without the snapshot
-    assert "its steps had another noise" in capfd.readouterr().err
+    assert attempt(hospital, 2, batch=30) == 4  # attempt 2 begins at step 1, without the checkpoint
+    assert "a different noise level" in capfd.readouterr().err
 
 
 def test_resume_before_private_is_refused(hospital):

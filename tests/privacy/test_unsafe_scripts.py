@@ -82,7 +82,7 @@ def test_a_tensor_that_anything_else_changed_is_not_sent(hospital, change, when)
                 change(hospital.model)
             rnd.submit(samples=PATIENTS)
 
-    with pytest.raises(ContractError, match=r"tensor '2\.\w+' was changed by something") as raised:
+    with pytest.raises(ContractError, match=r"tensor '2\.\w+' was changed outside") as raised:
         script()
     assert raised.value.reason == "ChangedOutsideBudget"
     assert hospital.ledger.lines == ()
@@ -113,7 +113,7 @@ def test_a_layer_without_the_private_optimizer_is_not_sent_if_it_changed(hospita
             nn.functional.cross_entropy(net(x), y).backward()
             head.step()
             private.step()
-        with pytest.raises(ContractError, match=r"tensor '2\.\w+' was changed by something"):
+        with pytest.raises(ContractError, match=r"tensor '2\.\w+' was changed outside"):
             rnd.submit(samples=PATIENTS)
     assert hospital.sent() == []
 
@@ -221,7 +221,7 @@ def test_a_grad_scaler_is_refused_at_the_first_batch(hospital, microbatch, scale
         (more_records, "GradientMissing", "one gradient per record"),
         (in_evaluation_mode, "GradientMissing", "call model.train"),
         (unfreezes, "OptimizerUnsupported", "trainable parameters changed"),
-        (adds_parameters, "OptimizerUnsupported", "it gets no new parameters"),
+        (adds_parameters, "OptimizerUnsupported", "parameters cannot be added"),
     ],
 )
 def test_a_loop_that_does_not_follow_the_loader_is_refused(hospital, body, reason, sentence):
@@ -242,13 +242,13 @@ class Endless(IterableDataset):
         ({"patients": list(torch.arange(120))}, "BadPatients", "Tensor"),
         ({"patients": np.arange(120) // 2}, "BudgetUnusable", "60 patients are too few"),
         ({"batch": 61}, "BudgetUnusable", "use a batch from 1 to 40"),
-        ({"batch": 0}, "BudgetUnusable", "batch=0 does not fit about 120 patients"),
-        ({"epochs": 0}, "BudgetUnusable", "epochs=0 is not a number of epochs"),
-        ({"steps": 0}, "BadSteps", "steps=0 must be a whole number from 1"),
-        ({"steps": 2.5}, "BadSteps", "steps=2.5 must be a whole number from 1"),
+        ({"batch": 0}, "BudgetUnusable", "batch=0 is out of range for about 120 patients"),
+        ({"epochs": 0}, "BudgetUnusable", "epochs=0 must be a positive number"),
+        ({"steps": 0}, "BadSteps", "steps=0 must be a positive integer"),
+        ({"steps": 2.5}, "BadSteps", "steps=2.5 must be a positive integer"),
         ({"steps": 3, "epochs": 2}, "BadSteps", "cannot be combined with epochs="),
-        ({"microbatch": 0}, "BadMicrobatch", "microbatch=0 is not a number of records"),
-        ({"data": Endless()}, "DataUnsupported", "a Endless has no length"),
+        ({"microbatch": 0}, "BadMicrobatch", "microbatch=0 must be at least 1"),
+        ({"data": Endless()}, "DataUnsupported", "Endless is not a map-style dataset"),
     ],
 )
 def test_unusable_arguments_are_refused_by_name(hospital, private, reason, sentence):
@@ -340,7 +340,7 @@ def test_another_model_than_that_of_rounds_is_refused(hospital):
     for rnd in hospital.enter():
         other = copy.deepcopy(hospital.model)
         optimizer = torch.optim.SGD(other.parameters(), lr=0.1)
-        with pytest.raises(ContractError, match="needs the very model that rounds"):
+        with pytest.raises(ContractError, match="needs the same model that you passed"):
             rnd.private(other, optimizer, records(), patients=None)
         break
 

@@ -103,8 +103,8 @@ def test_the_message_names_rank_time_step_and_place() -> None:
     beats = {0: beat(at=70.0), 1: beat(at=70.0)}
     stacks = {0: stack(BACKWARD), 1: stack(READING, SCRIPT_LINE)}
     assert describe_hang(1, beats, stacks, now=100.0) == (
-        "rank 1 has made no step for 30 s, since step 3: it is at npyio.py:7 (load), called from "
-        "train.py:30 (read_batch); waiting for it: rank 0"
+        "rank 1 has made no progress for 30 s, since step 3: it is at npyio.py:7 (load), called "
+        "from train.py:30 (read_batch); waiting for it: rank 0"
     )
 
 
@@ -139,7 +139,7 @@ def started(exchange: Any, forkrun: Any, tmp_path: Path) -> Any:
 def test_a_hung_rank_is_named_with_the_line_it_is_at(started: Any) -> None:
     ended = started(SLEEP="600", **{HANG_ENV: "2"}).end()
     assert (ended.code, ended.message.reason) == (75, "RankHung"), ended.log
-    assert ended.message.message.startswith("rank 1 has made no step for "), ended.message
+    assert ended.message.message.startswith("rank 1 has made no progress for "), ended.message
     assert "since step 3: it is at train.py:11 (read_batch)" in ended.message.message
     assert ended.message.message.endswith("waiting for it: rank 0")
     assert "fedtrain: rank 0 is at" in ended.log  # the log contains the stacks of all ranks

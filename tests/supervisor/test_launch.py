@@ -78,7 +78,7 @@ def test_a_receipt_at_the_start_is_the_result_and_nothing_is_run(
     again = exchange.run(["touch", str(tmp_path / "ran")], exchange.train())
     assert again.code == 0
     assert again.message == first.message
-    assert "has a receipt already" in again.log
+    assert "already has a receipt" in again.log
     assert not (tmp_path / "ran").exists()
 
 
@@ -152,7 +152,7 @@ def test_a_crash_after_the_submit_changes_nothing(exchange: Any, numpy_script: s
     exchange.publish_initial(numpy_script)
     ended = exchange.run(numpy_script + "\nraise SystemExit(9)\n", exchange.train())
     assert (ended.code, ended.message.result["samples"]) == (0, 7)
-    assert "exited with 9 after it had published its result" in ended.log
+    assert "exited with 9 after publishing its result" in ended.log
 
 
 ATTEMPTS = itertools.count(1)
@@ -352,7 +352,7 @@ def test_a_name_that_never_resolves_is_waited_for_with_one_line(
     pause = threading.Event().wait
     assert not launch.wait_for_dns("pod-0.nowhere.invalid", pause, seconds=0.2)
     assert time.monotonic() - started < 5
-    assert capsys.readouterr().err.count("waits up to") == 1
+    assert capsys.readouterr().err.count("waiting up to") == 1
     assert launch.wait_for_dns("localhost", pause, seconds=0.2)
 
 

@@ -21,7 +21,7 @@ EXPECTED = {
     "rows": "NotFinite: tensor '0.weight' holds NaN",
     "columns": "NotFinite: tensor '0.weight' holds NaN",
     "full": "ExchangeFull: cannot publish: [Errno 28] No space left on device",
-    "samples": "SamplesDisagree: ranks disagree on samples: rank 0 says 8, rank 1 says 9",
+    "samples": "SamplesDisagree: ranks disagree on samples: rank 0 passed 8, rank 1 passed 9",
     "forgotten": "NoSubmit: ",
     "changed": "BaseDigestMismatch: ",
     "gone": "BaseDigestMismatch: ",  # the attempt before this one has changed the model's file

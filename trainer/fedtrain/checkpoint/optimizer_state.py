@@ -10,7 +10,7 @@ update is lost or rejected. It holds the optimizer's tensors and counters. Hyper
 the script, so each round starts with those from the call of `rounds(...)`, as a new process would.
 """
 
-from collections.abc import Mapping
+from pathlib import Path
 from typing import Any
 
 from fedtrain.checkpoint import round_state, storage
@@ -92,7 +92,7 @@ class OptimizerState:
             RoundState(folder=folder.parent, task=task, accepted=accepted, persistent=True).prune()
 
     def _contents(self) -> CheckpointContents:
-        parts: Mapping[str, Any] = {"optimizer": self._optimizer}
+        parts = {"optimizer": self._optimizer}
         return CheckpointContents(self._model, parts, with_model=False, groups=False)
 
 
@@ -101,7 +101,7 @@ STATE_LOST = (
 )
 
 
-def _folder(task: ParticipantTask, attempt: tuple[int, int]) -> Any:
+def _folder(task: ParticipantTask, attempt: tuple[int, int]) -> Path:
     return round_state.participant_folder(task) / "optimizer" / "{}-{}".format(*attempt)
 
 

@@ -45,10 +45,8 @@ class Checkpoint:
 
     def load_rank_objects(self, ranks: Ranks) -> Any:
         """The objects that this rank saved; rank 0's objects if the number of ranks has changed."""
-        rank = ranks.rank if ranks.world == self.world else 0
-        return gather_results(ranks, lambda: _unpickle(self.folder / f"rank-{rank}.pickle"))[
-            ranks.rank
-        ]
+        path = self.folder / f"rank-{ranks.rank if ranks.world == self.world else 0}.pickle"
+        return gather_results(ranks, lambda: _unpickle(path))[ranks.rank]
 
     def list_tensors(self) -> dict[str, tuple[tuple[int, ...], Any]]:
         """Shape and dtype of each tensor in the checkpoint, by name."""

@@ -57,7 +57,9 @@ class State(UserDict[str, Any]):
             if isinstance(value, np.ndarray):
                 arrays[name] = value
             elif _is_tensor(value):
-                arrays[name] = _to_array(value)
+                from fedtrain.models.torch_module import to_raw_numpy
+
+                arrays[name] = to_raw_numpy(value.detach().contiguous())
                 torch_names.append(name)
             else:
                 rest[name] = value
@@ -133,15 +135,6 @@ def _find_non_json(value: Any, where: str = "") -> Iterator[str]:
 def _is_tensor(value: Any) -> bool:
     torch = sys.modules.get("torch")  # if torch is not loaded, `value` is no tensor
     return torch is not None and isinstance(value, torch.Tensor)
-
-
-def _to_array(tensor: Any) -> Any:
-    import torch
-
-    tensor = tensor.detach().cpu().contiguous()
-    if tensor.dtype == torch.bfloat16:
-        return tensor.view(torch.int16).numpy().view(np.uint16)
-    return tensor.numpy()
 
 
 def _to_tensor(array: Any, dtype: str) -> Any:

@@ -75,10 +75,9 @@ class GlooRanks:
 def join(*, torch_model: bool) -> Ranks:
     """Connect this process with the other ranks of its participant; collective.
 
-    Under torchrun `join` also initialises torch.distributed (NCCL for CUDA tensors, gloo for CPU
-    tensors), unless the script did so before. DDP and FSDP work after `join` without further calls.
-    A script that needs backends other than NCCL and gloo calls `init_process_group` before
-    `rounds(...)`.
+    Under torchrun this also initializes torch.distributed (NCCL for CUDA tensors, gloo for CPU
+    tensors), so DDP and FSDP work without further calls. A script that needs other backends calls
+    `init_process_group` itself, before `rounds(...)`.
     """
     world = int(os.environ.get("WORLD_SIZE", "1"))
     by_torchrun = "RANK" in os.environ and "MASTER_ADDR" in os.environ

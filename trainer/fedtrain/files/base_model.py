@@ -26,11 +26,14 @@ CACHE_FILE = "base-model.json"
 
 
 def base_model(default: str | os.PathLike[str] | None = None) -> Path:
-    """The folder of the frozen base model, from which a script loads the model before `rounds`.
+    """Return the folder of the frozen base model, from which you load the model before `rounds`.
 
-    default: the folder to use if the script runs without fedtrain, or if `spec.model.base` is not
-    set. Raises ContractError (NoBaseModel) if neither `spec.model.base` nor `default` names a
-    folder, and DataError (BaseModelMissing) if its weights are only Git LFS pointers.
+    Args:
+        default: The folder to use outside a federation, or if `spec.model.base` is not set.
+
+    Raises:
+        ContractError: NoBaseModel, if neither `spec.model.base` nor `default` names a folder.
+        DataError: BaseModelMissing, if the weights are only Git LFS pointers.
     """
     folder = os.environ.get(BASE_ENV) or default
     if folder is None:

@@ -23,7 +23,7 @@ from fedtrain.participant.round import Round
 
 Patients = str | Callable[[Any], Iterable[Any]] | None
 """A column of the train_dataset, a function from that dataset to the id of each record, or None if
-every record is another person's."""
+no patient has two records."""
 
 
 def train_round(trainer: Trainer, rnd: Round, patients: Patients, every: int | None = None) -> None:

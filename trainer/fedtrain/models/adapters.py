@@ -7,8 +7,6 @@ aggregator combines the factors A and B:
     `Factors`   averages A and B, like all other tensors.
     `Product`   averages the products B·A, and splits the mean into factors; the new B includes α/r.
     `FrozenA`   keeps the same A for all participants and rounds, and averages B.
-
-`adapters` imports numpy and the standard library only, because the aggregator uses it, too.
 """
 
 import os

@@ -24,7 +24,7 @@ def create_weights(
 ) -> Weights:
     """The tensors of a torch module, of a PeftModel's adapter, or of a mapping of numpy arrays.
 
-    ranks: the ranks that share the model, if there are several ranks. adapters: how LoRA adapters
+    ranks: the ranks that share the model, if there are several. adapters: how LoRA adapters
     are exchanged, as in `ParticipantTask.adapters`. whole: whether to take all tensors of a model
     that has an adapter. Raises ContractError.
     """

@@ -95,7 +95,7 @@ class PeftWeights(ModuleWeights):
                 raise ContractError(
                     "AdapterUnsupported",
                     f"rounds(model): PEFT computes {name!r} of {kind} only when it saves a model, "
-                    "so it cannot be loaded; use LoRA, or an adapter that keeps its tensors in layers",
+                    "so it cannot be loaded; use LoRA, or an adapter with its tensors in layers",
                 )
             found[strip_wrappers(name)] = slot_of[id(placeholder)]
         yield from found.items()

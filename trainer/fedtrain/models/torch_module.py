@@ -123,7 +123,7 @@ class ModuleWeights:
     def raw_values(self, name: str) -> tuple[str, Iterator[tuple[int, Array]]]:
         flat = self._real_tensor(name).reshape(-1)
         return _DTYPES[flat.dtype], (
-            (start, _bits(flat[start:stop])) for start, stop in tile_ranges(len(flat))
+            (start, to_raw_numpy(flat[start:stop])) for start, stop in tile_ranges(len(flat))
         )
 
     def deltas(self, name: str, base: Tiles, unit: int = 1) -> Iterator[tuple[int, Array]]:
@@ -295,7 +295,8 @@ def _unsupported(name: str, why: str) -> ContractError:
     return ContractError("ModelUnsupported", f"rounds(model): {subject} {why}")
 
 
-def _bits(tensor: Tensor) -> Array:
+def to_raw_numpy(tensor: Tensor) -> Array:
+    """A tensor as an array of its own dtype; bf16, which numpy lacks, as its bits in uint16."""
     if tensor.dtype == torch.bfloat16:
         return to_numpy(tensor.view(torch.int16)).view(np.uint16)
     return to_numpy(tensor)

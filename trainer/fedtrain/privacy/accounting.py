@@ -8,7 +8,7 @@ divergences as Canonne, Kamath and Steinke do (2020, "The discrete Gaussian for 
 privacy", proposition 12). Two data sets are neighbours if one has one more patient. That also moves
 the number of patients by 1, so a count with Gaussian noise costs as much as one step with rate 1.
 
-`accounting` imports the standard library only, because `fedtrain plan` imports it, too.
+This module imports only the standard library, because `fedtrain plan` imports it, too.
 """
 
 import bisect

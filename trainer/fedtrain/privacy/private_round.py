@@ -140,7 +140,7 @@ class PrivateRound:
         self._optimizer.check_state()
         changed = self.mutations.find_changed()
         if changed is not None:
-            message = f"tensor {changed!r} was changed by something else than the private optimizer"
+            message = f"tensor {changed!r} was changed outside the private optimizer"
             raise ContractError("ChangedOutsideBudget", f"{message}; nothing was sent")
         return self._line
 

@@ -1,8 +1,7 @@
 """The exit code and message of a container, decided from the outcomes that its ranks left.
 
 torchrun exits with 1 for any failure of a rank. So fedtrain's excepthook writes an `Outcome` to a
-file, and `fedtrain.launch` reads it. `outcome` imports the standard library only, because PID 1
-must not load torch.
+file, and `fedtrain.launch` reads it.
 """
 
 import contextlib

@@ -1,8 +1,7 @@
 """Run one command: forward signals to it, reap its descendants, and kill those that it leaves.
 
-`process` imports the standard library only. The process that runs the command is PID 1 in a pod.
-Under `fedtrain run` fedtrain's process becomes a subreaper, so that torchrun's workers cannot
-outlive it, although they have sessions of their own.
+In a pod, this runs as PID 1. Under `fedtrain run` it becomes a subreaper instead, so that
+torchrun's workers cannot outlive it, although they have sessions of their own.
 """
 
 import contextlib
