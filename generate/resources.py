@@ -5,8 +5,7 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
-from fedoperator.api import allowlist, base, consent, round, site, status, training
-from fedoperator.api.codegen import crd
+from fedoperator.api import allowlist, base, consent, openapi, round, site, status, training
 from fedoperator.api.validation import cross_field, immutability
 from generate.text import FRONT_MATTER, cell, code, flowing, plain, table
 
@@ -122,7 +121,7 @@ def consent_page() -> str:
 def sections(model: type[base.Model], name: str) -> Iterator[str]:
     """A section for a pydantic model, then one for each model that its fields use, in order of
     use."""
-    schema = model.model_json_schema(by_alias=True, schema_generator=crd.SchemaGenerator)
+    schema = model.model_json_schema(by_alias=True, schema_generator=openapi.SchemaGenerator)
     models, left, seen = schema.pop("$defs", {}), list(_referenced_models(schema)), {name}
     classes = {kind.__name__: kind for kind in _subclasses(base.Model)}
     written = issubclass(model, base.StatusModel)

@@ -1,15 +1,10 @@
-"""The fields spec.adapters and spec.model.base of a training: low-rank adapters (LoRA), and the
-frozen model that they adapt.
+"""spec.adapters and spec.model.base: LoRA adapters, and the frozen model that they adapt."""
 
-The modules `fedtrain.models.adapters` and `fedtrain.aggregation.lora.factors` explain what each value of
-spec.adapters.aggregation computes.
-"""
-
-from typing import Annotated, Any, Literal
+from typing import Annotated, Literal
 
 from pydantic import Field
 
-from fedoperator.api.base import Model, Rule
+from fedoperator.api.base import ConditionalRule, Model, Rule
 from fedoperator.api.field_types import ObjectName, RelativePath
 from fedoperator.api.strategy import AVERAGING
 from fedtrain import contract
@@ -18,19 +13,16 @@ Rank = Annotated[int, Field(ge=1, le=4096, title="rank")]
 
 
 class Adapters(Model):
-    """How the aggregator combines low-rank adapters (LoRA). Each layer of an adapter has two
-    factors, A and B."""
+    """How the aggregator combines LoRA adapters, whose layers each have two factors, A and B."""
 
     aggregation: Literal["Factors", "Product", "FrozenA"] = "Factors"
-    """Factors: the aggregator averages the LoRA factors A and B separately. Product: the aggregator
-    averages the products of A and B exactly, then reduces the mean to the rank of the global
-    adapter. With Product, participants may have adapters of different ranks. FrozenA: factor A is
-    the same for all participants and rounds, so the aggregator gets an exact average from factor B
-    alone."""
+    """Factors: average A and B separately. Product: average the products of A and B exactly, then
+    reduce the mean to the global adapter's rank; participants may then use different ranks.
+    FrozenA: A is the same for all participants and rounds, so averaging B alone is exact."""
 
     rank: Rank | None = None
-    """Rank of the global adapter. The training script gets the rank of its adapter from
-    fedtrain.adapter_rank(). Default: the training script chooses the rank of the adapter."""
+    """Rank of the global adapter, which your script gets from fedtrain.adapter_rank(). By default,
+    the script chooses the rank."""
 
     def to_task(self, rank: int | None) -> contract.AdapterSettings:
         """The settings for a participant with its own `rank`, or with the global rank if None."""
@@ -38,15 +30,13 @@ class Adapters(Model):
 
 
 class BaseCopy(Model):
-    """A participant's own copy of the base model. All copies of the base model must have the same
-    digest."""
+    """A participant's own copy of the base model. All copies must have the same digest."""
 
     claim_name: ObjectName
     """Name of the PersistentVolumeClaim with the base model, in the namespace of the training."""
 
     path: RelativePath | None = None
-    """Folder of the base model on the claim `claimName`. Default: the base model is in the root
-    folder of its claim."""
+    """Folder of the base model on the claim. Defaults to the claim's root."""
 
     @property
     def folder(self) -> str:
@@ -126,7 +116,7 @@ class BaseModel(Model):
     """Name of the PersistentVolumeClaim with the base model, in the namespace of the training."""
 
     path: RelativePath | None = None
-    """Folder of the base model on the claim `claimName`. Default: the claim's root folder."""
+    """Folder of the base model on the claim. Defaults to the claim's root."""
 
     digest: BaseDigest | None = None
     """Digest that the base model's files must have at every participant. Default: the digest of the
@@ -140,24 +130,17 @@ class BaseModel(Model):
         return BaseCopy(claim_name=self.claim_name, path=self.path)
 
 
-def _rule_for_product(field: str, cel: str, check: Any, message: str, value: Any = None) -> Rule:
-    """A validation rule: the field `field` must have a value that works with the adapter
-    aggregation Product. cel, holds: the rule's check, in CEL and in Python."""
-    return Rule(
-        field=field,
-        cel=f"!has(self.adapters) || self.adapters.aggregation != 'Product' || {cel}",
-        check=lambda spec: (
-            spec.adapters is None or spec.adapters.aggregation != "Product" or check(spec)
-        ),
-        message=message,
-        values=() if value is None else (value,),
-    )
+_with_product = ConditionalRule(
+    "!has(self.adapters) || self.adapters.aggregation != 'Product' || {}",
+    lambda spec: spec.adapters is None or spec.adapters.aggregation != "Product",
+)
+_with_adapters = ConditionalRule("!has(self.adapters) || {}", lambda spec: spec.adapters is None)
 
 
 _PRODUCT = "the adapter aggregation Product, which changes the basis of A and B every round"
 
 RULES = (
-    _rule_for_product(
+    _with_product(
         "strategy.name",
         f"self.strategy.name in {AVERAGING}",
         lambda spec: spec.strategy.name in AVERAGING,
@@ -165,58 +148,49 @@ RULES = (
         + _PRODUCT
         + "; use FedAvg or FedProx, or the adapter aggregation "
         "FrozenA",
-        ("self.strategy.name", lambda spec: spec.strategy.name),
+        "self.strategy.name",
     ),
-    _rule_for_product(
+    _with_product(
         "strategy.normBound",
         "!has(self.strategy.normBound)",
         lambda spec: spec.strategy.norm_bound is None,
         "bounds A and B, but the adapter aggregation Product averages their products; remove it, "
         "or use the adapter aggregation FrozenA",
     ),
-    _rule_for_product(
+    _with_product(
         "compression.codec",
         "!has(self.compression) || self.compression.codec == 'BFloat16'",
         lambda spec: spec.compression is None or spec.compression.codec == "BFloat16",
         "{0} does not work with " + _PRODUCT + ": values from earlier updates (error feedback) no "
         "longer fit; use BFloat16, or remove compression",
-        ("self.compression.codec", lambda spec: spec.compression.codec),
+        "self.compression.codec",
     ),
-    _rule_for_product(
+    _with_product(
         "aggregation.precision",
         "self.aggregation.precision != 'Exact'",
         lambda spec: spec.aggregation.precision != "Exact",
         "Exact works only for sums, and the adapter aggregation Product also factorises them; use "
         "Float32 or Float64",
     ),
-    _rule_for_product(
+    _with_product(
         "optimizerState",
         "self.optimizerState == 'Reset'",
         lambda spec: spec.optimizer_state == "Reset",
         "Keep does not work with " + _PRODUCT + "; use Reset, or the adapter aggregation FrozenA",
     ),
-    _rule_for_product(
+    _with_product(
         "personalization.ditto",
         "!has(self.personalization) || !has(self.personalization.ditto)",
         lambda spec: spec.personalization is None or spec.personalization.ditto is None,
         "does not work with " + _PRODUCT + "; remove it, or use the adapter aggregation FrozenA",
     ),
-    Rule(
-        field="model",
-        cel=(
-            "!has(self.adapters) || self.adapters.aggregation == 'Factors' || "
-            "!has(self.model.claimName)"
-        ),
-        check=lambda spec: (
-            spec.adapters is None
-            or spec.adapters.aggregation == "Factors"
-            or spec.model.claim_name is None
-        ),
-        message=(
-            "{0} starts from the adapter that the script builds; remove claimName and path, and "
-            "load the adapter in the script"
-        ),
-        values=(("self.adapters.aggregation", lambda spec: spec.adapters.aggregation),),
+    _with_adapters(
+        "model",
+        "self.adapters.aggregation == 'Factors' || !has(self.model.claimName)",
+        lambda spec: spec.adapters.aggregation == "Factors" or spec.model.claim_name is None,
+        "{0} starts from the adapter that the script builds; remove claimName and path, and load "
+        "the adapter in the script",
+        "self.adapters.aggregation",
     ),
     Rule(
         field="model.base.digest",
@@ -249,19 +223,16 @@ RULES = (
             "remove adapterRank"
         ),
     ),
-    Rule(
-        field="participants",
-        cel=(
-            "!has(self.adapters) || !has(self.adapters.rank) || self.participants.all(p, "
-            "!has(p.adapterRank) || p.adapterRank <= self.adapters.rank)"
-        ),
-        check=lambda spec: (
-            spec.adapters is None
-            or spec.adapters.rank is None
+    _with_adapters(
+        "participants",
+        "!has(self.adapters.rank) || "
+        "self.participants.all(p, !has(p.adapterRank) || p.adapterRank <= self.adapters.rank)",
+        lambda spec: (
+            spec.adapters.rank is None
             or all((p.adapter_rank or 1) <= spec.adapters.rank for p in spec.participants)
         ),
-        message="an adapterRank is larger than adapters.rank, which is {0}; use {0} or less",
-        values=(("self.adapters.rank", lambda spec: spec.adapters.rank),),
+        "an adapterRank is larger than adapters.rank, which is {0}; use {0} or less",
+        "self.adapters.rank",
     ),
     Rule(
         field="participants",

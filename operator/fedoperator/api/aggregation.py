@@ -1,5 +1,4 @@
-"""The fields spec.aggregation and spec.compression: how the aggregator combines the participants'
-updates, and how participants compress their updates."""
+"""spec.aggregation and spec.compression: how updates are combined, and how they are encoded."""
 
 from typing import Annotated, Literal
 
@@ -17,9 +16,8 @@ class Aggregation(Model):
     """Pods, precision and resources of the aggregator, which makes the global model."""
 
     shards: Annotated[int, Field(ge=1, le=64, title="number of shards")] = 1
-    """Number of pods that share the work of one aggregation. Each pod aggregates whole tensors of
-    the model, and the result is the same for any number of pods. A new number of pods takes effect
-    at the next aggregation."""
+    """Number of pods that share one aggregation. Each pod aggregates whole tensors, so the result
+    does not depend on their number. A change takes effect at the next aggregation."""
 
     precision: Literal["Float32", "Float64", "Exact"] = "Float32"
     """Precision of the aggregator's sums over the updates. Float32: partial sums in single
@@ -28,13 +26,9 @@ class Aggregation(Model):
     works only with strategies that add up updates."""
 
     resources: Resources | None = None
-    """Resources of each pod that runs fedtrain's own code: to aggregate updates, to prepare the
-    exchange volume, or to import a model. Default: each pod requests 100m cpu and 256Mi memory, and
-    has no limits."""
-
-
-def _block(compression: "Compression") -> int | None:
-    return compression.block
+    """Resources of the pods that run fedtrain's own code, to aggregate updates, prepare the
+    exchange volume or import a model. By default they request 100m CPU and 256Mi memory, with no
+    limits."""
 
 
 class Compression(Model):
@@ -52,7 +46,7 @@ class Compression(Model):
             cel="!has(self.fraction) || self.codec == 'TopK'",
             check=lambda compression: compression.fraction is None or compression.codec == "TopK",
             message="is not a parameter of {0}; remove it, or set codec to TopK",
-            values=(("self.codec", lambda compression: compression.codec),),
+            values=("self.codec",),
         ),
         Rule(
             field="block",
@@ -61,7 +55,7 @@ class Compression(Model):
                 compression.codec != "Int8" or (compression.block or 256) in INT8_BLOCKS
             ),
             message="{0} is not a block size of Int8; use a power of two from 64 to 4096",
-            values=(("self.block", _block),),
+            values=("self.block",),
         ),
         Rule(
             field="block",
@@ -70,19 +64,18 @@ class Compression(Model):
                 compression.codec != "TopK" or (compression.block or 65536) >= TOPK_BLOCKS[0]
             ),
             message="{0} is not a block size of TopK; use 1024 to 65536",
-            values=(("self.block", _block),),
+            values=("self.block",),
         ),
     )
 
     codec: Literal["BFloat16", "Int8", "TopK"]
-    """BFloat16: updates take half the bytes of fp32. Int8: updates take a quarter of the bytes of
-    fp32, as whole numbers with one scale per block. TopK: an update contains only the largest
-    values of each block; every participant needs a scratch volume. With Int8 and TopK, a
-    participant adds the compression error of one update to a later update (error feedback)."""
+    """BFloat16: half the size of fp32. Int8: a quarter, as integers with one scale per block. TopK:
+    only the largest values of each block; every participant needs a scratch volume. Int8 and TopK
+    add the compression error of one update to a later one (error feedback)."""
 
     block: Annotated[int, Field(ge=INT8_BLOCKS[0], le=TOPK_BLOCKS[1])] | None = None
-    """Number of values that the codec encodes together: for Int8 a power of two from 64 to 4096,
-    for TopK 1024 to 65536. Default: blocks of 256 values for Int8, and of 65536 values for TopK."""
+    """Number of values that are encoded together. Int8 takes a power of two from 64 to 4096
+    (default 256), and TopK 1024 to 65536 (default 65536)."""
 
     fraction: Annotated[float, Field(gt=0, le=1, allow_inf_nan=False)] | None = None
     """TopK: share of the model's values that a participant sends in an update. Default: 0.01."""

@@ -1,8 +1,8 @@
-"""Types that FederatedTraining and FederatedRound share: the base class of pydantic models, names,
-durations, conditions."""
+"""What all resources share: the base model, validation rules, names, durations and conditions."""
 
 import dataclasses
 import functools
+import operator
 import re
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
@@ -10,14 +10,14 @@ from typing import Annotated, Any, ClassVar, Literal, Self, get_args
 
 import pydantic
 import pydantic_core
-from pydantic.alias_generators import to_camel
+from pydantic.alias_generators import to_camel, to_snake
 
 NAME_PATTERN = "^[a-z]([-a-z0-9]*[a-z0-9])?$"
 NAME_LIMIT = 40
 UID_PATTERN = "^[0-9a-f]{8}[-0-9a-z]{0,56}$"
 DURATION_PATTERN = "^([0-9]{1,5}h)?([0-9]{1,6}m)?([0-9]{1,8}s)?$"
 MAX_SAFE_INTEGER = 2**53 - 1
-"""The largest whole number that every JSON reader reads exactly."""
+"""The largest integer that every JSON parser reads exactly."""
 
 KEYED_BY_NAME: dict[str, Any] = {
     "x-kubernetes-list-type": "map",
@@ -28,35 +28,65 @@ each entry can have its own field manager."""
 
 
 ATOMIC: dict[str, Any] = {"x-kubernetes-map-type": "atomic"}
-"""Schema extension for mappings that have a single field manager for all keys. For 1,000
-participants, a list of the manager of each key would take more room in etcd than the training."""
+"""Schema extension for maps with a single field manager. With 1,000 participants, tracking a
+manager for each key would take more space in etcd than the training itself."""
+
+
+RuleValue = str | tuple[str, Callable[[Any], object]]
+"""A value in a rule's message: a field's CEL path, or a CEL expression with its Python twin."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Rule:
-    """A validation rule that types cannot express, in CEL for the API server and in Python for the
-    operator and the command `fedtrain`.
+    """A validation rule that types cannot express, in CEL for the API server and in Python.
 
-    says: the error message with the remedy; {0} and {1} stand for `values`, each a pair (CEL
-    expression, Python function).
-    field: path of the field that the error message is about, relative to the model, spelled as in
-    the API.
+    Attributes:
+        message: the error with its remedy, in which {0} and {1} stand for `values`.
+        field: the field that the message is about, relative to the model and in camelCase.
     """
 
     cel: str
     check: Callable[[Any], bool]
     message: str
     field: str = ""
-    values: tuple[tuple[str, Callable[[Any], object]], ...] = ()
+    values: tuple[RuleValue, ...] = ()
+
+    def read_values(self, model: "Model") -> list[object]:
+        return [_read_path(model, v) if isinstance(v, str) else v[1](model) for v in self.values]
 
     def format_message(self, model: "Model") -> str:
-        return self.message.format(*(value(model) for _, value in self.values))
+        return self.message.format(*self.read_values(model))
+
+
+def _read_path(model: "Model", cel: str) -> object:
+    return operator.attrgetter(to_snake(cel.removeprefix("self.")))(model)
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class ConditionalRule:
+    """Makes rules that apply only to some specs, such as those with a privacy budget.
+
+    `template` is CEL with {} for the rule itself, and `is_exempt` mirrors the rest of it in Python.
+    """
+
+    template: str
+    is_exempt: Callable[[Any], bool]
+
+    def __call__(
+        self, field: str, cel: str, check: Callable[[Any], bool], message: str, *values: RuleValue
+    ) -> Rule:
+        return Rule(
+            field=field,
+            cel=self.template.format(cel),
+            check=lambda model: self.is_exempt(model) or check(model),
+            message=message,
+            values=values,
+        )
 
 
 class Model(pydantic.BaseModel):
-    """A frozen pydantic model that refuses unknown fields. Field names are camelCase in the API and
-    snake_case in Python. The string under a field is the field's description in the schema; the
-    module `describing` reads the string."""
+    """A frozen pydantic model that rejects unknown fields. Names are camelCase in the API and
+    snake_case in Python, and the string under a field is its description in the schema."""
 
     model_config = pydantic.ConfigDict(
         frozen=True,
@@ -70,8 +100,7 @@ class Model(pydantic.BaseModel):
     @pydantic.model_validator(mode="before")
     @classmethod
     def _drop_nulls(cls, given: Any) -> Any:
-        """Drop null fields, as the API server does, except where null is a valid value or the field
-        is unknown."""
+        """Drop null fields as the API server does, unless null is valid or the field unknown."""
         if not isinstance(given, dict) or None not in given.values():
             return given
         return {
@@ -84,14 +113,17 @@ class Model(pydantic.BaseModel):
     def _check_rules(self) -> Self:
         for rule in self.rules:
             if not rule.check(self):
-                context = {"sentence": rule.format_message(self), "field": rule.field}
-                raise pydantic_core.PydanticCustomError("rule", "{sentence}", context)
+                context = {"message": rule.format_message(self), "field": rule.field}
+                raise pydantic_core.PydanticCustomError("rule", "{message}", context)
         return self
 
     def to_dict(self) -> dict[str, Any]:
-        """The pydantic model as plain JSON values under the names of the API, without fields that
-        have no value."""
+        """The model as JSON values under the API's names, without fields that are None."""
         return self.model_dump(mode="json", by_alias=True, exclude_none=True)
+
+    def replace(self, **changes: Any) -> Self:
+        """A copy with new values for some fields, which are not validated."""
+        return self.model_copy(update=changes)
 
 
 @functools.cache
@@ -106,8 +138,7 @@ def _non_nullable_fields(model: type[Model]) -> frozenset[str]:
 
 
 class StatusModel(Model):
-    """A `Model` that ignores unknown fields, because a newer operator may have written the
-    status."""
+    """A `Model` that ignores unknown fields, which a newer operator may have written."""
 
     model_config = pydantic.ConfigDict(extra="ignore")
 
@@ -147,8 +178,7 @@ def parse_duration(duration: str) -> timedelta:
 
 
 def truncate_time(moment: datetime) -> datetime:
-    """Convert `moment` to UTC and whole milliseconds, which the API server stores unchanged in an
-    object's status."""
+    """Convert to UTC and whole milliseconds, which the API server stores unchanged."""
     moment = moment.astimezone(UTC)
     return moment.replace(microsecond=moment.microsecond // 1000 * 1000)
 
@@ -163,11 +193,10 @@ class Condition(StatusModel):
     """Whether the condition is True, False or Unknown."""
 
     reason: ShortText
-    """Reason for the condition's status in one CamelCase word, which events and metrics also
-    use."""
+    """Reason for the status in one CamelCase word, which events and metrics also use."""
 
     message: MessageText = ""
-    """The condition's reason in one sentence, with the remedy."""
+    """Human-readable explanation of the reason, and what to do about it."""
 
     last_transition_time: datetime
     """Time of the last change of the condition's status."""
@@ -195,6 +224,5 @@ class GlobalModel(StatusModel):
 
     @property
     def folder(self) -> str:
-        """The model's folder, relative to the training's folder on the exchange volume:
-        global/<round>/<n>."""
+        """global/<round>/<n>, relative to the training's folder on the exchange volume."""
         return self.path.split("/", 1)[1].rsplit("/", 1)[0]

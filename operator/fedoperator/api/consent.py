@@ -1,8 +1,7 @@
-"""FederatedConsent, in which an owner of data decides what a training may do at the owner's site.
+"""FederatedConsent, in which a data owner decides what a training may do at their site.
 
-The agent at the owner's site writes the training's request into the status of a FederatedConsent.
-The owner of the data answers the request in the spec. Without Kubernetes, a FederatedConsent is a
-YAML file in the folder of the site's agent.
+The site's agent writes the training's request into the status, and the owner answers in the spec.
+Without Kubernetes, a FederatedConsent is a YAML file in the agent's folder.
 """
 
 import contextlib
@@ -23,13 +22,18 @@ from fedoperator.api.base import (
     ShortText,
     StatusModel,
 )
-from fedoperator.api.field_types import MetricName, ObjectName, Quantity
+from fedoperator.api.field_types import (
+    MetricName,
+    ObjectName,
+    Quantity,
+    cel_is_not_reserved,
+    is_reserved_env,
+)
 from fedoperator.api.privacy import Budget
 from fedoperator.api.secure_aggregation import Fingerprint, PartyIdentity
 from fedoperator.api.site import IMAGE_PATTERN
 from fedoperator.api.trainer import Labels, PullSecret, Toleration
 from fedoperator.api.training import Data, Patterns, Scratch
-from fedtrain import contract
 
 KIND = "FederatedConsent"
 PLURAL = "federatedconsents"
@@ -48,8 +52,7 @@ Text = Annotated[str, Field(max_length=8192)]
 
 
 def _parse_time(given: object) -> object:
-    """Convert a time, which is text in YAML, to a datetime. A time without a zone, such as
-    2027-06-30, is in UTC."""
+    """Parse a time from YAML. One without a zone, such as 2027-06-30, is in UTC."""
     if isinstance(given, str):
         with contextlib.suppress(ValueError):  # pydantic refuses a text that is not a time
             given = datetime.fromisoformat(given)
@@ -81,13 +84,12 @@ class TensorNames(Model):
     """The tensors that may leave the site, selected by name as in spec.exchange of a training."""
 
     include: Patterns | None = None
-    """Patterns for the names of the tensors that may leave the site. The consent covers no training
-    whose spec.exchange.include has a pattern that the consent lacks. Default: all tensors may leave
-    the site."""
+    """Patterns for the tensors that may leave the site. A training is covered only if every pattern
+    in its spec.exchange.include is listed here. By default, all tensors may leave."""
 
     exclude: Patterns | None = None
-    """Patterns for the names of the tensors that stay at the site. The consent covers only
-    trainings whose spec.exchange.exclude has every pattern of the consent."""
+    """Patterns for the tensors that must stay at the site. A training is covered only if its
+    spec.exchange.exclude has all of them."""
 
 
 class TaskLimits(Model):
@@ -101,10 +103,9 @@ class TaskLimits(Model):
     or one rank without accelerators."""
 
     resources: Annotated[dict[str, Quantity], Field(max_length=16)] = {}
-    """For each resource, the highest limit that a pod of the training may have. If `resources`
-    names cpu, memory or ephemeral-storage, the training must set a limit for that resource. Pods
-    may use any amount of cpu, memory and ephemeral-storage that `resources` does not name. A pod
-    may use GPUs and other extended resources only if `resources` names them."""
+    """Highest limit that a pod may have for each resource. If you list cpu, memory or
+    ephemeral-storage, the training must set a limit for it; if you do not, pods may use any amount.
+    GPUs and other extended resources are allowed only if listed."""
 
 
 class HubBaseModel(Model):
@@ -125,8 +126,7 @@ class HubBaseModel(Model):
 
 
 class Permissions(Model):
-    """A training's request to work with the owner's data. A request that asks for more than the
-    owner has allowed needs new consent."""
+    """What a training asks to do with the owner's data. Asking for more needs a new consent."""
 
     training: Uid
     """Uid of the training. A new training needs new consent, even if it has the same name."""
@@ -153,49 +153,38 @@ class Permissions(Model):
         list[RoleName],
         Field(min_length=1, max_length=6),
     ]
-    """Tasks that the site may do. Init: the site makes the untrained initial model. Train: the site
-    trains the global model with its data. Evaluate: the site measures the global model with its
-    data. Personalize: the site trains and measures a model that never leaves the site. Open: the
-    site, as a key holder, opens the sum of a round's sealed updates. Alone: the site repeats all
-    rounds on its own data only, as a baseline, and sends just the metrics. Neither Train nor
-    Personalize covers Alone, so a consent that was given without it needs a new answer."""
+    """Tasks that the site may run. Init: create the untrained initial model. Train: train the
+    global model on the site's data. Evaluate: measure it on that data. Personalize: train and
+    measure a model that never leaves the site. Open: as a key holder, open the sum of a round's
+    sealed updates. Alone: repeat all rounds on the site's data only, as a baseline, and send just
+    the metrics. Neither Train nor Personalize covers Alone, so it needs its own consent."""
 
     parameters: Annotated[list[ShortText], Field(max_length=200)] = []
-    """Names of the parameters that the training script gets. The values of the parameters may
-    change in each round."""
+    """Names of the parameters that the script gets. Their values may change in each round."""
 
     tensors: TensorNames | None = None
     """Names of the tensors that may leave the site. Default: all tensors of the model may leave."""
 
     budget: Budget | None = None
-    """The largest privacy budget (epsilon and delta) that the training may have. The consent covers
-    no training without a privacy budget, or with a larger epsilon or delta than in `budget`.
-    Default: the training may work without a privacy budget."""
+    """Largest privacy budget that the training may have. A training with a larger epsilon or delta,
+    or with no budget, is not covered. By default, no budget is required."""
 
     roster: Fingerprint | None = None
-    """Fingerprint of the roster, the list of all participants' public keys, for which this site
-    signs its updates. The consent covers no training with another roster, or without a roster. If
-    the roster names key holders, random masks hide every update that leaves the site. Default: the
-    training may work with any roster, or with none."""
+    """Fingerprint of the roster (all participants' public keys) for which this site signs updates.
+    A training with another roster, or with none, is not covered. If the roster names key holders,
+    every update is masked before it leaves the site. By default, any roster or none is allowed."""
 
     most: TaskLimits = TaskLimits()
 
     until: Timestamp | None = None
-    """Time at which the consent ends. Default: the consent ends when its FederatedConsent is
-    deleted."""
+    """When the consent expires. By default, it lasts until the FederatedConsent is deleted."""
 
 
 _VARIABLE = "^[A-Za-z_][A-Za-z0-9_.-]*$"
-_RESERVED = sorted(contract.RESERVED_ENV)
 
 
 def _is_settable(name: str) -> bool:
-    """Whether a site may set the environment variable `name`."""
-    return (
-        re.fullmatch(_VARIABLE, name) is not None
-        and name not in contract.RESERVED_ENV
-        and not name.startswith(contract.RESERVED_ENV_PREFIXES)
-    )
+    return re.fullmatch(_VARIABLE, name) is not None and not is_reserved_env(name)
 
 
 class SiteTrainer(Model):
@@ -223,17 +212,15 @@ class SiteTrainer(Model):
 
 
 class SiteSettings(Model):
-    """Fields that the site adds to the training's request, such as the claim with its data. The
-    cluster of the training never sees the fields that the site adds."""
+    """What the site adds to the training's request, such as the claim with its data. The training's
+    cluster never sees these fields."""
 
     rules = (
         Rule(
             field="env",
             cel=(
                 f"!has(self.env) || self.env.all(name, name.matches('{_VARIABLE}') "
-                f"&& !(name in {_RESERVED}) && "
-                + " && ".join(f"!name.startsWith('{p}')" for p in contract.RESERVED_ENV_PREFIXES)
-                + ")"
+                f"&& {cel_is_not_reserved('name')})"
             ),
             check=lambda given: all(map(_is_settable, given.env)),
             message=(
@@ -261,18 +248,15 @@ class SiteSettings(Model):
     identity: PartyIdentity | None = None
 
     env: Annotated[dict[str, Text], Field(max_length=128)] = {}
-    """Environment variables that the site adds to those of the training. The site's variable
-    replaces a variable of the training with the same name."""
+    """Environment variables that the site adds. They override those of the training."""
 
     trainer: SiteTrainer = SiteTrainer()
 
     folder: Annotated[str, Field(min_length=1, max_length=1024)] | None = None
-    """At a site without Kubernetes: folder in which the command runs. Default: the folder that the
-    option --scripts of the site's agent names."""
+    """Without Kubernetes: working directory of the command. Defaults to the agent's --scripts."""
 
     base_folder: Annotated[str, Field(min_length=1, max_length=1024)] | None = None
-    """At a site without Kubernetes: folder with the site's own copy of the base model, in place of
-    `base`."""
+    """Without Kubernetes: folder with the site's copy of the base model, in place of `base`."""
 
 
 class MetricsFilter(Model):
@@ -281,8 +265,7 @@ class MetricsFilter(Model):
     metrics: Annotated[
         list[MetricName], Field(max_length=20, json_schema_extra={"x-kubernetes-list-type": "set"})
     ]
-    """Names of the metrics that may leave the site. The site's agent removes all metrics that
-    `metrics` does not name."""
+    """Names of the metrics that may leave the site. The agent removes all others."""
 
 
 class ConsentSpec(Model):
@@ -297,12 +280,10 @@ class ConsentSpec(Model):
     )
 
     allow: Permissions | None = None
-    """The training's request that the owner of the data allows. Default: the owner allows no
-    request, and no pod starts."""
+    """The request that the owner allows. Without it, no pod starts."""
 
     refuse: Uid | None = None
-    """Uid of a training that the owner refuses. The site's agent does not ask the owner again about
-    a refused training."""
+    """UID of a training that the owner refuses. The agent does not ask about it again."""
 
     give: SiteSettings = SiteSettings()
     leaves: MetricsFilter | None = None
@@ -328,8 +309,7 @@ class ConsentStatus(StatusModel):
     """The report of the site's agent to the owner of the data."""
 
     asked: Permissions | None = None
-    """The training's latest request to work with the owner's data. An owner who copies `asked` to
-    spec.allow allows exactly what the training requests."""
+    """The training's latest request. Copy it to spec.allow to allow exactly what it asks for."""
 
     state: Literal["Asked", "Allowed", "Refused", "Over"] = "Asked"
     """Asked: the site does not start the requested work yet, and `refusals` says why. Allowed: the
@@ -337,8 +317,7 @@ class ConsentStatus(StatusModel):
     ended."""
 
     refusals: Annotated[list[MessageText], Field(max_length=REFUSALS_LIMIT)] = []
-    """The reasons why the site does not start the work, one sentence for each field that the
-    consent does not cover."""
+    """Why the site does not start the work: one message for each field that is not covered."""
 
     ledgers: Annotated[dict[str, MessageText], Field(max_length=LEDGERS_LIMIT)] = {}
     """What each privacy ledger of the site had spent when the training last asked for work."""

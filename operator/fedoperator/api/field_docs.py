@@ -1,9 +1,7 @@
-"""Reads the descriptions of fields: the strings under the fields in the source code of pydantic
-models.
+"""Reads field descriptions, the strings under the fields in the source code of the models.
 
-pydantic can read the descriptions, too, but would read them for all models whenever a command
-starts. This module does not use `ast`: in Python 3.11.2, which Debian has, `ast.parse` can fail
-while another thread uses it.
+pydantic could do this too, but it would do so for all models whenever a command starts. The parser
+avoids `ast`, because in Debian's Python 3.11.2 `ast.parse` is not thread-safe.
 """
 
 import functools
@@ -17,8 +15,7 @@ import pydantic
 _CLASS = re.compile(r"^class (\w+)", re.MULTILINE)
 _STRING = r'^    """(.*?)"""'
 _FIELD = r"^    (\w+): [^\n]*\n(?:(?: {8}|    [)\]}])[^\n]*\n)*"
-"""A pattern for the source code of a field: its first line, and the further lines of a long
-value."""
+"""Matches the source of a field: its first line, and any continuation lines."""
 
 _DESCRIBED = re.compile(f"(?:{_FIELD})?{_STRING}", re.MULTILINE | re.DOTALL)
 

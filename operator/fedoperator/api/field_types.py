@@ -1,5 +1,4 @@
-"""Types of fields that several parts of the spec share (names, paths, quantities), and rules about
-them."""
+"""Field types that several parts of the spec share (names, paths, quantities), and their rules."""
 
 import re
 from decimal import Decimal
@@ -53,8 +52,8 @@ def _check_quantity(given: Any) -> Any:
     text = isinstance(given, str) and len(given) <= 32 and re.fullmatch(QUANTITY_PATTERN, given)
     if whole or text:
         return given
-    pointed = isinstance(given, float)
-    remedy = f"write it as a string, '{given}'" if pointed else "write it like 4, 500m or 2Gi"
+    is_float = isinstance(given, float)
+    remedy = f"write it as a string, '{given}'" if is_float else "write it like 4, 500m or 2Gi"
     context = {"remedy": remedy}
     raise pydantic_core.PydanticCustomError("quantity", "not a quantity; {remedy}", context)
 
@@ -115,7 +114,7 @@ def mount_path_rule() -> Rule:
             not any(f"{mount.mount_path}/".startswith(f"{path}/") for path in RESERVED_PATHS)
         ),
         message=f"{{0}} hides {reserved}, which fedtrain uses; use another path",
-        values=(("self.mountPath", lambda mount: mount.mount_path),),
+        values=("self.mountPath",),
     )
 
 
@@ -127,3 +126,16 @@ def one_of_rule(*names: str) -> Rule:
         check=lambda model: sum(getattr(model, name) is not None for name in names) == 1,
         message=f"give exactly one of {', '.join(map(to_camel, names))}",
     )
+
+
+ALL_HAVE_SCRATCH = "self.participants.all(p, has(p.scratch) || has(p.site))"
+"""`TrainingSpec.all_have_scratch` as a CEL expression."""
+
+
+def is_reserved_env(name: str) -> bool:
+    return name in contract.RESERVED_ENV or name.startswith(contract.RESERVED_ENV_PREFIXES)
+
+
+def cel_is_not_reserved(name: str) -> str:
+    prefixes = (f"!{name}.startsWith('{prefix}')" for prefix in contract.RESERVED_ENV_PREFIXES)
+    return " && ".join([f"!({name} in {sorted(contract.RESERVED_ENV)})", *prefixes])

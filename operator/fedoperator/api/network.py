@@ -43,16 +43,14 @@ class Egress(Model):
         list[Annotated[int, Field(ge=1, le=65535)]],
         Field(max_length=16, json_schema_extra={"x-kubernetes-list-type": "set"}),
     ] = []
-    """Ports that the pods may connect to. Default: the pods may connect to all ports."""
+    """Ports that the pods may connect to. Defaults to all ports."""
 
     protocol: Literal["TCP", "UDP", "SCTP"] | None = None
-    """Protocol of the ports, which is TCP if left out. If `ports` is empty, the pods may use every
-    protocol."""
+    """Protocol of the ports; TCP if left out. If `ports` is empty, every protocol is allowed."""
 
 
 class Network(Model):
-    """Connections that the pods of this training may make. The cluster must enforce
-    NetworkPolicies."""
+    """Connections that the training's pods may make. The cluster must enforce NetworkPolicies."""
 
     policy: Literal["Strict", "None"] = "Strict"
     """Strict: pods may connect to pods of the same participant, to DNS, and to the hub, which gives
@@ -60,8 +58,7 @@ class Network(Model):
     the namespace decide."""
 
     egress: Annotated[list[Egress], Field(max_length=32)] = []
-    """Addresses that participants' pods may connect to, in addition to those that `policy`
-    allows."""
+    """Addresses that participants' pods may connect to in addition to those of `policy`."""
 
     fetch_egress: Annotated[list[Egress], Field(min_length=1, max_length=32)] | None = None
     """Addresses that the Job which fetches model.base.hub may connect to, such as your mirror or

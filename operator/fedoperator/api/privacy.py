@@ -1,31 +1,25 @@
-"""The field spec.privacy: the privacy budget of each patient, and validation rules against settings
-that would exceed the budget.
+"""spec.privacy: the differential privacy budget, and rules against settings that would break it.
 
-The package `fedtrain.privacy`, which runs at the participants, keeps their training within the
-privacy budget. The operator shows how much of the privacy budget the participants' patients have
-spent.
+The participants enforce the budget, with `fedtrain.privacy`; the operator only reports it.
 """
 
-from collections.abc import Callable
 from typing import Annotated, Any
 
 from pydantic import Field
 
-from fedoperator.api.base import Model, Rule
+from fedoperator.api.base import ConditionalRule, Model, Rule
+from fedoperator.api.field_types import ALL_HAVE_SCRATCH
 from fedoperator.api.secure_aggregation import Fingerprint, KeyHolders
 from fedoperator.api.strategy import COUNTING
 
 
 class Budget(Model):
-    """The most that the whole training may reveal about each patient, as (epsilon, delta)
-    differential privacy. Each participant adds noise to its training and counts how much of the
-    budget its patients have spent. A participant trains no further once the budget is spent. The
-    participants' metrics have no noise, so they stay on their scratch volumes, also those of
-    evaluations."""
+    """The (epsilon, delta) differential privacy guarantee for each patient over the whole training.
+    Each participant trains with DP-SGD, tracks what it has spent, and stops when the budget is used
+    up. Metrics have no noise, so they stay on its scratch volume, even those of evaluations."""
 
     epsilon: Annotated[float, Field(gt=0, le=100, allow_inf_nan=False)]
-    """Largest epsilon of each patient over all rounds. A smaller epsilon protects patients better,
-    and needs more noise."""
+    """Maximum epsilon per patient over all rounds. Smaller is more private and needs more noise."""
 
     delta: Annotated[float, Field(gt=0, lt=0.01, allow_inf_nan=False)]
     """Probability with which the bound epsilon may fail. Choose a delta below 1 / (10 · n), where n
@@ -51,9 +45,9 @@ class Privacy(Model):
 
     budget: Budget | None = None
     roster: Fingerprint | None = None
-    """Fingerprint of the roster, the list of all participants' public keys. The command `fedtrain
-    keys roster` prints the fingerprint. With a roster, every participant signs its updates, and
-    `fedtrain models verify` finds the participants that made a model."""
+    """Fingerprint of the roster (all participants' public keys), as `fedtrain keys roster` prints
+    it. With a roster, participants sign their updates, and `fedtrain models verify` shows who
+    contributed to a model."""
 
     key_holders: KeyHolders | None = None
     """The roster's two or three key holders. With key holders, updates are sealed (secure
@@ -63,15 +57,9 @@ class Privacy(Model):
     key can read a single update. Default: updates are not sealed."""
 
 
-def _with_budget(field: str, cel: str, check: Callable[[Any], bool], message: str) -> Rule:
-    """A validation rule that applies only to trainings with a privacy budget. cel, holds: the
-    rule's check, in CEL and in Python."""
-    return Rule(
-        field=field,
-        cel=f"!has(self.privacy) || !has(self.privacy.budget) || {cel}",
-        check=lambda spec: spec.budget is None or check(spec),
-        message=message,
-    )
+_with_budget = ConditionalRule(
+    "!has(self.privacy) || !has(self.privacy.budget) || {}", lambda spec: spec.budget is None
+)
 
 
 def _participants_evaluate(spec: Any) -> bool:
@@ -87,8 +75,8 @@ _NEEDS_EVALUATOR = (
 RULES = (
     _with_budget(
         "privacy.budget",
-        "self.participants.all(p, has(p.scratch) || has(p.site))",
-        lambda spec: all(participant.has_scratch for participant in spec.participants),
+        ALL_HAVE_SCRATCH,
+        lambda spec: spec.all_have_scratch,
         "each participant keeps a ledger of what its patients have spent; give every participant a "
         "scratch to store it",
     ),

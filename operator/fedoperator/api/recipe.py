@@ -5,12 +5,11 @@ and the agents of sites need not know recipes. What decides which data are read 
 which a site's consent covers by value. Tuning values go into parameters.
 """
 
-from collections.abc import Callable
 from typing import Annotated, Any, Literal
 
 from pydantic import Field
 
-from fedoperator.api.base import ATOMIC, Duration, Model, Rule, parse_duration
+from fedoperator.api.base import ATOMIC, ConditionalRule, Duration, Model, Rule, parse_duration
 
 COMMAND = ("torchrun", "-m", "fedtrain.recipes.sft")
 
@@ -26,8 +25,7 @@ MicroBatchSize = Annotated[int, Field(ge=1, le=65536, title="number of records")
 
 
 class Columns(Model):
-    """Which columns of the data hold what. You need this only for columns with other names than
-    the usual ones."""
+    """Which columns of the data hold what. Needed only if they do not have the usual names."""
 
     rules = (
         Rule(
@@ -36,7 +34,7 @@ class Columns(Model):
                 "(has(self.prompt) || has(self.completion) ? 1 : 0) <= 1"
             ),
             check=lambda c: sum(map(bool, (c.messages, c.text, c.prompt or c.completion))) <= 1,
-            message="records have one shape; name either messages, or prompt and completion, or text",
+            message="name only one of messages, prompt and completion, or text",
         ),
     )
 
@@ -75,8 +73,8 @@ class RecipeData(Model):
     """Patterns for the files on which global models are evaluated."""
 
     hold_out: Annotated[float, Field(gt=0, le=0.5)] | None = None
-    """Share of the records in `files` that is kept for evaluation. A record stays on its side when
-    the files grow."""
+    """Fraction of the records in `files` to hold out for evaluation. A record stays in its split
+    when the files grow."""
 
     columns: Columns | None = None
     one_record_per_patient: bool | None = None
@@ -90,12 +88,10 @@ class RecipeOverride(Model):
     model_config = {"json_schema_extra": ATOMIC}
 
     columns: Columns | None = None
-    """The participant's own columns, in place of recipe.data.columns. Without a `patient`
-    of its own, it keeps the shared one."""
+    """Replaces recipe.data.columns, but keeps the shared `patient` unless it sets its own."""
 
     micro_batch_size: MicroBatchSize | None = None
-    """The participant's own value for recipe.microBatchSize, such as a smaller one for a GPU with
-    less memory."""
+    """Overrides recipe.microBatchSize, for example for a GPU with less memory."""
 
 
 class Recipe(Model):
@@ -142,8 +138,8 @@ class Recipe(Model):
     """Passes over the participant's data in each round; may be a fraction."""
 
     duration: Duration | None = None
-    """How long each participant trains in each round, so that a slow one holds nobody up. It
-    finishes the step that it has begun. Needs weight.by: Tokens."""
+    """Training time per round, so that a slow participant does not delay the others. The step in
+    progress is finished. Requires weight.by: Tokens."""
 
     batch_size: Annotated[int, Field(ge=1, le=65536, title="number of records")] = 8
     """Records in one optimizer step, over all processes of a participant."""
@@ -160,11 +156,10 @@ class Recipe(Model):
     spec.rounds, later rounds follow the new schedule."""
 
     warmup: Annotated[float, Field(ge=0, le=1)] = 0.0
-    """Share of all rounds' steps, or of their duration, in which the learning rate rises to its
-    peak."""
+    """Fraction of the steps (or time) of all rounds in which the learning rate warms up."""
 
     max_length: Annotated[int, Field(ge=2, le=1_048_576, title="number of tokens")] = 1024
-    """Number of tokens at which a record is cut."""
+    """Number of tokens at which a record is truncated."""
 
     gradient_checkpointing: bool = False
     """Whether to save memory by computing activations twice."""
@@ -188,16 +183,14 @@ class Recipe(Model):
     except the output layer."""
 
     def find_columns(self, override: RecipeOverride | None) -> Columns:
-        """The columns at a participant whose own settings are `own`."""
+        """The columns at a participant with the given overrides."""
         shared = self.data.columns or Columns()
         if override is None or override.columns is None:
             return shared
-        return override.columns.model_copy(
-            update={"patient": override.columns.patient or shared.patient}
-        )
+        return override.columns.replace(patient=override.columns.patient or shared.patient)
 
     def build_arguments(self, override: RecipeOverride | None, *, lora: bool) -> list[str]:
-        """The script's arguments at a participant whose own settings are `own`."""
+        """The script's arguments at a participant with the given overrides."""
         override = override or RecipeOverride()
         columns = self.find_columns(override)
         options: list[tuple[str, object]] = [
@@ -224,21 +217,14 @@ class Recipe(Model):
         return parameters if self.steps else {"epochs": 1.0, **parameters}
 
 
-def _with_recipe(field: str, cel: str, check: Callable[[Any], bool], message: str) -> Rule:
-    """A validation rule that applies only to trainings with a recipe."""
-    return Rule(
-        field=field,
-        cel=f"!has(self.recipe) || ({cel})",
-        check=lambda spec: spec.recipe is None or check(spec),
-        message=message,
-    )
+_with_recipe = ConditionalRule("!has(self.recipe) || ({})", lambda spec: spec.recipe is None)
 
 
 _HAS_BUDGET = "(has(self.privacy) && has(self.privacy.budget))"
 
 
 def _without_budget(name: str, is_set: str, reason: str) -> Rule:
-    """A validation rule that refuses the recipe's field `name` together with a privacy budget."""
+    """A rule that rejects the recipe's field `name` together with a privacy budget."""
     return _with_recipe(
         f"recipe.{name}",
         f"!{is_set} || !{_HAS_BUDGET}",

@@ -1,9 +1,8 @@
-"""FederatedRound, the Kubernetes object in which the operator records one round of a training.
-`kubectl get fedr` lists the rounds of all trainings."""
+"""FederatedRound, in which the operator records one round of a training (`kubectl get fedr`)."""
 
 import math
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import datetime
 from typing import Annotated, Any, Literal, Self, get_args
 
@@ -44,8 +43,7 @@ LOST: frozenset[TaskState] = frozenset({"Failed", "Late", "Rejected", "Dropped"}
 
 
 class TaskStatus(StatusModel):
-    """One task of a round, which may need several attempts: the work of a participant, or of
-    fedtrain's own pods."""
+    """One task of a round, run by a participant or by fedtrain itself in one or more attempts."""
 
     name: ShortText = ""
     """Name of the participant that does the task; empty for the preparation and the aggregation."""
@@ -68,15 +66,14 @@ class TaskStatus(StatusModel):
     """Cause of the last failed attempt, kept when a later attempt succeeds."""
 
     reason: ShortText = ""
-    """Why the task makes no progress now: the reason of a failure, of a rejection, or of pods that
-    cannot start."""
+    """Why the task is not progressing: it failed, was rejected, or its pods cannot start."""
 
     message: MessageText = ""
-    """Why the task makes no progress now, in a sentence."""
+    """Human-readable explanation of `reason`."""
 
     started_at: datetime | None = None
-    """When all pods of the task's latest attempt were first ready. With 500 or more invited
-    participants, the operator removes startedAt when the task is over."""
+    """When all pods of the latest attempt were first ready. With 500 or more invited participants,
+    it is removed when the task ends."""
 
     not_before: datetime | None = None
     """When the next attempt of the task starts."""
@@ -108,13 +105,11 @@ class TaskStatus(StatusModel):
     """Privacy budget that each patient of the participant has spent in this training so far."""
 
     metrics: Metrics = {}
-    """Metrics that the training script reported for the task. If the training has a privacy budget,
-    the metrics that a participant measures while it trains never leave the participant."""
+    """Metrics that the script reported. With a privacy budget, they stay at the participant."""
 
     @model_serializer(mode="wrap")
     def _omit_empty(self, dump: SerializerFunctionWrapHandler) -> dict[str, Any]:
-        """Drop empty fields, because the empty fields of 1,000 participants would take more room
-        than their digests."""
+        """Drop empty fields, which for 1,000 participants take more space than their digests."""
         kept = {key: v for key, v in dump(self).items() if v not in ("", {}) and v is not None}
         if not self.failures:
             del kept["failures"]
@@ -136,10 +131,13 @@ class TaskStatus(StatusModel):
     def with_state(
         self, state: TaskState, reason: str = "", message: str = "", **changes: Any
     ) -> Self:
-        """A copy of the task in another state, with the reason. changes: new values for further
-        fields of the task."""
+        """A copy in another state, with a new reason and message and any other `changes`."""
         update = {"state": state, "reason": reason, "message": message[:2048], **changes}
-        return self.model_copy(update=update)
+        return self.replace(**update)
+
+
+def any_open(tasks: Iterable[TaskStatus]) -> bool:
+    return any(task.is_open for task in tasks)
 
 
 class OpeningStatus(TaskStatus):
@@ -158,8 +156,7 @@ class FetchStatus(TaskStatus):
 
 
 class FineTuneStatus(TaskStatus):
-    """One participant's fine-tuning of the last global model. The field `metrics` has the
-    participant's metrics after the fine-tuning."""
+    """One participant's fine-tuning of the last global model; `metrics` are those afterwards."""
 
     before: Metrics = {}
     """Metrics of the global model at this participant before the fine-tuning."""
@@ -172,8 +169,7 @@ class Candidate(StatusModel):
     """Name of the participant that published the update."""
 
     attempt: int = 1
-    """Number of the participant's attempt that published the update; missing for the first
-    attempt."""
+    """Number of the attempt that published the update; omitted for the first attempt."""
 
     @model_serializer(mode="wrap")
     def _omit_first_attempt(self, dump: SerializerFunctionWrapHandler) -> dict[str, Any]:
@@ -219,7 +215,7 @@ class AggregationStats(StatusModel):
     """Norm of the opened mean of sealed updates. The norms of single sealed updates are unknown."""
 
     norm_bound: float | None = None
-    """The strategy.normBound to which participants shortened their sealed updates."""
+    """The strategy.normBound to which participants clipped their sealed updates."""
 
     rounding_error: float | None = None
     """Expected norm of the error that rounding to integers adds to the mean of sealed updates. It
@@ -236,11 +232,10 @@ class Abandonment(StatusModel):
     """Why a round with sealed updates ended without a global model."""
 
     reason: ShortText
-    """Why the key holders cannot open the round's sum: SetChanged, TasksDiffer, TooFewUpdates or
-    SetInvalid."""
+    """Why the sum cannot be opened: SetChanged, TasksDiffer, TooFewUpdates or SetInvalid."""
 
     message: MessageText = ""
-    """Why the key holders cannot open the round's sum, in a sentence."""
+    """Human-readable explanation of `reason`."""
 
 
 class PinnedQuorum(StatusModel):
@@ -261,11 +256,10 @@ class Accelerators(StatusModel):
     pods, which stay between rounds, count for the whole round."""
 
     used: float = 0.0
-    """Accelerator seconds of the attempts that reported a result; each attempt's process measures
-    its own duration."""
+    """Accelerator seconds of the attempts that reported a result, as their processes measured."""
 
 
-Rounds = Annotated[
+RoundNumbers = Annotated[
     dict[str, Annotated[int, Field(ge=1)]], Field(max_length=1000, json_schema_extra=ATOMIC)
 ]
 Epsilons = Annotated[
@@ -301,27 +295,22 @@ class RoundSpec(Model):
     invited: Annotated[list[Name], Field(min_length=1, max_length=1000)]
     """The participants selected for this round."""
 
-    losing: Rounds = {}
-    """For each participant, the number of rounds in a row, up to the previous round, in which it
-    failed by its own fault."""
+    losing: RoundNumbers = {}
+    """For each participant, the consecutive earlier rounds in which it failed by its own fault."""
 
-    quarantined: Rounds = {}
-    """For each participant in quarantine, the number of the last round that does not invite it. A
-    participant stays in `quarantined` until one of its updates is accepted. A round without enough
-    other participants still invites participants in quarantine."""
+    quarantined: RoundNumbers = {}
+    """For each quarantined participant, the last round that excludes it. It stays listed until one
+    of its updates is accepted, and is still invited if a round has too few others."""
 
     epsilon: Epsilons = {}
-    """For each participant, the privacy budget that each of its patients had spent in this training
-    when the round began."""
+    """For each participant, the privacy budget per patient spent before this round."""
 
     spent: Annotated[list[Name], Field(max_length=1000)] = []
-    """Participants with too little privacy budget left. No later round invites participants
-    whose budget is spent."""
+    """Participants with too little privacy budget left, which no later round invites."""
 
     @model_serializer(mode="wrap")
     def _omit_empty_budgets(self, dump: SerializerFunctionWrapHandler) -> dict[str, Any]:
-        """Leave out `epsilon` and `spent` if they are empty, because the first release refuses
-        folders of runs with fields that it does not know."""
+        """Omit empty `epsilon` and `spent`, because version 0.1 rejects unknown fields."""
         new = {"epsilon", "spent"}
         return {field: value for field, value in dump(self).items() if value or field not in new}
 
@@ -345,8 +334,7 @@ _PHASE_BY_ROLE: Mapping[Role, RoundPhase] = {
     Role.OPEN: "Opening",
     Role.AGGREGATE: "Aggregating",
 }
-"""Role → the only phase of a round in which `RoundStatus.tasks` lists tasks with this role. `work`
-lists the tasks of all other roles in every phase."""
+"""Roles whose tasks `RoundStatus.tasks` lists in only one phase, rather than in all."""
 
 _TASK_FIELDS_BY_PHASE = {
     phase: tuple(one for one in _TASK_FIELDS if _PHASE_BY_ROLE.get(one[0], phase) == phase)
@@ -391,15 +379,13 @@ class RoundStatus(StatusModel):
     """Number of times that the round missed its quorum, or lacked key holders."""
 
     not_before: datetime | None = None
-    """When the operator again invites the participants without a usable update, or again asks
-    missing key holders."""
+    """When the operator next invites failed participants again, or asks missing key holders."""
 
     prepare: TaskStatus | None = None
     """The task that makes the participants' folders on the exchange volume."""
 
     prepare_generation: int = 0
-    """Generation of the FederatedTraining for whose participants the task `prepare` makes
-    folders."""
+    """Generation of the FederatedTraining for whose participants `prepare` creates folders."""
 
     fetch: FetchStatus | None = None
     """The task that fetches the base model from the Hugging Face Hub, on a cluster."""
@@ -411,10 +397,9 @@ class RoundStatus(StatusModel):
     """The tasks of all invited participants."""
 
     candidates: Annotated[list[Candidate], Field(max_length=1000)] = []
-    """The updates that the aggregation reads; the operator writes this list before the aggregation
-    begins. With 500 or more invited participants, the operator removes `candidates` when the model
-    is published. The participants' states Accepted and Rejected then show which updates the
-    aggregation read."""
+    """The updates that the aggregation reads, fixed before it begins. With 500 or more invited
+    participants, the list is removed once the model is published; the states Accepted and Rejected
+    then show which updates were read."""
 
     gathering: TaskStatus | None = None
     """The task that adds up the sealed updates in `candidates`."""
@@ -423,8 +408,7 @@ class RoundStatus(StatusModel):
     """The tasks of the key holders, which together open the sum of the sealed updates."""
 
     opening_since: datetime | None = None
-    """When key holders were last asked to open the sum of the sealed updates. The key holders'
-    deadline counts from openingSince."""
+    """When key holders were last asked to open the sum. Their deadline counts from then."""
 
     aggregation: TaskStatus | None = None
     """The task that makes the global model from the updates in `candidates`."""
@@ -433,8 +417,8 @@ class RoundStatus(StatusModel):
     """Measurements of the aggregation that made the global model."""
 
     evaluating_since: datetime | None = None
-    """When the evaluation of the round's global model began. The deadline of evaluators that have
-    not started counts from evaluatingSince."""
+    """When the evaluation began. The deadline of evaluators that have not started counts from
+    then."""
 
     evaluation: Annotated[list[TaskStatus], Field(max_length=1000)] = []
     """The evaluations of this round's global model, one for each evaluator."""
@@ -449,19 +433,17 @@ class RoundStatus(StatusModel):
     """For each metric, the evaluators with the worst and the best value."""
 
     personalizing_since: datetime | None = None
-    """When the participants' fine-tuning of the last global model began. The deadline of
-    participants that have not started counts from personalizingSince."""
+    """When fine-tuning began. The deadline of participants that have not started counts from
+    then."""
 
     personalization: Annotated[list[FineTuneStatus], Field(max_length=1000)] = []
-    """The tasks in which participants fine-tune the last global model, with the metrics before and
-    after."""
+    """The tasks that fine-tune the last global model, with the metrics before and after."""
 
     personalized: Annotated[dict[str, PersonalizedMetric], Field(max_length=20)] = {}
     """Each metric before and after the participants' fine-tuning."""
 
     alone_since: datetime | None = None
-    """When the baseline Alone began. The deadline of participants that have not started counts from
-    aloneSince."""
+    """When the baseline Alone began, which starts the deadline of participants not yet running."""
 
     alone: Annotated[list[TaskStatus], Field(max_length=1000)] = []
     """The tasks of the baseline Alone, in the last round, with the metrics of their models."""
@@ -470,15 +452,13 @@ class RoundStatus(StatusModel):
     """Number of accepted updates and of invited participants, like 2/3."""
 
     shares: ShortText = ""
-    """The participants whose updates were accepted, with their samples and shares, shortened for a
-    column of `kubectl get`."""
+    """The accepted participants with their samples and shares, shortened for `kubectl get`."""
 
     score: ShortText = ""
     """One metric of the global model, for a column of `kubectl get`."""
 
     worst: ShortText = ""
-    """The evaluator with the worst value of the metric in `score`, if there are several
-    evaluators."""
+    """The evaluator with the worst value of the metric in `score`, if there are several."""
 
     @property
     def is_over(self) -> bool:
@@ -486,9 +466,9 @@ class RoundStatus(StatusModel):
         return self.phase in ("Published", "Abandoned")
 
     def tasks(self) -> Iterator[tuple[Role, TaskStatus]]:
-        """Every task of the round with its role. Tasks that gather, open or aggregate updates are
-        included only during the phase of that name."""
-        for role, name in self._fields():
+        """Each task with its role. Gathering, opening and aggregation appear only in their
+        phase."""
+        for role, name in _TASK_FIELDS_BY_PHASE[self.phase]:
             tasks = getattr(self, name)
             if isinstance(tasks, list):
                 for task in tasks:
@@ -497,10 +477,9 @@ class RoundStatus(StatusModel):
                 yield role, tasks
 
     def map_tasks(self, change: Callable[[Role, TaskStatus], TaskStatus]) -> Self:
-        """The round with `change` applied to every task that `work` lists; the same object if
-        `change` changes no task."""
+        """Apply `change` to all of `tasks()`. Returns the same object if nothing changes."""
         update: dict[str, object] = {}
-        for role, name in self._fields():
+        for role, name in _TASK_FIELDS_BY_PHASE[self.phase]:
             tasks = getattr(self, name)
             if isinstance(tasks, list):
                 changed = [change(role, task) for task in tasks]
@@ -508,17 +487,11 @@ class RoundStatus(StatusModel):
                     update[name] = changed
             elif tasks is not None and (one := change(role, tasks)) is not tasks:
                 update[name] = one
-        return self.model_copy(update=update) if update else self
-
-    def _fields(self) -> tuple[tuple[Role, str], ...]:
-        return _TASK_FIELDS_BY_PHASE[self.phase]
+        return self.replace(**update) if update else self
 
     def training_metric(self, metric: str) -> float | None:
-        """Mean of a metric that the accepted participants reported while they trained.
-
-        The mean uses the weights of the participants' updates. The result is None if no participant
-        reported a finite value.
-        """
+        """Weighted mean of a metric that the accepted participants reported while training, or None
+        if none reported a finite value."""
         total = whole = 0.0
         for p in self.participants:
             value = p.metrics.get(metric)
@@ -529,8 +502,7 @@ class RoundStatus(StatusModel):
 
 
 class FederatedRound(StatusModel):
-    """A FederatedRound as read from the cluster. resource_version is empty until the API server has
-    stored the FederatedRound."""
+    """A FederatedRound as read from the cluster; `resource_version` is empty until it is stored."""
 
     name: str
     uid: str = ""
@@ -539,7 +511,7 @@ class FederatedRound(StatusModel):
     status: RoundStatus = RoundStatus()
 
     @classmethod
-    def from_object(cls, document: dict[str, Any]) -> "FederatedRound":
+    def from_object(cls, document: dict[str, Any]) -> Self:
         meta = document["metadata"]
         return cls(
             name=meta["name"],
@@ -551,25 +523,26 @@ class FederatedRound(StatusModel):
 
     @property
     def epsilons(self) -> dict[str, float]:
-        """Participant → the epsilon (privacy budget) that each of its patients has spent.
-        Participants that have never reported an epsilon are missing."""
+        """The epsilon spent per patient, for each participant that has ever reported one."""
         new = {p.name: p.epsilon for p in self.status.participants if p.epsilon is not None}
         return dict(sorted((self.spec.epsilon | new).items()))
 
     def with_status(self, **changes: Any) -> Self:
-        """A copy of the record in which `changes` replace fields of the status."""
-        return self.model_copy(update={"status": self.status.model_copy(update=changes)})
+        """A copy in which `changes` replace fields of the status."""
+        return self.replace(status=self.status.replace(**changes))
+
+
+Rounds = Mapping[int, FederatedRound]
+"""The latest rounds of a training, by their number."""
 
 
 def round_name(training: str, number: int) -> str:
-    """Name of a FederatedRound: the training's name and the round's number, padded with zeros so
-    that names sort."""
+    """Name of a FederatedRound. The number is padded with zeros so that names sort."""
     return f"{training}-{number:05d}"
 
 
 def parse_round_number(name: str, training: str) -> int | None:
-    """The number of the round in the name of a FederatedRound, or None if the name belongs to
-    another training."""
+    """The round's number in a FederatedRound's name, or None if it belongs to another training."""
     text = name.rpartition("-")[2]
     number = int(text) if re.fullmatch("[0-9]{5,6}", text) else None
     return number if number is not None and name == round_name(training, number) else None

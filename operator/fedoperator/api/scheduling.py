@@ -16,12 +16,10 @@ QUEUE_LABEL = "kueue.x-k8s.io/queue-name"
 
 
 class Scheduling(Model):
-    """How all pods of the training are scheduled, including pods with fedtrain's own code. Settings
-    of a trainer take precedence over spec.scheduling for the trainer's own pods. A change of
-    spec.scheduling applies to pods that are created after the change."""
+    """How all pods of the training are scheduled, including fedtrain's own. A trainer's settings
+    take precedence for its pods. Changes apply only to pods that are created afterwards."""
 
-    # The queue's name becomes the value of a label, so it is shorter than names of objects and has
-    # no dots.
+    # The name becomes a label value, so it is shorter than an object's name and has no dots.
     queue_name: (
         Annotated[
             str,
@@ -35,8 +33,8 @@ class Scheduling(Model):
         ]
         | None
     ) = None
-    """Name of a Kueue LocalQueue in the namespace of the training. The operator creates every Job
-    suspended, and the Job starts when Kueue admits it. Default: no queue, so Jobs start at once."""
+    """Kueue LocalQueue in the training's namespace. Each Job is created suspended, and starts when
+    Kueue admits it. Without a queue, Jobs start immediately."""
 
     priority_class_name: ObjectName | None = None
     """PriorityClass of the pods, as in core/v1; trainer.priorityClassName takes precedence."""

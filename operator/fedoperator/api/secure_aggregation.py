@@ -1,16 +1,13 @@
-"""Validation rules for signed and sealed updates, which the fields spec.privacy.roster and
-keyHolders turn on.
+"""Validation rules for signed updates (privacy.roster) and secure aggregation (privacy.keyHolders).
 
-At the participants, `fedtrain.identity` signs each update, and `fedtrain.sealing` hides (seals)
-each update with random masks.
+At the participants, `fedtrain.identity` signs each update and `fedtrain.sealing` masks it.
 """
 
-from collections.abc import Callable
-from typing import Annotated, Any
+from typing import Annotated
 
 from pydantic import Field
 
-from fedoperator.api.base import ATOMIC, Model, Name, Rule
+from fedoperator.api.base import ATOMIC, ConditionalRule, Model, Name
 from fedoperator.api.field_types import ObjectName
 from fedoperator.api.strategy import SUMMING
 
@@ -33,35 +30,20 @@ KeyHolders = Annotated[
 
 
 class PartyIdentity(Model):
-    """The participant's secret key, and the roster (all participants' public keys) that the
-    participant has accepted."""
+    """The participant's secret key, and the roster of public keys that it has accepted."""
 
     model_config = {"json_schema_extra": ATOMIC}
 
     secret_name: ObjectName
-    """Name of the Secret that the participant made from the folder which `fedtrain keys accept`
-    wrote."""
+    """Name of a Secret created from the folder that `fedtrain keys accept` wrote."""
 
 
-def _signed(field: str, cel: str, check: Callable[[Any], bool], message: str) -> Rule:
-    """A validation rule that applies only to trainings with signed updates."""
-    return Rule(
-        field=field,
-        cel=f"!has(self.privacy) || !has(self.privacy.roster) || {cel}",
-        check=lambda spec: spec.roster is None or check(spec),
-        message=message,
-    )
-
-
-def _sealed(field: str, cel: str, check: Callable[[Any], bool], message: str) -> Rule:
-    """A validation rule that applies only to trainings with sealed updates."""
-    return Rule(
-        field=field,
-        cel=f"!has(self.privacy) || !has(self.privacy.keyHolders) || {cel}",
-        check=lambda spec: not spec.key_holders or check(spec),
-        message=message,
-    )
-
+_signed = ConditionalRule(
+    "!has(self.privacy) || !has(self.privacy.roster) || {}", lambda spec: spec.roster is None
+)
+_sealed = ConditionalRule(
+    "!has(self.privacy) || !has(self.privacy.keyHolders) || {}", lambda spec: not spec.key_holders
+)
 
 RULES = (
     _signed(

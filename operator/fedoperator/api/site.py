@@ -1,5 +1,4 @@
-"""FederatedSite, a place outside the cluster where participants train, and the rules for
-participants at a site."""
+"""FederatedSite, a place outside the cluster where participants train, and the rules for it."""
 
 import re
 from collections.abc import Iterator
@@ -14,8 +13,7 @@ KIND = "FederatedSite"
 PLURAL = "federatedsites"
 
 IMAGE_PATTERN = "^(none|.+@sha256:[0-9a-f]{64})$"
-"""A pattern for the images that a site accepts: an image with its digest, or `none` for a trainer
-without containers."""
+"""The images that a site accepts: one with a digest, or `none` for a site without containers."""
 
 SENT_TRAINER_FIELDS = (
     "image",
@@ -28,8 +26,7 @@ SENT_TRAINER_FIELDS = (
     "hang_timeout",
     "termination_grace_period_seconds",
 )
-"""The fields of spec.trainer that the gateway sends to a participant's site; the site itself sets
-all other fields."""
+"""The fields of spec.trainer that the gateway sends to a site, which sets all others itself."""
 
 Key = Annotated[
     str,
@@ -43,15 +40,14 @@ Key = Annotated[
 
 
 class SiteSpec(Model):
-    """A cluster or machine of an owner of data, whose agent connects to this cluster's gateway."""
+    """A data owner's cluster or machine, whose agent connects to this cluster's gateway."""
 
     keys: Annotated[
         list[Key],
         Field(min_length=1, max_length=2, json_schema_extra={"x-kubernetes-list-type": "set"}),
     ]
-    """SHA-256 digests of the keys with which the site may connect. A site may have two keys, so
-    that its owner can replace a key. After a digest is removed from `keys`, the gateway refuses the
-    next request with that key."""
+    """SHA-256 digests of the keys with which the site may connect; list two while you rotate a key.
+    Once you remove a digest, the gateway rejects the next request with that key."""
 
 
 class SiteStatus(StatusModel):
@@ -106,7 +102,7 @@ PARTICIPANT_RULE = Rule(
         "{0} chooses its own data, scratch, base and identity; remove these fields of the "
         "participant"
     ),
-    values=(("self.site", lambda participant: participant.site),),
+    values=("self.site",),
 )
 
 RULES = (

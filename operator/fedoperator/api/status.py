@@ -23,8 +23,7 @@ class ParticipantCounts(StatusModel):
     """Numbers of participants in the current round, by their state, such as running or failed."""
 
     invited: int = 0
-    """Number of participants invited in this round, including those that were removed from the spec
-    later."""
+    """Number of participants invited in this round, even if later removed from the spec."""
 
     running: int = 0
     """Number of participants whose pods are all ready."""
@@ -36,16 +35,14 @@ class ParticipantCounts(StatusModel):
     """Number of participants in the state Failed, Late, Rejected or Dropped."""
 
     quarantined: int = 0
-    """Number of participants that this round does not invite, because they failed in too many
-    rounds in a row."""
+    """Number of participants that this round excludes because they failed repeatedly."""
 
 
 class BestModel(StatusModel):
     """A global model that is among the best by a metric: stop.metric or keep.metric."""
 
     metric: ShortText = ""
-    """Name of the metric by which the global model was among the best. The operator ignores the
-    model if the spec now names another metric."""
+    """Metric that ranked the model. The model is ignored if the spec now names another one."""
 
     mode: Literal["Max", "Min"] = "Max"
     """Whether a larger (Max) or a smaller (Min) value of the metric was better."""
@@ -61,8 +58,7 @@ class BestModel(StatusModel):
     stop.of; Mean for keep.metric."""
 
     model: GlobalModel | None = None
-    """Path and digest of the global model. The field keep.best says how many of the best models
-    stay on the exchange volume."""
+    """Path and digest of the model. keep.best sets how many best models stay on the volume."""
 
 
 class ParticipantValue(StatusModel):
@@ -79,12 +75,10 @@ class Spread(StatusModel):
     """The worst and the best value of a metric among the participants that measured it."""
 
     worst: ParticipantValue
-    """The worst value of the metric, and its participant. If several participants have the worst
-    value, the status shows the first by name."""
+    """The worst value of the metric and its participant; in a tie, the first by name."""
 
     best: ParticipantValue
-    """The best value of the metric, and its participant. If several participants have the best
-    value, the status shows the first by name."""
+    """The best value of the metric and its participant; in a tie, the first by name."""
 
 
 Spreads = Annotated[dict[str, Spread], Field(max_length=20)]
@@ -141,14 +135,14 @@ class TrainingStatus(StatusModel):
     """Generation of the spec that this status is about."""
 
     phase: Phase = "Pending"
-    """Phase of the training. The phases Succeeded and Failed are final. In the phase Blocked,
-    `message` says what the user can do, and the operator keeps trying to continue."""
+    """Phase of the training. Succeeded and Failed are final. While it is Blocked, `message` says
+    what you can do, and the operator keeps retrying."""
 
     round: int = 0
     """Number of the round in progress. Round 0 makes the initial model."""
 
     progress: ShortText = ""
-    """Number of published rounds without round 0, and of all rounds, like 3/10."""
+    """Published rounds (not counting round 0) out of spec.rounds, like 3/10."""
 
     abandoned_rounds: Annotated[list[int], Field(max_length=MAX_ABANDONED)] | None = None
     """Numbers of the rounds that made no model, because key holders could not open their sealed
@@ -161,21 +155,19 @@ class TrainingStatus(StatusModel):
     """One metric of the last evaluated global model."""
 
     epsilon: ShortText = ""
-    """The largest epsilon that a participant's patients have spent, and the privacy budget, like
-    2.0 / 3."""
+    """The largest epsilon that any participant has spent, and the budget, like 2.0 / 3."""
 
     reason: ShortText = ""
     """Why the training makes no progress, in one CamelCase word."""
 
     message: MessageText = ""
-    """The reason of the training's phase in a sentence, with the remedy."""
+    """Human-readable explanation of the phase, and what to do about it."""
 
     participants: ParticipantCounts = ParticipantCounts()
     """Numbers of participants in the current round, by their state, such as running or failed."""
 
     quarantine: ShortText = ""
-    """Participants in quarantine, which this round does not invite, each with the last round of its
-    quarantine; the operator shortens a long list."""
+    """Quarantined participants, each with the last round that excludes it. May be truncated."""
 
     global_model: GlobalModel | None = None
     """The last published global model, which is the result so far."""
@@ -196,8 +188,7 @@ class TrainingStatus(StatusModel):
     """Metrics of the last evaluated global model, as the weighted mean over its evaluators."""
 
     spread: Spreads = {}
-    """For each metric of the last evaluated global model, the evaluators with the worst and the
-    best value."""
+    """For each metric in `metrics`, the evaluators with the worst and the best value."""
 
     baselines: Baselines | None = None
     """Each participant's metrics for spec.evaluation.baselines and for the global model."""

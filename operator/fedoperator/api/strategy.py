@@ -60,7 +60,7 @@ def _applicability_rule(parameter: str) -> Rule:
         check=lambda strategy: getattr(strategy, parameter) is None or strategy.name in owners,
         message="is not a parameter of {0}; its parameters: {1}",
         values=(
-            ("self.name", lambda strategy: strategy.name),
+            "self.name",
             (f"{{{texts}}}[self.name]", lambda strategy: format_parameters(strategy.name)),
         ),
     )
@@ -73,7 +73,7 @@ def _lower_bound_rule(field: str) -> Rule:
         cel=f"!has(self.{field}) || self.{field} >= {least}",
         check=lambda strategy: (getattr(strategy, field) or least) >= least,
         message=f"{{0}} is too small; use {least} or more",
-        values=((f"self.{field}", lambda strategy: getattr(strategy, field)),),
+        values=(f"self.{field}",),
     )
 
 
@@ -85,7 +85,7 @@ _NORM_BOUND_RULE = Rule(
         "{0} scales bounded updates by what their participants report, so the bound has no "
         "effect; remove it, or use another strategy"
     ),
-    values=(("self.name", lambda strategy: strategy.name),),
+    values=("self.name",),
 )
 
 
@@ -100,34 +100,27 @@ class StrategySpec(Model):
     )
 
     name: StrategyName = "FedAvg"
-    """Name of the strategy. FedAvg: the weighted mean of the updates (McMahan and others 2017).
-    FedProx: the weighted mean, with participants held near the global model (Li and others 2020).
-    SCAFFOLD: control variates correct the participants' steps (Karimireddy and others 2020).
-    FedNova: the aggregator normalises updates by the number of the participants' steps (Wang and
-    others 2020).
-    FedAvgM, FedAdam, FedYogi, FedAdagrad: the aggregator applies the mean update with an optimizer
-    (Hsu and others 2019, Reddi and others 2021). DiLoCo: the aggregator applies the mean update
-    with Nesterov momentum (Douillard and others 2023). Median, TrimmedMean (Yin and others 2018),
-    Krum, MultiKrum (Blanchard and others 2017) and Bulyan (El Mhamdi and others 2018) resist
-    malicious participants. GeometricMedian (Pillutla and others 2022) and CenteredClipping
-    (Karimireddy and others 2021) also resist malicious participants."""
+    """Name of the strategy. FedAvg: the weighted mean of the updates (McMahan et al. 2017).
+    FedProx: the same, with participants held near the global model (Li et al. 2020). SCAFFOLD:
+    control variates correct the local steps (Karimireddy et al. 2020). FedNova: updates are
+    normalized by their number of steps (Wang et al. 2020). FedAvgM, FedAdam, FedYogi, FedAdagrad: a
+    server optimizer applies the mean update (Hsu et al. 2019, Reddi et al. 2021). DiLoCo: the same,
+    with Nesterov momentum (Douillard et al. 2023). Robust against malicious participants: Median,
+    TrimmedMean (Yin et al. 2018), Krum, MultiKrum (Blanchard et al. 2017), Bulyan (El Mhamdi et al.
+    2018), GeometricMedian (Pillutla et al. 2022) and CenteredClipping (Karimireddy et al. 2021)."""
 
     norm_bound: Annotated[float, Field(gt=0, le=1e15, allow_inf_nan=False)] | None = None
-    """Largest L2 norm of an update; the aggregator scales a larger update down to this norm.
-    normBound works with every strategy except SCAFFOLD and FedNova."""
+    """L2 norm to which larger updates are clipped. Not available with SCAFFOLD and FedNova."""
 
     mu: Annotated[float, _bounded("mu")] | None = None
-    """FedProx, FedNova: weight of the proximal term in the participant's loss. Default: mu is 0.01
-    for FedProx, and 0.0 for FedNova."""
+    """FedProx, FedNova: weight of the proximal term. Default: 0.01 for FedProx, 0.0 for FedNova."""
 
     learning_rate: Annotated[float, _bounded("learning_rate")] | None = None
-    """FedAvgM, FedAdam, FedYogi, FedAdagrad, DiLoCo, SCAFFOLD: learning rate with which the
-    aggregator changes the global model. Default: a learning rate of 1.0 for FedAvgM and SCAFFOLD,
-    0.7 for DiLoCo, 0.01 for FedAdam, FedYogi and FedAdagrad."""
+    """FedAvgM, FedAdam, FedYogi, FedAdagrad, DiLoCo, SCAFFOLD: server learning rate. Default: 1.0
+    for FedAvgM and SCAFFOLD, 0.7 for DiLoCo, 0.01 for the others."""
 
     momentum: Annotated[float, _bounded("momentum")] | None = None
-    """FedAvgM, DiLoCo: momentum with which the aggregator changes the global model. Default:
-    0.9."""
+    """FedAvgM, DiLoCo: momentum of the server optimizer. Default: 0.9."""
 
     beta1: Annotated[float, _bounded("beta1")] | None = None
     """FedAdam, FedYogi, FedAdagrad: decay of the first moment. Default: beta1 is 0.0 for
@@ -161,8 +154,7 @@ class StrategySpec(Model):
     weight is divided. Default: 1e-06."""
 
     radius: Annotated[float, _bounded("radius")] | None = None
-    """CenteredClipping: distance from the center at which the aggregator clips an update. Default:
-    10.0."""
+    """CenteredClipping: distance from the center at which an update is clipped. Default: 10.0."""
 
     @property
     def info(self) -> StrategyInfo:

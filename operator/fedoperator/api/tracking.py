@@ -1,5 +1,4 @@
-"""The field spec.tracking: whether MLflow or TensorBoard gets the results of the rounds. The
-addresses of MLflow and TensorBoard are not in the spec."""
+"""spec.tracking: whether the results of the rounds go to MLflow or TensorBoard."""
 
 from typing import Annotated
 
@@ -20,24 +19,20 @@ Experiment = Annotated[
 
 
 class Mlflow(Model):
-    """Send the results of the rounds to an MLflow server. Each training is a run of an experiment,
-    and each round is a step of the run."""
+    """Log the results to MLflow, with one run for each training and one step for each round."""
 
     experiment: Experiment | None = None
-    """Name of the MLflow experiment, which the tracker creates if it does not exist. On a cluster
-    the experiment's full name is NAMESPACE/EXPERIMENT. Default: the experiment has the name of the
-    training."""
+    """Name of the MLflow experiment, which is created if needed; on a cluster its full name is
+    NAMESPACE/EXPERIMENT. Defaults to the name of the training."""
 
 
 class TensorBoard(Model):
-    """Write the results of the rounds for TensorBoard. Each training is a TensorBoard run, with its
-    own folder of event files."""
+    """Write the results for TensorBoard, with one folder of event files for each training."""
 
 
 class Tracking(Model):
-    """Send the contents of FederatedRounds to MLflow or TensorBoard after each round. On a cluster,
-    the platform's administrator chooses the MLflow server and the volume for TensorBoard; on one
-    machine, `fedtrain run` does. Users can change spec.tracking at any time."""
+    """Send the results of each round to MLflow or TensorBoard. The server and the volume are chosen
+    by the cluster's administrator, or by `fedtrain run`. You can change this field at any time."""
 
     rules = (
         Rule(

@@ -1,8 +1,7 @@
 """spec.trainer: how the pods of a participant run.
 
-spec.trainer has a fixed set of fields, not a pod template. Fields of spec.trainer that a Kubernetes
-pod also has keep their names and meanings. Users can set no pod field that spec.trainer lacks, so
-every pod passes Pod Security *restricted*.
+It is a fixed set of fields rather than a pod template, so that every pod passes Pod Security
+*restricted*. Fields that a pod also has keep their names and meanings.
 """
 
 from datetime import timedelta
@@ -26,10 +25,11 @@ from fedoperator.api.field_types import (
     ObjectName,
     Quantity,
     RelativePath,
+    cel_is_not_reserved,
+    is_reserved_env,
     mount_path_rule,
     one_of_rule,
 )
-from fedtrain import contract
 
 Labels = Annotated[dict[str, ShortText], Field(max_length=32)]
 
@@ -65,30 +65,21 @@ class EnvSource(Model):
 
 
 class EnvVar(Model):
-    """An environment variable of the trainer. The API server refuses names of variables that
-    fedtrain sets itself."""
+    """An environment variable of the trainer."""
 
     rules = (
         Rule(
             field="name",
-            cel=" && ".join(
-                [
-                    f"!(self.name in {sorted(contract.RESERVED_ENV)})",
-                    *(f"!self.name.startsWith('{p}')" for p in contract.RESERVED_ENV_PREFIXES),
-                ]
-            ),
-            check=lambda env: (
-                env.name not in contract.RESERVED_ENV
-                and not env.name.startswith(contract.RESERVED_ENV_PREFIXES)
-            ),
+            cel=cel_is_not_reserved("self.name"),
+            check=lambda env: not is_reserved_env(env.name),
             message="{0} is set by fedtrain itself; remove it, or use another name",
-            values=(("self.name", lambda env: env.name),),
+            values=("self.name",),
         ),
         Rule(
             cel="has(self.value) != has(self.valueFrom)",
             check=lambda env: (env.value is None) != (env.value_from is None),
             message="{0} needs either value (which may be empty) or valueFrom",
-            values=(("self.name", lambda env: env.name),),
+            values=("self.name",),
         ),
     )
 
@@ -101,8 +92,7 @@ class EnvVar(Model):
             json_schema_extra={"example": "NCCL_DEBUG"},
         ),
     ]
-    """Name of the environment variable. The API server refuses names of variables that torchrun and
-    fedtrain read."""
+    """Name of the variable. Names that torchrun or fedtrain set are not allowed."""
 
     value: Annotated[str, Field(max_length=8192)] | None = None
     """Value of the variable, used unchanged; it may be empty."""
@@ -111,15 +101,13 @@ class EnvVar(Model):
 
 
 class Resources(Model):
-    """Resource requests and limits of a pod. The operator copies extended resources, such as
-    nvidia.com/gpu, into the pod unchanged."""
+    """Resource requests and limits of a pod, including extended resources like nvidia.com/gpu."""
 
     requests: Annotated[dict[str, Quantity], Field(max_length=16)] | None = None
-    """Smallest amount of each resource that a pod gets."""
+    """Minimum amount of each resource that a pod needs."""
 
     limits: Annotated[dict[str, Quantity], Field(max_length=16)] | None = None
-    """Largest amount of each resource that a pod gets. Give the number of accelerators, such as
-    GPUs, in `limits`."""
+    """Maximum amount of each resource that a pod may use. Set the number of GPUs here."""
 
 
 class Toleration(Model):
@@ -129,8 +117,7 @@ class Toleration(Model):
     """Key of the node taint. Default: the pods tolerate taints with any key."""
 
     operator: Literal["Exists", "Equal"] | None = None
-    """Exists: any value of the taint matches. Equal: the taint must have the value in `value`.
-    `operator` is Equal if left out."""
+    """Exists matches any value of the taint, and Equal only `value`. Equal if left out."""
 
     value: ShortText | None = None
     """Value of the taint, if `operator` is Equal."""
@@ -141,8 +128,7 @@ class Toleration(Model):
     toleration_seconds: Annotated[int, Field(ge=-MAX_SAFE_INTEGER, le=MAX_SAFE_INTEGER)] | None = (
         None
     )
-    """Seconds for which the pods tolerate a taint with the effect NoExecute. Default: the pods
-    tolerate the taint without a time limit."""
+    """Seconds for which the pods tolerate a NoExecute taint. By default, there is no limit."""
 
 
 class ClaimSource(Model):
@@ -170,8 +156,7 @@ class EmptyDir(Model):
     """Scratch space that is deleted with the pod."""
 
     medium: Literal["", "Memory"] = ""
-    """Storage medium. Memory: the volume is a tmpfs, whose files count as memory of the
-    container."""
+    """Storage medium. Memory: a tmpfs, whose files count as the container's memory."""
 
     size_limit: Quantity | None = None
     """Size limit of the volume; the kubelet evicts a pod that uses more."""
@@ -226,18 +211,15 @@ class Topology(Model):
     """Key of a node label. Nodes with the same value of the label are near each other."""
 
     mode: Literal["Required", "Preferred"] = "Preferred"
-    """Required: the pods wait for nodes that are near each other. Preferred: the pods also start on
-    distant nodes."""
+    """Required: the pods wait for nearby nodes. Preferred: they also start on distant ones."""
 
     by: Literal["Scheduler", "Queue"] = "Scheduler"
-    """Scheduler: the scheduler places the pods by pod affinity. Queue: the topology-aware
-    scheduling of Kueue places the pods; for this, the training needs scheduling.queueName. For
-    Queue, the topology of Kueue's ResourceFlavor must have the node label as a level."""
+    """Scheduler: use pod affinity. Queue: use Kueue's topology-aware scheduling, which needs
+    scheduling.queueName and a ResourceFlavor whose topology has the node label as a level."""
 
 
 class TrainerFields(Model):
-    """The trainer: what runs at each participant. A participant may override any field of the
-    trainer."""
+    """The trainer: what runs at each participant. A participant may override any field."""
 
     rules = (
         Rule(
@@ -247,12 +229,12 @@ class TrainerFields(Model):
                 trainer.hang_timeout is None or parse_duration(trainer.hang_timeout) > timedelta()
             ),
             message="{0} is zero; use 10s or more, or leave it out to wait without limit",
-            values=(("self.hangTimeout", lambda trainer: trainer.hang_timeout),),
+            values=("self.hangTimeout",),
         ),
     )
 
     image: Annotated[str, Field(min_length=1, max_length=512)] | None = None
-    """Container image of the user, with the script, torch and the fedtrain SDK."""
+    """Container image with your script, PyTorch and the fedtrain SDK."""
 
     image_pull_policy: Literal["Always", "IfNotPresent", "Never"] | None = None
     """Pull policy of the image, as in core/v1."""
@@ -266,8 +248,8 @@ class TrainerFields(Model):
         Annotated[list[Annotated[str, Field(max_length=4096)]], Field(min_length=1, max_length=256)]
         | None
     ) = None
-    """Command that runs on each node, for example [torchrun, train.py]. The command reads the
-    number of nodes and processes from the environment."""
+    """Command that runs on each node, for example [torchrun, train.py]. The numbers of nodes and
+    processes are passed in the environment."""
 
     args: Annotated[list[Annotated[str, Field(max_length=4096)]], Field(max_length=256)] | None = (
         None
@@ -315,14 +297,13 @@ class TrainerFields(Model):
     state between SIGTERM and SIGKILL."""
 
     hang_timeout: Duration | None = None
-    """Longest time that a rank may take for a step (rnd.step). If a rank takes longer than
-    hangTimeout, its attempt fails, and the message names the rank. Default: a step may take any
-    time."""
+    """Longest time that a rank may take for one step (rnd.step). After that, the attempt fails with
+    a message that names the rank. By default, there is no limit."""
 
     volumes: (
         Annotated[list[Volume], Field(max_length=16, json_schema_extra=KEYED_BY_NAME)] | None
     ) = None
-    """Volumes of the user that the pods mount, in addition to those that fedtrain mounts itself."""
+    """Volumes to mount in addition to those that fedtrain mounts itself."""
 
 
 class Trainer(TrainerFields):
@@ -330,8 +311,7 @@ class Trainer(TrainerFields):
 
 
 class TrainerOverride(TrainerFields):
-    """Fields of the trainer that one participant overrides. A participant's list or map replaces
-    the whole list or map of spec.trainer."""
+    """Trainer fields that one participant overrides. Lists and maps are replaced, not merged."""
 
     model_config = ConfigDict(json_schema_extra=ATOMIC)
 
@@ -341,12 +321,11 @@ def merge_trainers(default: TrainerFields, override: TrainerFields | None) -> Tr
     if override is None:
         return default
     given = {name: getattr(override, name) for name in override.model_fields_set}
-    return default.model_copy(update={k: v for k, v in given.items() if v is not None})
+    return default.replace(**{k: v for k, v in given.items() if v is not None})
 
 
 def processes_per_node(trainer: TrainerFields) -> int:
-    """Number of ranks in each pod: processesPerNode, or else the number of accelerators, or else
-    1."""
+    """Number of ranks in each pod: processesPerNode, or one per accelerator, or 1."""
     return trainer.processes_per_node or max(1, count_accelerators(trainer))
 
 

@@ -1,5 +1,4 @@
-"""FederatedTraining, the resource that a user applies, as pydantic models from which its schema and
-documentation are made."""
+"""FederatedTraining, the resource that a user applies."""
 
 import functools
 import re
@@ -53,7 +52,7 @@ Id = Annotated[int, Field(ge=1, le=2**31 - 1, title="user or group id other than
 
 
 class Stop(Model):
-    """End the training before its last round, depending on a metric that the evaluation reports."""
+    """Stop the training early, based on a metric that the evaluation reports."""
 
     rules = (
         Rule(
@@ -70,16 +69,14 @@ class Stop(Model):
     """The training ends once the metric is at least (Max) or at most (Min) `target`."""
 
     patience: Annotated[int, Field(ge=1, le=1000)] | None = None
-    """Number of evaluations in a row without a new best value of the metric, after which the
-    training ends."""
+    """Stop after this many consecutive evaluations without a new best value."""
 
     mode: Literal["Max", "Min"] | None = None
-    """Whether a larger (Max) or a smaller (Min) value of the metric is better. Default: the mode is
-    Min for the metrics in evaluation.lessIsBetter, and Max for all other metrics."""
+    """Whether larger (Max) or smaller (Min) is better. Defaults to Min for the metrics in
+    evaluation.lessIsBetter, and to Max for all others."""
 
     of: Literal["Mean", "Worst", "Best"] = "Mean"
-    """Value of the metric that can end the training: the weighted mean over the evaluators, or the
-    worst or best value of an evaluator."""
+    """Which value counts: the weighted mean over the evaluators, or the worst or best of them."""
 
 
 class Selection(Model):
@@ -96,8 +93,7 @@ class Selection(Model):
 
 
 class Quorum(Model):
-    """How many participants must report an update in a round, the deadline, and what happens if too
-    few report."""
+    """How many updates a round needs, how long it waits, and what happens if too few arrive."""
 
     rules = (
         Rule(
@@ -107,16 +103,15 @@ class Quorum(Model):
                 quorum.deadline is None or parse_duration(quorum.deadline) > timedelta()
             ),
             message="{0} is zero; use 1s or more, or leave it out to wait for all participants",
-            values=(("self.deadline", lambda quorum: quorum.deadline),),
+            values=("self.deadline",),
         ),
     )
 
     minimum: Annotated[int, Field(ge=1, le=1000)] = 1
-    """Number of participants that must report an update in a round. With fewer updates than
-    quorum.minimum, the round makes no global model."""
+    """Number of updates that a round needs to produce a global model."""
 
     deadline: Duration | None = None
-    """Time limit for each participant in a round. A participant's time starts when all its pods are
+    """Time limit for each participant in a round. It starts when all of the participant's pods are
     ready, so time in a queue does not count."""
 
     on_miss: Literal["Retry", "Fail"] = "Retry"
@@ -130,22 +125,19 @@ class Quarantine(Model):
     participants outside quarantine, it also invites those whose quarantine ends first."""
 
     after: Annotated[int, Field(ge=0, le=1000)] = 3
-    """Number of failed rounds in a row after which a participant is in quarantine. A round counts
-    as failed if the participant failed, exceeded the deadline, or reported an update that was
-    rejected. If `after` is 0, no participant is ever in quarantine."""
+    """Number of consecutive failed rounds after which a participant is quarantined, or 0 for never.
+    A round counts if the participant failed, missed the deadline, or had its update rejected."""
 
     rounds: Annotated[int, Field(ge=1, le=10000)] = 5
-    """Number of rounds that a quarantine lasts. After the quarantine, the operator invites the
-    participant again. If the participant fails again after its quarantine, the next quarantine
-    begins at once. An accepted update resets the participant's count of failed rounds."""
+    """Number of rounds that a quarantine lasts. If the participant fails again afterwards, the next
+    quarantine starts immediately; an accepted update resets its count of failures."""
 
 
 class Weight(Model):
     """How much a participant's update counts in the mean of the updates."""
 
     by: Literal["Samples", "Tokens", "Uniform"] = "Samples"
-    """Unit of a participant's weight: the number of samples or of tokens that the training script
-    reports. Uniform: the updates of all participants have the same weight."""
+    """What an update is weighted by: the samples or tokens that the script reports, or Uniform."""
 
     max: Annotated[int, Field(ge=1, le=MAX_SAFE_INTEGER)] | None = None
     """Largest weight of a participant, in the unit of `by`."""
@@ -166,29 +158,26 @@ class Data(Model):
 
 
 class Scratch(Model):
-    """The participant's own volume, mounted at /scratch. Files on the scratch volume stay from
-    round to round."""
+    """The participant's own volume, mounted at /scratch, whose files persist between rounds."""
 
     model_config = ConfigDict(json_schema_extra=ATOMIC)
 
     claim_name: ObjectName
-    """Name of the PersistentVolumeClaim for /scratch, in the namespace of the training. The claim
-    belongs to one participant alone, and all pods of the participant mount it at the same time."""
+    """Name of a PersistentVolumeClaim in the training's namespace. Only this participant may use
+    it, and all of its pods mount it at the same time."""
 
 
 class Participant(Model):
-    """A participant: an owner of data, whose pods train the model."""
+    """A data owner whose pods train the model."""
 
     rules = (site.PARTICIPANT_RULE,)
 
     name: Name
-    """Name of the participant, which also appears in the names of folders, in rounds and in
-    metrics."""
+    """Name of the participant, as it appears in folder names, rounds and metrics."""
 
     site: Name | None = None
-    """Name of the FederatedSite where the participant trains, such as its own cluster. The site
-    itself chooses the data, the scratch volume and the nodes. Default: the participant trains in
-    this cluster."""
+    """Name of the FederatedSite where the participant trains. The site chooses the data, scratch
+    volume and nodes itself. By default, the participant trains in this cluster."""
 
     trainer: TrainerOverride | None = None
     """Fields of the participant's trainer that differ from spec.trainer."""
@@ -198,22 +187,20 @@ class Participant(Model):
     """Data that the participant trains on. The data never leaves the participant's pods."""
 
     scratch: Scratch | None = None
-    """Volume on which the training script's state (rnd.state) outlives the participant's pods.
-    Default: rnd.state is lost with the pods."""
+    """Volume that keeps the script's state (rnd.state). Without it, the state ends with the
+    pods."""
 
     identity: PartyIdentity | None = None
     base: BaseCopy | None = None
-    """The participant's own copy of model.base. Default: the participant mounts the claim in
-    model.base."""
+    """The participant's own copy of model.base. By default, it mounts the claim named there."""
 
     adapter_rank: Rank | None = None
-    """Rank of the participant's adapter, at most adapters.rank. The participant gets the global
-    adapter, reduced to the rank adapterRank. Default: adapters.rank."""
+    """Rank of the participant's adapter, to which the global adapter is reduced for it. It cannot
+    exceed adapters.rank, which is the default."""
 
     @property
     def has_scratch(self) -> bool:
-        """Whether files stay at the participant between rounds. A participant at a site always has
-        a scratch folder."""
+        """Whether files persist at the participant between rounds, as they always do at a site."""
         return self.scratch is not None or self.site is not None
 
 
@@ -222,8 +209,7 @@ class Init(Model):
 
 
 class InitialModel(Model):
-    """Source of the initial model global/0: the script's own untrained weights, or safetensors
-    files."""
+    """Source of the initial model: the script's own untrained weights, or safetensors files."""
 
     rules = (
         Rule(
@@ -244,8 +230,7 @@ class InitialModel(Model):
 
     init: Init | None = None
     claim_name: ObjectName | None = None
-    """Name of the PersistentVolumeClaim with the initial model, in the namespace of the
-    training."""
+    """PersistentVolumeClaim with the initial model, in the training's namespace."""
 
     path: RelativePath | None = None
     """Path of the initial model on the claim: a safetensors file, the index file of a sharded
@@ -265,9 +250,8 @@ Patterns = Annotated[list[Pattern], Field(min_length=1, max_length=64)]
 
 
 class Exchange(Model):
-    """The volume through which pods exchange models and updates, and the tensors that they
-    exchange. Name an existing PersistentVolumeClaim for the exchange, or give the size of a new
-    one."""
+    """The shared volume for models and updates, and which tensors are exchanged. Name an existing
+    PersistentVolumeClaim, or give the size of a new one."""
 
     rules = (
         Rule(
@@ -281,40 +265,35 @@ class Exchange(Model):
     """Name of an existing PersistentVolumeClaim that all pods can mount at the same time."""
 
     size: Quantity | None = None
-    """Size of the claim that the operator creates for the exchange volume. The claim of the
-    exchange volume outlives the training, because the trained model is on this volume."""
+    """Size of the claim to create. The claim outlives the training, because it holds the model."""
 
     storage_class_name: ObjectName | None = None
-    """Storage class of the claim that the operator creates for the exchange volume. Default: the
-    cluster's default storage class."""
+    """Storage class of the claim to create. Defaults to the cluster's default storage class."""
 
     access_modes: Annotated[
         list[Literal["ReadWriteOnce", "ReadWriteMany", "ReadWriteOncePod"]],
         Field(min_length=1, max_length=3, json_schema_extra={"x-kubernetes-list-type": "set"}),
     ] = ["ReadWriteMany"]
-    """Access modes of the claim that the operator creates for the exchange volume."""
+    """Access modes of the claim to create."""
 
     include: Patterns | None = None
-    """Patterns (*, ?, [abc]) for the names of the tensors that participants exchange. Tensors that
-    match no pattern stay with each participant and are never on the exchange volume. Default:
-    participants exchange all tensors."""
+    """Patterns (*, ?, [abc]) for the names of the tensors to exchange. Other tensors stay with each
+    participant and never reach the exchange volume. By default, all tensors are exchanged."""
 
     exclude: Patterns | None = None
-    """Patterns for the names of tensors that stay with each participant although `include` selects
-    them."""
+    """Patterns for tensors that stay with each participant even if `include` matches them."""
 
     @property
     def has_local_layers(self) -> bool:
         return self.include is not None or self.exclude is not None
 
     def claim_for(self, training: str) -> str:
-        """Name of the exchange volume's claim: the claim that the user names, or the one that the
-        operator creates for this training."""
+        """Name of the exchange volume's claim, whether the user or the operator created it."""
         return self.claim_name or f"{training}-exchange"
 
 
 class Evaluator(Model):
-    """An owner of data that measures the global models and does not train."""
+    """A data owner that evaluates the global models but does not train."""
 
     name: Name
     """Name of the evaluator; no participant may have the same name."""
@@ -327,8 +306,7 @@ class Evaluator(Model):
 
 
 class Evaluation(Model):
-    """Measure global models with the script's evaluate(). fedtrain always measures the last global
-    model."""
+    """Evaluate global models with the script's evaluate(). The last model is always evaluated."""
 
     rules = (
         Rule(
@@ -336,16 +314,15 @@ class Evaluation(Model):
             cel="!has(self.evaluator) || self.by == 'Participants'",
             check=lambda given: given.evaluator is None or given.by == "Participants",
             message="{0} cannot evaluate together with evaluation.evaluator; remove one of them",
-            values=(("self.by", lambda given: given.by),),
+            values=("self.by",),
         ),
     )
 
     by: ShortText = "Participants"
-    """Name of the one participant that evaluates the global models. Participants: all participants
-    evaluate the global models."""
+    """Name of the one participant that evaluates, or Participants for all of them."""
 
     evaluator: Evaluator | None = None
-    """An owner of data that evaluates the global models instead of the participants."""
+    """A data owner that evaluates the global models instead of the participants."""
 
     every: Annotated[int, Field(ge=1, le=10000)] = 1
     """Number of rounds from one evaluation to the next."""
@@ -363,30 +340,26 @@ class Evaluation(Model):
     less_is_better: Annotated[
         list[MetricName], Field(max_length=20, json_schema_extra={"x-kubernetes-list-type": "set"})
     ] = ["loss", "perplexity"]
-    """Metrics for which a smaller value is better; for all other metrics a larger value is better.
-    A list that the user gives for lessIsBetter replaces the default list.
-    lessIsBetter also decides which evaluators the status shows as worst and best. For the metric in
-    stop.metric, stop.mode takes precedence over lessIsBetter. The entry loss of lessIsBetter also
-    applies to val/loss and personal_loss, which end with the word loss."""
+    """Metrics for which smaller is better, which also decides the worst and best evaluators in the
+    status. Your list replaces the default. An entry also matches a name that ends with it as a
+    word, so loss covers val/loss and personal_loss. For stop.metric, stop.mode takes precedence."""
 
 
 class Keep(Model):
     """How many global models and updates stay on the exchange volume; older ones are deleted."""
 
     last: Annotated[int, Field(ge=2, le=10000)] = 3
-    """Number of latest rounds whose global model stays on the exchange volume. `last` is at least
-    2, because participants may still evaluate the previous global model."""
+    """Number of latest global models to keep. It is at least 2, because participants may still be
+    evaluating the previous one."""
 
     updates: Annotated[int, Field(ge=1, le=10000)] = 1
     """Number of latest rounds whose update files stay on the exchange volume."""
 
     best: Annotated[int, Field(ge=0, le=100)] = 0
-    """Number of best evaluated global models that stay on the exchange volume, however old they
-    are."""
+    """Number of best global models to keep, however old they are."""
 
     metric: MetricName | None = None
-    """Metric whose mean over the evaluators decides which models are best. Default: stop.metric,
-    stop.mode and stop.of decide which models are best."""
+    """Metric whose mean ranks the best models. By default, they are ranked as in spec.stop."""
 
 
 class Security(Model):
@@ -411,7 +384,7 @@ class TrainingSpec(Model):
     """Federated training of one model over data that never leaves its owners."""
 
     rounds: Annotated[int, Field(ge=1, le=10000)]
-    """Largest number of rounds of the training."""
+    """Maximum number of rounds."""
 
     trainer: Trainer
     recipe: Recipe | None = None
@@ -419,7 +392,7 @@ class TrainingSpec(Model):
         list[Participant],
         Field(min_length=1, max_length=1000, json_schema_extra=KEYED_BY_NAME),
     ]
-    """The owners of data, each with a name of its own."""
+    """The data owners, each with a unique name."""
 
     exchange: Annotated[Exchange, Field(json_schema_extra={"example": "{size: 10Gi}"})]
     stop: Stop | None = None
@@ -432,28 +405,25 @@ class TrainingSpec(Model):
     compression: Compression | None = None
     adapters: Adapters | None = None
     retries: Annotated[int, Field(ge=0, le=100)] = 2
-    """Number of failures that a participant may have in a round. Preemptions, drains and a full
-    exchange volume do not count as failures."""
+    """Number of retries for each participant in a round. Preemptions, node drains and a full
+    exchange volume do not count."""
 
     quarantine: Quarantine = Quarantine()
     pods: Literal["PerRound", "Resident"] = "PerRound"
-    """PerRound: every round has its own pods, so participants that wait hold no resources.
-    Resident: the pods of participants and aggregator stay from round to round, and keep what they
-    have imported and loaded."""
+    """PerRound: each round gets new pods, so waiting participants hold no resources. Resident: pods
+    stay between rounds, and keep what they have imported and loaded."""
 
     idle_timeout: Duration | None = None
-    """Idle time after which the operator stops a participant's resident pods. Stopped pods have one
-    minute to end their scripts. New pods start when the participant is invited again. Default: pods
-    stay until the training ends."""
+    """Idle time after which a participant's resident pods are stopped, with one minute to exit. New
+    pods start when it is invited again. By default, pods stay until the training ends."""
 
     model: InitialModel = InitialModel(init=Init())
     parameters: Annotated[dict[str, Any], Field(max_length=100)] = {}
     """Parameters of any kind, which the script reads as rnd.parameters."""
 
     optimizer_state: Literal["Reset", "Keep"] = "Reset"
-    """State of the optimizer at the start of a round. Reset: every round begins with a new state of
-    the optimizer. Keep: the optimizer continues with its state after the participant's last
-    accepted round; the training script passes optimizer= to fedtrain.rounds."""
+    """Reset: the optimizer starts fresh in each round. Keep: it continues from the participant's
+    last accepted round, for which the script must pass optimizer= to fedtrain.rounds."""
 
     seed: Seed = 0
     """Seed of every random generator in every rank, combined with the round and the participant."""
@@ -462,29 +432,27 @@ class TrainingSpec(Model):
     personalization: Personalization | None = None
     keep: Keep = Keep()
     history: Annotated[int, Field(ge=2, le=10000)] = 1000
-    """Number of FederatedRounds that the operator keeps; it deletes older FederatedRounds."""
+    """Number of FederatedRounds to keep; older ones are deleted."""
 
     tracking: Tracking | None = None
     scheduling: Scheduling | None = None
     security: Security = Security()
     network: Network = Network()
     suspend: bool = False
-    """Whether the training is suspended. If `suspend` becomes true, running pods end at once, and
-    all files stay. If `suspend` becomes false, the training continues in the same round."""
+    """Set to true to pause the training: running pods stop immediately, and all files are kept. Set
+    it back to false to resume in the same round."""
 
     def participant(self, name: str) -> Participant | None:
         return self.by_name.get(name)
 
     def site_for(self, name: str) -> str | None:
-        """Name of the participant's FederatedSite, or None if the participant trains in this
-        cluster."""
+        """The participant's FederatedSite, or None if it trains in this cluster."""
         participant = self.participant(name)
         return None if participant is None else participant.site
 
     @functools.cached_property
     def by_name(self) -> dict[str, Participant]:
-        """Participants by name, cached because each reconciliation of a training searches them many
-        times."""
+        """Participants by name, cached because each reconciliation looks them up many times."""
         return {p.name: p for p in self.participants}
 
     def __copy__(self) -> Self:
@@ -498,6 +466,10 @@ class TrainingSpec(Model):
         return participant.base or (self.model.base.claim if self.model.base else None)
 
     @property
+    def all_have_scratch(self) -> bool:
+        return all(participant.has_scratch for participant in self.participants)
+
+    @property
     def budget(self) -> Budget | None:
         return self.privacy.budget if self.privacy else None
 
@@ -507,8 +479,7 @@ class TrainingSpec(Model):
 
     @property
     def key_holders(self) -> list[str]:
-        """The participants that open the sums of sealed updates; empty if updates are not
-        sealed."""
+        """The participants that open the sums of sealed updates, if there are any."""
         return (self.privacy.key_holders if self.privacy else None) or []
 
     @property
@@ -553,16 +524,14 @@ class TrainingSpec(Model):
 
     @property
     def stopping(self) -> Stop | None:
-        """spec.stop with the mode Max or Min, which lessIsBetter decides if the user gave no
-        mode."""
+        """spec.stop with its mode filled in from lessIsBetter, if the user gave none."""
         if self.stop is None:
             return None
-        return self.stop.model_copy(update={"mode": self._mode(self.stop.metric)})
+        return self.stop.replace(mode=self._mode(self.stop.metric))
 
     @property
     def ranking(self) -> Stop | None:
-        """The metric and mode by which keep.best compares models, or None if the spec names no
-        metric."""
+        """The metric and mode by which keep.best ranks models, if the spec names a metric."""
         if self.keep.metric is None:
             return self.stopping
         return Stop(metric=self.keep.metric, mode=self._mode(self.keep.metric), patience=1)
@@ -575,7 +544,7 @@ class TrainingSpec(Model):
         if self.recipe is None:
             return trainer
         args = self.recipe.build_arguments(participant.recipe, lora=self.adapters is not None)
-        return trainer.model_copy(update={"command": list(COMMAND), "args": args})
+        return trainer.replace(command=list(COMMAND), args=args)
 
     @property
     def script_parameters(self) -> dict[str, Any]:
@@ -599,8 +568,7 @@ class Training(StatusModel):
 
     @classmethod
     def from_object(cls, document: dict[str, Any]) -> "Training":
-        """Parse a FederatedTraining that the API server returned. Raises pydantic.ValidationError
-        if this version of fedtrain does not understand the spec."""
+        """Parse an API object. Raises pydantic.ValidationError if this version cannot read it."""
         meta = document["metadata"]
         return cls(
             name=meta["name"],

@@ -13,8 +13,7 @@ from typing import Any, Self, get_args
 
 import pydantic
 
-from fedoperator.api import API_VERSION
-from fedoperator.api.codegen import crd
+from fedoperator.api import API_VERSION, openapi
 from fedoperator.api.consent import (
     KIND,
     REFUSALS_LIMIT,
@@ -159,7 +158,7 @@ def build_request(offer: Offer) -> Permissions:
         return Permissions.model_validate(fields)
     except pydantic.ValidationError as error:
         first = error.errors(include_url=False)[0]
-        schema = crd.consent_schema()["properties"]["allow"]
+        schema = openapi.consent_schema()["properties"]["allow"]
         message = f"{messages.format_path(first['loc'])}: {messages.describe_error(first, schema)}"
         raise InvalidOffer("OfferInvalid", message[:2000]) from error
 

@@ -1,1 +1,1 @@
-"""The package fedoperator.api.codegen."""
+"""Builds the CRDs and the admission policy from the pydantic models."""

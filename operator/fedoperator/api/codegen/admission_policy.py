@@ -1,9 +1,7 @@
-"""Makes a ValidatingAdmissionPolicy that refuses changes which the CRD's own rules cannot find.
+"""Builds a ValidatingAdmissionPolicy for the changes that the CRD's own rules cannot detect.
 
-The CRD has no schema for spec.parameters, because the values can be of any kind. CEL in a CRD
-compares only the names that both the old and the new parameters have, so it misses a renamed
-parameter. A ValidatingAdmissionPolicy reads the objects without a schema and refuses a renamed
-parameter.
+spec.parameters has no schema, so CEL in a CRD compares only the keys that the old and the new
+parameters both have, and misses a renamed one. A policy sees the objects without a schema.
 """
 
 from typing import Any
@@ -18,13 +16,11 @@ _API = "admissionregistration.k8s.io/v1"
 _STARTED = "has(oldObject.status) && has(oldObject.status.round)"
 
 FREE_FORM_FIELDS = ("parameters", "personalization.fineTune.parameters")
-"""Fields of a training's spec that can hold any JSON, and that users cannot change once the
-training has started."""
+"""Fields of the spec that can hold any JSON, and are immutable once the training has started."""
 
 
 def build_manifests() -> tuple[dict[str, Any], dict[str, Any]]:
-    """The ValidatingAdmissionPolicy and its binding, which apply to the whole cluster, like the
-    CRDs."""
+    """The policy and its binding, which are cluster-wide like the CRDs."""
     spec = {
         "failurePolicy": "Fail",
         "matchConstraints": {

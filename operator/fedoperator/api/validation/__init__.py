@@ -1,1 +1,1 @@
-"""The package fedoperator.api.validation."""
+"""Validation of specs: the rules that span several fields, and the error messages for users."""

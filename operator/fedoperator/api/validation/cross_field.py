@@ -1,7 +1,7 @@
-"""Validation rules that compare several fields of a FederatedTraining, each in CEL and in Python.
+"""Validation rules that span several fields of a FederatedTraining, each in CEL and in Python.
 
-Validation rules about the fields of a single pydantic model are in that model. Rules that are too
-expensive for CEL at 1,000 participants are only in `fedoperator.api.validation.validate`.
+Rules within one model are defined in that model. Checks that are too expensive for CEL with 1,000
+participants are only in `validate`.
 """
 
 from collections.abc import Iterator
@@ -17,16 +17,13 @@ from fedoperator.api import (
     secure_aggregation,
     site,
 )
-from fedoperator.api.base import NAME_LIMIT, NAME_PATTERN, Rule
+from fedoperator.api.base import NAME_LIMIT, NAME_PATTERN, ConditionalRule, Rule
+from fedoperator.api.field_types import ALL_HAVE_SCRATCH
 from fedoperator.api.strategy import COORDINATEWISE, COUNTING, cel_lacks_trait
 from fedoperator.api.trainer import TrainerFields
 from fedoperator.api.training import TrainingSpec
 from fedoperator.api.validation import evaluation
 from fedtrain.contract import STRATEGIES
-
-
-def _count_participants(spec: TrainingSpec) -> int:
-    return len(spec.participants)
 
 
 def _can_invite_quorum(spec: TrainingSpec) -> bool:
@@ -61,22 +58,17 @@ def _required_trainer_field(field: str) -> Rule:
 
 def _at_most_participants(field: str, cannot: str) -> Rule:
     """A rule: quorum.minimum or selection.minimum is at most the number of participants."""
-
-    def minimum(spec: TrainingSpec) -> int:
-        given: int = getattr(spec, field).minimum
-        return given
-
     return Rule(
         field=f"{field}.minimum",
         cel=f"self.{field}.minimum <= size(self.participants)",
-        check=lambda spec: minimum(spec) <= _count_participants(spec),
+        check=lambda spec: getattr(spec, field).minimum <= len(spec.participants),
         message=(
             f"{{0}} participants {cannot}, because there are only {{1}}; use {{1}} or less, or add "
             "participants"
         ),
         values=(
-            (f"self.{field}.minimum", minimum),
-            ("size(self.participants)", _count_participants),
+            f"self.{field}.minimum",
+            ("size(self.participants)", lambda spec: len(spec.participants)),
         ),
     )
 
@@ -92,6 +84,15 @@ def _cel_strategy_minimum() -> str:
     return needs
 
 
+_with_exact_sums = ConditionalRule(
+    "self.aggregation.precision != 'Exact' || {}",
+    lambda spec: spec.aggregation.precision != "Exact",
+)
+_with_compression = ConditionalRule(
+    "!has(self.compression) || {}", lambda spec: spec.compression is None
+)
+
+
 SPEC_RULES = (
     *adapters.RULES,
     *recipe.RULES,
@@ -102,21 +103,18 @@ SPEC_RULES = (
     Rule(
         field="quorum.minimum",
         cel=(
-            # A quorum above the number of participants passes here, because the rule of
-            # `_at_most_participants` refuses it.
+            # A quorum above the number of participants passes here; the rule above rejects it.
             "self.quorum.minimum > size(self.participants) || "
             "self.quorum.minimum <= self.selection.minimum || "
             "double(self.quorum.minimum - 1) < "
             "self.selection.fraction * double(size(self.participants)) - 0.000000001"
         ),
-        check=lambda spec: (
-            spec.quorum.minimum > _count_participants(spec) or _can_invite_quorum(spec)
-        ),
+        check=lambda spec: spec.quorum.minimum > len(spec.participants) or _can_invite_quorum(spec),
         message=(
             "{0} participants are more than a round invites; raise selection.minimum to {0}, or "
             "lower quorum.minimum"
         ),
-        values=(("self.quorum.minimum", lambda spec: spec.quorum.minimum),),
+        values=("self.quorum.minimum",),
     ),
     Rule(
         field="quorum.minimum",
@@ -126,55 +124,41 @@ SPEC_RULES = (
             "{0} updates are too few for {1} with the parameters of spec.strategy; use {2} or more"
         ),
         values=(
-            ("self.quorum.minimum", lambda spec: spec.quorum.minimum),
-            ("self.strategy.name", lambda spec: spec.strategy.name),
+            "self.quorum.minimum",
+            "self.strategy.name",
             (_cel_strategy_minimum(), lambda spec: spec.strategy.minimum),
         ),
     ),
-    Rule(
-        field="aggregation.precision",
-        cel=(f"self.aggregation.precision != 'Exact' || !(self.strategy.name in {COORDINATEWISE})"),
-        check=lambda spec: (
-            spec.aggregation.precision != "Exact" or spec.strategy.name not in COORDINATEWISE
-        ),
-        message="Exact works only for sums, and {0} forms none; use Float32 or Float64",
-        values=(("self.strategy.name", lambda spec: spec.strategy.name),),
+    _with_exact_sums(
+        "aggregation.precision",
+        f"!(self.strategy.name in {COORDINATEWISE})",
+        lambda spec: not spec.strategy.info.coordinatewise,
+        "Exact works only for sums, and {0} forms none; use Float32 or Float64",
+        "self.strategy.name",
     ),
-    Rule(
-        field="aggregation.precision",
-        cel=f"self.aggregation.precision != 'Exact' || !(self.strategy.name in {COUNTING})",
-        check=lambda spec: (
-            spec.aggregation.precision != "Exact" or spec.strategy.name not in COUNTING
-        ),
-        message=(
-            "Exact needs weights that sum to 1, and those of {0} can sum to more; use Float32 or "
-            "Float64"
-        ),
-        values=(("self.strategy.name", lambda spec: spec.strategy.name),),
+    _with_exact_sums(
+        "aggregation.precision",
+        f"!(self.strategy.name in {COUNTING})",
+        lambda spec: not spec.strategy.info.counts_steps,
+        "Exact needs weights that sum to 1, and those of {0} can sum to more; use Float32 or "
+        "Float64",
+        "self.strategy.name",
     ),
     Rule(
         field="strategy.name",
-        cel=(
-            f"{cel_lacks_trait('control_variates')} || "
-            "self.participants.all(p, has(p.scratch) || has(p.site))"
-        ),
-        check=lambda spec: (
-            not spec.strategy.info.control_variates
-            or all(participant.has_scratch for participant in spec.participants)
-        ),
+        cel=f"{cel_lacks_trait('control_variates')} || {ALL_HAVE_SCRATCH}",
+        check=lambda spec: not spec.strategy.info.control_variates or spec.all_have_scratch,
         message=(
             "SCAFFOLD stores a control variate at each participant; give every participant a "
             "scratch, or use FedProx"
         ),
     ),
-    Rule(
-        field="compression",
-        cel=f"!has(self.compression) || {cel_lacks_trait('control_variates')}",
-        check=lambda spec: spec.compression is None or not spec.strategy.info.control_variates,
-        message=(
-            "does not work with SCAFFOLD: compression loses precision, and the control variates "
-            "would drift apart; remove it"
-        ),
+    _with_compression(
+        "compression",
+        cel_lacks_trait("control_variates"),
+        lambda spec: not spec.strategy.info.control_variates,
+        "does not work with SCAFFOLD: compression loses precision, and the control variates would "
+        "drift apart; remove it",
     ),
     Rule(
         field="optimizerState",
@@ -185,38 +169,20 @@ SPEC_RULES = (
             "momentum of earlier rounds; use Reset"
         ),
     ),
-    Rule(
-        field="compression.codec",
-        cel=(
-            "!has(self.compression) || self.compression.codec == 'BFloat16' || "
-            f"{cel_lacks_trait('normalizes')}"
-        ),
-        check=lambda spec: (
-            spec.compression is None
-            or spec.compression.codec == "BFloat16"
-            or not spec.strategy.info.normalizes
-        ),
-        message=(
-            "{0} adds values of earlier updates to this one (error feedback), but FedNova "
-            "normalises by this round's steps alone; use BFloat16, or remove compression"
-        ),
-        values=(("self.compression.codec", lambda spec: spec.compression.codec),),
+    _with_compression(
+        "compression.codec",
+        f"self.compression.codec == 'BFloat16' || {cel_lacks_trait('normalizes')}",
+        lambda spec: spec.compression.codec == "BFloat16" or not spec.strategy.info.normalizes,
+        "{0} adds values of earlier updates to this one (error feedback), but FedNova normalises "
+        "by this round's steps alone; use BFloat16, or remove compression",
+        "self.compression.codec",
     ),
-    Rule(
-        field="compression.codec",
-        cel=(
-            "!has(self.compression) || self.compression.codec != 'TopK' || "
-            "self.participants.all(p, has(p.scratch) || has(p.site))"
-        ),
-        check=lambda spec: (
-            spec.compression is None
-            or spec.compression.codec != "TopK"
-            or all(participant.has_scratch for participant in spec.participants)
-        ),
-        message=(
-            "TopK stores the values that an update leaves out for later rounds (error feedback); "
-            "give every participant a scratch, or use Int8"
-        ),
+    _with_compression(
+        "compression.codec",
+        f"self.compression.codec != 'TopK' || {ALL_HAVE_SCRATCH}",
+        lambda spec: spec.compression.codec != "TopK" or spec.all_have_scratch,
+        "TopK stores the values that an update leaves out for later rounds (error feedback); give "
+        "every participant a scratch, or use Int8",
     ),
     *evaluation.RULES,
     *personalization.RULES,
@@ -228,8 +194,8 @@ SPEC_RULES = (
 
 
 def name_rule(what: str) -> Rule:
-    """The validation rule for an object's metadata.name. what: the word for the object in the error
-    message, training or site."""
+    """The rule for the metadata.name of a training or site; `what` names the kind in the
+    message."""
     cel = f"size(self.metadata.name) <= {NAME_LIMIT} && "
     return Rule(
         cel=f"{cel}self.metadata.name.matches('{NAME_PATTERN}')",
@@ -238,7 +204,7 @@ def name_rule(what: str) -> Rule:
             f"metadata.name: {{0}} is not a valid name for a {what}; use at most {NAME_LIMIT} "
             "lower-case letters, digits and -, beginning with a letter"
         ),
-        values=(("self.metadata.name", lambda name: name),),
+        values=("self.metadata.name",),
     )
 
 
@@ -253,8 +219,7 @@ EXCHANGE_MOUNTED = (
 
 
 def find_exchange_mounts(spec: TrainingSpec, training: str) -> Iterator[str]:
-    """Fields of the spec that name the exchange volume's claim, and so would let a participant read
-    the updates of all others."""
+    """Fields that name the exchange volume's claim, which would expose everyone's updates."""
     claim = spec.exchange.claim_for(training)
     if spec.model.base is not None and spec.model.base.claim_name == claim:
         yield "model.base.claimName"
@@ -282,9 +247,7 @@ def find_exchange_mounts(spec: TrainingSpec, training: str) -> Iterator[str]:
 
 
 def _exchange_claim_rule(field: str, cel: str) -> Rule:
-    """A CEL rule: the field `field` must not name the claim of the exchange volume. In Python,
-    `find_exchange_mounts` checks this rule. The CEL variable `claim` is the name of the exchange
-    volume's claim."""
+    """A CEL rule that `field` must not name the exchange volume's claim, the variable `claim`."""
     return Rule(
         field=field,
         cel=f"[{_EXCHANGE}].all(claim, {cel})",
@@ -295,8 +258,7 @@ def _exchange_claim_rule(field: str, cel: str) -> Rule:
 
 
 def _cel_avoids_claim(trainer: str) -> str:
-    """A CEL expression that is true if no volume of the trainer uses the exchange volume's
-    claim."""
+    """A CEL expression that is true if no volume of the trainer uses `claim`."""
     return (
         f"(!has({trainer}.volumes) || {trainer}.volumes.all(v, !has(v.persistentVolumeClaim) || "
         "v.persistentVolumeClaim.claimName != claim))"
@@ -329,5 +291,4 @@ ROOT_RULES = (
         f"(!has({_EVALUATOR}.trainer) || {_cel_avoids_claim(f'{_EVALUATOR}.trainer')}))",
     ),
 )
-"""Validation rules that read metadata.name, and so must be at the root of the FederatedTraining's
-schema."""
+"""Rules that read metadata.name, and so must be at the root of the schema."""

@@ -8,7 +8,7 @@ from pydantic.alias_generators import to_camel
 
 from fedoperator.api.personalization import Personalization
 from fedoperator.api.strategy import cel_lacks_trait
-from fedoperator.api.training import Participant, TrainingSpec
+from fedoperator.api.training import TrainingSpec
 from fedoperator.api.validation.evaluation import cel_has_baseline
 
 IMMUTABLE_FIELDS = (
@@ -30,11 +30,9 @@ IMMUTABLE_FIELDS = (
     "security",
     "network",
 )
-"""Fields of the spec that cannot change once the training has started, because the result would be
-a different training."""
+"""Fields that cannot change once the training has started, as that would be another training."""
 
 _OPTIONAL = frozenset({"compression", "adapters", "personalization", "privacy", "recipe"})
-"""Optional fields of the spec that cannot change once the training has started."""
 
 IMMUTABLE = "is fixed once the training has started; undo the change, or create a new training"
 _NEEDS_SUSPEND = (
@@ -77,11 +75,9 @@ def _cel_unchanged(field: str) -> str:
 
 
 def transition_rules() -> Iterator[tuple[str, str, str]]:
-    """(field, CEL rule for the root of the CRD, message) for each change that the API server
-    refuses once a training has started."""
-    # The API server does not notice a renamed parameter, because spec.parameters has no schema. In
-    # Kubernetes 1.37 the API server compares only parameters that the old and the new spec both
-    # have. The ValidatingAdmissionPolicy of `api.policy` refuses renamed parameters.
+    """(field, CEL rule, message) for each change that is rejected once a training has started."""
+    # spec.parameters has no schema, so Kubernetes 1.37 compares only the keys that both specs have
+    # and misses a renamed parameter. `codegen.admission_policy` catches that.
     before = "!has(oldSelf.status) || !has(oldSelf.status.round)"
     for name in IMMUTABLE_FIELDS:
         field = _api_path(name)
@@ -111,10 +107,9 @@ def transition_rules() -> Iterator[tuple[str, str, str]]:
     yield "spec.trainer", f"{before} || {unchanged}", _NEEDS_SUSPEND
     unchanged = _cel_unchanged("spec.scheduling")
     yield "spec.scheduling", f"{before} || {unchanged}", _NEEDS_SUSPEND
-    # In CEL, the sum of two lists keeps the later of two entries with one name, and equality
-    # ignores the order. So new + old and old + new, the sums of the participants' lists, differ
-    # only if a participant in both lists changed. CEL compares the two sums of the participants'
-    # lists in linear time; searching each old participant in the new list is too expensive.
+    # In CEL, adding two keyed lists keeps the later entry for each name, and equality ignores the
+    # order. So the two sums differ only if a participant in both lists changed. This takes linear
+    # time, whereas looking up each old participant in the new list would be too expensive.
     yield (
         "spec.participants",
         f"{before} || {new} + {old} == {old} + {new}",
@@ -137,8 +132,7 @@ def is_equal(old: Any, new: Any) -> bool:
 
 
 def find_forbidden_changes(old: TrainingSpec, new: TrainingSpec) -> Iterator[tuple[str, str]]:
-    """(field, message) of each change from `old` to `new` that the CEL rules of `transition_rules`
-    refuse once the training has started."""
+    """(field, message) for each change that `transition_rules` rejects."""
     for name in IMMUTABLE_FIELDS:
         field = operator.attrgetter(name)
         if not is_equal(field(old), field(new)):
@@ -149,8 +143,7 @@ def find_forbidden_changes(old: TrainingSpec, new: TrainingSpec) -> Iterator[tup
         yield "spec.rounds", _ROUNDS_WITH_ALONE
     if set(new.baselines) - set(old.baselines):
         yield "spec.evaluation.baselines", _BASELINE_ADDED
-    there, here = ({p.name for p in spec.participants} for spec in (old, new))
-    if there != here:
+    if old.by_name.keys() != new.by_name.keys():
         if new.strategy.info.control_variates:
             yield "spec.participants", _PARTICIPANTS_WITH_SCAFFOLD
         if new.key_holders:
@@ -161,7 +154,6 @@ def find_forbidden_changes(old: TrainingSpec, new: TrainingSpec) -> Iterator[tup
         yield "spec.trainer", _NEEDS_SUSPEND
     if old.scheduling != new.scheduling:
         yield "spec.scheduling", _NEEDS_SUSPEND
-    before: dict[str, Participant] = {p.name: p for p in old.participants}
     for index, participant in enumerate(new.participants):
-        if before.get(participant.name, participant) != participant:
+        if old.by_name.get(participant.name, participant) != participant:
             yield f"spec.participants[{index}]", f"{participant.name} {_NEEDS_SUSPEND}"

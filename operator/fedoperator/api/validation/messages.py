@@ -1,4 +1,4 @@
-"""Turn a pydantic error into a sentence: the value, what is wrong with it, and the remedy."""
+"""Turns a pydantic error into a message with the value, what is wrong with it, and the remedy."""
 
 import difflib
 import json
@@ -41,8 +41,7 @@ def format_value(value: object) -> str:
 
 
 def describe_unknown_field(field: object, known: Iterable[str]) -> str:
-    """The message for an unknown field: it names the field that was probably meant, or else all
-    fields."""
+    """The message for an unknown field, with the closest known field or else all of them."""
     names = sorted(known)
     near = closest_match(field, names)
     if near is not None:
@@ -92,9 +91,8 @@ def _subschema(schema: Schema, path: Path) -> Schema:
 
 
 def _describe_fault(kind: str, schema: Schema) -> str:
-    """Say in words why the value of a field is refused. In a field without a title, a refused 0 "is
-    too small". In a field with the title rank, a refused 0 "is not a rank". A long name is still a
-    name, so it "is too long" in every field."""
+    """Why a value is invalid. 0 "is too small" for a field without a title, but "is not a rank" for
+    one titled rank. A long name is still a name, so it always "is too long"."""
     if kind == "string_too_long":
         return "is too long"
     if "title" not in schema and kind == "string_too_short":
@@ -148,8 +146,7 @@ def _suggest_fix(kind: str, value: object, schema: Schema) -> str:
 
 
 def _suggest_bounds(size: float, schema: Schema, *what: str) -> str:
-    """The remedy for a number or a length that is out of the schema's bounds. what: ends of the
-    schema keywords with the bounds, like Items in minItems."""
+    """The remedy for a value out of bounds. `what` ends the keywords, like Items in minItems."""
     unit = " characters" if what == ("Length",) else ""
     least = next((schema[f"min{w}"] for w in what if f"min{w}" in schema), None)
     most = next((schema[f"max{w}"] for w in what if f"max{w}" in schema), None)
@@ -161,8 +158,7 @@ def _suggest_bounds(size: float, schema: Schema, *what: str) -> str:
         if schema.get("exclusiveMaximum"):
             return f"use less than {most}"
         return f"use {most}{unit} or less"
-    # If a refused value is within the bounds, the value is a fraction, and the schema wants a whole
-    # number.
+    # The value is within the bounds, so it must be a fraction where an integer is required.
     bounds = f", {least} or more" if most is None else f" from {least} to {most}"
     return f"use a whole number{bounds}"
 
@@ -170,19 +166,15 @@ def _suggest_bounds(size: float, schema: Schema, *what: str) -> str:
 def _suggest_omitting(schema: Schema) -> str:
     """The advice to leave the field out, with the field's default if the schema names one."""
     default = schema.get("default", _documented_default(schema))
-    if default is None:
-        return ", or leave it out"
-    if isinstance(default, dict | list):
+    if default is None or isinstance(default, dict | list):
         return ", or leave it out"
     usual = default if isinstance(default, str) else json.dumps(default)
     return f", or leave it out for {usual}"
 
 
 def _documented_default(schema: Schema) -> str | None:
-    """The default that a field's description names, as in "1 if left out" or "Default: 1."
-
-    A word in the place of the default that is not a value of the field is ignored.
-    """
+    """The default in a description like "1 if left out" or "Default: 1.", if it is a valid
+    value."""
     named = _DEFAULT.search(schema.get("description", ""))
     if named is None:
         return None

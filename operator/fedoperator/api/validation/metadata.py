@@ -10,7 +10,7 @@ from typing import Any
 import pydantic
 
 from fedoperator.api.base import NAME_LIMIT, Name
-from fedoperator.api.validation import messages
+from fedoperator.api.validation.messages import describe_unknown_field, format_value
 
 FIELDS = (
     "annotations",
@@ -43,30 +43,29 @@ Finding = tuple[str, object, str]
 
 
 def check_metadata(metadata: Any, what: str = "training") -> Iterator[Finding]:
-    """(field, value, message) of each mistake in the metadata that the API server would refuse.
-    what: the word for the object in error messages, training or site."""
+    """(field, value, message) for each error in the metadata of a training or site (`what`)."""
     if not isinstance(metadata, dict):
         yield "metadata", metadata, f"is missing; give the {what} a name there"
         return
     for field in metadata:
         if field not in FIELDS:
-            yield f"metadata.{field}", field, messages.describe_unknown_field(field, FIELDS)
+            yield f"metadata.{field}", field, describe_unknown_field(field, FIELDS)
     yield from _check_name(metadata.get("name"), metadata.get("generateName"), what)
     yield from _check_labels(metadata.get("labels"))
     yield from _check_annotations(metadata.get("annotations"))
 
 
-def _check_name(name: object, generated: object, kind: str) -> Iterator[Finding]:
-    remedy = f"use at most {NAME_LIMIT} lower-case letters, digits and -, beginning with a letter"
-    if name in (None, ""):
-        if generated in (None, ""):
-            yield "metadata.name", name, f"is missing; give the {kind} a name"
-        elif not isinstance(generated, str) or not _is_name(generated + _SUFFIX):
-            what = f"{messages.format_value(generated)} with five more characters is not a valid name for a"
-            yield "metadata.generateName", generated, f"{what} {kind}; {remedy}"
-    elif not _is_name(name):
-        message = f"{messages.format_value(name)} is not a valid name for a {kind}; {remedy}"
-        yield "metadata.name", name, message
+def _check_name(name: object, prefix: object, kind: str) -> Iterator[Finding]:
+    rule = f"use at most {NAME_LIMIT} lower-case letters, digits and -, beginning with a letter"
+    invalid = f"is not a valid name for a {kind}; {rule}"
+    if name not in (None, ""):
+        if not _is_name(name):
+            yield "metadata.name", name, f"{format_value(name)} {invalid}"
+    elif prefix in (None, ""):
+        yield "metadata.name", name, f"is missing; give the {kind} a name"
+    elif not isinstance(prefix, str) or not _is_name(prefix + _SUFFIX):
+        message = f"{format_value(prefix)} with five more characters {invalid}"
+        yield "metadata.generateName", prefix, message
 
 
 def _is_name(given: object) -> bool:
@@ -78,18 +77,17 @@ def _is_name(given: object) -> bool:
 
 
 def _check_string_map(field: str, given: object) -> Iterator[Finding]:
-    """Find labels or annotations whose value is not a text. A null value, or null instead of the
-    whole mapping, is no mistake."""
+    """Find labels or annotations that are not strings. Null is allowed, also for the whole map."""
     if given is not None and not isinstance(given, dict):
         yield (
             field,
             given,
-            f"{messages.format_value(given)} is not a mapping; write key: value there",
+            f"{format_value(given)} is not a mapping; write key: value there",
         )
         return
     for key, value in (given or {}).items():
         if value is not None and not isinstance(value, str):
-            what = f"{messages.format_value(value)} is not a text; write it in quotes"
+            what = f"{format_value(value)} is not a text; write it in quotes"
             yield f"{field}.{key}", value, what
 
 
@@ -102,8 +100,9 @@ def _check_labels(given: object) -> Iterator[Finding]:
         if not _is_qualified(key):
             yield f"metadata.labels.{key}", key, _invalid_key_message(key)
         if value and not re.fullmatch(_WORD, value):
-            what = f"{messages.format_value(value)} is not a valid value of a label; use at most 63 letters,"
-            yield f"metadata.labels.{key}", value, f"{what} digits, -, _ and ."
+            remedy = "use at most 63 letters, digits, -, _ and ."
+            message = f"{format_value(value)} is not a valid label value; {remedy}"
+            yield f"metadata.labels.{key}", value, message
 
 
 def _check_annotations(given: object) -> Iterator[Finding]:
@@ -122,8 +121,7 @@ def _check_annotations(given: object) -> Iterator[Finding]:
 
 
 def _is_qualified(key: object) -> bool:
-    """Whether the key of a label or annotation is valid: a name, or a domain, a slash and a
-    name."""
+    """Whether the key of a label or annotation is a name, or has the form domain/name."""
     if not isinstance(key, str):
         return False
     domain, slash, word = key.rpartition("/")
@@ -133,5 +131,4 @@ def _is_qualified(key: object) -> bool:
 
 
 def _invalid_key_message(key: object) -> str:
-    what = f"{messages.format_value(key)} is not a valid key of a label or an annotation; write it like"
-    return f"{what} example.com/team"
+    return f"{format_value(key)} is not a valid key; write it like example.com/team"

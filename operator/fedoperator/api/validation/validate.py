@@ -1,7 +1,6 @@
-"""Find all mistakes in a FederatedTraining or a FederatedSite, and describe each in one sentence.
+"""Finds every problem in a FederatedTraining, FederatedSite or FederatedConsent.
 
-This module finds everything that the CRD's schema and CEL rules refuse, and mistakes that are too
-expensive to find in CEL.
+That covers all that the CRD's schema and CEL rules reject, plus checks too expensive for CEL.
 """
 
 import dataclasses
@@ -12,25 +11,22 @@ from typing import Any
 import pydantic
 import pydantic_core
 
-from fedoperator.api import API_VERSION, consent, round, site
+from fedoperator.api import API_VERSION, consent, openapi, round, site
 from fedoperator.api.base import Model
-from fedoperator.api.codegen import crd
 from fedoperator.api.trainer import TrainerFields
 from fedoperator.api.training import KIND, Participant, TrainingSpec
 from fedoperator.api.validation import cross_field, immutability, messages, metadata
-from fedoperator.api.validation.messages import Path
+from fedoperator.api.validation.messages import Path, format_path, format_value
 
 PARAMETERS_LIMIT = 32 * 1024
-"""The limit for the size of spec.parameters, in bytes of JSON; a pod gets the parameters in an
-environment variable."""
+"""Maximum size of spec.parameters in bytes of JSON; a pod gets them in an environment variable."""
 
 PARAMETERS_DEPTH = 64
 """The limit for nested levels in spec.parameters; every JSON parser can read 64 levels."""
 
 OFFER_LIMIT = 64 * 1024
-"""The limit for the size of the trainer that a participant's site gets, in bytes of JSON. The
-operator writes the trainer, the parameters and the task into an annotation of a Job; the API server
-accepts 256 KiB of annotations."""
+"""Maximum size of the trainer that a site gets, in bytes of JSON. It shares a Job's annotations,
+which are limited to 256 KiB, with the parameters and the task."""
 
 _TOP_LEVEL_FIELDS = ("apiVersion", "kind", "metadata", "spec", "status")
 _KINDS = (KIND, round.KIND, site.KIND, consent.KIND)
@@ -38,12 +34,12 @@ _KINDS = (KIND, round.KIND, site.KIND, consent.KIND)
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class FieldProblem:
-    """One mistake in a FederatedTraining, FederatedSite or FederatedConsent.
+    """One invalid field of an object.
 
-    field: the path of the wrong field, as kubectl writes it.
-    sentence: what is wrong with the field, and the remedy.
-    beyond: whether the CRD's schema and CEL rules cannot find the mistake. The API server then
-    accepts the object, and the operator reports the mistake in a condition.
+    Attributes:
+        field: its path, as kubectl writes it.
+        message: what is wrong, and the remedy.
+        operator_only: the API server accepts the object, so the operator reports it in a condition.
     """
 
     field: str
@@ -56,12 +52,8 @@ class FieldProblem:
 
 
 def check_training(old: dict[str, Any] | None, new: dict[str, Any]) -> list[FieldProblem]:
-    """The mistakes for which the API server or the operator would refuse a training; empty if the
-    training can run.
-
-    old: the training as it is in the cluster, or None for a new training. `old` and `new` are
-    dictionaries, parsed from YAML or JSON.
-    """
+    """The problems that the API server or the operator would find in the training `new`. `old` is
+    its current version in the cluster, or None if it is new."""
     spec, found = _parse_object(new, TRAINING)
     if not isinstance(spec, TrainingSpec):
         return found
@@ -71,8 +63,7 @@ def check_training(old: dict[str, Any] | None, new: dict[str, Any]) -> list[Fiel
 
 
 def check_site(new: dict[str, Any]) -> list[FieldProblem]:
-    """The mistakes for which the API server would refuse a FederatedSite; empty if there are
-    none."""
+    """The problems that the API server would find in a FederatedSite."""
     _, found = _parse_object(new, SITE)
     meta = new.get("metadata")
     if isinstance(meta, dict) and meta.get("generateName") and not meta.get("name"):
@@ -84,9 +75,8 @@ def check_site(new: dict[str, Any]) -> list[FieldProblem]:
 def parse_consent(
     document: dict[str, Any],
 ) -> tuple[consent.ConsentSpec | None, list[FieldProblem]]:
-    """The spec of a FederatedConsent, or None if the spec is invalid, and all mistakes outside the
-    object's metadata. A FederatedConsent has no spec until the owner of the data answers the
-    request."""
+    """The spec of a FederatedConsent (None if invalid), and all problems outside its metadata. A
+    consent has no spec until the data owner answers the request."""
     wrong_type = list(_check_type(document, CONSENT))
     given = document.get("spec")
     spec, found = _parse_spec({} if given is None else given, CONSENT)
@@ -96,18 +86,17 @@ def parse_consent(
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class ResourceKind:
-    """A kind of Kubernetes object that users write, such as FederatedTraining. what: the name of
-    the kind in error messages. schema: a function that returns the schema of the object's spec."""
+    """A kind of object that users write. `noun` names it in messages; `schema` is its spec's."""
 
     name: str
     noun: str
     spec: type[Model]
-    schema: Callable[[], crd.Schema]
+    schema: Callable[[], openapi.Schema]
 
 
-TRAINING = ResourceKind(KIND, "training", TrainingSpec, crd.spec_schema)
-SITE = ResourceKind(site.KIND, "site", site.SiteSpec, crd.site_schema)
-CONSENT = ResourceKind(consent.KIND, "consent", consent.ConsentSpec, crd.consent_schema)
+TRAINING = ResourceKind(KIND, "training", TrainingSpec, openapi.training_schema)
+SITE = ResourceKind(site.KIND, "site", site.SiteSpec, openapi.site_schema)
+CONSENT = ResourceKind(consent.KIND, "consent", consent.ConsentSpec, openapi.consent_schema)
 
 
 def _parse_object(
@@ -122,9 +111,9 @@ def _parse_object(
 
 
 def _parse_spec(spec: Any, kind: ResourceKind) -> tuple[Model | None, list[FieldProblem]]:
-    """The parsed spec, or None if the spec is invalid, and the mistakes found in the spec."""
+    """The parsed spec, or None if it is invalid, and the problems found in it."""
     if not isinstance(spec, dict):
-        fault = "is missing" if spec is None else f"{messages.format_value(spec)} is not a mapping"
+        fault = "is missing" if spec is None else f"{format_value(spec)} is not a mapping"
         remedy = f"write the fields of the {kind.noun} there"
         return None, [FieldProblem("spec", spec, f"{fault}; {remedy}")]
     schema = kind.schema()
@@ -138,8 +127,7 @@ def _parse_spec(spec: Any, kind: ResourceKind) -> tuple[Model | None, list[Field
 
 
 def _check_type(document: dict[str, Any], kind: ResourceKind) -> Iterator[FieldProblem]:
-    """Find mistakes in an object's apiVersion and kind. If apiVersion or kind is wrong, `_parse_object`
-    does not check the spec."""
+    """Check an object's apiVersion and kind."""
     for field, wanted in (("apiVersion", API_VERSION), ("kind", kind.name)):
         given = document.get(field)
         if given is None:
@@ -147,13 +135,11 @@ def _check_type(document: dict[str, Any], kind: ResourceKind) -> Iterator[FieldP
         elif given != wanted:
             near = None if field == "apiVersion" else messages.closest_match(given, _KINDS)
             remedy = "correct it" if near in (None, wanted) else f"did you mean {near}?"
-            yield FieldProblem(
-                field, given, f"{messages.format_value(given)} is not {wanted}; {remedy}"
-            )
+            yield FieldProblem(field, given, f"{format_value(given)} is not {wanted}; {remedy}")
 
 
 def _check_outside_spec(document: dict[str, Any], kind: ResourceKind) -> Iterator[FieldProblem]:
-    """Find an object's mistakes outside its spec: unknown fields, and mistakes in the metadata."""
+    """Check an object's metadata, and look for unknown top-level fields."""
     yield from _check_unknown_fields(document)
     for field, value, message in metadata.check_metadata(document.get("metadata"), kind.noun):
         yield FieldProblem(field, value, message)
@@ -167,7 +153,7 @@ def _check_unknown_fields(document: dict[str, Any]) -> Iterator[FieldProblem]:
             )
 
 
-def _check_duplicates(value: Any, schema: crd.Schema, path: Path) -> Iterator[FieldProblem]:
+def _check_duplicates(value: Any, schema: openapi.Schema, path: Path) -> Iterator[FieldProblem]:
     """Find duplicates in all lists of a spec whose entries must be unique."""
     if isinstance(value, dict):
         for key, child in value.items():
@@ -183,14 +169,12 @@ def _check_duplicates(value: Any, schema: crd.Schema, path: Path) -> Iterator[Fi
             before = first.setdefault(name, index)
             if before != index:
                 here = (*path, index, "name") if kind == "map" else (*path, index)
-                remedy = f"is given in {messages.format_path((*path, before))} already; remove one of them"
-                yield FieldProblem(
-                    messages.format_path(here), name, f"{messages.format_value(name)} {remedy}"
-                )
+                remedy = f"is given in {format_path((*path, before))} already; remove one of them"
+                yield FieldProblem(format_path(here), name, f"{format_value(name)} {remedy}")
         yield from _check_duplicates(item, schema.get("items", {}), (*path, index))
 
 
-def _coerce_integers(value: Any, schema: crd.Schema) -> Any:
+def _coerce_integers(value: Any, schema: openapi.Schema) -> Any:
     """Turn 5.0 into 5 where the schema wants a whole number, as the API server does."""
     if isinstance(value, dict):
         properties, others = schema.get("properties", {}), schema.get("additionalProperties")
@@ -202,19 +186,19 @@ def _coerce_integers(value: Any, schema: crd.Schema) -> Any:
     return int(value) if whole and isinstance(value, float) and value.is_integer() else value
 
 
-def _from_pydantic(detail: pydantic_core.ErrorDetails, schema: crd.Schema) -> FieldProblem:
+def _from_pydantic(detail: pydantic_core.ErrorDetails, schema: openapi.Schema) -> FieldProblem:
     path: Path = ("spec", *detail["loc"])
     if detail["type"] == "rule":
         path = (*path, *filter(None, detail["ctx"]["field"].split(".")))
-        return FieldProblem(messages.format_path(path), detail["input"], detail["ctx"]["sentence"])
+        return FieldProblem(format_path(path), detail["input"], detail["ctx"]["message"])
     value = None if detail["type"] == "missing" else detail["input"]
-    return FieldProblem(messages.format_path(path), value, messages.describe_error(detail, schema))
+    return FieldProblem(format_path(path), value, messages.describe_error(detail, schema))
 
 
 def _check_cross_field(spec: TrainingSpec) -> Iterator[FieldProblem]:
     for rule in cross_field.SPEC_RULES:
         if not rule.check(spec):
-            value = rule.values[0][1](spec) if rule.values else None
+            value = rule.read_values(spec)[0] if rule.values else None
             yield FieldProblem(f"spec.{rule.field}", value, rule.format_message(spec))
     yield from _check_parameters(spec)
     yield from _check_mounts(spec)
@@ -223,7 +207,7 @@ def _check_cross_field(spec: TrainingSpec) -> Iterator[FieldProblem]:
 
 
 def _check_parameters(spec: TrainingSpec) -> Iterator[FieldProblem]:
-    """Find mistakes in spec.parameters, which a pod gets as JSON in an environment variable."""
+    """Check spec.parameters, which a pod gets as JSON in an environment variable."""
     yield from _check_free_form("spec.parameters", spec.parameters)
     if spec.recipe is not None and spec.parameters:
         message = "the recipe does not read them; remove them, and set the fields of spec.recipe"
@@ -254,8 +238,7 @@ def _check_free_form(field: str, given: dict[str, Any]) -> Iterator[FieldProblem
 
 
 def _is_too_deep(given: dict[str, Any]) -> bool:
-    """Whether mappings and lists in the parameters are nested deeper than PARAMETERS_DEPTH levels,
-    checked without recursion."""
+    """Whether the parameters are nested deeper than PARAMETERS_DEPTH, checked without recursion."""
     level: list[Any] = [given]
     for _ in range(PARAMETERS_DEPTH):
         inside = [list(it.values()) if isinstance(it, dict) else it for it in level]
@@ -264,8 +247,7 @@ def _is_too_deep(given: dict[str, Any]) -> bool:
 
 
 def _check_mounts(spec: TrainingSpec) -> Iterator[FieldProblem]:
-    """Report paths at which a pod would mount two volumes. Python checks the paths, because a CEL
-    rule would compare all pairs of mounts for every participant."""
+    """Find paths that are mounted twice. CEL would compare all pairs for every participant."""
     reported = _find_duplicate_mount(spec.trainer, None)
     if reported:
         yield _duplicate_mount_problem("spec.trainer.volumes", reported)
@@ -293,8 +275,7 @@ def _find_duplicate_mount(trainer: TrainerFields, participant: Participant | Non
 
 
 def _check_shared_scratch(spec: TrainingSpec) -> Iterator[FieldProblem]:
-    """Report PersistentVolumeClaims that two participants use as scratch volume. Python checks the
-    claims, because a CEL rule would compare all pairs of participants."""
+    """Find scratch claims that two participants share. CEL would have to compare all pairs."""
     first: dict[str, int] = {}
     for index, participant in enumerate(spec.participants):
         if participant.scratch is None:
@@ -308,8 +289,7 @@ def _check_shared_scratch(spec: TrainingSpec) -> Iterator[FieldProblem]:
 
 
 def _check_offer_sizes(spec: TrainingSpec) -> Iterator[FieldProblem]:
-    """Report participants at sites whose trainer is larger than OFFER_LIMIT. CEL cannot measure the
-    size of JSON."""
+    """Find trainers at sites that exceed OFFER_LIMIT. CEL cannot measure the size of JSON."""
     for index, participant in enumerate(spec.participants):
         if participant.site is None:
             continue
@@ -324,10 +304,8 @@ def _check_offer_sizes(spec: TrainingSpec) -> Iterator[FieldProblem]:
 def _check_exchange_mounts(spec: TrainingSpec, document: dict[str, Any]) -> Iterator[FieldProblem]:
     meta = document.get("metadata")
     name = meta.get("name") if isinstance(meta, dict) else None
-    # If metadata has only generateName and the exchange volume is new, `claim` is None-exchange. No
-    # field of the spec can contain None-exchange, which is an invalid name. The API server
-    # generates the training's name, and then checks itself that no other field names the exchange
-    # volume's claim.
+    # With only generateName, a new claim is called None-exchange here, which no valid field can
+    # name. The API server checks the real name once it has generated it.
     claim = spec.exchange.claim_for(str(name))
     for field in cross_field.find_exchange_mounts(spec, str(name)):
         yield FieldProblem(f"spec.{field}", claim, cross_field.EXCHANGE_MOUNTED.format(claim))
@@ -346,8 +324,7 @@ def _check_immutable(old: dict[str, Any] | None, new: TrainingSpec) -> Iterator[
     try:
         before = TrainingSpec.model_validate(old.get("spec"))
     except pydantic.ValidationError:
-        # If only an older version of fedtrain accepts the stored spec, the user may change every
-        # field.
+        # If only an older version of fedtrain accepts the stored spec, every field may change.
         return
     for field, message in immutability.find_forbidden_changes(before, new):
         yield FieldProblem(field, None, message)
