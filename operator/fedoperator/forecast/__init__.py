@@ -1,6 +1,5 @@
-"""Forecasts the pods, resources and bytes that a training will need.
+"""Forecasts the pods, resources and bytes that a training will need, for `fedtrain plan`.
 
-The module `forecast` sums up pods, resources and bytes. The module `rehearsal` simulates the
-training with the operator's function `decide`. The module `sizes` computes how large a training's
-files will be.
+It runs the operator's own `decide` against a simulated cluster, and computes file sizes from the
+model's tensors. Like `rounds`, it has no side effects.
 """

@@ -24,8 +24,7 @@ from fedoperator.rounds.workloads import Workload
 from fedtrain.contract import Role, format_task_id, select_retained_tasks
 
 LIMIT = 20_000
-"""The limit for the number of participants times the number of simulated rounds; `forecast`
-estimates the pods of further rounds."""
+"""Maximum of participants times simulated rounds; later rounds are extrapolated."""
 
 _START = datetime(2026, 1, 1, tzinfo=UTC)
 _STEP = timedelta(milliseconds=1)
@@ -34,11 +33,15 @@ _DIGEST = "blake3:" + 64 * "0"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DryRun:
-    """The result of a simulated training; pods at participants' own sites do not count. invited:
-    the names of the invited participants, by round, from round 1. most: the workloads at the time
-    with the most pods. jobs: maximum number of Jobs at one time, including finished Jobs. made: all
-    workloads that got pods of their own. played: the last simulated round; whole: whether `last_round`
-    is the last round of the training."""
+    """The result of a simulated training, not counting pods at sites.
+
+    Attributes:
+        invited: the invited participants of each round, from round 1.
+        peak_workloads: the workloads at the time with the most pods.
+        jobs: peak number of Jobs, including finished ones.
+        created: all workloads that got their own pods.
+        last_round, is_complete: the last simulated round, and whether it ends the training.
+    """
 
     pods: Mapping[int, Counter[Role]]
     invited: Mapping[int, tuple[str, ...]]
@@ -56,9 +59,8 @@ class DryRun:
 
 def simulate(spec: TrainingSpec, name: str, limit: int = LIMIT) -> DryRun:
     rounds = max(min(spec.rounds, limit // len(spec.participants)), min(spec.rounds, 2))
-    training = Training(
-        name=name, namespace="default", uid="00000000", generation=1, spec=_without_pauses(spec)
-    )
+    spec = spec.replace(suspend=False, idle_timeout=None)
+    training = Training(name=name, namespace="default", uid="00000000", generation=1, spec=spec)
     sim = _Simulation(training)
     while not sim.training.status.terminal and sim.training.status.round <= rounds:
         if not sim.reconcile():
@@ -75,14 +77,9 @@ def simulate(spec: TrainingSpec, name: str, limit: int = LIMIT) -> DryRun:
     )
 
 
-def _without_pauses(spec: TrainingSpec) -> TrainingSpec:
-    return spec.model_copy(update={"suspend": False, "idle_timeout": None})
-
-
 @dataclass(slots=True)
 class _Simulation:
-    """The state of the simulation: the objects that a cluster would store, and all workloads that
-    were ever created."""
+    """The objects that a cluster would store, and all workloads that were ever created."""
 
     training: Training
     now: datetime = _START
@@ -104,10 +101,8 @@ class _Simulation:
         changed = plan.status != self.training.status or bool(plan.rounds or plan.create)
         for rnd in plan.rounds:
             version = str(int(rnd.resource_version or 0) + 1)
-            self.rounds[rnd.spec.round] = rnd.model_copy(
-                update={"resource_version": version, "uid": rnd.name}
-            )
-        self.training = self.training.model_copy(update={"status": plan.status})
+            self.rounds[rnd.spec.round] = rnd.replace(resource_version=version, uid=rnd.name)
+        self.training = self.training.replace(status=plan.status)
         for workload in plan.create:
             self._create(workload)
         self.jobs = max(self.jobs, len(self.workloads))

@@ -1,7 +1,7 @@
-"""Forecasts the pods, resources and bytes that a training needs, before it starts.
+"""Estimates the pods, resources and bytes that a training needs, before it starts.
 
-The forecast is exact, but a training that stops early needs less, and a training with failures
-needs more."""
+A training that stops early needs less, and one with failures needs more.
+"""
 
 from collections import Counter
 from collections.abc import Iterable, Mapping
@@ -19,19 +19,16 @@ from fedoperator.rounds.workloads import Workload
 from fedtrain.contract import Role
 
 _AGGREGATOR_MEMORY = 64 * 2**20
-"""Memory of an aggregator with two threads, in bytes; it is the same for any model and any number
-of updates. The benchmark measured 58 MiB with 8 and with 64 updates
-(docs/benchmarks/aggregation.md)."""
+"""Bytes that an aggregator with two threads needs, whatever the model and the number of updates.
+The benchmark measured 58 MiB with both 8 and 64 updates."""
 _SORTING_MEMORY = 32 * 2**20
-"""Additional memory of an aggregator whose strategy sorts values, in bytes; sorting needs a piece
-of every update at once."""
+"""Additional bytes for a coordinatewise strategy, which holds a piece of every update at once."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Traffic:
-    """Bytes that the pods of one round read from the exchange volume and write there, by the role
-    of the pods. A file counts once for each pod that reads it, as the page cache serves every
-    further read."""
+    """Bytes that one round's pods read from and write to the exchange volume, by role. A file
+    counts once for each pod that reads it, as the page cache serves further reads."""
 
     read: Mapping[Role, int]
     written: Mapping[Role, int]
@@ -43,15 +40,18 @@ class Traffic:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Forecast:
-    """What a training needs in the cluster of the operator; pods at participants' own sites do not
-    count. The fields from `model_bytes` to `folded` are None if the model is unknown.
+    """What a training needs in the operator's cluster, not counting pods at sites.
 
-    per_round, per_round_resources: pods and resources of the round with the most pods. moved: bytes
-    of the round that reads and writes the most bytes. at_most: maximum number of pods at one time;
-    most, held: the workloads and resources of these pods. jobs: maximum number of Jobs at one time,
-    including finished Jobs, which stay for two rounds. peak, end: maximum number of bytes on the
-    exchange volume at one time, and bytes there after the training. memory: memory of an
-    aggregator's pod in bytes. folded: bytes of updates that one aggregation reads."""
+    The fields from `model_bytes` on are None if the model is unknown.
+
+    Attributes:
+        per_round, per_round_resources: pods and resources of the round with the most pods.
+        at_most, most, held: peak number of concurrent pods, their workloads, and their resources.
+        jobs: peak number of Jobs, including finished ones, which stay for two rounds.
+        moved: traffic of the round that reads and writes the most.
+        peak, end: bytes on the exchange volume at their peak, and after the training.
+        memory, folded: memory of an aggregator's pod, and bytes of updates that it reads.
+    """
 
     rounds: int
     exact: bool
@@ -101,8 +101,7 @@ def build_forecast(spec: TrainingSpec, name: str, model: ModelSize | None) -> Fo
 
 
 def _extrapolate_pods(run: DryRun, spec: TrainingSpec, counted: Counter[Role]) -> Counter[Role]:
-    """Add an estimate of the pods in rounds that were not simulated, based on the later half of the
-    simulated rounds."""
+    """Add the pods of the rounds that were not simulated, based on the later simulated half."""
     first = run.last_round // 2 + 1
     later = Counter[Role]()
     for number in range(first, run.last_round + 1):
@@ -177,8 +176,7 @@ def _base_bytes(model: ModelSize, spec: TrainingSpec, number: int) -> int:
 
 
 def estimate_disk_usage(spec: TrainingSpec, run: DryRun, model: ModelSize) -> tuple[int, int]:
-    """The maximum number of bytes on the exchange volume at one time, and the number of bytes there
-    after the training."""
+    """Bytes on the exchange volume at their peak, and after the training."""
     globals_ = {0: file_sizes.global_bytes(model, spec, 0, 0)}
     updates: dict[int, int] = {}
     receipts: dict[int, int] = {}
@@ -209,8 +207,7 @@ def _sum(*parts: Mapping[int, int]) -> int:
 
 
 def total_requests(workloads: Iterable[Workload]) -> dict[str, Decimal]:
-    """The sum of the resources of all pods, by the resource's name: the requests, or the limits of
-    resources without a request."""
+    """The sum of `pod_requests` over all pods, by resource."""
     total: dict[str, Decimal] = {}
     for workload in workloads:
         for name, amount in pod_requests(workload).items():
@@ -219,7 +216,7 @@ def total_requests(workloads: Iterable[Workload]) -> dict[str, Decimal]:
 
 
 def pod_requests(workload: Workload) -> dict[str, Decimal]:
-    """Resources that the scheduler reserves for one pod of the workload."""
+    """What the scheduler reserves for one pod: its requests, or else its limits."""
     return {**pod_limits(workload), **_parse_amounts(_resources(workload).requests)}
 
 
@@ -239,8 +236,7 @@ def _parse_amounts(given: Mapping[str, str | int] | None) -> dict[str, Decimal]:
 
 
 def _first_per_participant(workloads: Iterable[Workload]) -> tuple[Workload, ...]:
-    """The first workload for each role and participant; the cluster must have enough resources for
-    each of these workloads."""
+    """The first workload of each role and participant, each of which must fit the cluster."""
     found: dict[tuple[Role, str], Workload] = {}
     for workload in workloads:
         found.setdefault((workload.key.role, workload.key.participant), workload)

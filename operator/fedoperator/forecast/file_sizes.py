@@ -1,8 +1,7 @@
-"""Computes how large the files of a training will be from the names, types and shapes of the
-model's tensors.
+"""Computes the sizes of a training's files from the names, types and shapes of its tensors.
 
-The operator does not import `fedtrain.files`, which writes the files; tests compare the computed
-sizes with those of real files."""
+The operator cannot import `fedtrain.files`, which writes them, so tests compare with real files.
+"""
 
 import fnmatch
 import json
@@ -56,11 +55,8 @@ def from_count(parameters: int) -> ModelSize:
 
 
 def from_header(header: dict[str, Any], spec: TrainingSpec) -> ModelSize:
-    """The tensors of the global model that fedtrain makes from a checkpoint with the safetensors
-    header `header`.
-
-    Tensors of floating-point numbers become fp32 in the global model. Raises ValueError for an
-    invalid header."""
+    """The global model that fedtrain makes from a checkpoint with this safetensors header.
+    Floating-point tensors become fp32. Raises ValueError for an invalid header."""
     tensors = []
     for name, entry in header.items():
         if name == "__metadata__":
@@ -77,8 +73,7 @@ def from_header(header: dict[str, Any], spec: TrainingSpec) -> ModelSize:
 
 
 def from_schema(document: dict[str, Any]) -> ModelSize:
-    """The tensors of the global model that a file schema.json describes. Raises ValueError if the
-    schema is invalid."""
+    """The global model that a schema.json describes. Raises ValueError if it is invalid."""
     try:
         return ModelSize(
             tuple(
@@ -126,15 +121,13 @@ def file_bytes(tensors: Iterable[Tensor]) -> int:
 
 
 def global_bytes(model: ModelSize, spec: TrainingSpec, number: int, accepted: int) -> int:
-    """Size of the folder global/<number>/<n>, which has a global model with its strategy's state,
-    schema and manifest."""
+    """Size of global/<number>/<n>: the model, the strategy's state, the schema and the manifest."""
     size = file_bytes(model.tensors) + state_bytes(model, spec, number) + schema_bytes(model)
     return size + MANIFEST_BYTES + (MANIFEST_ENTRY_BYTES * accepted if number else 0)
 
 
 def state_bytes(model: ModelSize, spec: TrainingSpec, number: int) -> int:
-    """Size of the file server.safetensors with the strategy's state; the initial model has no such
-    file."""
+    """Size of server.safetensors with the strategy's state, which the initial model lacks."""
     slots = spec.strategy.info.slots if number else ()
     if not slots:
         return 0
@@ -146,13 +139,7 @@ def state_bytes(model: ModelSize, spec: TrainingSpec, number: int) -> int:
 
 def schema_bytes(model: ModelSize) -> int:
     tensors = [
-        {
-            "name": t.name,
-            "dtype": t.dtype,
-            "shape": list(t.shape),
-            "kind": t.kind,
-            "aliases": [],
-        }
+        {"name": t.name, "dtype": t.dtype, "shape": list(t.shape), "kind": t.kind, "aliases": []}
         for t in model.tensors
     ]
     return len(json.dumps({"version": 1, "tensors": tensors}, indent=1)) + 1

@@ -6,9 +6,7 @@ ends without a model, and the next round starts from the same global model. An a
 counts towards spec.rounds, because learning-rate schedules and privacy budgets end there.
 """
 
-from collections.abc import Mapping
-
-from fedoperator.api.round import Abandonment, FederatedRound, RoundStatus, TaskStatus
+from fedoperator.api.round import Abandonment, Rounds, RoundStatus, TaskStatus
 from fedoperator.api.status import MAX_ABANDONED
 from fedoperator.api.training import Training
 from fedoperator.rounds.observed import Problem
@@ -23,37 +21,32 @@ privacy budget. It is above the default of quarantine.after, so that a quarantin
 
 def abandon(status: RoundStatus, cause: Problem) -> RoundStatus:
     """End a round without a model. Its participants keep the epsilon that they have reported."""
-    dropped = REASON, f"the round was abandoned ({cause.reason})"
 
-    def is_pending(task: TaskStatus) -> bool:
-        return task.is_open or task.state == "Reported"
+    def drop(task: TaskStatus) -> TaskStatus:
+        return task.with_state("Dropped", REASON, f"the round was abandoned ({cause.reason})")
 
-    update = {
-        "phase": "Abandoned",
-        "abandoned": Abandonment(reason=cause.reason, message=cause.message),
-        "participants": [
-            p.with_state("Dropped", *dropped) if is_pending(p) else p for p in status.participants
+    return status.replace(
+        phase="Abandoned",
+        abandoned=Abandonment(reason=cause.reason, message=cause.message),
+        participants=[
+            drop(p) if p.state == "Reported" or p.is_open else p for p in status.participants
         ],
-        "openings": [
-            t.with_state("Dropped", *dropped) if t.is_open else t for t in status.openings
-        ],
-        "accepted": f"0/{len(status.participants)}",
-        "opening_since": None,
-        "not_before": None,
-    }
-    return status.model_copy(update=update)
+        openings=[drop(task) if task.is_open else task for task in status.openings],
+        accepted=f"0/{len(status.participants)}",
+        opening_since=None,
+        not_before=None,
+    )
 
 
-def list_rounds(training: Training, rounds: Mapping[int, FederatedRound]) -> list[int]:
+def list_rounds(training: Training, rounds: Rounds) -> list[int]:
     """The numbers of all abandoned rounds of the training, in order."""
     earlier = set(training.status.abandoned_rounds or ()) - rounds.keys()
     recent = {number for number, rnd in rounds.items() if rnd.status.abandoned is not None}
     return sorted(earlier | recent)[-MAX_ABANDONED:]
 
 
-def find_failure(training: Training, rounds: Mapping[int, FederatedRound]) -> Problem | None:
-    """Why the training fails instead of continuing after its newest round was abandoned; None if it
-    continues, or if that round was not abandoned."""
+def find_failure(training: Training, rounds: Rounds) -> Problem | None:
+    """Why the training must fail after its newest round was abandoned, or None if it need not."""
     number = max(rounds)
     cause = rounds[number].status.abandoned
     if cause is None:

@@ -5,28 +5,28 @@ from collections.abc import Iterator, Sequence
 
 from fedoperator.api.round import AggregationStats, FederatedRound, RoundStatus
 
-_MAX_NAMES = 5  # maximum number of participants that a remark names
+_MAX_NAMES = 5  # maximum number of participants that a warning names
 
-_TRAINING_HINT = "train the very module, or change the very arrays, that were given to rounds(...)"
+_TRAINING_HINT = "train the same module, or modify the same arrays, that you passed to rounds(...)"
 
 _TIGHT = 0.5
-"""Share of normBound from which the norm of a sealed mean suggests shortened updates. The mean of n
-shortened updates has the norm normBound if they are parallel, and 1/√n of it if orthogonal."""
+"""Share of normBound from which the norm of a sealed mean suggests clipped updates. The mean of n
+clipped updates has the norm normBound if they are parallel, and 1/√n of it if orthogonal."""
 
 _COARSE = 0.01
 """Share of a sealed mean's norm from which its rounding error is worth a warning."""
 
 NORM_BOUND_REASONS = frozenset({"NormBoundTight", "NormBoundWide"})
-"""Reasons of the remarks that tend to hold for many rounds, as normBound cannot be edited."""
+"""Reasons of the warnings that tend to hold for many rounds, as normBound cannot be edited."""
 
 
 def find_newest(rounds: Sequence[FederatedRound]) -> FederatedRound | None:
-    """The newest published round, whose remarks are shown with the training."""
+    """The newest published round, whose warnings are shown with the training."""
     return next((r for r in reversed(rounds) if r.status.phase == "Published"), None)
 
 
 def detect(status: RoundStatus) -> Iterator[tuple[str, str]]:
-    """(reason, sentence) of each remark about a published round."""
+    """(reason, message) of each anomaly in a published round."""
     accepted = [p for p in status.participants if p.state == "Accepted"]
     norms = status.measured.norms if status.measured is not None else None
     if accepted and norms is not None and norms.most == 0:
@@ -40,11 +40,9 @@ def detect(status: RoundStatus) -> Iterator[tuple[str, str]]:
             by_digest[participant.digest].append(participant.name)
     for names in by_digest.values():
         if len(names) > 1:
-            yield (
-                "SameUpdates",
-                f"{_format_names(names)} handed in the same update; if they save a model by a relative "
-                'name, they share that file: use rnd.scratch / "best.pt"',
-            )
+            hint = "if they save a model by a relative name, they share that file: use rnd.scratch"
+            text = f"{_format_names(names)} submitted the same update"
+            yield "SameUpdates", f'{text}; {hint} / "best.pt"'
 
 
 def _check_sealed_mean(measured: AggregationStats) -> Iterator[tuple[str, str]]:
@@ -57,7 +55,7 @@ def _check_sealed_mean(measured: AggregationStats) -> Iterator[tuple[str, str]]:
         causes += f"participant has changed the model; use a smaller bound, or {_TRAINING_HINT}"
         yield "NothingTrained", f"the mean of the sealed updates is zero: {causes}"
     elif norm >= _TIGHT * bound:
-        text = f"the mean update has norm {norm:.3g}, so {field} probably shortened the updates"
+        text = f"the mean update has norm {norm:.3g}, so {field} probably clipped the updates"
         yield "NormBoundTight", f"{text}; unless you want that, train with a larger bound"
     elif error is not None and error > _COARSE * norm:
         text = f"{field} is so wide that rounding adds an error of about {error:.2g} to the mean "

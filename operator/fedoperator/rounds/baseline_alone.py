@@ -6,7 +6,7 @@ baseline. A task that fails does not fail the training; `rounds.baselines` repor
 """
 
 from fedoperator.api.base import GlobalModel
-from fedoperator.api.round import FederatedRound, TaskStatus
+from fedoperator.api.round import FederatedRound, TaskStatus, any_open
 from fedoperator.api.training import Training
 from fedoperator.rounds import early_stopping, evaluation, personalization
 
@@ -19,7 +19,7 @@ _LOST = "InitialModelLost", "the status no longer names the initial model, which
 def is_pending(training: Training, rnd: FederatedRound) -> bool:
     """Whether the participants have yet to finish training alone after this round."""
     tasks = rnd.status.alone
-    return _is_due(training, rnd) and (not tasks or any(task.is_open for task in tasks))
+    return _is_due(training, rnd) and (not tasks or any_open(tasks))
 
 
 def _is_due(training: Training, rnd: FederatedRound) -> bool:
@@ -34,11 +34,11 @@ def _is_due(training: Training, rnd: FederatedRound) -> bool:
 
 
 def begin(training: Training, rnd: FederatedRound) -> FederatedRound:
-    """Add the tasks if they are due. Drop unfinished ones if an edit adds rounds or removes the
+    """Add the tasks when due. Drop unfinished ones if an edit adds rounds or removes the
     baseline."""
     tasks = rnd.status.alone
     if not _is_due(training, rnd):
-        return rnd.with_status(alone=[]) if any(task.is_open for task in tasks) else rnd
+        return rnd.with_status(alone=[]) if any_open(tasks) else rnd
     if not tasks and not training.spec.suspend:
         tasks = [TaskStatus(name=name) for name in evaluation.list_evaluators(training.spec)]
     if find_initial_model(training) is None:

@@ -1,10 +1,9 @@
-"""Computes status.baselines: what each participant measured for the initial model, for the model
-that it trained alone, and for the global model."""
+"""Computes status.baselines, which compares the initial, solo-trained and global models."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 
 from fedoperator.api.baselines import COLUMNS, Baselines, ParticipantScores, Scores
-from fedoperator.api.round import FederatedRound, TaskStatus
+from fedoperator.api.round import FederatedRound, Rounds, TaskStatus, any_open
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.rounds import evaluation, result_parsing, size_limit
 from fedtrain import contract
@@ -13,7 +12,7 @@ _TEXT_BUDGET = 120_000
 """Characters for the causes of all missing results together."""
 
 
-def compare(training: Training, rounds: Mapping[int, FederatedRound]) -> Baselines | None:
+def compare(training: Training, rounds: Rounds) -> Baselines | None:
     """The new status.baselines. What came from rounds that `rounds` lacks stays as it was."""
     spec, old = training.spec, training.status.baselines or Baselines()
     if not spec.baselines:
@@ -46,7 +45,7 @@ def compare(training: Training, rounds: Mapping[int, FederatedRound]) -> Baselin
 
 def _is_evaluated(rnd: FederatedRound) -> bool:
     tasks = rnd.status.evaluation
-    return bool(tasks) and not any(task.is_open for task in tasks)
+    return bool(tasks) and not any_open(tasks)
 
 
 def _fill_column(
@@ -65,7 +64,7 @@ def _fill_column(
         metrics = (
             size_limit.select_metrics(spec, task.metrics, limit) if task.state == "Reported" else {}
         )
-        filled.append(row.model_copy(update={column: metrics, "missing": missing}))
+        filled.append(row.replace(**{column: metrics, "missing": missing}))
     return filled
 
 

@@ -1,23 +1,28 @@
-"""Defines the values that `decide` passes to the other modules when the operator reconciles a
-training."""
+"""The inputs that `decide` passes to every step of one reconciliation."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
+from typing import Any, Self
 
-from fedoperator.api.training import Training
-from fedoperator.rounds import retry
-from fedoperator.rounds.observed import AttemptKey, Problem, WorkloadStatus
+from fedoperator.api.base import truncate_time
+from fedoperator.api.round import TaskStatus
+from fedoperator.api.training import Training, TrainingSpec
+from fedoperator.rounds import resident_pods, retry
+from fedoperator.rounds.observed import AttemptKey, Observed, Problem, WorkloadStatus
 from fedoperator.rounds.resident_pods import HUB, ResidentJob
+from fedtrain.contract import Role
 
 
 @dataclass(frozen=True, slots=True)
 class Context:
-    """The values that `decide` passes to the functions that it calls in one reconciliation.
-    children: the workload of each task that has a Job or a report of the hub. carriers: the Job of
-    each participant's resident pods, by the participant's name; the key "" has the hub's Job.
-    prepared: whether all participants have folders on the exchange volume, and resident pods have a
-    hub."""
+    """What one reconciliation knows, apart from the rounds themselves.
+
+    Attributes:
+        workloads: the status of each attempt that has a Job or a hub report.
+        resident_jobs: the Job of each participant's resident pods, and of the hub under `HUB`.
+        prepared: whether the folders, the base model and any hub are ready for participants.
+    """
 
     training: Training
     workloads: Mapping[AttemptKey, WorkloadStatus]
@@ -26,20 +31,38 @@ class Context:
     resident_jobs: Mapping[str, ResidentJob] = field(default_factory=dict)
     prepared: bool = False
 
+    @classmethod
+    def from_observed(cls, training: Training, observed: Observed, now: datetime) -> Self:
+        now = truncate_time(now)
+        residents = resident_pods.find_jobs(training.spec, observed, now)
+        workloads = resident_pods.merge_reports(observed)
+        return cls(training, workloads, observed.problems, now, residents)
+
+    @property
+    def spec(self) -> TrainingSpec:
+        return self.training.spec
+
     @property
     def has_hub(self) -> bool:
-        """Whether the Job of the hub exists, or the training has no resident pods and needs no
-        hub."""
-        return self.training.spec.pods != "Resident" or HUB in self.resident_jobs
+        """Whether the hub's Job exists, or the training needs no hub."""
+        return self.spec.pods != "Resident" or HUB in self.resident_jobs
 
     @property
     def spec_changed(self) -> bool:
         """Whether the spec changed since the last reconciliation; a change ends every back-off."""
         return self.training.generation != self.training.status.observed_generation
 
+    def find_job(self, role: Role, number: int, task: TaskStatus) -> WorkloadStatus | None:
+        """The workload of a task's current attempt in round `number`."""
+        return self.workloads.get(AttemptKey(role, number, task.name, task.attempt))
+
+    def find_result(self, role: Role, number: int, task: TaskStatus) -> Mapping[str, Any]:
+        """What that workload reported, which may be nothing."""
+        job = self.find_job(role, number, task)
+        return (job.result if job is not None else None) or {}
+
     def find_problem(self, name: str, participant: str) -> Problem | None:
-        """Why a workload has no pods: the API server refused its Job, or its resident pods are not
-        ready."""
+        """Why a workload has no pods: its Job was rejected, or its resident pods are not ready."""
         resident = self.resident_jobs.get(participant)
         return self.problems.get(name) or (resident.job.problem if resident is not None else None)
 
@@ -51,6 +74,5 @@ class Context:
         return self.now >= moment or moment - self.now > retry.MAX_BACKOFF
 
     def clamp(self, moment: datetime | None) -> datetime:
-        """`moment`, or the present time if `moment` is None or in the future, as another operator's
-        clock may be ahead."""
+        """`moment`, or now if it is None or (because another operator's clock ran ahead) later."""
         return self.now if moment is None else min(moment, self.now)

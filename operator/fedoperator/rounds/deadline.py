@@ -1,13 +1,15 @@
-"""Decides when a participant is late. A participant's time starts when all pods of its attempt are
-ready, so waiting in a queue or for a node does not count. Once the quorum has reported, a
-participant whose pods have not started has one `quorum.deadline` to start them. No deadline runs
-while the training is suspended. Tasks that have not started are never late while a participant's
-folder on the exchange volume, or the hub of resident pods, is missing."""
+"""Decides when a participant is late.
+
+Its time starts when all of its pods are ready, so waiting in a queue or for a node does not count.
+Once the quorum has reported, a participant that has not started gets one more `quorum.deadline` to
+do so. No deadline runs while the training is suspended, and tasks that have not started are never
+late while a participant's folder or the hub is missing.
+"""
 
 from datetime import datetime, timedelta
 
 from fedoperator.api.base import parse_duration
-from fedoperator.api.round import RoundStatus, TaskStatus
+from fedoperator.api.round import RoundStatus, TaskStatus, any_open
 from fedoperator.api.training import Quorum
 from fedoperator.rounds.context import Context
 from fedoperator.rounds.observed import Failure
@@ -49,49 +51,48 @@ def _time_limit(role: Role, quorum: Quorum) -> timedelta | None:
 
 
 def enforce(context: Context, status: RoundStatus) -> RoundStatus:
-    """Mark the late tasks of a round, and record the time from which the waiting tasks' deadline is
-    counted."""
+    """Mark a round's late tasks, and record when the deadline of its waiting tasks started."""
 
     def in_time(role: Role, task: TaskStatus) -> TaskStatus:
-        at = due_at(role, task, clocked, context.training.spec.quorum)
+        at = due_at(role, task, clocked, context.spec.quorum)
         return task if at is None or context.now < at else _mark_late(context, role, task)
 
     clocked = _update_clocks(context, status)
-    if context.training.spec.suspend:
+    if context.spec.suspend:
         return clocked
     return _update_clocks(context, clocked.map_tasks(in_time))
 
 
 def _update_clocks(context: Context, status: RoundStatus) -> RoundStatus:
-    spec = context.training.spec
+    spec = context.spec
     runs = context.prepared and not spec.suspend
     reported = sum(p.state == "Reported" for p in status.participants)
     clocks = {
-        "evaluating_since": any(task.is_open for task in status.evaluation),
-        "personalizing_since": any(task.is_open for task in status.personalization),
-        "alone_since": any(task.is_open for task in status.alone),
+        "evaluating_since": any_open(status.evaluation),
+        "personalizing_since": any_open(status.personalization),
+        "alone_since": any_open(status.alone),
     }
     if status.phase == "Training":
         clocks["quorum_at"] = reported >= spec.quorum.minimum
     if status.phase == "Opening":
-        clocks["opening_since"] = any(task.is_open for task in status.openings)
+        clocks["opening_since"] = any_open(status.openings)
     update = {
         name: context.clamp(getattr(status, name)) if waits and runs else None
         for name, waits in clocks.items()
     }
     unchanged = all(getattr(status, name) == value for name, value in update.items())
-    return status if unchanged else status.model_copy(update=update)
+    return status if unchanged else status.replace(**update)
 
 
 def _mark_late(context: Context, role: Role, task: TaskStatus) -> TaskStatus:
-    ran, limit = task.state == "Running", context.training.spec.quorum.deadline
+    ran, limit = task.state == "Running", context.spec.quorum.deadline
     text = f"not reported within quorum.deadline ({limit})"
     if not ran:
         text = f"not running within quorum.deadline ({limit}) after the quorum had reported"
     elif role is Role.ALONE:
         text += " for each round and the evaluation"
     if role is Role.OPEN:
-        text = f"not opened within {_time_limit(role, context.training.spec.quorum)}"
+        text = f"not opened within {_time_limit(role, context.spec.quorum)}"
     if task.reason:
         text += f": {task.reason}: {task.message}"
     # A late task that waits for its next attempt keeps the failure class of its last attempt.

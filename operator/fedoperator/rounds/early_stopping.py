@@ -1,9 +1,7 @@
 """Applies spec.stop and spec.keep.best: ends a training early, and finds its best models."""
 
-from collections.abc import Mapping
-
 from fedoperator.api.base import GlobalModel
-from fedoperator.api.round import FederatedRound, RoundStatus
+from fedoperator.api.round import FederatedRound, Rounds, RoundStatus
 from fedoperator.api.status import BestModel
 from fedoperator.api.training import Stop, Training, TrainingSpec
 
@@ -23,8 +21,7 @@ def is_last_round(training: Training, current: FederatedRound) -> bool:
 
 
 def metric_value(criterion: Stop, status: RoundStatus) -> float | None:
-    """The metric's value by which spec.stop or spec.keep compares a round's model; None if nobody
-    has measured the metric."""
+    """The value by which `criterion` ranks a round's model, or None if nobody measured it."""
     if criterion.of == "Mean":
         return status.metrics.get(criterion.metric)
     spread = status.spread.get(criterion.metric)
@@ -40,9 +37,7 @@ def _is_better(stop: Stop, value: float, best: BestModel | None) -> bool:
     return value > best.value if stop.mode == "Max" else value < best.value
 
 
-def track_best(
-    training: Training, rounds: Mapping[int, FederatedRound]
-) -> tuple[BestModel | None, int]:
+def track_best(training: Training, rounds: Rounds) -> tuple[BestModel | None, int]:
     """The best model for `spec.stop`, and the number of evaluations since the best one. `spec.stop`
     counts evaluations instead of rounds, because not every round has an evaluation."""
     criterion, status = training.spec.stopping, training.status
@@ -58,7 +53,7 @@ def track_best(
     return found, count
 
 
-def rank_best(training: Training, rounds: Mapping[int, FederatedRound]) -> list[BestModel]:
+def rank_best(training: Training, rounds: Rounds) -> list[BestModel]:
     """The models that `spec.keep.best` keeps, the best first; of equal models the earlier first."""
     criterion, count = training.spec.ranking, training.spec.keep.best
     if criterion is None or not count:
@@ -72,7 +67,7 @@ def rank_best(training: Training, rounds: Mapping[int, FederatedRound]) -> list[
     return sorted(ranked.values(), key=lambda b: (sign * b.value, b.round))[:count]
 
 
-def _list_trained(rounds: Mapping[int, FederatedRound]) -> list[tuple[int, FederatedRound]]:
+def _list_trained(rounds: Rounds) -> list[tuple[int, FederatedRound]]:
     """The rounds in order, without round 0: the baseline Initial must not change the training."""
     return [(number, rnd) for number, rnd in sorted(rounds.items()) if number > 0]
 

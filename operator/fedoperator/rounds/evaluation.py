@@ -2,24 +2,24 @@
 
 from collections.abc import Sequence
 
-from fedoperator.api.round import FederatedRound, TaskStatus
+from fedoperator.api.round import FederatedRound, TaskStatus, any_open
 from fedoperator.api.training import Training, TrainingSpec
 
 BY_ALL = "Participants"
 
 
 def is_due(training: Training, round_number: int, *, is_result: bool = False) -> bool:
-    """Whether a round's model is evaluated: every `evaluation.every` rounds and after the last.
-    is_result: whether the model is the training's result because the next round was given up, or
-    may be because it was abandoned. Such a model is always evaluated. The initial model is
-    evaluated only as a baseline."""
+    """Whether a round's model is evaluated: every `evaluation.every` rounds, and after the last.
+
+    The initial model is evaluated only as a baseline. `is_result` forces an evaluation of a model
+    that is or may be the training's result, because the next round was given up or abandoned.
+    """
     spec = training.spec
     if spec.evaluation is None:
         return False
     if round_number == 0:
         return "Initial" in spec.baselines
-    # The current round can be above spec.rounds, because the user may lower spec.rounds after the
-    # round has begun.
+    # The user may have lowered spec.rounds below the round that has already begun.
     last = max(spec.rounds, training.status.round)
     return is_result or round_number % spec.evaluation.every == 0 or round_number >= last
 
@@ -28,14 +28,13 @@ def is_pending(
     training: Training, round_number: int, tasks: Sequence[TaskStatus], *, is_result: bool = False
 ) -> bool:
     """Whether the evaluation of a round's global model is due but not finished."""
-    if any(task.is_open for task in tasks):
+    if any_open(tasks):
         return True
     return _has_no_evaluator(tasks) and is_due(training, round_number, is_result=is_result)
 
 
 def begin(training: Training, rnd: FederatedRound, *, is_result: bool = False) -> FederatedRound:
-    """Add a task for each evaluator to the record of a published round, if the evaluation is
-    due."""
+    """Add a task for each evaluator to a published round, if its evaluation is due."""
     due = is_due(training, rnd.spec.round, is_result=is_result)
     due = due and _has_no_evaluator(rnd.status.evaluation)
     if not due or training.spec.suspend:

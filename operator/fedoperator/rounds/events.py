@@ -1,11 +1,12 @@
-"""Makes the Kubernetes events for the changes of a training's status and records."""
+"""Builds the Kubernetes events for changes in a training's status and rounds."""
 
 import difflib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 
-from fedoperator.api.round import FederatedRound, RoundStatus, TaskStatus
+from fedoperator.api.round import FederatedRound, Rounds, RoundStatus, TaskStatus, any_open
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import TrainingSpec
+from fedoperator.common.formatting import pluralize
 from fedoperator.rounds import abandonment, anomalies, privacy_budget, quarantine
 from fedoperator.rounds.plan import Event
 
@@ -16,8 +17,8 @@ def build_events(
     spec: TrainingSpec,
     before: TrainingStatus,
     after: TrainingStatus,
-    rounds_before: Mapping[int, FederatedRound],
-    rounds_after: Mapping[int, FederatedRound],
+    rounds_before: Rounds,
+    rounds_after: Rounds,
 ) -> tuple[Event, ...]:
     found: list[Event] = []
     for number, rnd in sorted(rounds_after.items()):
@@ -38,7 +39,7 @@ def build_events(
     if is_new and after.phase in ("Blocked", "Failed"):
         found.append(Event(reason=after.reason, message=after.message, warning=True))
     if before.phase == "Suspended" and after.phase != "Suspended":
-        found.append(Event(reason="Resumed", message=f"goes on with round {after.round}"))
+        found.append(Event(reason="Resumed", message=f"resuming round {after.round}"))
     if after.phase != before.phase and after.phase in ("Suspended", "Succeeded"):
         found.append(Event(reason=after.phase, message=after.message))
     return tuple(found)
@@ -50,46 +51,40 @@ def _quarantine_events(
     number, known = rnd.spec.round, set() if old is None else set(quarantine.list_released(old))
     for name in quarantine.list_released(rnd):
         if name not in known:
-            text = (
-                f"round {number} needs {name} in spite of its quarantine: too few others are left"
-            )
+            text = f"round {number} invites {name} despite its quarantine: too few others are left"
             yield Event(reason="Released", message=text)
     if old is not None or before is None:
         return
     lost = {p.name: p for p in before.status.participants if quarantine.is_at_fault(p)}
     for name, until in quarantine.list_excluded(rnd).items():
         if name in lost:
-            text = f"{name} keeps losing its rounds ({lost[name].reason or lost[name].state}); left"
-            text += f" out up to round {until}, unless too few others are left (spec.quarantine)"
+            text = f"{name} keeps failing ({lost[name].reason or lost[name].state}); excluded "
+            text += f"through round {until}, unless too few others are left (spec.quarantine)"
             yield Event(reason="Quarantined", message=text, warning=True)
     for name, until in before.spec.quarantined.items():
         if until == before.spec.round and name in rnd.spec.quarantined and name not in lost:
-            text = f"{name} may be invited again from round {number} on"
+            text = f"{name} can be invited again from round {number}"
             yield Event(reason="Released", message=text)
 
 
 def _round_events(
     number: int, before: RoundStatus, after: RoundStatus, previous: RoundStatus
 ) -> Iterator[Event]:
-    """The events of a round whose status changes from `before` to `after`. previous: the status of
-    the round before it."""
+    """The events of a round whose status changes; `previous` is that of the round before it."""
     names = {p.name: p for p in before.participants}
     for p in after.participants:
         old = names.get(p.name, TaskStatus(name=p.name))
         if privacy_budget.is_spent(p) and not privacy_budget.is_spent(old):
-            text = f"round {number} goes on without {p.name}: {p.message}"
+            text = f"round {number} continues without {p.name}: {p.message}"
             yield Event(reason=p.reason, message=text)
         if p.state not in _WARNING_STATES:
             continue
         if (p.state, p.attempt) != (old.state, old.attempt):
             reason = p.reason or p.state
             text = f"round {number}, participant {p.name}, attempt {p.attempt}: {p.message}"
-            text = f"{text} ({p.state})"
-            yield Event(reason=reason, message=text, warning=True, cause=p.message)
+            yield Event(reason=reason, message=f"{text} ({p.state})", warning=True, cause=p.message)
     if after.misses > before.misses and after.phase != "Opening":
-        text = (
-            f"round {number}: too few participants can still report; failed ones are invited again"
-        )
+        text = f"round {number}: quorum not met; inviting the failed participants again"
         yield Event(reason="QuorumMissed", message=text, warning=True)
     if (cause := after.abandoned) is not None and before.abandoned is None:
         text = f"round {number} ends without a model: {cause.reason}: {cause.message}"
@@ -97,8 +92,7 @@ def _round_events(
     if after.global_model is not None and before.global_model is None:
         accepted = sum(p.state == "Accepted" for p in after.participants)
         text = f"round {number} published {after.global_model.digest}"
-        updates = "1 update" if accepted == 1 else f"{accepted} updates"
-        text += f" from {updates}" if number > 0 else ", the initial model"
+        text += f" from {pluralize(accepted, 'update')}" if number > 0 else ", the initial model"
         yield Event(reason="RoundPublished", message=text)
         repeated = anomalies.NORM_BOUND_REASONS & {
             reason for reason, _ in anomalies.detect(previous)
@@ -122,7 +116,7 @@ def _round_events(
     yield from _failure_events("baseline Alone of", before.alone, after.alone, ("Failed", "Late"))
     if after.personalized and not before.personalized:
         shown = "; ".join(
-            f"{name} {p.before:.4g} became {p.after:.4g} (worst {p.worst.name} "
+            f"{name} {p.before:.4g} -> {p.after:.4g} (worst {p.worst.name} "
             f"{p.worst.value:.4g}, best {p.best.name} {p.best.value:.4g})"
             for name, p in sorted(after.personalized.items())
         )
@@ -131,7 +125,7 @@ def _round_events(
 
 def _is_evaluated(status: RoundStatus) -> bool:
     states = [e.state for e in status.evaluation]
-    return "Reported" in states and not any(e.is_open for e in status.evaluation)
+    return "Reported" in states and not any_open(status.evaluation)
 
 
 def _missing_metric_events(spec: TrainingSpec, number: int, status: RoundStatus) -> Iterator[Event]:
@@ -145,10 +139,8 @@ def _missing_metric_events(spec: TrainingSpec, number: int, status: RoundStatus)
             continue
         near = difflib.get_close_matches(metric, status.metrics, n=1)
         remedy = f"did you mean {near[0]}?" if near else "have evaluate() return it"
-        there = (
-            f"only {', '.join(sorted(status.metrics))}" if status.metrics else "nor was any other"
-        )
-        text = f"{field}: {metric} was not measured in round {number}, {there}; {remedy}"
+        measured = ", ".join(sorted(status.metrics)) or "none"
+        text = f"{field}: {metric} was not measured in round {number} (got: {measured}); {remedy}"
         yield Event(reason="MetricMissing", message=text[:900], warning=True)
 
 

@@ -1,6 +1,8 @@
-"""Reads the results of pods into a round's record, before `decide` applies any other rule. An
-update that a participant has reported therefore counts, even if no operator ran until after the
-deadline."""
+"""Copies the results of Jobs into a round.
+
+This happens before any other rule applies, so a reported update counts even if no operator was
+running until after the deadline.
+"""
 
 import re
 from collections.abc import Mapping
@@ -11,14 +13,21 @@ from fedoperator.api.round import FederatedRound, RoundStatus, TaskStatus
 from fedoperator.api.training import Training
 from fedoperator.rounds import privacy_budget, result_parsing, retry, secagg
 from fedoperator.rounds.context import Context
-from fedoperator.rounds.observed import STARTUP_GRACE, AttemptKey, Failure, Problem, WorkloadState
+from fedoperator.rounds.observed import (
+    RESULT_LOST,
+    STARTUP_GRACE,
+    AttemptKey,
+    Failure,
+    Problem,
+    WorkloadState,
+)
 from fedoperator.rounds.workloads import workload_name
 from fedtrain import contract
 from fedtrain.contract import Role
 
 
 def collect(context: Context, rnd: FederatedRound) -> FederatedRound:
-    """Add to a round's record the state of every Job, and the result of every finished Job."""
+    """Update a round's tasks from the state and the result of their Jobs."""
     number = rnd.spec.round
     status = rnd.status.map_tasks(lambda role, a: _update_task(context, role, number, a))
     if status.phase == "Gathering":
@@ -27,7 +36,7 @@ def collect(context: Context, rnd: FederatedRound) -> FederatedRound:
         status = secagg.apply_refusals(context, number, status)
     elif status.phase == "Aggregating":
         status = _apply_aggregation(context, number, status)
-    return rnd if status is rnd.status else rnd.model_copy(update={"status": status})
+    return rnd if status is rnd.status else rnd.replace(status=status)
 
 
 def explain_pending(context: Context, rnd: FederatedRound) -> FederatedRound:
@@ -38,7 +47,7 @@ def explain_pending(context: Context, rnd: FederatedRound) -> FederatedRound:
         known = not task.is_live or key in context.workloads
         return task if known else _explain_missing_job(context, key, task)
 
-    return rnd.model_copy(update={"status": rnd.status.map_tasks(change)})
+    return rnd.replace(status=rnd.status.map_tasks(change))
 
 
 def _explain_missing_job(context: Context, key: AttemptKey, task: TaskStatus) -> TaskStatus:
@@ -49,45 +58,44 @@ def _explain_missing_job(context: Context, key: AttemptKey, task: TaskStatus) ->
 
 _MEASURING_ROLES = frozenset({Role.EVALUATE, Role.PERSONALIZE, Role.ALONE})
 _NEEDS_RESULT = frozenset({Role.INIT, Role.GATHER, Role.AGGREGATE}) | _MEASURING_ROLES
-"""Roles of tasks whose result is only in the pod's termination message; training tasks also write
-files."""
+"""Roles whose result is only in the termination message; a training task also writes a receipt."""
 
 
 def _update_task(context: Context, role: Role, number: int, task: TaskStatus) -> TaskStatus:
     if task.state not in ("Invited", "Running", "Suspended"):
         return task
-    retries = context.training.spec.retries
+    retries = context.spec.retries
     key = AttemptKey(role, number, task.name, task.attempt)
     job = context.workloads.get(key)
     if job is None:
         return _explain_missing_job(context, key, task)
     if job.state is WorkloadState.SUCCEEDED:
         result = job.result or {}
-        useless = role not in _MEASURING_ROLES and result_parsing.parse_digest(result) is None
+        useless = (
+            role not in _MEASURING_ROLES
+            and result_parsing.parse_digest(result.get("digest")) is None
+        )
         if role in _NEEDS_RESULT and (not result or useless):
-            lost = job.problem or Problem(
-                reason="ResultLost", message="the pod's result was lost; tried again"
-            )
+            lost = job.problem or RESULT_LOST
             # An evaluator that never reports a result must not delay the training for ever.
             cost = Failure.COUNTED if role in _MEASURING_ROLES else Failure.FREE
             return retry.record_failure(task, role, cost, lost, retries, context.now)
-        given = privacy_budget.task_budget(context.training.spec, role, task.name)
+        given = privacy_budget.task_budget(context.spec, role, task.name)
         if given is not None and role is Role.EVALUATE:
             result = {}  # it has no numbers that the budget covers
         return result_parsing.mark_reported(task, result, given if role is Role.TRAIN else None)
     if job.state is WorkloadState.FAILED:
         failure = job.failure or Failure.COUNTED
         problem = job.problem or Problem(reason="Failed", message="")
-        if privacy_budget.is_spent_failure(context.training.spec, role, failure, problem):
-            return privacy_budget.drop_task(context.training.spec, task, problem)
-        if task.name and context.training.spec.site_for(task.name) is None:
+        if privacy_budget.is_spent_failure(context.spec, role, failure, problem):
+            return privacy_budget.drop_task(context.spec, task, problem)
+        if task.name and context.spec.site_for(task.name) is None:
             problem = _add_network_hint(context.training, problem)
         return retry.record_failure(task, role, failure, problem, retries, context.now)
     if task.state == "Suspended":
         return task
     if job.queued:
-        # If a queue (Kueue) evicts the pods of an attempt, the attempt starts again with its full
-        # deadline.
+        # An attempt that a queue (Kueue) evicts starts over with its full deadline.
         problem = job.problem or Problem(reason="Queued", message="")
         return _mark_waiting(_restart_deadline(task), problem)
     if job.state is WorkloadState.READY:
@@ -95,16 +103,14 @@ def _update_task(context: Context, role: Role, number: int, task: TaskStatus) ->
         since = context.clamp(task.started_at if running else None)
         return task.with_state("Running", started_at=since)
     if task.started_at is not None and job.created_at - task.started_at > STARTUP_GRACE:
-        # If a Job was created more than OVERDUE after the start of its attempt, the Job replaces a
-        # deleted one. The clocks of the operator and of the cluster may differ by less than
-        # OVERDUE.
+        # A Job this much younger than its attempt replaces a deleted one; a smaller difference
+        # may be clock skew between the operator and the cluster.
         task = _restart_deadline(task)
     return _mark_waiting(task, job.problem or Problem(reason="", message=""))
 
 
 def _restart_deadline(task: TaskStatus) -> TaskStatus:
-    """The task after its pods were replaced: Invited again, with a deadline that starts when the
-    new pods run."""
+    """Make a task whose pods were replaced Invited again, so that its deadline restarts."""
     running = task.state == "Running"
     return task.with_state("Invited", started_at=None) if running else task
 
@@ -117,43 +123,36 @@ def _mark_waiting(task: TaskStatus, problem: Problem) -> TaskStatus:
 
 
 def _apply_aggregation(context: Context, number: int, status: RoundStatus) -> RoundStatus:
-    """The round's status after its aggregation: Published, or back in the phase Training if too
-    many updates were rejected."""
+    """Publish the round after its aggregation, or go back to Training if too few were accepted."""
     aggregation = status.aggregation
     assert aggregation is not None, "asked only while aggregating"
-    job = context.workloads.get(AttemptKey(Role.AGGREGATE, number, "", aggregation.attempt))
-    result = (job.result if job is not None else None) or {}
+    job = context.find_job(Role.AGGREGATE, number, aggregation)
+    result = context.find_result(Role.AGGREGATE, number, aggregation)
     short = aggregation.state == "Retrying" and aggregation.failure == Failure.VERDICTS
-    if short and context.training.spec.key_holders:
+    if short and context.spec.key_holders:
         return secagg.reject_openings(status, result)
     rejected = result_parsing.parse_rejections(status.candidates, result)
     if short and rejected:
         participants = [result_parsing.apply_rejection(p, rejected) for p in status.participants]
-        return status.model_copy(update={"phase": "Training", "participants": participants})
+        return status.replace(phase="Training", participants=participants)
     if aggregation.state != "Reported":
         return status
     folder = contract.global_folder(number, aggregation.attempt)
     file = contract.MODEL_INDEX_FILE if job is not None and job.nodes > 1 else None
     before = context.training.status.global_model
+    base = None if before is None else before.base_model
     model = build_global_model(
-        context.training,
-        number,
-        folder,
-        aggregation.digest,
-        file=file,
-        base_model=None if before is None else before.base_model,
+        context.training, number, folder, aggregation.digest, file=file, base_model=base
     )
-    spec, measured = context.training.spec, result_parsing.parse_stats(result)
+    spec, measured = context.spec, result_parsing.parse_stats(result)
     if spec.key_holders:
         measured = result_parsing.parse_sealed_stats(spec, result, len(status.candidates))
-    return status.model_copy(
-        update={
-            "phase": "Published",
-            "published_at": context.now,
-            "participants": _accept_updates(context.training, status, rejected, result),
-            "global_model": model,
-            "measured": measured,
-        }
+    return status.replace(
+        phase="Published",
+        published_at=context.now,
+        participants=_accept_updates(context.training, status, rejected, result),
+        global_model=model,
+        measured=measured,
     )
 
 
@@ -173,7 +172,7 @@ def _accept_updates(
                 result_parsing.fill_from_receipt(p, result, training.spec.budget), rejected
             )
             if p.state == "Reported":
-                p = p.model_copy(update={"state": "Accepted"})
+                p = p.replace(state="Accepted")
         settled.append(p)
     weights = {
         p.name: contract.compute_weight(p.samples or 0, by, maximum)
@@ -186,9 +185,7 @@ def _accept_updates(
     compared = {p.name: p for p in result_parsing.add_norms(accepted, result)}
     settled = [compared.get(p.name, p) for p in settled]
     return [
-        p.model_copy(update={"weight": weights[p.name] / total})
-        if p.name in weights and total
-        else p
+        p.replace(weight=weights[p.name] / total) if p.name in weights and total else p
         for p in settled
     ]
 
@@ -202,8 +199,7 @@ def build_global_model(
     file: str | None = None,
     base_model: str | None = None,
 ) -> GlobalModel:
-    """The global model in `folder`. file: the model's index, if the model has several files.
-    base_model: the digest of the frozen base model."""
+    """The global model in `folder`. `file` is its index, if it consists of several files."""
     assert digest is not None, "a result without a digest was no success"
     root = contract.training_folder(training.name, training.uid)
     path = f"{root}/{folder}/{file or contract.MODEL_FILE}"
@@ -216,8 +212,8 @@ _NETWORK_ERROR = re.compile(
 
 
 def _add_network_hint(training: Training, problem: Problem) -> Problem:
-    """Add a remedy to the message of a `Problem` that NetworkPolicies may have caused."""
+    """Add a hint to a problem that NetworkPolicies may have caused."""
     if training.spec.network.policy == "None" or not _NETWORK_ERROR.search(problem.message):
         return problem
-    remedy = "its pods reach only each other and DNS: spec.network.egress allows more"
+    remedy = "its pods can reach only each other and DNS; use spec.network.egress to allow more"
     return replace(problem, message=f"{problem.message} ({remedy})")

@@ -10,7 +10,7 @@ from fedtrain import contract
 
 
 def compute(spec: TrainingSpec, evaluations: Sequence[TaskStatus]) -> dict[str, Spread]:
-    """For each metric of `result_parsing.mean_metrics`, the evaluators with the worst and the best value."""
+    """For each metric, the evaluators with the worst and the best value."""
     done = [e for e in evaluations if e.state == "Reported"]
     names = result_parsing.mean_metrics(spec, evaluations)
     return {name: _metric_spread(spec, name, done) for name in names}
@@ -21,12 +21,8 @@ def compare_fine_tuning(
 ) -> dict[str, PersonalizedMetric]:
     """The mean, worst and best value of each metric measured before and after fine-tuning."""
     done = [t for t in tuned if t.state == "Reported"]
-    before = result_parsing.mean_metrics(
-        spec, [t.model_copy(update={"metrics": _common_metrics(t, t.before)}) for t in done]
-    )
-    after = result_parsing.mean_metrics(
-        spec, [t.model_copy(update={"metrics": _common_metrics(t, t.metrics)}) for t in done]
-    )
+    before = result_parsing.mean_metrics(spec, [_restrict(t, t.before) for t in done])
+    after = result_parsing.mean_metrics(spec, [_restrict(t, t.metrics) for t in done])
     found = {}
     for name in after:
         spread = _metric_spread(spec, name, [t for t in done if name in t.before])
@@ -37,8 +33,7 @@ def compare_fine_tuning(
 
 
 def format_worst(spec: TrainingSpec, score: str, evaluations: Sequence[TaskStatus]) -> str:
-    """The evaluator with the worst value of a metric, such as `south accuracy=0.81`, for a column
-    of kubectl; empty if only one participant evaluated."""
+    """`south accuracy=0.81`: the worst evaluator for kubectl, or empty if there is only one."""
     name = score.partition("=")[0]
     done = [e for e in evaluations if e.state == "Reported" and name in e.metrics]
     if len(done) < 2:
@@ -47,10 +42,10 @@ def format_worst(spec: TrainingSpec, score: str, evaluations: Sequence[TaskStatu
     return f"{extreme.name} {name}={extreme.value:.4g}"
 
 
-def _common_metrics(tuned: FineTuneStatus, metrics: dict[str, float]) -> dict[str, float]:
-    return {
-        name: value for name, value in metrics.items() if name in {*tuned.before} & {*tuned.metrics}
-    }
+def _restrict(task: FineTuneStatus, metrics: dict[str, float]) -> FineTuneStatus:
+    """The task with those of `metrics` that it measured both before and after fine-tuning."""
+    common = task.before.keys() & task.metrics.keys()
+    return task.replace(metrics={name: v for name, v in metrics.items() if name in common})
 
 
 def _metric_spread(spec: TrainingSpec, metric: str, done: Sequence[TaskStatus]) -> Spread:

@@ -1,4 +1,4 @@
-"""Has the base model of `spec.model.base.hub` fetched, once the training's folders exist.
+"""Fetches the base model of `spec.model.base.hub`, once the training's folders exist.
 
 No participant's pod starts before status.base has the model's commit and digest. `fedtrain run`
 fetches the model itself and sets status.base beforehand, so only a cluster has this task.
@@ -12,10 +12,8 @@ from fedoperator.api.status import FetchedModel
 from fedoperator.api.training import Training
 from fedoperator.rounds import retry
 from fedoperator.rounds.context import Context
-from fedoperator.rounds.observed import AttemptKey, Failure, Problem
+from fedoperator.rounds.observed import RESULT_LOST, Failure, Problem
 from fedtrain.contract import Role
-
-_LOST = Problem(reason="ResultLost", message="the pod's result was lost; tried again")
 
 
 def find_base(training: Training, rounds: Iterable[FederatedRound]) -> FetchedModel | None:
@@ -35,10 +33,8 @@ def is_missing(training: Training, rounds: Iterable[FederatedRound]) -> bool:
 
 
 def request(rnd: FederatedRound, orphan: TaskStatus | None) -> FederatedRound:
-    """Add the task `fetch` to a round's record, unless it has one.
-
-    forgotten: the last attempt that still has a Job, if somebody has deleted the record.
-    """
+    """Add the task `fetch` to a round, unless it has one. `orphan` is the last attempt that still
+    has a Job, if somebody deleted the round."""
     if rnd.status.fetch is not None:
         return rnd
     return rnd.with_status(fetch=FetchStatus(attempt=orphan.attempt + 1 if orphan else 1))
@@ -49,11 +45,11 @@ def record_commit(context: Context, rnd: FederatedRound) -> FederatedRound:
     task = rnd.status.fetch
     if task is None or task.state != "Reported" or task.commit is not None:
         return rnd
-    job = context.workloads.get(AttemptKey(Role.FETCH, rnd.spec.round, "", task.attempt))
+    job = context.find_job(Role.FETCH, rnd.spec.round, task)
     commit = (job.result or {}).get("commit") if job is not None else None
     if task.digest is not None and isinstance(commit, str) and re.fullmatch("[0-9a-f]{40}", commit):
-        return rnd.with_status(fetch=task.model_copy(update={"commit": commit}))
-    lost, retries = (job and job.problem) or _LOST, context.training.spec.retries
+        return rnd.with_status(fetch=task.replace(commit=commit))
+    lost, retries = (job and job.problem) or RESULT_LOST, context.spec.retries
     again = retry.record_failure(task, Role.FETCH, Failure.FREE, lost, retries, context.now)
     return rnd.with_status(fetch=again)
 

@@ -1,5 +1,4 @@
-"""The values that `decide` takes: the training's workloads, and the reports of the hub of resident
-pods."""
+"""The input of `decide`: a training's workloads, and the hub's reports about resident pods."""
 
 import enum
 from collections.abc import Mapping
@@ -14,12 +13,10 @@ STARTUP_GRACE = timedelta(seconds=30)
 a Job does not show that an image cannot be pulled or that a claim is missing."""
 
 SIDECAR_RUNS = "SidecarRuns"
-"""The reason that a task shows if its pod's own container has ended while an injected sidecar still
-runs."""
+"""Reason of a task whose own container has ended while an injected sidecar still runs."""
 
 SITE_AWAY = "SiteAway"
-"""The reason that a task shows if the agent of its site no longer answers; the site's pods may
-still run."""
+"""Reason of a task whose site's agent no longer answers; its pods may still be running."""
 
 
 class Failure(enum.StrEnum):
@@ -57,14 +54,21 @@ class Problem:
     message: str
 
 
+RESULT_LOST = Problem(reason="ResultLost", message="the pod's result was lost; retrying")
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WorkloadStatus:
-    """One workload of a training: a Job on a cluster, processes on a laptop. ended_at: when the
-    workload ended, or None if it still runs or the time is unknown. trouble: why the workload
-    failed or is not ready. result: what the pod reported, or None if the pod's termination message
-    is lost. resident: whether the pods stay after their task and take further tasks. made_of: the
-    digest of the spec's fields from which the pods were made (`resident_pods.hash_spec`); empty if the
-    digest is unknown. queued: whether the Job waits in a queue, or a user has suspended it."""
+    """One observed workload: a Job on a cluster, or processes on a laptop.
+
+    Attributes:
+        ended_at: when it ended, or None if it is still running or the time is unknown.
+        problem: why it failed or is not ready.
+        result: what the pod reported, or None if its termination message was lost.
+        resident: whether the pods stay after their task and take further ones.
+        spec_hash: `resident_pods.hash_spec` when the pods were created, or empty if unknown.
+        queued: whether the Job waits in a queue, or a user has suspended it.
+    """
 
     key: AttemptKey
     name: str
@@ -88,9 +92,8 @@ class WorkloadStatus:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HubReport:
-    """A report of the hub on one task of a resident pod. carrier: the uid of the pod's Job. since:
-    when the operator first read the report. expired: whether the hub told the idle pod to stop, and
-    the pod still runs 60 s later."""
+    """The hub's report on one task of a resident pod. `since` is when the operator first read it,
+    and `expired` means that the pod still runs 60 s after the hub told it to stop."""
 
     key: AttemptKey
     job_uid: str
@@ -104,9 +107,12 @@ class HubReport:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Observed:
-    """What the operator has read about one training: its workloads, refused Jobs, and the hub's
-    reports. troubles: why the API server refused a Job, by the workload's name. heard_since: since
-    when the hub's reports on resident pods are complete, or None if they are incomplete."""
+    """What the operator has read about one training.
+
+    Attributes:
+        problems: why the API server rejected a Job, by the workload's name.
+        reports_since: since when the hub's reports have been complete, or None if they are not.
+    """
 
     workloads: tuple[WorkloadStatus, ...] = ()
     problems: Mapping[str, Problem] = field(default_factory=dict)

@@ -1,8 +1,10 @@
-"""After the last round, every participant may fine-tune the global model for itself. The
-fine-tuning begins when a model is published, evaluated, and certain to be the last. A failed
-fine-tuning does not fail the training, and quorum.deadline limits the time of a fine-tuning."""
+"""Lets every participant fine-tune the last global model for itself.
 
-from fedoperator.api.round import FederatedRound, FineTuneStatus
+This begins once a model is published, evaluated and certain to be the last. quorum.deadline
+applies, but a failed fine-tuning does not fail the training.
+"""
+
+from fedoperator.api.round import FederatedRound, FineTuneStatus, any_open
 from fedoperator.api.training import Training
 from fedoperator.rounds import early_stopping, evaluation
 
@@ -10,7 +12,7 @@ from fedoperator.rounds import early_stopping, evaluation
 def is_pending(training: Training, rnd: FederatedRound) -> bool:
     """Whether the fine-tuning after this round is due but not finished."""
     tuned = rnd.status.personalization
-    return _is_due(training, rnd) and (not tuned or any(t.is_open for t in tuned))
+    return _is_due(training, rnd) and (not tuned or any_open(tuned))
 
 
 def _is_due(training: Training, rnd: FederatedRound) -> bool:
@@ -24,11 +26,10 @@ def _is_due(training: Training, rnd: FederatedRound) -> bool:
 
 
 def begin(training: Training, rnd: FederatedRound) -> FederatedRound:
-    """Begin the fine-tuning if it is due, or drop an unfinished fine-tuning if an edit of the spec
-    adds rounds."""
+    """Add the tasks when they are due, or drop unfinished ones if an edit adds rounds."""
     spec, tuned = training.spec, rnd.status.personalization
     if not _is_due(training, rnd):
-        unfinished = any(t.is_open for t in tuned)
+        unfinished = any_open(tuned)
         return rnd.with_status(personalization=[]) if unfinished else rnd
     if tuned or spec.suspend:
         return rnd

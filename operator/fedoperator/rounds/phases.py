@@ -1,16 +1,18 @@
-"""Begins rounds, and moves them through their phases: Preparing, Initialising or Training,
-Aggregating, Published. Sealed rounds also have the phases Gathering and Opening, and may end as
-Abandoned."""
+"""The round's state machine: Preparing, Initialising or Training, Aggregating, Published.
 
-from collections.abc import Mapping
+With secure aggregation, a round also passes through Gathering and Opening, and may be Abandoned.
+"""
+
 from functools import partial
 
 from fedoperator.api.round import (
     Candidate,
     FederatedRound,
+    Rounds,
     RoundSpec,
     RoundStatus,
     TaskStatus,
+    any_open,
     round_name,
 )
 from fedoperator.api.training import Training
@@ -41,14 +43,9 @@ from fedtrain import contract
 from fedtrain.contract import Role
 
 
-def begin_round(
-    context: Context, number: int, previous: FederatedRound | None = None
-) -> FederatedRound:
-    """The record of a new round. before: the record of the previous round, if known."""
-    spec, history = (
-        context.training.spec,
-        quarantine.update_history(context.training.spec, previous),
-    )
+def begin_round(context: Context, number: int, previous: FederatedRound | None) -> FederatedRound:
+    """A new round, which inherits quarantines and spent budgets from the previous one."""
+    spec, history = context.spec, quarantine.update_history(context.spec, previous)
     invited: tuple[str, ...] = (spec.participants[0].name,)
     spent, names = privacy_budget.list_spent(spec, previous), [p.name for p in spec.participants]
     if number > 0:
@@ -76,8 +73,8 @@ def begin_round(
 
 
 def create_missing_round(context: Context, previous: FederatedRound | None) -> FederatedRound:
-    """Make the record of a round that has none: the first round, or a round whose record was
-    deleted. If the round's model is published already, the record has only this model."""
+    """Create the current round, because it is the first or somebody deleted it. If its model is
+    already published, the round contains only that model."""
     status = context.training.status
     rnd, model = begin_round(context, status.round, previous), status.global_model
     if model is None or model.round < status.round:
@@ -87,7 +84,7 @@ def create_missing_round(context: Context, previous: FederatedRound | None) -> F
 
 
 def init_status(context: Context, rnd: FederatedRound) -> FederatedRound:
-    """Give a round's record its first status, if the operator has not written a status yet."""
+    """Give a round its first status, unless it has one."""
     if rnd.status.started_at is not None:
         return rnd
     number = rnd.spec.round
@@ -99,7 +96,7 @@ def init_status(context: Context, rnd: FederatedRound) -> FederatedRound:
     )
 
 
-def can_begin_next(context: Context, rounds: Mapping[int, FederatedRound]) -> bool:
+def can_begin_next(context: Context, rounds: Rounds) -> bool:
     """Whether the round after the newest one may begin. The evaluation of a global model may
     overlap one later round, but not two."""
     training, current = context.training, rounds[max(rounds)]
@@ -128,7 +125,7 @@ def advance_round(context: Context, rnd: FederatedRound) -> FederatedRound:
     while rnd.status.phase in steps:
         before = rnd.status.phase
         status = steps[before](context, rnd)
-        rnd = rnd.model_copy(update={"status": status})
+        rnd = rnd.replace(status=status)
         if status.phase == before:
             break
     return advance_evaluation(context, rnd)
@@ -136,86 +133,77 @@ def advance_round(context: Context, rnd: FederatedRound) -> FederatedRound:
 
 def _advance_preparing(context: Context, rnd: FederatedRound) -> RoundStatus:
     phase = "Training" if rnd.spec.round else "Initialising"
-    return rnd.status.model_copy(update={"phase": phase} if context.prepared else {})
+    return rnd.status.replace(phase=phase) if context.prepared else rnd.status
 
 
 def _advance_initializing(context: Context, rnd: FederatedRound) -> RoundStatus:
-    status, spec = rnd.status, context.training.spec
+    status, spec = rnd.status, context.spec
     # If spec.model names no claim, the first participant's script makes the initial model.
     name = "" if spec.model.claim_name is not None else spec.participants[0].name
     init = status.init or TaskStatus(name=name)
     if init.state == "Reported":
         folder = contract.global_folder(rnd.spec.round, init.attempt)
         declared = spec.model.base.digest if spec.model.base is not None else None
-        base = init.base_model or declared
         model = job_results.build_global_model(
-            context.training, 0, folder, init.digest, base_model=base
+            context.training, 0, folder, init.digest, base_model=init.base_model or declared
         )
-        update = {"phase": "Published", "published_at": context.now, "global_model": model}
-        return status.model_copy(update=update)
+        return status.replace(phase="Published", published_at=context.now, global_model=model)
     if spec.suspend:
         return status
-    # If the first participant changed, the new one makes the initial model, unless the old one
-    # already runs.
+    # If the first participant changed, the new one takes over unless the old one is running.
     if init.name != name and (init.state != "Running" or spec.participant(init.name) is None):
-        init = retry.reinvite(init).model_copy(update={"name": name})
-    return status.model_copy(update={"init": init})
+        init = retry.reinvite(init).replace(name=name)
+    return status.replace(init=init)
 
 
 def _advance_training(context: Context, rnd: FederatedRound) -> RoundStatus:
-    spec = context.training.spec
+    spec = context.spec
     if privacy_budget.is_exhausted(spec, rnd):
         return privacy_budget.give_up_round(rnd.status)
     status = deadline.enforce(context, rnd.status)
     state = quorum.check(status.participants, spec.quorum)
     if state is QuorumState.MISSED:
-        return quorum_retry.invite_more(context, rnd.model_copy(update={"status": status}))
-    update: dict[str, object] = {"not_before": None}
-    if state is QuorumState.CLOSED and not spec.suspend:
-        reported = {p.name: p.attempt for p in status.participants if p.state == "Reported"}
-        phase, task = ("Gathering", "gathering") if spec.key_holders else _AGGREGATION
-        last = getattr(status, task)
-        update |= {
-            "phase": phase,
-            "candidates": [Candidate(name=n, attempt=a) for n, a in sorted(reported.items())],
-            task: TaskStatus() if last is None else retry.next_attempt(last),
-        }
-    return status.model_copy(update=update)
-
-
-_AGGREGATION = "Aggregating", "aggregation"
+        return quorum_retry.invite_more(context, rnd.replace(status=status))
+    status = status.replace(not_before=None)
+    if state is not QuorumState.CLOSED or spec.suspend:
+        return status
+    reported = {p.name: p.attempt for p in status.participants if p.state == "Reported"}
+    status = status.replace(
+        candidates=[Candidate(name=n, attempt=a) for n, a in sorted(reported.items())]
+    )
+    if spec.key_holders:
+        return status.replace(phase="Gathering", gathering=retry.start(status.gathering))
+    return status.replace(phase="Aggregating", aggregation=retry.start(status.aggregation))
 
 
 def _advance_opening(context: Context, rnd: FederatedRound) -> RoundStatus:
     status = deadline.enforce(context, rnd.status)
-    return secagg.advance_opening(context, rnd.model_copy(update={"status": status}))
+    return secagg.advance_opening(context, rnd.replace(status=status))
 
 
 def advance_evaluation(
     context: Context, rnd: FederatedRound, *, is_result: bool = False
 ) -> FederatedRound:
-    """Begin a published round's evaluation, fine-tuning and baseline Alone if they are due.
-    is_result: whether the round's model is the training's result, as in `evaluation.is_due`."""
+    """Begin a published round's evaluation, fine-tuning and baseline Alone when they are due. For
+    `is_result`, see `evaluation.is_due`."""
     if rnd.status.phase != "Published":
         return rnd
-    # Shorten the round's record first, so that every reconciliation computes the means of the same
-    # metrics.
-    rnd = size_limit.truncate_round(context.training.spec, rnd)
+    # Truncate first, so that every reconciliation averages the same metrics.
+    rnd = size_limit.truncate_round(context.spec, rnd)
     evaluate = partial(evaluation.begin, is_result=is_result)
     for begin in (evaluate, personalization.begin, baseline_alone.begin):
         rnd = begin(context.training, rnd)
-        rnd = rnd.model_copy(update={"status": deadline.enforce(context, rnd.status)})
+        rnd = rnd.replace(status=deadline.enforce(context, rnd.status))
         rnd = _summarize(context.training, rnd)
     return rnd
 
 
 def _summarize(training: Training, rnd: FederatedRound) -> FederatedRound:
-    """Add the mean results of the evaluation and of the fine-tuning to the round's record, once
-    each is over."""
+    """Add the mean results of the evaluation and of the fine-tuning, once each is over."""
     spec, status = training.spec, rnd.status
-    done = not any(task.is_open for task in status.evaluation)
+    done = not any_open(status.evaluation)
     tuned = status.personalization
-    over = bool(tuned) and not any(task.is_open for task in tuned)
+    over = bool(tuned) and not any_open(tuned)
     metrics = status.metrics or (
         result_parsing.mean_metrics(spec, status.evaluation) if done else {}
     )
@@ -234,10 +222,10 @@ def _summarize(training: Training, rnd: FederatedRound) -> FederatedRound:
 def drop_unfinished(training: Training, rnd: FederatedRound) -> FederatedRound:
     """Drop all unfinished tasks of a round after the end of the training."""
 
-    def ended(_: Role, task: TaskStatus) -> TaskStatus:
+    def drop(_: Role, task: TaskStatus) -> TaskStatus:
         over = (quorum.TRAINING_OVER, "the training is over")
         return task.with_state("Dropped", *over) if task.is_open else task
 
     rnd = rnd.with_status(evaluating_since=None, personalizing_since=None, alone_since=None)
-    rnd = rnd.model_copy(update={"status": rnd.status.map_tasks(ended)})
+    rnd = rnd.replace(status=rnd.status.map_tasks(drop))
     return _summarize(training, rnd) if rnd.status.phase == "Published" else rnd

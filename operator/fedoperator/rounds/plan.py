@@ -1,7 +1,8 @@
-"""Defines the plan that `decide` returns: what the operator writes next for a training. The
-operator and `fedtrain run` first write the rounds' records, then the training's status, then they
-create and delete Jobs. A crash of the operator between any two writes is safe
-(tests/rounds/test_crashes.py)."""
+"""The output of `decide`: what the operator writes next for a training.
+
+The operator and `fedtrain run` write the rounds first, then the training's status, and then create
+and delete Jobs. A crash between any two writes is safe (tests/rounds/test_crashes.py).
+"""
 
 from dataclasses import dataclass
 from datetime import datetime
@@ -14,9 +15,8 @@ from fedoperator.rounds.workloads import Workload
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Event:
-    """A Kubernetes event about the training; the operator emits the event after it has written the
-    training's status.
-    cause: the part of the event's message that says why a participant failed."""
+    """A Kubernetes event, emitted after the status is written. `cause` is the part of its message
+    that says why a participant failed."""
 
     reason: str
     message: str
@@ -26,13 +26,16 @@ class Event:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """What the operator writes next for a training. wake_at: when the operator must reconcile the
-    training again, even without a watch event. records: the FederatedRounds that are new
-    (resource_version "") or changed. forget_before: the oldest round whose record stays;
-    spec.history limits the number of records. handed: the workloads that the hub sends to resident
-    pods; every plan has the complete list, without the first task of each Job, which comes with the
-    Job. idle_timeout: seconds without a task after which the hub tells a resident pod to stop.
-    over: whether the hub tells all resident pods to stop."""
+    """What the operator writes next for a training.
+
+    Attributes:
+        rounds: the FederatedRounds that are new (without a resource_version) or changed.
+        dispatch: all tasks that the hub sends to resident pods, except the first of each Job.
+        idle_timeout: seconds without a task after which the hub stops a resident pod.
+        shutdown: whether the hub stops all resident pods.
+        prune_before: the oldest round to keep, as spec.history requires.
+        wake_at: when to reconcile again, even without a watch event.
+    """
 
     status: TrainingStatus
     rounds: tuple[FederatedRound, ...] = ()

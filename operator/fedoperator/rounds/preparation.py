@@ -1,8 +1,9 @@
-"""Prepares the participants' folders on the exchange volume, and the hub, which gives tasks to
-resident pods. The task `prepare` creates the participants' folders; in a training with resident
-pods, the pod of this task stays as the hub. While a participant's folder or the hub of resident
-pods is missing, no new pod starts a participant's script, and no round begins. After a participant
-is added, all retries wait for the task `prepare`."""
+"""Prepares the participants' folders on the exchange volume, and the hub.
+
+The task `prepare` creates the folders; with resident pods, its pod then stays on as the hub. While
+a folder or the hub is missing, such as after a participant was added, no round begins and no new
+pod runs a participant's script, not even for a retry.
+"""
 
 import hashlib
 from collections.abc import Collection, Iterable
@@ -43,17 +44,16 @@ def _is_ready(context: Context, rounds: Iterable[FederatedRound]) -> bool:
 def request(
     context: Context, rnd: FederatedRound, rounds: Collection[FederatedRound]
 ) -> FederatedRound:
-    """Add a new task `prepare` to a round's record, unless such a task is unfinished or the
-    training is suspended. If only the base model is missing, add the task `fetch` instead."""
-    if _is_ready(context, rounds) and not context.training.spec.suspend:
+    """Add the task `prepare` to a round, unless one is open or the training is suspended. If only
+    the base model is missing, add the task `fetch` instead."""
+    if _is_ready(context, rounds) and not context.spec.suspend:
         return model_fetch.request(rnd, find_orphan(context, Role.FETCH, rnd.spec.round))
     tasks = [r.status.prepare for r in rounds]
-    if context.training.spec.suspend or any(task is not None and task.is_open for task in tasks):
+    if context.spec.suspend or any(task is not None and task.is_open for task in tasks):
         return rnd
     prepare = rnd.status.prepare
     again = TaskStatus() if prepare is None else retry.reinvite(prepare)
-    # If the hub of resident pods is gone, wait before the next `prepare`, unless the spec was
-    # edited.
+    # If the hub is gone, back off before the next `prepare`, unless the spec was edited.
     if prepare is not None and not context.has_hub and not context.spec_changed:
         wait = truncate_time(context.now + retry.backoff(prepare.attempt))
         again = prepare.with_state("Retrying", not_before=wait)
@@ -61,9 +61,8 @@ def request(
 
 
 def find_orphan(context: Context, role: Role, number: int) -> TaskStatus | None:
-    """The last preparation or aggregation of a round whose record was deleted by hand. The result
-    of a task from a deleted record does not count, because only that record named the task's
-    folders or updates."""
+    """The last attempt at a task of a round that somebody deleted. Its result does not count,
+    because only the deleted round named its folders or updates."""
     which = (
         role,
         number,

@@ -1,10 +1,8 @@
-"""Decides what happens when the participants' patients have spent their privacy budget.
+"""Decides what happens when participants run out of differential privacy budget.
 
-Each participant itself counts how much of the privacy budget its patients have spent. If one more
-round would exceed the privacy budget, a participant trains nothing and reports BudgetSpent. The
-operator does not count the report BudgetSpent as a failure, and no later round invites a
-participant that has sent it. If fewer participants than quorum.minimum have budget left, the
-training ends with the last published model.
+Each participant does its own accounting, and reports BudgetSpent instead of training a round that
+would exceed the budget. That is not a failure, but no later round invites it. Once fewer than
+quorum.minimum participants have budget left, the training ends with the last published model.
 """
 
 import decimal
@@ -51,8 +49,7 @@ def is_spent(task: TaskStatus) -> bool:
 
 
 def list_spent(spec: TrainingSpec, rnd: FederatedRound | None) -> list[str]:
-    """The participants whose patients have no privacy budget left after the round of `rnd`,
-    which may be unfinished."""
+    """The participants with no privacy budget left after `rnd`, which may be unfinished."""
     if spec.budget is None or rnd is None:
         return []
     names = {p.name for p in rnd.status.participants if is_spent(p)} | {*rnd.spec.spent}
@@ -60,8 +57,7 @@ def list_spent(spec: TrainingSpec, rnd: FederatedRound | None) -> list[str]:
 
 
 def epsilons(spec: TrainingSpec, rnd: FederatedRound | None) -> dict[str, float]:
-    """Participant → the epsilon (privacy budget) that each of its patients has spent. Participants
-    that were removed from the spec are missing."""
+    """The epsilon spent per patient, for each participant that is still in the spec."""
     known = {} if rnd is None else rnd.epsilons
     return {name: epsilon for name, epsilon in known.items() if spec.participant(name) is not None}
 
@@ -75,8 +71,7 @@ def format_spent(spec: TrainingSpec, rnd: FederatedRound) -> str:
 
 
 def format_epsilon(epsilon: float) -> str:
-    """An epsilon with two digits, such as 2.0 or 0.75; rounded up, so that it never looks smaller
-    than it is."""
+    """An epsilon with two digits, like 2.0 or 0.75, rounded up so that it never looks smaller."""
     return f"{_TWO_DIGITS.create_decimal(repr(epsilon)):f}"
 
 
@@ -84,8 +79,7 @@ def is_exhausted(spec: TrainingSpec, rnd: FederatedRound) -> bool:
     """Whether a round can never reach its quorum, because too few participants have budget left."""
     if rnd.status.phase != "Training" or spec.budget is None:
         return False
-    # A training with too few participants waits for more participants, with or without a privacy
-    # budget.
+    # A training with too few participants in its spec waits for more, whatever the budget.
     total = len(spec.participants)
     return total >= spec.quorum.minimum > total - len(list_spent(spec, rnd))
 
@@ -93,12 +87,11 @@ def is_exhausted(spec: TrainingSpec, rnd: FederatedRound) -> bool:
 def give_up_round(status: RoundStatus) -> RoundStatus:
     """Drop the round's unfinished tasks, which would spend privacy budget for nothing."""
     ended = [p.with_state("Dropped", *_GIVEN_UP) if p.is_open else p for p in status.participants]
-    return status.model_copy(update={"participants": ended, "not_before": None})
+    return status.replace(participants=ended, not_before=None)
 
 
 def describe_end(training: Training, rnd: FederatedRound, newest: int) -> Problem:
-    """Why the training ends for lack of privacy budget during the round of `rnd`, and which
-    model is the training's result. newest: the round of the last published model."""
+    """Why the training ends during `rnd`; `newest` is the round of the last published model."""
     spec, number = training.spec, rnd.spec.round - 1
     messages = [p.message for p in rnd.status.participants if is_spent(p)]
     left = len(spec.participants) - len(list_spent(spec, rnd))

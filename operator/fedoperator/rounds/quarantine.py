@@ -1,8 +1,9 @@
-"""Puts participants that failed in too many rounds in a row into quarantine, so that the next
-rounds do not invite them. A participant fails in a round by its own fault if its task fails, its
-update is rejected, or its running pods miss the deadline. Disruptions, queues and a full exchange
-volume are no fault of a participant. A round's record says in how many earlier rounds each
-participant had failed, so the last record is enough to make the next record."""
+"""Quarantines participants that fail in too many consecutive rounds, so that rounds skip them.
+
+A participant is at fault if its task fails, its update is rejected, or its running pods miss the
+deadline, but not for disruptions, queues or a full exchange volume. Each round carries the counts
+so far, so the previous round is enough to begin the next.
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -14,19 +15,17 @@ from fedoperator.rounds import privacy_budget
 
 @dataclass(frozen=True, slots=True)
 class FailureHistory:
-    """The participants that had failed in earlier rounds by their own fault when a new round began.
-    losing: for each participant, the number of rounds in a row in which the participant failed.
-    quarantined: for each participant in quarantine, the last round of the quarantine. Until an
-    update of a participant in `quarantined` is accepted, each further failed round begins a new
-    quarantine."""
+    """The failures before a new round; see `RoundSpec.losing` and `RoundSpec.quarantined`.
+
+    Until a quarantined participant has an update accepted, each failure starts a new quarantine.
+    """
 
     losing: Mapping[str, int] = field(default_factory=dict)
     quarantined: Mapping[str, int] = field(default_factory=dict)
 
 
 def update_history(spec: TrainingSpec, previous: FederatedRound | None) -> FailureHistory:
-    """Count the rounds in which each participant failed by its own fault, and find the participants
-    in quarantine. before: the record of the finished round."""
+    """Add the failures of the finished round `previous` to its history."""
     policy = spec.quarantine
     names = {p.name for p in spec.participants}.difference(
         privacy_budget.list_spent(spec, previous)
@@ -45,8 +44,7 @@ def update_history(spec: TrainingSpec, previous: FederatedRound | None) -> Failu
                 quarantined[p.name] = number + policy.rounds
             else:
                 losing[p.name] = lost
-    # Forget participants that no round will invite. If the user has shortened
-    # spec.quarantine.rounds, shorten all quarantines.
+    # Forget participants that no round will invite, and apply a shortened spec.quarantine.rounds.
     until = number + policy.rounds
     return FailureHistory(
         losing={name: lost for name, lost in sorted(losing.items()) if name in names},
@@ -67,8 +65,7 @@ def is_quarantined(quarantined: Mapping[str, int], name: str, number: int) -> bo
 def sort_quarantined_last(
     ranked: Sequence[str], quarantined: Mapping[str, int], number: int
 ) -> list[str]:
-    """Move participants in quarantine to the end of the list `ranked`; the quarantine that ends
-    first comes first."""
+    """Move quarantined participants to the end of `ranked`, the earliest release first."""
     return sorted(
         ranked,
         key=lambda name: quarantined[name] if is_quarantined(quarantined, name, number) else 0,
@@ -76,8 +73,7 @@ def sort_quarantined_last(
 
 
 def list_excluded(rnd: FederatedRound) -> dict[str, int]:
-    """Participant → the last round of its quarantine. Participants in quarantine that the round
-    invited anyway are missing."""
+    """The quarantined participants that the round did not invite, each with its last round."""
     invited = {p.name for p in rnd.status.participants} | set(rnd.spec.invited)
     quarantined, number = rnd.spec.quarantined, rnd.spec.round
     return {
@@ -88,7 +84,6 @@ def list_excluded(rnd: FederatedRound) -> dict[str, int]:
 
 
 def list_released(rnd: FederatedRound) -> list[str]:
-    """The participants in quarantine that the round invited because too few others were left for
-    the quorum."""
+    """The quarantined participants that the round invited because the quorum needed them."""
     quarantined, number = rnd.spec.quarantined, rnd.spec.round
     return [p.name for p in rnd.status.participants if is_quarantined(quarantined, p.name, number)]

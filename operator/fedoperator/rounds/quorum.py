@@ -1,5 +1,4 @@
-"""Decides when a round closes (stops waiting for updates), and when too few participants can still
-report."""
+"""Decides when a round stops waiting for updates, and when it can no longer reach its quorum."""
 
 import enum
 from collections.abc import Sequence
@@ -15,8 +14,7 @@ class QuorumState(enum.Enum):
 
 
 def check(participants: Sequence[TaskStatus], quorum: Quorum) -> QuorumState:
-    """A round is MISSED once too few participants have reported or can still report. A round is
-    CLOSED once enough participants have reported and no task is unfinished."""
+    """Whether the round is still waiting, has enough updates, or can no longer get enough."""
     reported = sum(p.state == "Reported" for p in participants)
     still_open = sum(p.is_open for p in participants)
     if reported + still_open < quorum.minimum:
@@ -31,8 +29,7 @@ def ends_training(participants: Sequence[TaskStatus], quorum: Quorum) -> bool:
     """Whether the training fails because too few participants can report, as spec.quorum.onMiss
     says. If an edit of the spec left too few participants in the round, the round invites others
     instead."""
-    # Count tasks that were dropped because the training ended: the training's last status may not
-    # have been written yet.
+    # Count tasks dropped when the training ended, as its last status may not be written yet.
     left = sum(p.state != "Dropped" or p.reason == TRAINING_OVER for p in participants)
     return quorum.on_miss == "Fail" and left >= quorum.minimum
 
@@ -40,8 +37,7 @@ def ends_training(participants: Sequence[TaskStatus], quorum: Quorum) -> bool:
 def find_fatal_failure(
     invited: Sequence[TaskStatus], participants: Sequence[Participant]
 ) -> TaskStatus | None:
-    """The task of a participant whose script uses fedtrain wrongly, if the scripts of all
-    participants do; otherwise None."""
+    """One of the failed tasks, if every participant's script breaks the contract."""
     broken = {p.name: p for p in invited if p.state == "Failed" and p.failure == "Contract"}
     if not all(participant.name in broken for participant in participants):
         return None

@@ -1,11 +1,12 @@
-"""Gives tasks to resident pods, which stay between rounds, and decides when the operator deletes
-the pods. The code calls a Job whose pods stay between rounds a *carrier*. The Job of resident pods
-is named after its first task, and the hub sends the pods further tasks. The operator treats the
-hub's reports on the tasks of resident pods like the conditions of a Job. The operator deletes the
-Job of resident pods if its unfinished task needs no pods any more. If the trainer was edited or the
-Job is old, the operator replaces idle resident pods when there is a new task. The hub is a resident
-pod, too: its first task was the task `prepare`. The hub itself aggregates the updates, unless
-aggregation.shards divides the aggregation between several pods."""
+"""Assigns tasks to resident pods, which stay between rounds, and decides when to delete them.
+
+Their Job is named after its first task. The hub sends the pods further tasks, and its reports count
+like a Job's conditions. The Job is deleted when its unfinished task is no longer wanted. If the
+trainer was edited or the Job is old, idle pods are replaced when their next task comes.
+
+The hub is itself a resident pod, whose first task was `prepare`. It also aggregates the updates,
+unless aggregation.shards spreads that over several pods.
+"""
 
 import hashlib
 import json
@@ -38,9 +39,14 @@ SHUTDOWN_GRACE = timedelta(seconds=60)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ResidentJob:
-    """A Job whose pods stay between rounds. busy: the Job's current task, if known. idle: whether
-    all tasks of the Job are known to be over. worn: whether the Job gets no further task. expired:
-    whether the hub told the idle pods to stop, and they still run 60 s later."""
+    """A Job whose pods stay between rounds.
+
+    Attributes:
+        busy: its current task, if known.
+        idle: whether all of its tasks are known to be over.
+        retiring: whether it gets no further task.
+        expired: whether its idle pods still run 60 s after the hub told them to stop.
+    """
 
     job: WorkloadStatus
     busy: AttemptKey | None
@@ -54,19 +60,17 @@ class ResidentJob:
 
 
 def is_resident(spec: TrainingSpec, key: AttemptKey) -> bool:
-    """Whether the pods that do a task stay afterwards and do further tasks. The pod that makes the
-    initial model ends after this task, because this pod may write to the folder of global models.
-    Pods that share an aggregation end after the aggregation. The pods at a site end after each
-    task, as they cannot reach the hub of resident pods."""
+    """Whether a task's pods stay for further tasks. Those that make the initial model do not,
+    because they may write global models. Nor do aggregation shards, or pods at a site, which cannot
+    reach the hub."""
     if spec.pods != "Resident" or spec.site_for(key.participant) is not None:
         return False
     return key.role in (Role.PREPARE, Role.TRAIN, Role.EVALUATE, Role.PERSONALIZE)
 
 
 def hash_spec(spec: TrainingSpec, key: AttemptKey) -> str:
-    """A digest of the fields of the spec from which the pods for a task are made. The digest
-    ignores defaults, so the operator does not replace pods because a later version of the API has a
-    new field."""
+    """A digest of the spec fields that a task's pods are made from. It ignores defaults, so that a
+    new field in a later API version does not replace the pods."""
     party = spec.party(key.participant)
     parts: list[Model | None] = [spec.scheduling]
     if party is not None:
@@ -112,8 +116,7 @@ def merge_reports(observed: Observed) -> dict[AttemptKey, WorkloadStatus]:
 
 
 def _report_to_status(report: HubReport, job: WorkloadStatus | None) -> WorkloadStatus | None:
-    """Turn a report of the hub into a `WorkloadStatus`, or None if the task's pod is gone without a
-    result."""
+    """The status that a hub report implies, or None if the pod is gone without a result."""
     status = WorkloadStatus(
         key=report.key,
         name=job.name if job is not None else "",
@@ -150,16 +153,14 @@ def find_jobs(spec: TrainingSpec, observed: Observed, now: datetime) -> dict[str
     for job in sorted(alive, key=lambda child: (child.created_at, child.name)):
         own = reports[job.uid, job.key.participant]
         tasks = [report.key for report in own if report.state is WorkloadState.READY]
-        # If the hub has no report about a pod, the pod is still at its first task, unless the hub
-        # has only just started.
+        # A pod without a report is still at its first task, unless the hub has only just started.
         if not own and (settled or job.state is not WorkloadState.READY):
             tasks = [job.key]
         found[job.key.participant] = ResidentJob(
             job=job,
             busy=tasks[-1] if tasks else None,
             idle=bool(own) and not tasks,
-            # A Job gets new tasks only in the first half of its time limit, BACKSTOP, so each task
-            # has at least the second half.
+            # Assign tasks only in the first half of the time limit, so each has at least half.
             retiring=is_outdated(spec, job) or now - job.created_at > JOB_TIME_LIMIT / 2,
             expired=any(report.expired for report in own),
         )
@@ -167,8 +168,7 @@ def find_jobs(spec: TrainingSpec, observed: Observed, now: datetime) -> dict[str
 
 
 def reconnect_deadline(residents: Iterable[ResidentJob], since: datetime | None) -> datetime | None:
-    """When the operator stops waiting for pods that have not reported to a new hub. since: when the
-    hub's reports became complete."""
+    """When to stop waiting for pods to report to a hub that has been up `since` then."""
     ready = (c for c in residents if c.job.state is WorkloadState.READY)
     unheard = any(c.busy is None and not c.idle for c in ready)
     return since + RECONNECT_WINDOW if unheard and since is not None else None
@@ -179,9 +179,8 @@ def place_workloads(
     residents: Mapping[str, ResidentJob],
     live: frozenset[AttemptKey],
 ) -> tuple[list[Workload], list[Workload]]:
-    """(the workloads that get new Jobs, the workloads that the hub sends to resident pods). wanted:
-    the workloads that need pods, and whether each has begun already. If a participant has two new
-    tasks, the first task gets a Job, and the Job's pods do the second task afterwards."""
+    """Split `wanted` (workloads, and whether each has started) into new Jobs and tasks for the hub.
+    Of a participant's two new tasks, the first gets a Job whose pods then run the second."""
     made: set[str] = set()
     own: list[Workload] = []
     dispatch: list[Workload] = []

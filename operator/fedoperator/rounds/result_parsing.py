@@ -1,5 +1,4 @@
-"""Reads the results that pods report. A pod that reports a false result must harm only its own
-participant."""
+"""Parses the untrusted results of pods; a false result must harm only its own participant."""
 
 import math
 import re
@@ -20,24 +19,18 @@ _LARGEST = 1e300
 
 
 def mark_reported(task: A, result: Mapping[str, Any], budget: Budget | None = None) -> A:
-    """Mark a task as Reported, with the valid fields of its pod's result. budget: the privacy
-    budget, if the task is a training with such a budget; the task's metrics and duration are then
-    left out."""
-    tuned = isinstance(task, FineTuneStatus)
-    before = {"before": parse_metrics(result.get("before"))} if tuned else {}
-    return task.model_copy(
-        update=before
-        | {
-            "state": "Reported",
-            "reason": "",
-            "message": "",
-            "samples": parse_count(result.get("samples")),
-            "seconds": parse_number(result.get("seconds")) if budget is None else None,
-            "digest": parse_digest(result),
-            "base_model": parse_digest({"digest": result.get("base_model")}),
-            "metrics": {} if budget is not None else parse_metrics(result.get("metrics")),
-            "epsilon": parse_epsilon(result, budget) or task.epsilon,
-        }
+    """Mark a task as Reported, with the valid fields of its result. Training under a privacy
+    `budget` reports neither metrics nor a duration."""
+    if isinstance(task, FineTuneStatus):
+        task = task.replace(before=parse_metrics(result.get("before")))
+    return task.with_state(
+        "Reported",
+        samples=parse_count(result.get("samples")),
+        seconds=parse_number(result.get("seconds")) if budget is None else None,
+        digest=parse_digest(result.get("digest")),
+        base_model=parse_digest(result.get("base_model")),
+        metrics={} if budget is not None else parse_metrics(result.get("metrics")),
+        epsilon=parse_epsilon(result, budget) or task.epsilon,
     )
 
 
@@ -47,8 +40,8 @@ def trim_result(role: Role, result: Mapping[str, Any] | None) -> Mapping[str, An
     if result is None or role in (Role.AGGREGATE, Role.GATHER):
         return result
     readers: Mapping[str, Callable[[Any], object]] = {
-        "digest": lambda given: parse_digest({"digest": given}),
-        "base_model": lambda given: parse_digest({"digest": given}),
+        "digest": parse_digest,
+        "base_model": parse_digest,
         "samples": parse_count,
         "seconds": parse_number,
         "metrics": parse_metrics,
@@ -58,9 +51,8 @@ def trim_result(role: Role, result: Mapping[str, Any] | None) -> Mapping[str, An
     return {name: read(result[name]) for name, read in readers.items() if name in result}
 
 
-def parse_digest(result: Mapping[str, Any]) -> str | None:
-    text = result.get("digest")
-    return text if isinstance(text, str) and _DIGEST.fullmatch(text) else None
+def parse_digest(value: object) -> str | None:
+    return value if isinstance(value, str) and _DIGEST.fullmatch(value) else None
 
 
 def parse_count(value: object) -> int | None:
@@ -75,8 +67,7 @@ def parse_number(value: object) -> float | None:
 
 
 def parse_epsilon(result: Mapping[str, Any], budget: Budget | None) -> float | None:
-    """The epsilon that a participant's patients have spent. A participant never spends more than
-    the budget, so a larger reported epsilon is false."""
+    """The epsilon that a participant has spent; one above the budget must be false."""
     spent = parse_number(result.get("epsilon"))
     fits = budget is not None and spent is not None and 0 < spent <= budget.epsilon
     return float(f"{spent:.4g}") if fits else None
@@ -121,7 +112,7 @@ def parse_unsigned(
     """Participant → why a key holder has refused the signature of the participant's update."""
     names = result.get("unsigned")
     named = names if isinstance(names, list) else []
-    message = "a key holder found another signature than that of the key in the roster"
+    message = "a key holder found that the signature does not match the key in the roster"
     return {
         candidate.name: Problem(reason="NotSigned", message=message)
         for candidate in candidates
@@ -138,12 +129,10 @@ def fill_from_receipt(
     if not isinstance(own, Mapping):
         return task
     samples = parse_count(own.get("samples"))
-    return task.model_copy(
-        update={
-            "samples": task.samples if samples is None else samples,
-            "digest": parse_digest(own) or task.digest,
-            "epsilon": parse_epsilon(own, budget) or task.epsilon,
-        }
+    return task.replace(
+        samples=task.samples if samples is None else samples,
+        digest=parse_digest(own.get("digest")) or task.digest,
+        epsilon=parse_epsilon(own, budget) or task.epsilon,
     )
 
 
@@ -173,8 +162,7 @@ def parse_sealed_stats(
     step = bound * len(spec.participants) / 2**30
     error = float(f"{step * math.sqrt(elements / (12 * updates)):.3g}") if elements else None
     mean = parse_number(result.get("meanNorm"))
-    update = {"mean_norm": mean, "norm_bound": bound, "rounding_error": error}
-    return parse_stats(result).model_copy(update=update)
+    return parse_stats(result).replace(mean_norm=mean, norm_bound=bound, rounding_error=error)
 
 
 def _parse_range(result: Mapping[str, Any], name: str) -> Range | None:
@@ -188,15 +176,14 @@ def _parse_range(result: Mapping[str, Any], name: str) -> Range | None:
 
 
 def add_norms(accepted: Sequence[TaskStatus], result: Mapping[str, Any]) -> list[TaskStatus]:
-    """Add to each accepted participant the norm and the cosine of its update, if the result has
-    them for all participants."""
+    """Add the norm and cosine of each accepted update, if the result has them for all."""
     columns = [result.get(name) for name in ("norms", "cosines")]
     norms, cosines = (
         c if isinstance(c, list) and len(c) == len(accepted) else [None] * len(accepted)
         for c in columns
     )
     return [
-        p.model_copy(update={"norm": parse_number(norm), "cosine": parse_number(cosine)})
+        p.replace(norm=parse_number(norm), cosine=parse_number(cosine))
         for p, norm, cosine in zip(accepted, norms, cosines, strict=True)
     ]
 

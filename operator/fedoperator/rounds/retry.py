@@ -4,7 +4,8 @@ from datetime import datetime, timedelta
 from typing import TypeVar
 
 from fedoperator.api.base import truncate_time
-from fedoperator.api.round import TaskStatus
+from fedoperator.api.round import RoundStatus, TaskStatus
+from fedoperator.common.backoff import delay
 from fedoperator.rounds.observed import Failure, Problem
 from fedtrain.contract import Role
 
@@ -13,13 +14,18 @@ _INITIAL_BACKOFF = timedelta(seconds=2)
 MAX_BACKOFF = timedelta(minutes=5)
 
 UNLIMITED_ROLES = frozenset({Role.PREPARE, Role.FETCH, Role.INIT, Role.GATHER, Role.AGGREGATE})
-"""Roles of the tasks that the whole round waits for; the operator retries these tasks without
-limit."""
+"""Roles of the tasks that the whole round waits for, which are retried without limit."""
 
 
 def backoff(times: int) -> timedelta:
     """The wait before a retry: 2 s at first, then twice as long each time, at most 5 minutes."""
-    return min(_INITIAL_BACKOFF * (1 << min(max(times, 1) - 1, 20)), MAX_BACKOFF)
+    return delay(times, _INITIAL_BACKOFF, MAX_BACKOFF)
+
+
+def record_miss(status: RoundStatus, now: datetime) -> RoundStatus:
+    """Count a missed quorum or missing key holders, and back off before asking again."""
+    misses = status.misses + 1
+    return status.replace(misses=misses, not_before=truncate_time(now + backoff(misses)))
 
 
 def record_failure(
@@ -32,8 +38,7 @@ def record_failure(
         final = role in (Role.FETCH, Role.INIT) and failure is Failure.CONTRACT
     else:
         final = failure in (Failure.CONTRACT, Failure.DATA) or (counts and failures > retries)
-    # After a failure that counts against spec.retries, only failures of this kind lengthen the
-    # back-off, not suspensions or drained nodes.
+    # After a counted failure, earlier suspensions and node drains do not lengthen the back-off.
     wait = backoff(failures if counts else task.attempt)
     return task.with_state(
         "Failed" if final else "Retrying",
@@ -47,10 +52,15 @@ def record_failure(
 
 
 def next_attempt(task: A) -> A:
-    task = task.model_copy(update={"samples": None, "digest": None, "metrics": {}})
+    task = task.replace(samples=None, digest=None, metrics={})
     return task.with_state("Invited", attempt=task.attempt + 1, started_at=None, not_before=None)
+
+
+def start(last: TaskStatus | None) -> TaskStatus:
+    """The first attempt of a task, or the one after `last`."""
+    return TaskStatus() if last is None else next_attempt(last)
 
 
 def reinvite(task: A) -> A:
     """Begin the next attempt of a task, and allow the full number of retries again."""
-    return next_attempt(task).model_copy(update={"failures": 0})
+    return next_attempt(task).replace(failures=0)

@@ -1,20 +1,17 @@
-"""Runs the extra phases of rounds with sealed updates: the aggregator adds the updates up, and key
-holders open the sum.
+"""The two extra phases of a round with secure aggregation (sealed updates).
 
-A round with sealed updates has two extra phases, Gathering and Opening. In the phase Gathering, the
-aggregator adds up the masked updates. In the phase Opening, key holders sum the masks. With two key
-holders, each knows one mask, so the round waits for both. With three, each mask is known to two of
-them, so one may be missing.
+In Gathering, the aggregator adds up the masked updates. In Opening, key holders add up the masks.
+With two key holders, each knows one mask, so the round waits for both. With three, each mask is
+known to two of them, so one may be missing.
 """
 
 from collections.abc import Container, Mapping, Sequence
 
-from fedoperator.api.base import truncate_time
-from fedoperator.api.round import FederatedRound, OpeningStatus, RoundStatus, TaskStatus
+from fedoperator.api.round import FederatedRound, OpeningStatus, RoundStatus, any_open
 from fedoperator.api.training import TrainingSpec
 from fedoperator.rounds import abandonment, result_parsing, retry
 from fedoperator.rounds.context import Context
-from fedoperator.rounds.observed import AttemptKey, Failure, Problem
+from fedoperator.rounds.observed import Failure, Problem
 from fedtrain.contract import Role
 
 KEY_HOLDERS_AWAY = "KeyHoldersAway"
@@ -30,34 +27,32 @@ _REFUSALS = {
     "spec.quorum.minimum",
     "SetInvalid": "found the list of the round's updates invalid",
 }
-"""Why a key holder refuses a set of updates for good. The texts are the operator's own, because
-sites send only the reason."""
+"""Why a key holder refuses a set for good. Sites send only the reason, so the texts are here."""
 
 _FINAL = frozenset({"SetChanged", "TasksDiffer"})
 """Refusals after which no other key holder is asked: its opening could help to read an update."""
 
 
 def apply_gathering(context: Context, number: int, status: RoundStatus) -> RoundStatus:
-    """The round's status after its updates were added up: the phase is Opening, or again Training
-    if too many updates were invalid."""
+    """Move on to Opening once the updates are added up, or back to Training if too few are
+    valid."""
     task = status.gathering
     assert task is not None, "asked only while gathering"
-    result = _result(context, AttemptKey(Role.GATHER, number, "", task.attempt))
+    result = context.find_result(Role.GATHER, number, task)
     refused = result_parsing.parse_rejections(status.candidates, result)
     short = task.state == "Retrying" and task.failure == Failure.VERDICTS and refused
     if task.state != "Reported" and not short:
         return status
     # Take the receipts' epsilons now, because an abandoned round has no aggregation to tell them.
-    budget = context.training.spec.budget
+    budget = context.spec.budget
     participants = [
         result_parsing.fill_from_receipt(p, result, budget) for p in status.participants
     ]
-    update = {
-        "phase": "Training" if short else "Opening",
-        "participants": [result_parsing.apply_rejection(p, refused) for p in participants],
-        "candidates": [one for one in status.candidates if one.name not in refused],
-    }
-    return status.model_copy(update=update)
+    return status.replace(
+        phase="Training" if short else "Opening",
+        participants=[result_parsing.apply_rejection(p, refused) for p in participants],
+        candidates=[one for one in status.candidates if one.name not in refused],
+    )
 
 
 def apply_refusals(context: Context, number: int, status: RoundStatus) -> RoundStatus:
@@ -66,12 +61,12 @@ def apply_refusals(context: Context, number: int, status: RoundStatus) -> RoundS
     refused: dict[str, Problem] = {}
     for task in status.openings:
         if task.state == "Retrying" and task.failure == Failure.VERDICTS:
-            result = _result(context, AttemptKey(Role.OPEN, number, task.name, task.attempt))
+            result = context.find_result(Role.OPEN, number, task)
             refused |= result_parsing.parse_unsigned(status.candidates, result)
     if refused:
         participants = [result_parsing.apply_rejection(p, refused) for p in status.participants]
-        status = status.model_copy(update={"participants": participants})
-    cause = _find_refusal(context.training.spec, status.openings)
+        status = status.replace(participants=participants)
+    cause = _find_refusal(context.spec, status.openings)
     if cause is None and refused and any(is_done(task) for task in status.openings):
         text = f"the update of {min(refused)} was refused after a key holder had opened the set"
         cause = Problem(reason="SetChanged", message=text)
@@ -79,10 +74,9 @@ def apply_refusals(context: Context, number: int, status: RoundStatus) -> RoundS
         return abandonment.abandon(status, cause)
     if not refused:
         return status
-    # Keep the key holders' old tasks, so that the key holders' next tasks get higher attempt
-    # numbers.
+    # Keep the old tasks, so that the next ones get higher attempt numbers.
     openings = [task.with_state("Dropped", *_SUPERSEDED) for task in status.openings]
-    return status.model_copy(update={"phase": "Training", "openings": openings})
+    return status.replace(phase="Training", openings=openings)
 
 
 def _find_refusal(spec: TrainingSpec, openings: Sequence[OpeningStatus]) -> Problem | None:
@@ -99,8 +93,7 @@ def _find_refusal(spec: TrainingSpec, openings: Sequence[OpeningStatus]) -> Prob
 
 
 def reject_openings(status: RoundStatus, result: Mapping[str, object]) -> RoundStatus:
-    """Set the round back to the phase Opening if the aggregator could not use the output of a key
-    holder."""
+    """Go back to Opening if the aggregator could not use a key holder's output."""
     used = sorted((task.name, task.attempt) for task in status.openings if is_done(task))
     verdicts = result.get("verdicts")
     if not isinstance(verdicts, str) or len(verdicts) != len(used):
@@ -112,13 +105,12 @@ def reject_openings(status: RoundStatus, result: Mapping[str, object]) -> RoundS
         else task
         for task in status.openings
     ]
-    return status.model_copy(update={"phase": "Opening", "openings": openings})
+    return status.replace(phase="Opening", openings=openings)
 
 
 def advance_opening(context: Context, rnd: FederatedRound) -> RoundStatus:
-    """Ask key holders to sum the masks that no key holder is summing yet. Begin the aggregation
-    once all masks are summed."""
-    spec, status = context.training.spec, rnd.status
+    """Ask key holders for the masks that nobody is summing, and aggregate once all are summed."""
+    spec, status = context.spec, rnd.status
     if spec.suspend:
         return status
     # As in fedoperator.rounds.deadline, no deadline runs while the hub of resident pods is missing.
@@ -127,29 +119,22 @@ def advance_opening(context: Context, rnd: FederatedRound) -> RoundStatus:
     new = _assign_masks(spec, status.openings, lost)
     openings = [*status.openings, *new]
     if all(_is_covered(openings, seed, done=True) for seed in spec.key_holders):
-        last = status.aggregation
-        task = TaskStatus() if last is None else retry.next_attempt(last)
-        return status.model_copy(update={"phase": "Aggregating", "aggregation": task})
-    if any(task.is_open for task in openings):
+        return status.replace(phase="Aggregating", aggregation=retry.start(status.aggregation))
+    if any_open(openings):
         since = now if new else status.opening_since
-        update = {"openings": openings, "opening_since": since, "not_before": None}
-        return status.model_copy(update=update)
+        return status.replace(openings=openings, opening_since=since, not_before=None)
     if status.not_before is None:
-        misses = status.misses + 1
-        wait = truncate_time(context.now + retry.backoff(misses))
-        return status.model_copy(update={"misses": misses, "not_before": wait})
+        return retry.record_miss(status, context.now)
     if not context.is_past(status.not_before):
         return status
     new = _assign_masks(spec, status.openings, ())
     names = {task.name for task in new}
     kept = [t for t in status.openings if not (_is_missing(t) and t.name in names)]
-    update = {"openings": [*kept, *new], "opening_since": now, "not_before": None}
-    return status.model_copy(update=update)
+    return status.replace(openings=[*kept, *new], opening_since=now, not_before=None)
 
 
 def find_missing_holders(spec: TrainingSpec, status: RoundStatus) -> Problem | None:
-    """Why the round waits for key holders, or None if the remaining key holders can sum all
-    masks."""
+    """Why the round waits for key holders, or None if the remaining ones can sum all masks."""
     lost = {task.name: task for task in status.openings if _is_missing(task)}
     able = set(spec.key_holders) - lost.keys()
     unsummed = (seed for seed in spec.key_holders if not _is_covered(status.openings, seed))
@@ -187,9 +172,9 @@ def is_done(task: OpeningStatus) -> bool:
 def _assign_masks(
     spec: TrainingSpec, openings: Sequence[OpeningStatus], excluded: Container[str]
 ) -> list[OpeningStatus]:
-    """A task for each key holder that must sum further masks. out: the key holders that get no
-    task. A key holder gets its next task only after its last task has ended, because two unfinished
-    tasks could get the same attempt number."""
+    """A task for each key holder, except `excluded`, that must sum more masks. A holder gets its
+    next task only after its last has ended, because two open tasks could share an attempt
+    number."""
     # Ask the key holders in turn, as some of them may be gone for good.
     able = [name for name in spec.key_holders if name not in excluded]
     able.sort(key=lambda name: _last_attempt(openings, name))
@@ -213,8 +198,3 @@ def _is_covered(openings: Sequence[OpeningStatus], seed: str, *, done: bool = Fa
 
 def _last_attempt(openings: Sequence[OpeningStatus], holder: str) -> int:
     return max((task.attempt for task in openings if task.name == holder), default=0)
-
-
-def _result(context: Context, key: AttemptKey) -> Mapping[str, object]:
-    child = context.workloads.get(key)
-    return (child.result if child is not None else None) or {}

@@ -18,11 +18,12 @@ def select(
     at_least: int = 1,
     quarantined: Mapping[str, int] = _NOBODY,
 ) -> tuple[str, ...]:
-    """The names of the invited participants, sorted. `select` ranks participants by
-    sha256(seed/round/name), so a participant that is added or removed does not change the order of
-    the others. at_least: the number of participants that the quorum needs. quarantined: by
-    participant, the last round of the quarantine; participants in quarantine are invited only if
-    there are too few other participants."""
+    """The sorted names of the participants that a round invites.
+
+    They are ranked by sha256(seed/round/name), so adding or removing one does not reorder the
+    others. `at_least` is the quorum, and `quarantined` participants are invited only if there are
+    too few others.
+    """
     ranked = quarantine.sort_quarantined_last(
         shuffle(names, selection, round_number), quarantined, round_number
     )

@@ -1,6 +1,7 @@
-"""Limits the size of a round's record (FederatedRound), because etcd takes at most 1.5 MiB for an
-object. All tasks of a round share a limit for their messages and a limit for their metrics. The
-participants' receipts for their updates have all metrics."""
+"""Keeps a FederatedRound within etcd's limit of 1.5 MiB per object.
+
+Its tasks share one budget for messages and one for metrics; the receipts keep all metrics.
+"""
 
 from collections.abc import Mapping
 from typing import TypeVar
@@ -12,23 +13,20 @@ from fedtrain.contract import Role
 
 T = TypeVar("T")
 TEXT_BUDGET = 240_000
-"""The limit for the messages of all tasks of a round together, in characters. The same limit
-applies to the texts about the tasks' last failures."""
+"""Characters for the messages of all tasks together, and again for their last failures."""
 
 METRICS_BUDGET = 1_500
-"""The limit for the number of metrics in a round's record, for all participants and evaluators
-together; a metric has about 30 bytes."""
+"""Number of metrics for all tasks of a round together, at about 30 bytes each."""
 
 LARGE_ROUND = 500
-"""If a round invites LARGE participants or more, its record omits start times and the aggregation's
-candidates once the operator no longer needs them. The record of a round with a thousand
-participants, each with a metric and a digest, has 256 KiB."""
+"""With this many participants, a round drops start times and candidates once they are not needed. A
+round with a thousand participants, each with a metric and a digest, then takes 256 KiB."""
 
 _REASON_LIMIT = 80
 
 
 def truncate_round(spec: TrainingSpec, rnd: FederatedRound) -> FederatedRound:
-    """Shorten a record to a size that the API server accepts; a second call changes nothing."""
+    """Shrink a round to a size that the API server accepts. A second call changes nothing."""
     status = rnd.status
     tasks = [task for _, task in status.tasks() if task.name]
     count = max(1, sum(2 if isinstance(task, FineTuneStatus) else 1 for task in tasks))
@@ -51,19 +49,18 @@ def truncate_round(spec: TrainingSpec, rnd: FederatedRound) -> FederatedRound:
             update["before"] = select_metrics(spec, task.before, metrics)
         if large and not task.is_open:
             update["started_at"] = None
-        return task.model_copy(update=update)
+        return task.replace(**update)
 
     status = status.map_tasks(cut)
-    # The record of a published round needs no list of candidates: the participants' states Accepted
-    # and Rejected show whose updates the aggregator read.
+    # Once the model is published, the states Accepted and Rejected show which updates were read.
     if large and status.phase == "Published":
-        status = status.model_copy(update={"candidates": []})
-    return rnd.model_copy(update={"status": status})
+        status = status.replace(candidates=[])
+    return rnd.replace(status=status)
 
 
 def select_metrics(spec: TrainingSpec, metrics: Mapping[str, T], limit: int) -> dict[str, T]:
-    """At most `limit` of the given metrics: first the metrics that spec.stop and spec.keep name,
-    then accuracy, loss and others."""
+    """At most `limit` metrics, preferring those of stop and keep, then accuracy and
+    loss."""
     if len(metrics) <= limit:
         return dict(metrics)
     wanted = (spec.stop.metric if spec.stop else None, spec.keep.metric)

@@ -9,7 +9,7 @@ from fedtrain.contract import Role
 
 def advance_task(context: Context, role: Role, task: TaskStatus) -> TaskStatus:
     """Drop, suspend, resume or retry a task after an edit of the spec or after its back-off."""
-    spec = context.training.spec
+    spec = context.spec
     trains = role in (Role.TRAIN, Role.PERSONALIZE, Role.ALONE)
     if task.is_open and trains and spec.party(task.name) is None:
         return task.with_state("Dropped", "Removed", "removed from the spec")
@@ -23,11 +23,9 @@ def advance_task(context: Context, role: Role, task: TaskStatus) -> TaskStatus:
 
 def _suspend_task(context: Context, role: Role, task: TaskStatus) -> TaskStatus:
     if task.state == "Failed" and task.failure == Failure.CONTRACT:
-        # The user may correct the script during a suspension, so retry tasks that failed because of
-        # the script.
+        # The user may fix the script during a suspension, so retry the tasks that it broke.
         fixable = role in (Role.INIT, Role.TRAIN)
         return task.with_state("Retrying", not_before=context.now) if fixable else task
-    # An aggregation finishes although the training is suspended, unless the hub, which aggregates
-    # for resident pods, is gone.
+    # An aggregation finishes despite a suspension, unless the hub that runs it is gone.
     finishes = role is Role.AGGREGATE and context.has_hub
     return task.with_state("Suspended", started_at=None) if task.is_live and not finishes else task

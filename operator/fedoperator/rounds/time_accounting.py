@@ -1,5 +1,4 @@
-"""Measures how long each phase of a round takes, and how long the round's pods hold accelerators.
-The operator bases no decision on the measured times."""
+"""Measures a round's phase durations and accelerator time. No decision depends on them."""
 
 from datetime import datetime
 
@@ -7,15 +6,13 @@ from fedoperator.api import trainer
 from fedoperator.api.round import Accelerators, FederatedRound, RoundStatus
 from fedoperator.api.status import TrainingStatus
 from fedoperator.rounds.context import Context
-from fedoperator.rounds.observed import AttemptKey
 from fedtrain.contract import Role
 
 
 def record_times(
     context: Context, after: TrainingStatus, before: FederatedRound | None, rnd: FederatedRound
 ) -> FederatedRound:
-    """Add to a round's record its accelerator time and the durations of its phases up to now.
-    before: the round's record as the API server stores it, or None for a new round."""
+    """Update a round's durations and accelerator time. `before` is the stored round, if any."""
     old = before.status if before is not None else RoundStatus()
     return rnd.with_status(
         **_update_durations(context, after, old, rnd.status),
@@ -50,9 +47,8 @@ def _elapsed(context: Context, since: datetime, until: datetime | None = None) -
 def _update_accelerator_time(
     context: Context, number: int, old: RoundStatus, new: RoundStatus
 ) -> Accelerators | None:
-    """The round's accelerator time so far, including attempts that ended since the last
-    reconciliation."""
-    is_resident = context.training.spec.pods == "Resident"
+    """The round's accelerator time so far, including attempts that have just ended."""
+    is_resident = context.spec.pods == "Resident"
     held = used = 0.0
     later = {(role, task.name): task for role, task in new.tasks()}
     for role, before in old.tasks():
@@ -63,11 +59,11 @@ def _update_accelerator_time(
         reported = after.state in ("Reported", "Accepted", "Rejected")
         measured, ran = (after.seconds or 0.0) if reported else 0.0, 0.0
         if before.state == "Running" and before.started_at is not None:
-            job = context.workloads.get(AttemptKey(role, number, before.name, before.attempt))
+            job = context.find_job(role, number, before)
             # Pods that ended while no operator ran held accelerators only until their end.
             ran = _elapsed(context, before.started_at, job.ended_at if job else None)
         used += _count_accelerators(context, after.name) * measured
-        in_resident_pods = is_resident and context.training.spec.site_for(after.name) is None
+        in_resident_pods = is_resident and context.spec.site_for(after.name) is None
         held += (
             0.0
             if in_resident_pods
@@ -83,9 +79,8 @@ def _update_accelerator_time(
 
 
 def _count_accelerators(context: Context, name: str) -> int:
-    """Number of accelerators of a participant's pods; 0 for the hub, and for participants that were
-    removed from the spec."""
-    spec = context.training.spec
+    """Number of a participant's accelerators; 0 for the hub and for removed participants."""
+    spec = context.spec
     party = spec.party(name)
     party_trainer = spec.trainer_for(party) if party is not None else None
     return (

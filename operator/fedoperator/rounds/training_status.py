@@ -4,9 +4,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 
 from fedoperator.api.base import Condition, GlobalModel
-from fedoperator.api.round import FederatedRound, RoundStatus, TaskStatus
+from fedoperator.api.round import FederatedRound, Rounds, RoundStatus, TaskStatus
 from fedoperator.api.status import ParticipantCounts, Phase, TrainingStatus
 from fedoperator.api.training import Training
+from fedoperator.common.formatting import pluralize
 from fedoperator.rounds import (
     abandonment,
     baseline_alone,
@@ -28,8 +29,7 @@ from fedoperator.rounds.quorum import QuorumState
 from fedtrain.contract import Role
 
 _TRANSIENT = frozenset({"Disrupted", "NodeLost", "PodRejected", "ResultLost"})
-"""Reasons of failures that usually do not happen again in the next attempt, and so do not block a
-training."""
+"""Reasons of failures that rarely recur in the next attempt, and so do not block a training."""
 
 _WAITING_FOR_CAPACITY = frozenset({"Queued", "Unschedulable", "FailedCreate"})
 """Reasons of pods that wait for resources, which other pods may free when they end."""
@@ -47,7 +47,7 @@ _ROLE_PREFIX = {
 }
 _NO_PROBLEM = Problem(reason="", message="")
 _SUSPENDED = Problem(
-    reason="Suspended", message="set spec.suspend to false to go on with the same round"
+    reason="Suspended", message="set spec.suspend to false to resume the same round"
 )
 
 CAUSE_LIMIT = (
@@ -55,7 +55,7 @@ CAUSE_LIMIT = (
 )
 
 
-def build(context: Context, rounds: Mapping[int, FederatedRound]) -> TrainingStatus:
+def build(context: Context, rounds: Rounds) -> TrainingStatus:
     """The new status of the training; equal to the old status if nothing changed."""
     training, now = context.training, context.now
     old, spec = training.status, training.spec
@@ -73,27 +73,24 @@ def build(context: Context, rounds: Mapping[int, FederatedRound]) -> TrainingSta
     }
     update |= _folder_fields(training, rounds.values()) | _metric_fields(training, rounds)
     update |= _model_fields(training, rounds)
-    new = old.model_copy(update=update)
+    new = old.replace(**update)
     phase, problem = _determine_phase(context, rounds)
     settled = sum(p.state in ("Reported", "Accepted") for p in current.status.participants)
-    return new.model_copy(
-        update={
-            "phase": phase,
-            "reason": problem.reason[:80],
-            "message": problem.message[:2048],
-            "progress": f"{new.published_rounds}/{spec.rounds}",
-            "reported": f"{settled}/{len(current.status.participants)}",
-            "score": format_score(training, new.metrics),
-            "epsilon": privacy_budget.format_spent(spec, current) or old.epsilon,
-            "finished_at": now if phase in ("Succeeded", "Failed") else None,
-            "conditions": _build_conditions(training, phase, problem, now),
-        }
+    return new.replace(
+        phase=phase,
+        reason=problem.reason[:80],
+        message=problem.message[:2048],
+        progress=f"{new.published_rounds}/{spec.rounds}",
+        reported=f"{settled}/{len(current.status.participants)}",
+        score=format_score(training, new.metrics),
+        epsilon=privacy_budget.format_spent(spec, current) or old.epsilon,
+        finished_at=now if phase in ("Succeeded", "Failed") else None,
+        conditions=_build_conditions(training, phase, problem, now),
     )
 
 
 def restore(training: Training, rnd: FederatedRound) -> Training:
-    """The training with its status rebuilt from a round's record, after somebody erased the
-    status."""
+    """Rebuild a training's status from a round, after somebody erased the status."""
     number = rnd.spec.round
     update = {
         "round": number,
@@ -101,42 +98,40 @@ def restore(training: Training, rnd: FederatedRound) -> Training:
         **_metric_fields(training, {number: rnd}),
         **_model_fields(training, {number: rnd}),
     }
-    return training.model_copy(update={"status": training.status.model_copy(update=update)})
+    return training.replace(status=training.status.replace(**update))
 
 
 def _folder_fields(training: Training, rounds: Iterable[FederatedRound]) -> dict[str, object]:
-    """The status fields which say that all participants have folders on the exchange volume; empty
-    if a folder is missing."""
+    """The status fields that say that all participants have folders; empty if one is missing."""
     if not preparation.has_folders(training, rounds):
         return {}
     names = preparation.hash_participants(training.spec)
     return {"folders": names, "prepared_generation": training.generation}
 
 
-def _published(rounds: Mapping[int, FederatedRound]) -> list[FederatedRound]:
+def _published(rounds: Rounds) -> list[FederatedRound]:
     return [r for _, r in sorted(rounds.items()) if r.status.global_model is not None]
 
 
-def _newest_model(training: Training, rounds: Mapping[int, FederatedRound]) -> GlobalModel | None:
+def _newest_model(training: Training, rounds: Rounds) -> GlobalModel | None:
     published = _published(rounds)
     return published[-1].status.global_model if published else training.status.global_model
 
 
-def _model_fields(training: Training, rounds: Mapping[int, FederatedRound]) -> dict[str, object]:
+def _model_fields(training: Training, rounds: Rounds) -> dict[str, object]:
     """The status fields for the newest model, and for the rounds that made none."""
     abandoned = abandonment.list_rounds(training, rounds)
     return {"global_model": _newest_model(training, rounds), "abandoned_rounds": abandoned or None}
 
 
-def _metric_fields(training: Training, rounds: Mapping[int, FederatedRound]) -> dict[str, object]:
+def _metric_fields(training: Training, rounds: Rounds) -> dict[str, object]:
     """The status fields for the metrics of the last evaluated model, and for the best models."""
     best, since_best = early_stopping.track_best(training, rounds)
     kept = early_stopping.rank_best(training, rounds)
     found: dict[str, object] = {"best": best, "since_best": since_best, "kept": kept}
     found["baselines"] = baselines.compare(training, rounds)
     evaluated = [r for r in _published(rounds) if r.status.metrics and r.spec.round > 0]
-    # A round's record that was deleted and made again has no metrics, so keep the metrics in the
-    # training's status.
+    # A round that was deleted and recreated has no metrics, so keep those in the status.
     if evaluated and evaluated[-1].spec.round >= (training.status.evaluated_round or 0):
         found["evaluated_round"] = evaluated[-1].spec.round
         found["metrics"] = evaluated[-1].status.metrics
@@ -145,8 +140,7 @@ def _metric_fields(training: Training, rounds: Mapping[int, FederatedRound]) -> 
 
 
 def format_score(training: Training, metrics: Mapping[str, float]) -> str:
-    """One metric for a column of kubectl: the metric of spec.stop, or accuracy, or the first metric
-    by name."""
+    """One metric for kubectl: that of spec.stop, or accuracy, or else the first by name."""
     wanted = training.spec.stop.metric if training.spec.stop else "accuracy"
     name = wanted if wanted in metrics else min(metrics, default="")
     return f"{name}={metrics[name]:.4g}" if name else ""
@@ -189,9 +183,7 @@ def _count_participants(participants: Sequence[TaskStatus], quarantined: int) ->
     )
 
 
-def _determine_phase(
-    context: Context, rounds: Mapping[int, FederatedRound]
-) -> tuple[Phase, Problem]:
+def _determine_phase(context: Context, rounds: Rounds) -> tuple[Phase, Problem]:
     training, current = context.training, rounds[max(rounds)]
     spec = training.spec
     failed = _find_fatal_problem(training, current.status)
@@ -229,19 +221,17 @@ def _determine_phase(
     return "Aggregating" if phase == "Gathering" or phase == "Opening" else phase, problem
 
 
-def _describe_success(training: Training, rounds: Mapping[int, FederatedRound]) -> Problem:
+def _describe_success(training: Training, rounds: Rounds) -> Problem:
     spec, abandoned = training.spec, len(abandonment.list_rounds(training, rounds))
     count, early = max(rounds) - abandoned, max(rounds) < spec.rounds
-    text = "1 round published" if count == 1 else f"{count} rounds published"
+    text = f"{pluralize(count, 'round')} published"
     text += f", {abandoned} abandoned" if abandoned else ""
     text += f"; spec.stop on {spec.stop.metric} was met" if early and spec.stop else ""
     text += baselines.describe_missing(baselines.compare(training, rounds))
     return Problem(reason="StoppedEarly" if early else "AllRoundsDone", message=text)
 
 
-def _is_evaluating(
-    training: Training, rounds: Mapping[int, FederatedRound], *, is_result: bool = False
-) -> bool:
+def _is_evaluating(training: Training, rounds: Rounds, *, is_result: bool = False) -> bool:
     return any(
         evaluation.is_pending(training, number, rnd.status.evaluation, is_result=is_result)
         for number, rnd in rounds.items()
@@ -249,9 +239,7 @@ def _is_evaluating(
     )
 
 
-def _phase_without_budget(
-    context: Context, rounds: Mapping[int, FederatedRound]
-) -> tuple[Phase, Problem]:
+def _phase_without_budget(context: Context, rounds: Rounds) -> tuple[Phase, Problem]:
     """The phase of a training whose participants have too little privacy budget for the current
     round. The last published model is the result of the training, and may still be evaluated."""
     training, number = context.training, max(rounds)
@@ -284,7 +272,7 @@ def _find_fatal_problem(training: Training, status: RoundStatus) -> Problem | No
     return None
 
 
-def _find_blocker(context: Context, rounds: Mapping[int, FederatedRound]) -> tuple[Problem, bool]:
+def _find_blocker(context: Context, rounds: Rounds) -> tuple[Problem, bool]:
     """Why the round waits for tasks that cannot start, and whether these tasks block the round. The
     round is blocked if the tasks that succeeded, run or can start are too few. Without a deadline
     the round is also blocked if only tasks that cannot start are left."""
@@ -327,9 +315,8 @@ def _find_blocker(context: Context, rounds: Mapping[int, FederatedRound]) -> tup
     return _NO_PROBLEM, False
 
 
-def _find_stuck_preparation(rounds: Mapping[int, FederatedRound]) -> TaskStatus | None:
-    """The task `prepare`, which makes folders and the hub of resident pods, if it cannot start or
-    keeps failing."""
+def _find_stuck_preparation(rounds: Rounds) -> TaskStatus | None:
+    """The task `prepare`, if it cannot start or keeps failing."""
     tasks = (rnd.status.prepare for rnd in rounds.values())
     return next((t for t in tasks if t is not None and _is_stuck(Role.PREPARE, t)), None)
 
@@ -349,8 +336,7 @@ def _describe_task(task: TaskStatus) -> str:
 
 
 def _describe_other_away_sites(worst: TaskStatus, stuck: Sequence[TaskStatus]) -> str:
-    """A text that names the other participants whose sites are away, if the round waits for sites
-    that are away."""
+    """If `worst` waits for a site that is away, name the other participants that do too."""
     names = [task.name for task in stuck if task.reason == SITE_AWAY and task is not worst]
     return f"; also away: {_join_truncated(names)}" if names and worst.reason == SITE_AWAY else ""
 
@@ -361,7 +347,7 @@ def _quorum_problem(training: Training, status: RoundStatus) -> Problem:
     if count >= minimum:
         return Problem(reason="QuorumMissed", message=_describe_missed_quorum(training, status))
     message = (
-        f"spec.quorum.minimum asks for {minimum} updates, but spec.participants has only {count}; "
+        f"spec.quorum.minimum requires {minimum} updates, but spec.participants has only {count}; "
         "add participants, or lower spec.quorum.minimum"
     )
     return Problem(reason="NotEnoughParticipants", message=message)
@@ -369,13 +355,13 @@ def _quorum_problem(training: Training, status: RoundStatus) -> Problem:
 
 def _describe_missed_quorum(training: Training, status: RoundStatus) -> str:
     reported = sum(p.state == "Reported" for p in status.participants)
-    text = f"{reported} updates of the {training.spec.quorum.minimum} that spec.quorum.minimum asks"
-    gone = [p for p in status.participants if p.is_lost and p.reason != quorum.TRAINING_OVER]
-    if not gone:
-        return f"{text} for, and only {len(status.participants)} were invited; others follow"
-    causes = "; ".join(f"{p.name}: {p.reason}: {p.message[:CAUSE_LIMIT]}" for p in gone[:3])
-    remedy = "mend the cause, or lower spec.quorum.minimum; reported updates are kept"
-    return f"{text} for; {causes}; {remedy}"
+    text = f"quorum not met ({reported} of {pluralize(training.spec.quorum.minimum, 'update')})"
+    lost = [p for p in status.participants if p.is_lost and p.reason != quorum.TRAINING_OVER]
+    if not lost:
+        return f"{text} with only {len(status.participants)} invited; inviting more"
+    causes = "; ".join(f"{p.name}: {p.reason}: {p.message[:CAUSE_LIMIT]}" for p in lost[:3])
+    remedy = "fix these failures, or lower spec.quorum.minimum; reported updates are kept"
+    return f"{text}; {causes}; {remedy}"
 
 
 def _build_conditions(
@@ -396,6 +382,6 @@ def _build_conditions(
         )
         if before is not None and before.status == condition.status:
             since = {"last_transition_time": before.last_transition_time}
-            condition = condition.model_copy(update=since)
+            condition = condition.replace(**since)
         conditions.append(condition)
     return conditions

@@ -1,10 +1,9 @@
-"""Makes the workload of a task: the description of one attempt, which the operator starts as a Job,
-and `fedtrain run` as processes."""
+"""Builds a task's workload: one attempt, which runs as a Job or, locally, as processes."""
 
 import hashlib
 from dataclasses import dataclass, replace
 from datetime import timedelta
-from typing import TypeVar
+from typing import TypedDict, TypeVar
 
 from fedoperator.api.adapters import BaseCopy
 from fedoperator.api.base import parse_duration
@@ -19,8 +18,7 @@ from fedtrain import contract
 from fedtrain.contract import ModelRef, Role, Task
 
 NAME_LIMIT = 58
-"""The limit for the length of a Job's name: its pods get the host names `<name>-<index>`, which
-have at most 63 characters."""
+"""Maximum length of a Job's name, as its pods' host names `<name>-<index>` are limited to 63."""
 
 JOB_TIME_LIMIT = timedelta(days=7)
 """Time limit of every Job, so pods do not hold GPUs for ever if the operator is removed."""
@@ -28,12 +26,16 @@ JOB_TIME_LIMIT = timedelta(days=7)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Workload:
-    """One attempt at a task, with the settings of its pods. trainer: the image and resources for
-    the script, or None if the controller's own image does the task. stays: whether the pods take
-    further tasks after this task. secret: the Secret with the participant's identity, or None.
-    carrier: the uid of the Job whose resident pods get the task, or None if the task gets pods of
-    its own. site: the participant's FederatedSite, which starts the pods, or None if the pods run
-    in this cluster."""
+    """One attempt at a task, with the settings of its pods.
+
+    Attributes:
+        trainer: image and resources for the script, or None if fedtrain's own image runs the task.
+        secret: the Secret with the participant's identity.
+        resident: whether the pods take further tasks after this one.
+        job_uid: the Job whose resident pods get the task, or None if it gets its own pods.
+        site: the FederatedSite that starts the pods, or None if they run in this cluster.
+        ledger: at a cluster site, the folder of the participant's privacy ledger on the exchange.
+    """
 
     training: Training
     key: AttemptKey
@@ -47,7 +49,6 @@ class Workload:
     job_uid: str | None = None
     site: str | None = None
     ledger: str | None = None
-    """At a cluster site: the participant's privacy ledger, as a folder of the exchange claim."""
 
     @property
     def name(self) -> str:
@@ -65,8 +66,7 @@ class Workload:
 
     @property
     def has_scratch(self) -> bool:
-        """Whether the pods mount the participant's scratch volume: they do to train, evaluate or
-        fine-tune a model, or to open sealed updates."""
+        """Whether the pods mount the participant's scratch volume."""
         roles = Role.TRAIN, Role.OPEN, Role.EVALUATE, Role.PERSONALIZE, Role.ALONE
         return self.key.role in roles
 
@@ -96,8 +96,7 @@ W = TypeVar("W", bound=Workload)
 
 
 def workload_name(training: str, key: AttemptKey) -> str:
-    """A Job's name, such as `digits-train-3-north-1`; a long name is shortened and ends in a
-    hash."""
+    """A Job's name, such as `digits-train-3-north-1`. A long one is cut and ends in a hash."""
     parts = [training, key.role, str(key.round), key.participant]
     name = "-".join([part for part in parts if part] + [str(key.attempt)])
     if len(name) <= NAME_LIMIT:
@@ -110,28 +109,8 @@ def build_workload(
     training: Training, rnd: FederatedRound, role: Role, status: TaskStatus
 ) -> Workload | None:
     """The workload of a task, or None if the task's participant was removed from the spec."""
-    number = rnd.spec.round
-    key = AttemptKey(role, number, status.name, status.attempt)
-    if role is Role.PREPARE:
-        task: Task = _prepare_task(training, rnd, status)
-        return Workload(training=training, key=key, task=task)
-    if role is Role.FETCH:
-        task = _fetch_task(training, rnd, status)
-        return Workload(training=training, key=key, task=task)
-    if role in (Role.GATHER, Role.AGGREGATE):
-        task = _aggregate_task(training, rnd, role, status)
-        return Workload(training=training, key=key, task=task)
-    if role is Role.INIT and training.spec.model.claim_name is not None:
-        task = contract.ImportTask(
-            training=training.name,
-            uid=training.uid,
-            round=number,
-            attempt=status.attempt,
-            source=f"{contract.IMPORT_MOUNT}/{training.spec.model.path}",
-            output=contract.global_folder(number, status.attempt),
-            include=tuple(training.spec.exchange.include or ()),
-            exclude=tuple(training.spec.exchange.exclude or ()),
-        )
+    key = AttemptKey(role, rnd.spec.round, status.name, status.attempt)
+    if (task := _build_own_task(training, rnd, role, status)) is not None:
         return Workload(training=training, key=key, task=task)
     participant = training.spec.party(status.name)
     if participant is None:
@@ -147,18 +126,16 @@ def build_workload(
         secret=participant.identity.secret_name if participant.identity else None,
         site=participant.site,
     )
-    # A site compares the script of every task with its owner's consent, so each task for a site
-    # must name the script.
+    # A site checks every task's script against the consent, so its tasks must always name one.
     return strip_script(found) if found.site is None else found
 
 
 def strip_script(workload: W) -> W:
-    """Remove the user's script and its GPUs from the workload if the task is that of a key
-    holder."""
+    """Remove the user's script and its GPUs from a key holder's workload."""
     if workload.key.role is not Role.OPEN:
         return workload
     assert workload.trainer is not None, "a key holder is a participant"
-    trainer = workload.trainer.model_copy(update=dict.fromkeys(_SCRIPT_FIELDS))
+    trainer = workload.trainer.replace(**dict.fromkeys(_SCRIPT_FIELDS))
     return replace(workload, trainer=trainer, data=None, base=None)
 
 
@@ -169,42 +146,57 @@ _SCRIPT_FIELDS = (
 """Fields of a trainer that only the user's script needs."""
 
 
-def _prepare_task(
-    training: Training, rnd: FederatedRound, status: TaskStatus
-) -> contract.PrepareTask:
-    names = {party.name for party in training.spec.parties} | set(rnd.spec.invited)
-    return contract.PrepareTask(
-        training=training.name,
-        uid=training.uid,
-        round=rnd.spec.round,
-        attempt=status.attempt,
-        participants=tuple(sorted(names)),
-        fetches=True if training.spec.model.hub and training.status.base is None else None,
+class _Header(TypedDict):
+    training: str
+    uid: str
+    round: int
+    attempt: int
+
+
+def _header(training: Training, rnd: FederatedRound, status: TaskStatus) -> _Header:
+    """The fields that every kind of task has."""
+    return _Header(
+        training=training.name, uid=training.uid, round=rnd.spec.round, attempt=status.attempt
     )
 
 
-def _fetch_task(training: Training, rnd: FederatedRound, status: TaskStatus) -> contract.FetchTask:
-    base = training.spec.model.base
-    assert base is not None
-    assert base.hub is not None, "only a model with a name is fetched"
-    return contract.FetchTask(
-        training=training.name,
-        uid=training.uid,
-        round=rnd.spec.round,
-        attempt=status.attempt,
-        hub=base.hub,
-        revision=base.revision,
-        digest=base.digest,
-        secret=base.secret_name,
-    )
+def _build_own_task(
+    training: Training, rnd: FederatedRound, role: Role, status: TaskStatus
+) -> Task | None:
+    """The task for a role that fedtrain's own image runs, or None for a participant's role."""
+    spec, header = training.spec, _header(training, rnd, status)
+    if role is Role.PREPARE:
+        names = {party.name for party in spec.parties} | set(rnd.spec.invited)
+        fetches = True if spec.model.hub and training.status.base is None else None
+        return contract.PrepareTask(**header, participants=tuple(sorted(names)), fetches=fetches)
+    if role is Role.FETCH:
+        base = spec.model.base
+        assert base is not None
+        assert base.hub is not None, "only a model with a name is fetched"
+        return contract.FetchTask(
+            **header,
+            hub=base.hub,
+            revision=base.revision,
+            digest=base.digest,
+            secret=base.secret_name,
+        )
+    if role is Role.INIT and spec.model.claim_name is not None:
+        return contract.ImportTask(
+            **header,
+            source=f"{contract.IMPORT_MOUNT}/{spec.model.path}",
+            output=contract.global_folder(rnd.spec.round, status.attempt),
+            include=tuple(spec.exchange.include or ()),
+            exclude=tuple(spec.exchange.exclude or ()),
+        )
+    aggregates = role in (Role.GATHER, Role.AGGREGATE)
+    return _aggregate_task(training, rnd, role, status) if aggregates else None
 
 
 def _participant_task(
     training: Training, rnd: FederatedRound, role: Role, status: TaskStatus
 ) -> contract.ParticipantTask:
     number, attempt, spec = rnd.spec.round, status.attempt, training.spec
-    # Training starts from the last global model; an evaluation reads the global model of the round
-    # that it measures.
+    # Training starts from the last global model, whereas an evaluation reads its own round's.
     after = role in (Role.EVALUATE, Role.PERSONALIZE)
     model = rnd.status.global_model if after else training.status.global_model
     if role is Role.ALONE:
@@ -232,12 +224,9 @@ def _participant_task(
     base = training.status.base or spec.model.base
     pulled = trains and "mu" in spec.strategy.info.defaults
     return contract.ParticipantTask(
+        **_header(training, rnd, status),
         role=role,
-        training=training.name,
-        uid=training.uid,
-        round=number,
         participant=status.name,
-        attempt=attempt,
         output=output,
         model=None if model is None else ModelRef(path=model.folder, digest=model.digest),
         seed=spec.seed,
@@ -278,8 +267,7 @@ def _aggregate_task(
     model, spec = training.status.global_model, training.spec
     assert model is not None, "a round is trained before it is aggregated"
     candidates = rnd.status.candidates
-    # If the user raises the quorum after the operator has chosen this round's updates, the new
-    # quorum applies from the next round on.
+    # A quorum that was raised after the candidates were chosen applies from the next round.
     minimum = min(spec.quorum.minimum, len(candidates))
     learned = {p.name for p in rnd.status.participants if p.digest is not None}
     # The aggregation's result has room for the samples and digests of few participants.
@@ -298,11 +286,8 @@ def _aggregate_task(
     ]
     folder = contract.gathered_folder if role is Role.GATHER else contract.global_folder
     return contract.AggregateTask(
+        **_header(training, rnd, status),
         role=role,
-        training=training.name,
-        uid=training.uid,
-        round=number,
-        attempt=status.attempt,
         model=ModelRef(path=model.folder, digest=model.digest),
         output=folder(number, status.attempt),
         candidates=tuple((c.name, c.attempt) for c in candidates),

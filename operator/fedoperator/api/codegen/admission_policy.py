@@ -36,7 +36,7 @@ def build_manifests() -> tuple[dict[str, Any], dict[str, Any]]:
         "matchConditions": [{"name": "started", "expression": _STARTED}],
         "validations": [
             {
-                "expression": f"{_cel_optional('object', field)} == {_cel_optional('oldObject', field)}",
+                "expression": _cel_unchanged(field),
                 "message": f"spec.{field}: {IMMUTABLE}",
                 "reason": "Invalid",
             }
@@ -49,9 +49,10 @@ def build_manifests() -> tuple[dict[str, Any], dict[str, Any]]:
     )
 
 
-def _cel_optional(root: str, field: str) -> str:
-    """A CEL expression for the value of an optional field of the spec."""
-    return f"{root}.spec.?" + ".?".join(field.split("."))
+def _cel_unchanged(field: str) -> str:
+    """A CEL expression that is true if an optional field of the spec has not changed."""
+    path = "spec.?" + ".?".join(field.split("."))
+    return f"object.{path} == oldObject.{path}"
 
 
 def _build_manifest(kind: str, spec: dict[str, Any]) -> dict[str, Any]:

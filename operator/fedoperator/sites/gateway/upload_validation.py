@@ -108,7 +108,8 @@ def _files_from_manifest(task: ParticipantTask, text: str) -> dict[str, int | No
         if manifest.get(name):
             raise ValueError(f"an initial model has no {name}")
     texts = manifest.get("files", {})
-    if result_parsing.parse_digest(manifest) is None or type(manifest["size"]) is not int:
+    digest = result_parsing.parse_digest(manifest.get("digest"))
+    if digest is None or type(manifest["size"]) is not int:
         raise ValueError("digest or size is missing")
     if not isinstance(texts, dict) or any(
         _size_limit(task.role, name, 0) is None for name in texts
