@@ -14,7 +14,7 @@ from fedoperator.api.validation import validate
 from tests.support.api import validation_parity
 from tests.support.api.mistakes.privacy import BUDGET, SCRATCHES
 
-FIXED = "is fixed once the training has started; undo the change, or create a new training"
+FIXED = "cannot be changed once the training has started; undo the change, or create a new training"
 SUSPENDED = (
     "can change only while the training is suspended; set suspend: true with the change, then false"
 )
@@ -280,8 +280,8 @@ def test_the_api_server_keeps_the_compression_too(before, after, a_training, kub
 
 PRIVATE: dict[str, Any] = {"privacy": BUDGET, **SCRATCHES}
 ROUNDS = (
-    "is fixed once the training has started, because the noise for privacy.budget depends on it; "
-    "undo the change, or create a new training"
+    "cannot be changed once the training has started, because the noise for privacy.budget "
+    "depends on it; undo the change, or create a new training"
 )
 OTHER_BUDGETS = (
     ({**PRIVATE, "rounds": 4}, f"spec.rounds: {ROUNDS}"),

@@ -82,8 +82,8 @@ def test_parameters_that_json_cannot_express_are_refused(value, a_training) -> N
     for parameters in (itself, {"list": [value]}):
         (problem,) = validate.check_training(None, a_training(parameters=parameters))
         assert str(problem) == (
-            "spec.parameters: JSON has no NaN, no infinity and no value that contains itself; use "
-            "finite numbers, or text in quotes"
+            "spec.parameters: JSON cannot hold NaN, infinity or circular references; use finite "
+            "numbers, or strings"
         )
 
 

@@ -124,9 +124,7 @@ def test_a_value_that_contains_itself_gives_a_clear_error(judge, a_training) -> 
     text = yaml.safe_dump(a_training()).replace("spec:", "spec:\n  parameters: &x {a: *x}")
     code, (line,) = judge(text)
     assert code == 1
-    assert line.startswith(
-        "spec.parameters: JSON has no NaN, no infinity and no value that contains itself"
-    )
+    assert line.startswith("spec.parameters: JSON cannot hold NaN, infinity or circular references")
 
 
 def test_a_dash_reads_from_standard_input(monkeypatch, capsys, a_training) -> None:

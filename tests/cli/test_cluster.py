@@ -122,7 +122,7 @@ def test_a_field_that_is_fixed_is_refused_with_its_message(place: Place, capsys:
     place.write(seed=5)
     assert place.fedtrain("apply", str(place.file)) == 1
     said = capsys.readouterr().err
-    assert "spec.seed: is fixed once the training has started; undo the change" in said
+    assert "spec.seed: cannot be changed once the training has started; undo the change" in said
 
 
 def test_suspend_and_resume_say_what_will_happen(place: Place, capsys: Said) -> None:

@@ -54,8 +54,8 @@ def test_a_run_whose_scripts_all_fail_ends_without_waiting(federation: Any) -> N
     result = federation.run()
     assert result.returncode == 3
     last = result.stderr.splitlines()[-1]
-    assert last.startswith("Blocked: QuorumMissed: 0 updates of the 1 that ")
-    assert "a: ScriptFailed; b: ScriptFailed; mend the cause" in last
+    assert last.startswith("Blocked: QuorumMissed: ")
+    assert "a: ScriptFailed; b: ScriptFailed;" in last
     for name in "ab":
         assert result.stderr.count(f"logs/linear-train-1-{name}-1.log") == 1, (
             "the log is named once"

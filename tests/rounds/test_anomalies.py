@@ -35,7 +35,7 @@ def test_updates_that_change_nothing_are_named_with_the_usual_cause():
 def test_participants_who_share_a_file_are_named():
     ((reason, sentence),) = anomalies.detect(published("a", "b", "a"))
     assert reason == "SameUpdates"
-    assert sentence.startswith("p0 and p2 handed in the same update")
+    assert sentence.startswith("p0 and p2 submitted the same update")
 
 
 def test_a_thousand_equal_problems_give_one_short_message():

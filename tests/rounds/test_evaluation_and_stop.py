@@ -198,7 +198,7 @@ def test_a_metric_is_reported_missing_if_nothing_was_measured():
     cluster.succeed(cluster.task("north", Role.EVALUATE), metrics={})
     cluster.settle()
     (event,) = [e for e in cluster.events if e.reason == "MetricMissing"]
-    assert "nor was any other; have evaluate() return it" in event.message
+    assert "(got: none); have evaluate() return it" in event.message
 
 
 def test_the_mean_covers_the_stored_metrics_whenever_they_were_reported():

@@ -67,8 +67,8 @@ def test_a_participant_that_loses_too_many_rounds_in_a_row_is_quarantined_and_re
     (told,) = [event for event in cluster.events if event.reason == "Quarantined"]
     assert told.warning
     assert told.message == (
-        "north keeps losing its rounds (NotFinite); left out up to round 4, unless too few "
-        "others are left (spec.quarantine)"
+        "north keeps failing (NotFinite); excluded through round 4, unless too few others are "
+        "left (spec.quarantine)"
     )
 
 
@@ -96,7 +96,7 @@ def test_it_comes_back_when_its_time_is_over_and_is_cleared_by_an_accepted_updat
     assert invited(cluster) == ["east", "north", "south"]
     assert cluster.training.status.quarantine == ""
     assert cluster.events[-1].message == "round 5 begins with east, north, south"
-    assert "north may be invited again from round 5 on" in [e.message for e in cluster.events]
+    assert "north can be invited again from round 5" in [e.message for e in cluster.events]
     assert cluster.round().spec.quarantined == {"north": 4}
     loses(cluster)
     assert (cluster.round().spec.losing, cluster.round().spec.quarantined) == ({}, {})
@@ -199,7 +199,7 @@ def test_if_too_few_are_left_the_longest_quarantined_is_released():
     assert invited(cluster) == ["east", "south", "west"]
     assert cluster.round().spec.quarantined == {"north": 11, "west": 10}
     assert cluster.training.status.quarantine == "north up to round 11"
-    text = "round 4 needs west in spite of its quarantine: too few others are left"
+    text = "round 4 invites west despite its quarantine: too few others are left"
     assert text in [event.message for event in cluster.events]
 
 

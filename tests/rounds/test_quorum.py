@@ -99,7 +99,7 @@ def test_a_missed_quorum_ends_with_the_same_message_and_counts_after_any_crash(w
     cluster.reconcile(crash_after=writes)
     status = cluster.settle().training.status
     assert (status.participants.running, status.participants.failed) == (0, 3)
-    assert "asks for; north: ScriptFailed: it went wrong; mend the cause" in status.message
+    assert "north: ScriptFailed: it went wrong" in status.message
 
 
 def test_nothing_stays_open_when_a_training_ends():

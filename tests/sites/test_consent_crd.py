@@ -57,7 +57,7 @@ def test_a_consent_is_stored_and_shown_in_a_table(kubectl) -> None:
 @pytest.mark.parametrize(
     ("change", "sentence"),
     [
-        ({"refuse": "4f0c1d2e-0000"}, "allow and refuse exclude each other"),
+        ({"refuse": "4f0c1d2e-0000"}, "allow and refuse are mutually exclusive"),
         ({"give": {"env": {"FEDTRAIN_ROOT": "/"}}}, "fedtrain sets the variable itself"),
         ({"give": {"env": {"1st": "x"}}}, "is not one of an environment variable"),
         ({"give": {"trainer": {"command": ["sh"]}}}, 'unknown field "spec.give.trainer.command"'),

@@ -81,22 +81,22 @@ class BaseModel(Model):
         Rule(
             cel="has(self.hub) != has(self.claimName)",
             check=lambda base: (base.hub is None) != (base.claim_name is None),
-            message="give either hub or claimName",
+            message="set either hub or claimName",
         ),
         Rule(
             cel="has(self.claimName) || !has(self.path)",
             check=lambda base: base.claim_name is not None or base.path is None,
-            message="path is a folder of a claim; remove it, or use claimName",
+            message="path requires claimName; remove it, or use claimName",
         ),
         Rule(
             cel="has(self.hub) || !has(self.revision)",
             check=lambda base: base.hub is not None or base.revision is None,
-            message="revision belongs to hub; remove it, or use hub",
+            message="revision requires hub; remove it, or use hub",
         ),
         Rule(
             cel="has(self.hub) || !has(self.secretName)",
             check=lambda base: base.hub is not None or base.secret_name is None,
-            message="secretName belongs to hub; remove it, or use hub",
+            message="secretName requires hub; remove it, or use hub",
         ),
     )
 
@@ -200,9 +200,7 @@ RULES = (
             or spec.model.base.digest is not None
             or spec.model.claim_name is None
         ),
-        message=(
-            "is missing; give it, because no script computes it when the initial model is imported"
-        ),
+        message=("is required when the initial model is imported, because no script computes it"),
     ),
     Rule(
         field="participants",

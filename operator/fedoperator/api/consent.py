@@ -223,10 +223,7 @@ class SiteSettings(Model):
                 f"&& {cel_is_not_reserved('name')})"
             ),
             check=lambda given: all(map(_is_settable, given.env)),
-            message=(
-                "a name is not one of an environment variable, or fedtrain sets the variable "
-                "itself; use another name"
-            ),
+            message=("a variable's name is invalid, or reserved by fedtrain; use another name"),
         ),
     )
 
@@ -275,7 +272,7 @@ class ConsentSpec(Model):
         Rule(
             cel="!has(self.allow) || !has(self.refuse)",
             check=lambda spec: spec.allow is None or spec.refuse is None,
-            message="allow and refuse exclude each other; remove one of them",
+            message="allow and refuse are mutually exclusive; remove one",
         ),
     )
 

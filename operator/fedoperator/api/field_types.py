@@ -124,7 +124,7 @@ def one_of_rule(*names: str) -> Rule:
     return Rule(
         cel=f"[{', '.join(cel)}].exists_one(given, given)",
         check=lambda model: sum(getattr(model, name) is not None for name in names) == 1,
-        message=f"give exactly one of {', '.join(map(to_camel, names))}",
+        message=f"set exactly one of {', '.join(map(to_camel, names))}",
     )
 
 

@@ -23,7 +23,7 @@ class Egress(Model):
         Rule(
             cel="isCIDR(self.cidr) && cidr(self.cidr) == cidr(self.cidr).masked()",
             check=lambda egress: _is_cidr(egress.cidr),
-            message="is not a range of addresses; write 10.20.0.0/16, or 10.20.30.40/32 for one",
+            message="is not a CIDR range; write 10.20.0.0/16, or 10.20.30.40/32 for one",
             field="cidr",
         ),
     )

@@ -54,15 +54,15 @@ RULES = (
         "exchange",
         ALL_HAVE_SCRATCH,
         lambda spec: spec.all_have_scratch,
-        "include and exclude keep layers at each participant between rounds; give every "
-        "participant a scratch to store them",
+        "include and exclude keep layers at each participant between rounds; add a scratch volume "
+        "to every participant",
     ),
     _with_ditto(
         "personalization.ditto",
         ALL_HAVE_SCRATCH,
         lambda spec: spec.all_have_scratch,
-        "keeps a model at each participant between rounds; give every participant a scratch to "
-        "store it",
+        "keeps a model at each participant between rounds; add a scratch volume to every "
+        "participant",
     ),
     _with_local_layers(
         "evaluation.evaluator",

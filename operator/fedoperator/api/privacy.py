@@ -33,7 +33,7 @@ class Privacy(Model):
         Rule(
             cel="has(self.budget) || has(self.roster)",
             check=lambda privacy: privacy.budget is not None or privacy.roster is not None,
-            message="protects nothing; add a budget, a roster, or both",
+            message="is empty; add a budget, a roster, or both",
         ),
         Rule(
             field="keyHolders",
@@ -69,7 +69,7 @@ def _participants_evaluate(spec: Any) -> bool:
 _NO_PARTICIPANT_EVALUATES = "!has(self.evaluation) || has(self.evaluation.evaluator)"
 _NEEDS_EVALUATOR = (
     "needs metrics, which participants do not send with privacy.budget; add evaluation.evaluator "
-    "with patients that nobody trains on"
+    "with held-out data"
 )
 
 RULES = (
@@ -77,8 +77,8 @@ RULES = (
         "privacy.budget",
         ALL_HAVE_SCRATCH,
         lambda spec: spec.all_have_scratch,
-        "each participant keeps a ledger of what its patients have spent; give every participant a "
-        "scratch to store it",
+        "each participant keeps a ledger of the budget spent; add a scratch volume to every "
+        "participant",
     ),
     _with_budget(
         "stop",

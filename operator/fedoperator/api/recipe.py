@@ -62,7 +62,7 @@ class RecipeData(Model):
         Rule(
             cel="!has(self.testFiles) || !has(self.holdOut)",
             check=lambda data: data.test_files is None or data.hold_out is None,
-            message="testFiles and holdOut exclude each other; remove one of them",
+            message="testFiles and holdOut are mutually exclusive; remove one",
         ),
     )
 
@@ -102,13 +102,13 @@ class Recipe(Model):
         Rule(
             cel="!has(self.steps) || !has(self.epochs)",
             check=lambda recipe: recipe.steps is None or recipe.epochs is None,
-            message="steps and epochs exclude each other; remove one of them",
+            message="steps and epochs are mutually exclusive; remove one",
         ),
         Rule(
             field="duration",
             cel="!has(self.duration) || !(has(self.steps) || has(self.epochs))",
             check=lambda recipe: recipe.duration is None or not (recipe.steps or recipe.epochs),
-            message="takes the place of steps and epochs; remove it, or remove them",
+            message="replaces steps and epochs; remove either it or them",
         ),
         Rule(
             field="duration",
@@ -270,8 +270,7 @@ RULES = (
         "self.participants.all(p, has(p.data) || has(p.site)) && "
         f"({_NO_EVALUATOR} || has({_EVALUATOR}.data))",
         lambda spec: all(party.data or party.site for party in spec.parties),
-        "the recipe reads its files from a data folder; give data to the evaluator and to every "
-        "participant without a site",
+        "the recipe needs data; set it for the evaluator and for every participant without a site",
     ),
     _with_recipe(
         "recipe.data",
@@ -293,7 +292,7 @@ RULES = (
         "recipe.quantization",
         "has(self.adapters) || !has(self.recipe.quantization)",
         lambda spec: spec.adapters is not None or spec.recipe.quantization is None,
-        "weights in 4 bits cannot be trained; add spec.adapters, or remove it",
+        "4-bit weights cannot be trained; add spec.adapters, or remove it",
     ),
     _with_recipe(
         "recipe.duration",

@@ -368,8 +368,7 @@ class RoundStatus(StatusModel):
     """When the global model was published. The evaluation of the model may end later."""
 
     quorum_at: datetime | None = None
-    """When quorum.minimum participants had reported. The deadline of participants that have not
-    started counts from quorumAt."""
+    """When the quorum had reported, which starts the deadline of participants not yet running."""
 
     quorum: PinnedQuorum | None = None
     """The values of spec.quorum in all training tasks of a round with sealed updates. They stay the
@@ -417,8 +416,7 @@ class RoundStatus(StatusModel):
     """Measurements of the aggregation that made the global model."""
 
     evaluating_since: datetime | None = None
-    """When the evaluation began. The deadline of evaluators that have not started counts from
-    then."""
+    """When the evaluation began, which starts the deadline of evaluators not yet running."""
 
     evaluation: Annotated[list[TaskStatus], Field(max_length=1000)] = []
     """The evaluations of this round's global model, one for each evaluator."""
@@ -433,8 +431,7 @@ class RoundStatus(StatusModel):
     """For each metric, the evaluators with the worst and the best value."""
 
     personalizing_since: datetime | None = None
-    """When fine-tuning began. The deadline of participants that have not started counts from
-    then."""
+    """When fine-tuning began, which starts the deadline of participants not yet running."""
 
     personalization: Annotated[list[FineTuneStatus], Field(max_length=1000)] = []
     """The tasks that fine-tune the last global model, with the metrics before and after."""
@@ -466,8 +463,7 @@ class RoundStatus(StatusModel):
         return self.phase in ("Published", "Abandoned")
 
     def tasks(self) -> Iterator[tuple[Role, TaskStatus]]:
-        """Each task with its role. Gathering, opening and aggregation appear only in their
-        phase."""
+        """Each task with its role; gathering, opening and aggregation only in their phase."""
         for role, name in _TASK_FIELDS_BY_PHASE[self.phase]:
             tasks = getattr(self, name)
             if isinstance(tasks, list):

@@ -50,7 +50,7 @@ RULES = (
         "privacy.roster",
         "self.participants.all(p, has(p.identity) || has(p.site))",
         lambda spec: all(p.identity is not None or p.site is not None for p in spec.participants),
-        "every participant signs its updates; give an identity to each one without a site",
+        "participants must sign their updates; set identity for each one without a site",
     ),
     _sealed(
         "privacy.keyHolders",
@@ -60,8 +60,8 @@ RULES = (
             (party := spec.participant(name)) is not None and party.has_scratch
             for name in spec.key_holders
         ),
-        "a key holder is a participant, and remembers on its scratch volume which set it has "
-        "opened; name participants with a scratch or a site",
+        "key holders must be participants with a scratch volume or a site, where they record "
+        "which set they have opened",
     ),
     _sealed(
         "strategy.name",
@@ -80,19 +80,20 @@ RULES = (
         "weight.by",
         "self.weight.by == 'Uniform'",
         lambda spec: spec.weight.by == "Uniform",
-        "sealed updates all count the same; use Uniform",
+        "sealed updates must have equal weights; use Uniform",
     ),
     _sealed(
         "quorum.minimum",
         f"self.quorum.minimum >= {MIN_QUORUM}",
         lambda spec: spec.quorum.minimum >= MIN_QUORUM,
-        f"key holders open no sum of fewer than {MIN_QUORUM} updates; use {MIN_QUORUM} or more",
+        f"key holders do not open a sum of fewer than {MIN_QUORUM} updates; use {MIN_QUORUM} or "
+        "more",
     ),
     _sealed(
         "compression",
         "!has(self.compression)",
         lambda spec: spec.compression is None,
-        "masks hide every value of a sealed update, so that nothing can be left out; remove it",
+        "sealed updates are masked, so they cannot be compressed; remove it",
     ),
     _sealed(
         "aggregation.shards",
@@ -104,7 +105,7 @@ RULES = (
         "aggregation.precision",
         "self.aggregation.precision != 'Exact'",
         lambda spec: spec.aggregation.precision != "Exact",
-        "the sum of sealed updates is exact by itself; use Float32",
+        "the sum of sealed updates is already exact; use Float32",
     ),
 )
 """Validation rules between spec.privacy and other fields of the spec."""

@@ -110,7 +110,7 @@ RULES = (
         field="quorum.deadline",
         cel=f"has(self.quorum.deadline) || !({_HAS_SITE})",
         check=lambda spec: spec.quorum.deadline is not None or not _has_site(spec),
-        message="is missing; a site may be away for a long time, so give a time like 3h",
+        message="is missing; a site can be offline for a long time, so set one such as 3h",
     ),
     Rule(
         field="exchange.claimName",

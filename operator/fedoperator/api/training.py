@@ -58,7 +58,7 @@ class Stop(Model):
         Rule(
             cel="has(self.target) || has(self.patience)",
             check=lambda stop: stop.target is not None or stop.patience is not None,
-            message="gives no reason to stop; add target, patience, or both",
+            message="has no stopping condition; add target, patience, or both",
         ),
     )
 
@@ -187,8 +187,7 @@ class Participant(Model):
     """Data that the participant trains on. The data never leaves the participant's pods."""
 
     scratch: Scratch | None = None
-    """Volume that keeps the script's state (rnd.state). Without it, the state ends with the
-    pods."""
+    """Volume that keeps the script's state (rnd.state), which otherwise ends with the pods."""
 
     identity: PartyIdentity | None = None
     base: BaseCopy | None = None
@@ -215,7 +214,7 @@ class InitialModel(Model):
         Rule(
             cel="has(self.claimName) == has(self.path)",
             check=lambda model: (model.claim_name is None) == (model.path is None),
-            message="claimName and path go together; give both or neither",
+            message="claimName and path must be set together",
         ),
         Rule(
             cel="has(self.claimName) ? !has(self.init) : has(self.init) || has(self.base)",
@@ -224,7 +223,7 @@ class InitialModel(Model):
                 if model.claim_name is not None
                 else model.init is not None or model.base is not None
             ),
-            message="give either init, or claimName and path",
+            message="set either init, or claimName and path",
         ),
     )
 
@@ -257,7 +256,7 @@ class Exchange(Model):
         Rule(
             cel="has(self.claimName) != has(self.size)",
             check=lambda exchange: (exchange.claim_name is None) != (exchange.size is None),
-            message="give either the claimName of an existing claim, or the size of a new one",
+            message="set either claimName (existing claim) or size (new claim)",
         ),
     )
 
@@ -505,6 +504,12 @@ class TrainingSpec(Model):
             return self.participants
         fields = {name: getattr(self.evaluator, name) for name in ("name", "trainer", "data")}
         return [*self.participants, Participant(**fields)]
+
+    @property
+    def parties_by_path(self) -> dict[str, Participant]:
+        """`parties` by the path of their fields below spec."""
+        paths = [f"participants[{index}]" for index in range(len(self.participants))]
+        return dict(zip([*paths, "evaluation.evaluator"], self.parties, strict=False))
 
     def party(self, name: str) -> Participant | None:
         found = self.participant(name)

@@ -34,8 +34,7 @@ def _is_due(training: Training, rnd: FederatedRound) -> bool:
 
 
 def begin(training: Training, rnd: FederatedRound) -> FederatedRound:
-    """Add the tasks when due. Drop unfinished ones if an edit adds rounds or removes the
-    baseline."""
+    """Add the tasks when due, or drop open ones if an edit means that they no longer are."""
     tasks = rnd.status.alone
     if not _is_due(training, rnd):
         return rnd.with_status(alone=[]) if any_open(tasks) else rnd

@@ -94,9 +94,7 @@ def _round_events(
         text = f"round {number} published {after.global_model.digest}"
         text += f" from {pluralize(accepted, 'update')}" if number > 0 else ", the initial model"
         yield Event(reason="RoundPublished", message=text)
-        repeated = anomalies.NORM_BOUND_REASONS & {
-            reason for reason, _ in anomalies.detect(previous)
-        }
+        repeated = anomalies.NORM_BOUND_REASONS.intersection(dict(anomalies.detect(previous)))
         for reason, message in anomalies.detect(after):
             if reason not in repeated:
                 yield Event(reason=reason, message=f"round {number}: {message}", warning=True)

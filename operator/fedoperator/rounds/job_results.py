@@ -10,7 +10,7 @@ from dataclasses import replace
 
 from fedoperator.api.base import GlobalModel
 from fedoperator.api.round import FederatedRound, RoundStatus, TaskStatus
-from fedoperator.api.training import Training
+from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.rounds import privacy_budget, result_parsing, retry, secagg
 from fedoperator.rounds.context import Context
 from fedoperator.rounds.observed import (
@@ -57,8 +57,8 @@ def _explain_missing_job(context: Context, key: AttemptKey, task: TaskStatus) ->
 
 
 _MEASURING_ROLES = frozenset({Role.EVALUATE, Role.PERSONALIZE, Role.ALONE})
-_NEEDS_RESULT = frozenset({Role.INIT, Role.GATHER, Role.AGGREGATE}) | _MEASURING_ROLES
-"""Roles whose result is only in the termination message; a training task also writes a receipt."""
+_NEEDS_DIGEST = frozenset({Role.INIT, Role.GATHER, Role.AGGREGATE})
+"""Both kinds of roles need their termination message, whereas training also writes a receipt."""
 
 
 def _update_task(context: Context, role: Role, number: int, task: TaskStatus) -> TaskStatus:
@@ -71,19 +71,16 @@ def _update_task(context: Context, role: Role, number: int, task: TaskStatus) ->
         return _explain_missing_job(context, key, task)
     if job.state is WorkloadState.SUCCEEDED:
         result = job.result or {}
-        useless = (
-            role not in _MEASURING_ROLES
-            and result_parsing.parse_digest(result.get("digest")) is None
-        )
-        if role in _NEEDS_RESULT and (not result or useless):
+        digest = result_parsing.parse_digest(result.get("digest"))
+        if (role in _MEASURING_ROLES and not result) or (role in _NEEDS_DIGEST and digest is None):
             lost = job.problem or RESULT_LOST
             # An evaluator that never reports a result must not delay the training for ever.
             cost = Failure.COUNTED if role in _MEASURING_ROLES else Failure.FREE
             return retry.record_failure(task, role, cost, lost, retries, context.now)
-        given = privacy_budget.task_budget(context.spec, role, task.name)
-        if given is not None and role is Role.EVALUATE:
+        budget = privacy_budget.task_budget(context.spec, role, task.name)
+        if budget is not None and role is Role.EVALUATE:
             result = {}  # it has no numbers that the budget covers
-        return result_parsing.mark_reported(task, result, given if role is Role.TRAIN else None)
+        return result_parsing.mark_reported(task, result, budget if role is Role.TRAIN else None)
     if job.state is WorkloadState.FAILED:
         failure = job.failure or Failure.COUNTED
         problem = job.problem or Problem(reason="Failed", message="")
@@ -150,44 +147,34 @@ def _apply_aggregation(context: Context, number: int, status: RoundStatus) -> Ro
     return status.replace(
         phase="Published",
         published_at=context.now,
-        participants=_accept_updates(context.training, status, rejected, result),
+        participants=_accept_updates(spec, status, rejected, result),
         global_model=model,
         measured=measured,
     )
 
 
 def _accept_updates(
-    training: Training,
+    spec: TrainingSpec,
     status: RoundStatus,
     rejected: Mapping[str, Problem],
     result: Mapping[str, object],
 ) -> list[TaskStatus]:
     """The participants after the aggregation; each accepted participant has its weight n_k/n."""
     candidates = {c.name for c in status.candidates}
-    by, maximum = training.spec.weight.by, training.spec.weight.max
-    settled = []
+    tasks = {p.name: p for p in status.participants}
     for p in status.participants:
         if p.name in candidates and p.state == "Reported":
-            p = result_parsing.apply_rejection(
-                result_parsing.fill_from_receipt(p, result, training.spec.budget), rejected
-            )
-            if p.state == "Reported":
-                p = p.replace(state="Accepted")
-        settled.append(p)
-    weights = {
-        p.name: contract.compute_weight(p.samples or 0, by, maximum)
-        for p in settled
-        if p.state == "Accepted"
-    }
-    total = sum(weights.values())
+            p = result_parsing.fill_from_receipt(p, result, spec.budget)
+            p = result_parsing.apply_rejection(p, rejected)
+            tasks[p.name] = p.replace(state="Accepted") if p.state == "Reported" else p
     # The aggregation's result lists norms and cosines in order of the participants' names.
-    accepted = sorted((p for p in settled if p.state == "Accepted"), key=lambda p: p.name)
-    compared = {p.name: p for p in result_parsing.add_norms(accepted, result)}
-    settled = [compared.get(p.name, p) for p in settled]
-    return [
-        p.replace(weight=weights[p.name] / total) if p.name in weights and total else p
-        for p in settled
-    ]
+    accepted = sorted((p for p in tasks.values() if p.state == "Accepted"), key=lambda p: p.name)
+    by, maximum = spec.weight.by, spec.weight.max
+    weights = {p.name: contract.compute_weight(p.samples or 0, by, maximum) for p in accepted}
+    total = sum(weights.values())
+    for p in result_parsing.add_norms(accepted, result):
+        tasks[p.name] = p.replace(weight=weights[p.name] / total) if total else p
+    return list(tasks.values())
 
 
 def build_global_model(

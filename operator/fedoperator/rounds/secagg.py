@@ -34,8 +34,7 @@ _FINAL = frozenset({"SetChanged", "TasksDiffer"})
 
 
 def apply_gathering(context: Context, number: int, status: RoundStatus) -> RoundStatus:
-    """Move on to Opening once the updates are added up, or back to Training if too few are
-    valid."""
+    """Go to Opening once the updates are added up, or back to Training if too few are valid."""
     task = status.gathering
     assert task is not None, "asked only while gathering"
     result = context.find_result(Role.GATHER, number, task)

@@ -59,8 +59,7 @@ def truncate_round(spec: TrainingSpec, rnd: FederatedRound) -> FederatedRound:
 
 
 def select_metrics(spec: TrainingSpec, metrics: Mapping[str, T], limit: int) -> dict[str, T]:
-    """At most `limit` metrics, preferring those of stop and keep, then accuracy and
-    loss."""
+    """At most `limit` metrics, preferring those of stop and keep, then accuracy and loss."""
     if len(metrics) <= limit:
         return dict(metrics)
     wanted = (spec.stop.metric if spec.stop else None, spec.keep.metric)

@@ -14,7 +14,7 @@ def advance_task(context: Context, role: Role, task: TaskStatus) -> TaskStatus:
     if task.is_open and trains and spec.party(task.name) is None:
         return task.with_state("Dropped", "Removed", "removed from the spec")
     if task.is_open and role is Role.EVALUATE and task.name not in evaluation.list_evaluators(spec):
-        return task.with_state("Dropped", "Removed", "spec.evaluation asks others now")
+        return task.with_state("Dropped", "Removed", "no longer an evaluator in spec.evaluation")
     if spec.suspend:
         return _suspend_task(context, role, task)
     waited = task.state == "Retrying" and context.is_past(task.not_before)

@@ -33,8 +33,7 @@ IDENTITY_ENV = "FEDTRAIN_IDENTITY"
 """Folder with the participant's secret key and its roster; see `fedtrain.identity`."""
 
 DIGESTS_ENV = "FEDTRAIN_DIGESTS"
-"""Digest algorithm of a new training, "blake3". If unset, the initial model is hashed with
-sha256."""
+"""Digest algorithm of a new training, "blake3". If unset, the initial model gets a sha256."""
 
 SHARD_ENV = "JOB_COMPLETION_INDEX"
 """Index of this process in a sharded aggregation, which Kubernetes sets in Indexed Jobs."""

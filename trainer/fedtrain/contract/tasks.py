@@ -285,8 +285,7 @@ def omit_new_fields(document: dict[str, Any]) -> dict[str, Any]:
 
 
 def decode_task(text: str) -> Task:
-    """Decode the task in `FEDTRAIN_TASK`. Raises ValueError if it is from an incompatible
-    version."""
+    """Decode the task in `FEDTRAIN_TASK`. Raises ValueError if its version is incompatible."""
     document = json.loads(text)
     kind = _KINDS.get(document.pop("kind", None))
     if kind is None:

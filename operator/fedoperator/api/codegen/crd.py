@@ -11,11 +11,12 @@ from fedoperator.api import (
     status,
     training,
 )
+from fedoperator.api.base import StatusModel
 from fedoperator.api.openapi import Schema, build_schema, to_validation, unwrap
 from fedoperator.api.validation import cross_field, immutability
 
 _TYPE_META = {
-    "apiVersion": "The version of the API this object is written in.",
+    "apiVersion": "The version of the API this object is status_model in.",
     "kind": "The kind of this object.",
 }
 _AGE = ("Age", ".metadata.creationTimestamp", "date")
@@ -64,13 +65,8 @@ def training_crd() -> Schema:
         {"rule": cel, "message": message, "fieldPath": f".{field}"}
         for field, cel, message in immutability.transition_rules()
     ]
-    root = {
-        **_root_schema(training.TrainingSpec.__doc__),
-        "required": ["spec"],
-        "x-kubernetes-validations": [*map(to_validation, cross_field.ROOT_RULES), *transitions],
-    }
-    root["properties"]["spec"] = spec_schema()
-    root["properties"]["status"] = build_schema(status.TrainingStatus)
+    root = _root_schema(training.TrainingSpec.__doc__, spec_schema(), status.TrainingStatus)
+    root["x-kubernetes-validations"] = [*map(to_validation, cross_field.ROOT_RULES), *transitions]
     return _build_crd(training.KIND, training.PLURAL, "fedt", root, _TRAINING_COLUMNS)
 
 
@@ -79,43 +75,40 @@ def round_crd() -> Schema:
     spec["x-kubernetes-validations"] = [
         {"rule": "self == oldSelf", "message": "cannot change once the round has begun"}
     ]
-    root = {**_root_schema(round.__doc__), "required": ["spec"]}
-    root["properties"]["spec"] = spec
-    root["properties"]["status"] = build_schema(round.RoundStatus)
+    root = _root_schema(round.__doc__, spec, round.RoundStatus)
     return _build_crd(round.KIND, round.PLURAL, "fedr", root, _ROUND_COLUMNS)
 
 
 def site_crd() -> Schema:
-    root = {
-        **_root_schema(site.SiteSpec.__doc__),
-        "required": ["spec"],
-        "x-kubernetes-validations": [to_validation(cross_field.name_rule("site"))],
-    }
-    root["properties"]["spec"] = openapi.site_schema()
-    root["properties"]["status"] = build_schema(site.SiteStatus)
+    root = _root_schema(site.SiteSpec.__doc__, openapi.site_schema(), site.SiteStatus)
+    root["x-kubernetes-validations"] = [to_validation(cross_field.name_rule("site"))]
     return _build_crd(site.KIND, site.PLURAL, "feds", root, _SITE_COLUMNS)
 
 
 def consent_crd() -> Schema:
-    root = _root_schema(consent.ConsentSpec.__doc__)
-    root["properties"]["spec"] = openapi.consent_schema()
-    root["properties"]["status"] = build_schema(consent.ConsentStatus)
+    spec = openapi.consent_schema()
+    root = _root_schema(consent.ConsentSpec.__doc__, spec, consent.ConsentStatus)
+    del root["required"]  # a consent has no spec until the data owner answers
     return _build_crd(consent.KIND, consent.PLURAL, "fedc", root, _CONSENT_COLUMNS)
 
 
 def allowlist_crd() -> Schema:
-    root = {**_root_schema(allowlist.AllowlistSpec.__doc__), "required": ["spec"]}
-    root["properties"]["spec"] = build_schema(allowlist.AllowlistSpec)
+    root = _root_schema(allowlist.AllowlistSpec.__doc__, build_schema(allowlist.AllowlistSpec))
     return _build_crd(allowlist.KIND, allowlist.PLURAL, "feda", root, (_AGE,))
 
 
-def _root_schema(description: str | None) -> Schema:
-    standard = {name: {"type": "string", "description": d} for name, d in _TYPE_META.items()}
-    return {
-        "type": "object",
-        "description": unwrap(description or ""),
-        "properties": {**standard, "metadata": {"type": "object"}},
+def _root_schema(
+    doc: str | None, spec: Schema, status_model: type[StatusModel] | None = None
+) -> Schema:
+    """The schema of a whole object, with its spec and the model of its status, if it has one."""
+    properties: Schema = {
+        name: {"type": "string", "description": d} for name, d in _TYPE_META.items()
     }
+    properties |= {"metadata": {"type": "object"}, "spec": spec}
+    if status_model is not None:
+        properties["status"] = build_schema(status_model)
+    text = unwrap(doc or "")
+    return {"type": "object", "description": text, "properties": properties, "required": ["spec"]}
 
 
 def _build_crd(

@@ -52,7 +52,7 @@ def _required_trainer_field(field: str) -> Rule:
             f"has(self.evaluation.evaluator.trainer.{field}))))"
         ),
         check=check,
-        message="is missing; give it here, or in the trainer of every participant",
+        message="is missing; set it here, or in the trainer of every participant",
     )
 
 
@@ -133,7 +133,7 @@ SPEC_RULES = (
         "aggregation.precision",
         f"!(self.strategy.name in {COORDINATEWISE})",
         lambda spec: not spec.strategy.info.coordinatewise,
-        "Exact works only for sums, and {0} forms none; use Float32 or Float64",
+        "Exact works only for sums, which {0} does not use; use Float32 or Float64",
         "self.strategy.name",
     ),
     _with_exact_sums(
@@ -149,8 +149,8 @@ SPEC_RULES = (
         cel=f"{cel_lacks_trait('control_variates')} || {ALL_HAVE_SCRATCH}",
         check=lambda spec: not spec.strategy.info.control_variates or spec.all_have_scratch,
         message=(
-            "SCAFFOLD stores a control variate at each participant; give every participant a "
-            "scratch, or use FedProx"
+            "SCAFFOLD stores a control variate at each participant; add a scratch volume to every "
+            "participant, or use FedProx"
         ),
     ),
     _with_compression(
@@ -181,8 +181,8 @@ SPEC_RULES = (
         "compression.codec",
         f"self.compression.codec != 'TopK' || {ALL_HAVE_SCRATCH}",
         lambda spec: spec.compression.codec != "TopK" or spec.all_have_scratch,
-        "TopK stores the values that an update leaves out for later rounds (error feedback); give "
-        "every participant a scratch, or use Int8",
+        "TopK stores the values that an update leaves out for later rounds (error feedback); add "
+        "a scratch volume to every participant, or use Int8",
     ),
     *evaluation.RULES,
     *personalization.RULES,
@@ -194,8 +194,7 @@ SPEC_RULES = (
 
 
 def name_rule(what: str) -> Rule:
-    """The rule for the metadata.name of a training or site; `what` names the kind in the
-    message."""
+    """The rule for the name of a training or site; `what` names the kind in the message."""
     cel = f"size(self.metadata.name) <= {NAME_LIMIT} && "
     return Rule(
         cel=f"{cel}self.metadata.name.matches('{NAME_PATTERN}')",
@@ -213,8 +212,8 @@ _EXCHANGE = (
     "self.metadata.name + '-exchange')"
 )
 EXCHANGE_MOUNTED = (
-    "{0} is the claim of the exchange, which holds the updates of all participants; use another "
-    "claim"
+    "{0} is the exchange volume's claim, which holds the updates of all participants; use "
+    "another claim"
 )
 
 
@@ -224,21 +223,12 @@ def find_exchange_mounts(spec: TrainingSpec, training: str) -> Iterator[str]:
     if spec.model.base is not None and spec.model.base.claim_name == claim:
         yield "model.base.claimName"
     trainers: list[tuple[str, TrainerFields]] = [("trainer", spec.trainer)]
-    for index, participant in enumerate(spec.participants):
-        if participant.data is not None and participant.data.claim_name == claim:
-            yield f"participants[{index}].data.claimName"
-        if participant.scratch is not None and participant.scratch.claim_name == claim:
-            yield f"participants[{index}].scratch.claimName"
-        if participant.base is not None and participant.base.claim_name == claim:
-            yield f"participants[{index}].base.claimName"
-        if participant.trainer is not None:
-            trainers.append((f"participants[{index}].trainer", participant.trainer))
-    if spec.evaluator is not None:
-        data, override = spec.evaluator.data, spec.evaluator.trainer
-        if data is not None and data.claim_name == claim:
-            yield "evaluation.evaluator.data.claimName"
-        if override is not None:
-            trainers.append(("evaluation.evaluator.trainer", override))
+    for path, party in spec.parties_by_path.items():
+        for name, mount in (("data", party.data), ("scratch", party.scratch), ("base", party.base)):
+            if mount is not None and mount.claim_name == claim:
+                yield f"{path}.{name}.claimName"
+        if party.trainer is not None:
+            trainers.append((f"{path}.trainer", party.trainer))
     for field, trainer in trainers:
         for number, volume in enumerate(trainer.volumes or ()):
             source = volume.persistent_volume_claim

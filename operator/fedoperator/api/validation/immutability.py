@@ -34,7 +34,9 @@ IMMUTABLE_FIELDS = (
 
 _OPTIONAL = frozenset({"compression", "adapters", "personalization", "privacy", "recipe"})
 
-IMMUTABLE = "is fixed once the training has started; undo the change, or create a new training"
+IMMUTABLE = (
+    "cannot be changed once the training has started; undo the change, or create a new training"
+)
 _NEEDS_SUSPEND = (
     "can change only while the training is suspended; set suspend: true with the change, then false"
 )
@@ -43,12 +45,12 @@ _PARTICIPANTS_WITH_SCAFFOLD = (
     "theirs; undo the change, or create a new training"
 )
 _ROUNDS_WITH_BUDGET = (
-    "is fixed once the training has started, because the noise for privacy.budget depends on it; "
-    "undo the change, or create a new training"
+    "cannot be changed once the training has started, because the noise for privacy.budget "
+    "depends on it; undo the change, or create a new training"
 )
 _ROUNDS_WITH_ALONE = (
-    "is fixed with a recipe and the baseline Alone, which has to repeat the same learning rates; "
-    "undo the change, or remove Alone from spec.evaluation.baselines"
+    "cannot be changed with a recipe and the baseline Alone, which has to repeat the same "
+    "learning rates; undo the change, or remove Alone from spec.evaluation.baselines"
 )
 _BASELINE_ADDED = (
     "cannot be added once the training has started, because they need the initial model; undo the "

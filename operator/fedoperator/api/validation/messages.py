@@ -137,7 +137,7 @@ def _suggest_fix(kind: str, value: object, schema: Schema) -> str:
         case "object":
             return f"write {_describe_expected(schema)}"
         case "array":
-            return "write one entry a line, each after a dash"
+            return "write one entry per line, each after a dash"
         case "boolean":
             return "write one of them, without quotes"
         case "string":
@@ -173,8 +173,7 @@ def _suggest_omitting(schema: Schema) -> str:
 
 
 def _documented_default(schema: Schema) -> str | None:
-    """The default in a description like "1 if left out" or "Default: 1.", if it is a valid
-    value."""
+    """The default that a description names ("1 if left out", "Default: 1."), if it is valid."""
     named = _DEFAULT.search(schema.get("description", ""))
     if named is None:
         return None

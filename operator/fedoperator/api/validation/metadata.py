@@ -87,7 +87,7 @@ def _check_string_map(field: str, given: object) -> Iterator[Finding]:
         return
     for key, value in (given or {}).items():
         if value is not None and not isinstance(value, str):
-            what = f"{format_value(value)} is not a text; write it in quotes"
+            what = f"{format_value(value)} is not a string; write it in quotes"
             yield f"{field}.{key}", value, what
 
 
@@ -116,7 +116,7 @@ def _check_annotations(given: object) -> Iterator[Finding]:
     texts = (text or "" for pair in given.items() for text in pair)
     size = sum(len(text.encode(errors="replace")) for text in texts)
     if size > ANNOTATIONS_LIMIT:
-        message = f"{size} bytes are too much; use {ANNOTATIONS_LIMIT} or less"
+        message = f"{size} bytes is too large; use {ANNOTATIONS_LIMIT} or less"
         yield "metadata.annotations", size, message
 
 

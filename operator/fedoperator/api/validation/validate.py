@@ -223,8 +223,8 @@ def _check_free_form(field: str, given: dict[str, Any]) -> Iterator[FieldProblem
     try:
         text = json.dumps(given, separators=(",", ":"), default=str, allow_nan=False)
     except ValueError:
-        what = "JSON has no NaN, no infinity and no value that contains itself"
-        yield FieldProblem(field, None, f"{what}; use finite numbers, or text in quotes")
+        what = "JSON cannot hold NaN, infinity or circular references"
+        yield FieldProblem(field, None, f"{what}; use finite numbers, or strings")
         return
     except RecursionError:
         yield FieldProblem(field, None, deep, operator_only=True)
@@ -251,17 +251,11 @@ def _check_mounts(spec: TrainingSpec) -> Iterator[FieldProblem]:
     reported = _find_duplicate_mount(spec.trainer, None)
     if reported:
         yield _duplicate_mount_problem("spec.trainer.volumes", reported)
-    for index, participant in enumerate(spec.participants):
-        path = _find_duplicate_mount(spec.trainer_for(participant), participant)
+    for where, party in spec.parties_by_path.items():
+        path = _find_duplicate_mount(spec.trainer_for(party), party)
         if path and path != reported:
-            field = "trainer.volumes" if participant.data is None else "data.mountPath"
-            yield _duplicate_mount_problem(f"spec.participants[{index}].{field}", path)
-    evaluator = spec.evaluator
-    if evaluator is not None:
-        path = _find_duplicate_mount(spec.trainer_for(spec.parties[-1]), spec.parties[-1])
-        if path and path != reported:
-            field = "trainer.volumes" if evaluator.data is None else "data.mountPath"
-            yield _duplicate_mount_problem(f"spec.evaluation.evaluator.{field}", path)
+            field = "trainer.volumes" if party.data is None else "data.mountPath"
+            yield _duplicate_mount_problem(f"spec.{where}.{field}", path)
 
 
 def _find_duplicate_mount(trainer: TrainerFields, participant: Participant | None) -> str | None:
@@ -283,7 +277,7 @@ def _check_shared_scratch(spec: TrainingSpec) -> Iterator[FieldProblem]:
         claim = participant.scratch.claim_name
         before = first.setdefault(claim, index)
         if before != index:
-            remedy = f"is the scratch of participants[{before}] already; use another claim"
+            remedy = f"is already the scratch volume of participants[{before}]; use another claim"
             field = f"spec.participants[{index}].scratch.claimName"
             yield FieldProblem(field, claim, f"{claim} {remedy}", operator_only=True)
 

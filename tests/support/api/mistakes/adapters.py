@@ -110,29 +110,29 @@ OF_ADAPTERS = (
         "an imported model without the digest of its base model",
         {"model": {"claimName": "c", "path": "adapter", "base": {"claimName": "llama"}}},
         (
-            "spec.model.base.digest: is missing; give it, because no script computes it when the "
-            "initial model is imported",
+            "spec.model.base.digest: is required when the initial model is imported, because no "
+            "script computes it",
         ),
     ),
     Mistake(
         "a base model from two places",
         a_base(hub="gpt2"),
-        ("spec.model.base: give either hub or claimName",),
+        ("spec.model.base: set either hub or claimName",),
     ),
     Mistake(
         "a revision of a claim",
         a_base(revision="main"),
-        ("spec.model.base: revision belongs to hub; remove it, or use hub",),
+        ("spec.model.base: revision requires hub; remove it, or use hub",),
     ),
     Mistake(
         "a Secret for a claim",
         a_base(secretName="hub"),
-        ("spec.model.base: secretName belongs to hub; remove it, or use hub",),
+        ("spec.model.base: secretName requires hub; remove it, or use hub",),
     ),
     Mistake(
         "a folder of a model on the hub",
         {"model": {"base": {"hub": "gpt2", "path": "onnx"}}},
-        ("spec.model.base: path is a folder of a claim; remove it, or use claimName",),
+        ("spec.model.base: path requires claimName; remove it, or use claimName",),
     ),
     Mistake(
         "a digest of another kind",

@@ -72,8 +72,8 @@ OF_THE_AGGREGATION = (
                 "aggregation": {"precision": "Exact"},
             },
             (
-                f"spec.aggregation.precision: Exact works only for sums, and {name} forms none; "
-                "use Float32 or Float64",
+                f"spec.aggregation.precision: Exact works only for sums, which {name} does not "
+                "use; use Float32 or Float64",
             ),
         )
         for name in ("Median", "TrimmedMean", "Bulyan")
@@ -112,8 +112,8 @@ OF_THE_AGGREGATION = (
         "SCAFFOLD without a scratch at one participant",
         {"strategy": {"name": "SCAFFOLD"}, **participants({"scratch": {"claimName": "n"}}, {})},
         (
-            "spec.strategy.name: SCAFFOLD stores a control variate at each participant; give "
-            "every participant a scratch, or use FedProx",
+            "spec.strategy.name: SCAFFOLD stores a control variate at each participant; add a "
+            "scratch volume to every participant, or use FedProx",
         ),
     ),
     Mistake(
@@ -258,7 +258,7 @@ OF_THE_AGGREGATION = (
         {"compression": {"codec": "TopK"}, **participants({"scratch": {"claimName": "n"}}, {})},
         (
             "spec.compression.codec: TopK stores the values that an update leaves out for later "
-            "rounds (error feedback); give every participant a scratch, or use Int8",
+            "rounds (error feedback); add a scratch volume to every participant, or use Int8",
         ),
     ),
     Mistake(
@@ -271,8 +271,8 @@ OF_THE_AGGREGATION = (
         "one scratch for two participants",
         participants({"scratch": {"claimName": "ours"}}, {"scratch": {"claimName": "ours"}}),
         (
-            "spec.participants[1].scratch.claimName: ours is the scratch of participants[0] "
-            "already; use another claim",
+            "spec.participants[1].scratch.claimName: ours is already the scratch volume of "
+            "participants[0]; use another claim",
         ),
         theirs=None,
     ),

@@ -42,8 +42,8 @@ def a_claim(name: str, **fields: Any) -> dict[str, Any]:
 
 
 MOUNTED = (
-    "{} is the claim of the exchange, which holds the updates of all participants; use another "
-    "claim"
+    "{} is the exchange volume's claim, which holds the updates of all participants; use "
+    "another claim"
 ).format
 
 

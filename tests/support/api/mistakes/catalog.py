@@ -258,17 +258,17 @@ MISTAKES = (
     Mistake(
         "a stop without a reason",
         {"stop": {"metric": "accuracy"}, "evaluation": {}},
-        ("spec.stop: gives no reason to stop; add target, patience, or both",),
+        ("spec.stop: has no stopping condition; add target, patience, or both",),
     ),
     Mistake(
         "no image",
         {"trainer": {"command": ["c"]}, **participants({}, {"trainer": {"image": "i"}})},
-        ("spec.trainer.image: is missing; give it here, or in the trainer of every participant",),
+        ("spec.trainer.image: is missing; set it here, or in the trainer of every participant",),
     ),
     Mistake(
         "no command",
         {"trainer": {"image": "i"}},
-        ("spec.trainer.command: is missing; give it here, or in the trainer of every participant",),
+        ("spec.trainer.command: is missing; set it here, or in the trainer of every participant",),
     ),
     Mistake(
         "a reserved environment variable",
@@ -304,7 +304,7 @@ MISTAKES = (
                 }
             ]
         ),
-        ("spec.trainer.env[0].valueFrom: give exactly one of secretKeyRef, configMapKeyRef",),
+        ("spec.trainer.env[0].valueFrom: set exactly one of secretKeyRef, configMapKeyRef",),
     ),
     Mistake(
         "an environment variable twice",
@@ -319,7 +319,7 @@ MISTAKES = (
         "a volume without a source",
         a_trainer(volumes=[{"name": "cache", "mountPath": "/cache"}]),
         (
-            "spec.trainer.volumes[0]: give exactly one of persistentVolumeClaim, configMap, "
+            "spec.trainer.volumes[0]: set exactly one of persistentVolumeClaim, configMap, "
             "secret, emptyDir",
         ),
     ),
@@ -407,20 +407,17 @@ MISTAKES = (
     Mistake(
         "an exchange with a claim and a size",
         {"exchange": {"claimName": "exchange", "size": "1Gi"}},
-        (
-            "spec.exchange: give either the claimName of an existing claim, or the size of a new "
-            "one",
-        ),
+        ("spec.exchange: set either claimName (existing claim) or size (new claim)",),
     ),
     Mistake(
         "a model from a claim without a path",
         {"model": {"claimName": "models"}},
-        ("spec.model: claimName and path go together; give both or neither",),
+        ("spec.model: claimName and path must be set together",),
     ),
     Mistake(
         "a model from two sources",
         {"model": {"init": {}, "claimName": "models", "path": "a.safetensors"}},
-        ("spec.model: give either init, or claimName and path",),
+        ("spec.model: set either init, or claimName and path",),
     ),
     Mistake(
         "a path that leaves its claim",
@@ -444,8 +441,7 @@ MISTAKES = (
         "two mistakes",
         {"exchange": {}, "quorum": {"minimum": 9, "deadline": "0s"}},
         (
-            "spec.exchange: give either the claimName of an existing claim, or the size of a new "
-            "one",
+            "spec.exchange: set either claimName (existing claim) or size (new claim)",
             "spec.quorum.deadline: 0s is zero; use 1s or more, or leave it out to wait for all "
             "participants",
         ),

@@ -16,7 +16,7 @@ OF_WHAT_STAYS_AT_HOME = (
         {**_AT_HOME, **_NO_SCRATCH},
         (
             "spec.exchange: include and exclude keep layers at each participant between rounds; "
-            "give every participant a scratch to store them",
+            "add a scratch volume to every participant",
         ),
     ),
     Mistake(
@@ -29,8 +29,8 @@ OF_WHAT_STAYS_AT_HOME = (
         "Ditto without a scratch",
         {**_DITTO, **_NO_SCRATCH},
         (
-            "spec.personalization.ditto: keeps a model at each participant between rounds; give "
-            "every participant a scratch to store it",
+            "spec.personalization.ditto: keeps a model at each participant between rounds; add a "
+            "scratch volume to every participant",
         ),
     ),
     Mistake(
@@ -73,8 +73,8 @@ OF_WHAT_STAYS_AT_HOME = (
         "an evaluator of a participant's name",
         {"evaluation": {"evaluator": {"name": "north"}}},
         (
-            "spec.evaluation.evaluator.name: north is the name of a participant; use "
-            "evaluation.by for it, or rename the evaluator",
+            "spec.evaluation.evaluator.name: north is a participant's name; use evaluation.by for "
+            "it, or rename the evaluator",
         ),
     ),
     Mistake(
@@ -89,10 +89,10 @@ OF_WHAT_STAYS_AT_HOME = (
         "the exchange as the data of the evaluator",
         {"evaluation": {"evaluator": {"name": "centre", "data": {"claimName": "digits-exchange"}}}},
         (
-            "spec.evaluation.evaluator.data.claimName: digits-exchange is the claim of the "
-            "exchange, which holds the updates of all participants; use another claim",
+            "spec.evaluation.evaluator.data.claimName: digits-exchange is the exchange volume's "
+            "claim, which holds the updates of all participants; use another claim",
         ),
-        theirs="digits-exchange is the claim of the exchange",
+        theirs="digits-exchange is the exchange volume's claim",
     ),
     Mistake(
         "the worst value of a single evaluator",

@@ -12,8 +12,8 @@ OF_PRIVACY = (
         "a privacy budget without a scratch for its ledger",
         {"privacy": BUDGET, **participants({"scratch": {"claimName": "n"}}, {})},
         (
-            "spec.privacy.budget: each participant keeps a ledger of what its patients have spent; "
-            "give every participant a scratch to store it",
+            "spec.privacy.budget: each participant keeps a ledger of the budget spent; add a "
+            "scratch volume to every participant",
         ),
     ),
     Mistake(
@@ -30,9 +30,9 @@ OF_PRIVACY = (
         },
         (
             "spec.stop: needs metrics, which participants do not send with privacy.budget; add "
-            "evaluation.evaluator with patients that nobody trains on, or remove stop",
+            "evaluation.evaluator with held-out data, or remove stop",
             "spec.keep.best: needs metrics, which participants do not send with privacy.budget; "
-            "add evaluation.evaluator with patients that nobody trains on, or use 0",
+            "add evaluation.evaluator with held-out data, or use 0",
             "spec.strategy.name: SCAFFOLD and FedNova do not work with privacy.budget; use another "
             "strategy, such as FedAvg or FedProx",
             "spec.weight.by: Tokens does not work with privacy.budget, with which participants "

@@ -41,20 +41,20 @@ OF_RECIPES = (
         with_recipe() | participants(DATA, {}) | {"model": {"init": {}}, "evaluation": {}},
         (
             "spec.model.base: is missing; name the pretrained model that the recipe fine-tunes",
-            "spec.participants: the recipe reads its files from a data folder; give data to the "
-            "evaluator and to every participant without a site",
+            "spec.participants: the recipe needs data; set it for the evaluator and for every "
+            "participant without a site",
             "spec.recipe.data: has no records for spec.evaluation; add testFiles or holdOut",
         ),
     ),
     Mistake(
         "steps and epochs",
         with_recipe(steps=10, epochs=1),
-        ("spec.recipe: steps and epochs exclude each other; remove one of them",),
+        ("spec.recipe: steps and epochs are mutually exclusive; remove one",),
     ),
     Mistake(
         "steps and a duration",
         with_recipe(steps=10, duration="10m") | BY_TOKENS,
-        ("spec.recipe.duration: takes the place of steps and epochs; remove it, or remove them",),
+        ("spec.recipe.duration: replaces steps and epochs; remove either it or them",),
     ),
     Mistake(
         "a duration of nothing",
@@ -81,7 +81,7 @@ OF_RECIPES = (
         "4 bits without adapters",
         with_recipe(quantization="NF4"),
         (
-            "spec.recipe.quantization: weights in 4 bits cannot be trained; add spec.adapters, or "
+            "spec.recipe.quantization: 4-bit weights cannot be trained; add spec.adapters, or "
             "remove it",
         ),
     ),
@@ -111,10 +111,7 @@ OF_RECIPES = (
     Mistake(
         "columns of two shapes",
         with_recipe(data={"files": ["a"], "columns": {"text": "note", "prompt": "question"}}),
-        (
-            "spec.recipe.data.columns: records have one shape; name either messages, or prompt and "
-            "completion, or text",
-        ),
+        ("spec.recipe.data.columns: name only one of messages, prompt and completion, or text",),
     ),
     Mistake(
         "LoRA's settings without adapters",

@@ -28,14 +28,14 @@ OF_SEALING = (
     Mistake(
         "privacy that protects nothing",
         {"privacy": {}},
-        ("spec.privacy: protects nothing; add a budget, a roster, or both",),
+        ("spec.privacy: is empty; add a budget, a roster, or both",),
     ),
     Mistake(
         "a roster without identities",
         {"privacy": {"roster": ROSTER}, **participants({}, {})},
         (
-            "spec.privacy.roster: every participant signs its updates; give an identity to each "
-            "one without a site",
+            "spec.privacy.roster: participants must sign their updates; set identity for each one "
+            "without a site",
         ),
     ),
     Mistake(
@@ -62,8 +62,8 @@ OF_SEALING = (
         "a key holder that does not take part",
         SEALED | {"privacy": {"roster": ROSTER, "keyHolders": ["north", "south", "west"]}},
         (
-            "spec.privacy.keyHolders: a key holder is a participant, and remembers on its scratch "
-            "volume which set it has opened; name participants with a scratch or a site",
+            "spec.privacy.keyHolders: key holders must be participants with a scratch volume or a "
+            "site, where they record which set they have opened",
         ),
     ),
     Mistake(
@@ -81,16 +81,16 @@ OF_SEALING = (
             f"compares single updates or scales them; use one of {', '.join(SUMMING)}",
             "spec.strategy.normBound: is missing; sealed updates are sums of integers, whose scale "
             "is the bound",
-            "spec.weight.by: sealed updates all count the same; use Uniform",
-            "spec.quorum.minimum: key holders open no sum of fewer than 3 updates; use 3 or more",
-            "spec.compression: masks hide every value of a sealed update, so that nothing can be "
-            "left out; remove it",
+            "spec.weight.by: sealed updates must have equal weights; use Uniform",
+            "spec.quorum.minimum: key holders do not open a sum of fewer than 3 updates; use 3 or "
+            "more",
+            "spec.compression: sealed updates are masked, so they cannot be compressed; remove it",
             "spec.aggregation.shards: sealed updates are added by one process; use 1",
         ),
     ),
     Mistake(
         "an exact sum of sealed updates",
         SEALED | {"aggregation": {"precision": "Exact"}},
-        ("spec.aggregation.precision: the sum of sealed updates is exact by itself; use Float32",),
+        ("spec.aggregation.precision: the sum of sealed updates is already exact; use Float32",),
     ),
 )

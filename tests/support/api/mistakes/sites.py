@@ -34,8 +34,8 @@ OF_SITES = (
         "a site without a deadline",
         with_a_site() | {"quorum": {}},
         (
-            "spec.quorum.deadline: is missing; a site may be away for a long time, so give a time "
-            "like 3h",
+            "spec.quorum.deadline: is missing; a site can be offline for a long time, so set one "
+            "such as 3h",
         ),
     ),
     Mistake(
