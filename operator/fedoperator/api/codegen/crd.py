@@ -16,7 +16,7 @@ from fedoperator.api.openapi import Schema, build_schema, to_validation, unwrap
 from fedoperator.api.validation import cross_field, immutability
 
 _TYPE_META = {
-    "apiVersion": "The version of the API this object is status_model in.",
+    "apiVersion": "The version of the API this object is written in.",
     "kind": "The kind of this object.",
 }
 _AGE = ("Age", ".metadata.creationTimestamp", "date")

@@ -198,7 +198,7 @@ def name_rule(what: str) -> Rule:
     cel = f"size(self.metadata.name) <= {NAME_LIMIT} && "
     return Rule(
         cel=f"{cel}self.metadata.name.matches('{NAME_PATTERN}')",
-        check=lambda _: True,  # always true: in Python, `api.metadata` checks the name
+        check=lambda _: True,  # always true: in Python, `check_metadata` checks the name
         message=(
             f"metadata.name: {{0}} is not a valid name for a {what}; use at most {NAME_LIMIT} "
             "lower-case letters, digits and -, beginning with a letter"
