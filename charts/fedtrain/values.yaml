@@ -1,259 +1,257 @@
-# All values of the chart with their defaults. Helm refuses unknown names.
+# Default values for the chart. Helm rejects unknown names.
 # `make manifests` copies the comment above a field to values.schema.json and README.md.
 
-# Image of the controller: the operator, and the pods that prepare, import and aggregate.
+# The controller image, used by the operator and by the pods that prepare, import and aggregate.
 image:
-  # Repository of the image, without a tag.
+  # Image repository, without a tag.
   repository: fedtrain/controller
-  # Tag of the image; if empty, the chart's appVersion.
+  # Image tag. Defaults to the chart's appVersion.
   tag: ""
-  # Digest of the image, like "sha256:...". The digest replaces the tag.
+  # Image digest, such as "sha256:...". Overrides the tag.
   digest: ""
-  # When the operator's pods pull the image: Always, IfNotPresent or Never.
+  # Image pull policy: Always, IfNotPresent or Never.
   pullPolicy: IfNotPresent
-# Secrets with which the operator's pods pull from a private registry, as [{name: ...}]. Pods that
-# aggregate run in their training's namespace, and use the secrets of its default ServiceAccount.
+# Pull secrets for the operator's pods, as [{name: ...}]. Aggregator pods run in the training's
+# namespace and use the pull secrets of its default ServiceAccount.
 imagePullSecrets: []
 
-# Replaces the chart's name in names and labels.
+# Overrides the chart name in object names and labels.
 nameOverride: ""
-# Name of all objects; if empty, made of the names of release and chart.
+# Overrides the name of all objects, which by default combines the release and chart names.
 fullnameOverride: ""
 
-# The namespaces whose trainings the operator runs.
+# Namespaces in which the operator runs trainings.
 watch:
-  # The operator runs the trainings of this namespace; if empty, of the release's namespace.
+  # Namespace to watch. Defaults to the release namespace.
   namespace: ""
-  # Run the trainings of all namespaces. The operator's Roles become ClusterRoles.
+  # Watch all namespaces, using ClusterRoles instead of Roles.
   clusterWide: false
 
 # The CustomResourceDefinitions.
 crds:
-  # Install and upgrade the CustomResourceDefinitions with the chart. Only one release of a cluster
-  # should install them.
+  # Install and upgrade the CRDs with the chart. Enable this for only one release per cluster.
   enabled: true
-  # Keep the CustomResourceDefinitions, and so all trainings, when the release is uninstalled.
+  # Keep the CRDs, and therefore all trainings, when the release is uninstalled.
   keep: true
 
-# Permissions of the operator and of users.
+# RBAC for the operator and for users.
 rbac:
-  # Create the operator's roles and their bindings; if false, you create them yourself.
+  # Create the operator's roles and bindings. If false, you must create them yourself.
   create: true
   # Let users with the role `admin` or `edit` write trainings, and users with `view` read them.
   aggregate: true
 
-# ServiceAccount of the operator.
+# The operator's ServiceAccount.
 serviceAccount:
-  # Create the ServiceAccount; if false, it must exist.
+  # Create the ServiceAccount. If false, it must already exist.
   create: true
-  # Name of the ServiceAccount; if empty, the name of all objects, or `default` if create is false.
+  # ServiceAccount name. Defaults to the release's full name, or to `default` if create is false.
   name: ""
-  # Annotations of the ServiceAccount, for example for the identity service of a cloud.
+  # ServiceAccount annotations, for example for cloud workload identity.
   annotations: {}
 
-# Number of operator pods. One pod runs the trainings. If this pod fails, another takes over within
-# seconds.
+# Number of operator replicas. One is the leader, and another takes over within seconds if it fails.
 replicas: 1
-# Number of trainings that the operator handles at once. The operator mostly waits for the API
+# Number of trainings reconciled concurrently. Workers spend most of their time waiting for the API
 # server.
 workers: 16
-# Level of the operator's log: DEBUG, INFO, WARNING or ERROR.
+# Operator log level: DEBUG, INFO, WARNING or ERROR.
 logLevel: INFO
 
 # Keeps operator pods running while nodes are drained.
 podDisruptionBudget:
-  # Create a PodDisruptionBudget if there are two or more replicas. Then only one operator pod can
-  # be evicted at a time.
+  # With two or more replicas, create a PodDisruptionBudget that allows one eviction at a time.
   enabled: true
 
-# Connections of the operator's pods. Pods of trainings have their own policies.
+# NetworkPolicy for the operator's pods. Training pods have their own policies.
 networkPolicy:
-  # Create a NetworkPolicy. The policy allows connections to the metrics port, and from the operator
-  # to DNS, the API server and the hubs of trainings. The policy is off by default, because clusters
-  # differ in the address of the API server.
+  # Create a NetworkPolicy that allows ingress to the metrics port, and egress to DNS, the API
+  # server and the trainings' hubs. Off by default, because the API server's address varies between
+  # clusters.
   enabled: false
-  # Address of the API server.
+  # Where the operator may reach the API server.
   apiServer:
-    # Addresses of the API server, like ["10.0.0.1/32"]; if empty, any address.
+    # API server addresses, such as ["10.0.0.1/32"]. If empty, any address is allowed.
     cidrs: []
-    # Ports of the API server: the port of its Service, and the port of the server itself.
+    # API server ports, of both its Service and the server itself.
     ports: [443, 6443]
 
-# Resources of the operator's container.
+# Resources for the operator container.
 resources:
-  # Requests of the operator's container.
+  # Resource requests for the operator.
   requests: {cpu: 50m, memory: 128Mi}
-  # Limits of the operator's container. Set no CPU limit: a throttled operator can lose its lease.
+  # Resource limits for the operator. Don't set a CPU limit, because a throttled operator can lose
+  # its lease.
   limits: {memory: 512Mi}
-# Seconds in which the operator finishes a write and releases its lease when it is stopped.
+# Seconds that the operator gets to finish a write and release its lease on shutdown.
 terminationGracePeriodSeconds: 30
-# Annotations of the operator's pods.
+# Annotations for the operator's pods.
 podAnnotations: {}
-# Additional labels of the operator's pods.
+# Extra labels for the operator's pods.
 podLabels: {}
-# Labels of the nodes that the operator may run on.
+# Node selector for the operator's pods.
 nodeSelector: {}
-# Taints that the operator's pods tolerate.
+# Tolerations for the operator's pods.
 tolerations: []
-# Affinity of the operator's pods.
+# Affinity for the operator's pods.
 affinity: {}
-# How operator pods are spread over nodes; if empty, on different nodes if possible.
+# Topology spread constraints for the operator's pods. By default, they prefer different nodes.
 topologySpreadConstraints: []
-# The PriorityClass of the operator's pods.
+# PriorityClass for the operator's pods.
 priorityClassName: ""
 
-# Metrics for Prometheus.
+# Prometheus metrics.
 metrics:
-  # Port of the operator's pods and their Service, for /metrics, /healthz and /readyz.
+  # Pod and Service port for /metrics, /healthz and /readyz.
   port: 8080
-  # The Service of the metrics port.
+  # The metrics Service.
   service:
-    # Create the Service.
+    # Create the metrics Service.
     enabled: true
-    # Annotations of the Service, for example those by which your Prometheus finds it.
+    # Service annotations, for example for Prometheus discovery.
     annotations: {}
-  # A ServiceMonitor for the Prometheus operator. Any other Prometheus must set honor_labels: true,
-  # because the label `namespace` is that of the training, not of the operator.
+  # A ServiceMonitor for the Prometheus Operator. Other Prometheus setups must set honor_labels:
+  # true, because the `namespace` label is the training's namespace, not the operator's.
   serviceMonitor:
-    # Create a ServiceMonitor, which needs the Service.
+    # Create a ServiceMonitor. Requires the metrics Service.
     enabled: false
-    # Labels by which your Prometheus selects the ServiceMonitor.
+    # Labels that your Prometheus uses to select the ServiceMonitor.
     labels: {}
-    # The time between two scrapes.
+    # Scrape interval.
     interval: 15s
   # A PodMonitor, which scrapes the operator's pods without a Service. Enable either the
   # ServiceMonitor or the PodMonitor.
   podMonitor:
     # Create a PodMonitor.
     enabled: false
-    # Labels by which your Prometheus selects the PodMonitor.
+    # Labels that your Prometheus uses to select the PodMonitor.
     labels: {}
-    # The time between two scrapes.
+    # Scrape interval.
     interval: 15s
-  # Alerts for the Prometheus operator. docs/how-to/runbooks/ has a page for each. Any other
-  # Prometheus can read the chart's alerts/rules.yaml.
+  # Alerts for the Prometheus Operator, each with a runbook in docs/how-to/runbooks/. Other
+  # Prometheus setups can load the chart's alerts/rules.yaml.
   prometheusRule:
     # Create a PrometheusRule.
     enabled: false
-    # Labels by which your Prometheus selects the PrometheusRule.
+    # Labels that your Prometheus uses to select the PrometheusRule.
     labels: {}
 
-# Dashboards for Grafana.
+# Grafana dashboards.
 dashboard:
   # Create a ConfigMap with the dashboards.
   enabled: true
-  # Labels by which Grafana's sidecar finds the ConfigMap.
+  # Labels that Grafana's sidecar uses to find the ConfigMap.
   labels: {grafana_dashboard: "1"}
-  # Annotations of the ConfigMap, for example the folder of the dashboards in Grafana.
+  # ConfigMap annotations, for example the Grafana folder.
   annotations: {grafana_folder: fedtrain}
 
-# The gateway, to which the agents of participants' sites connect.
+# The gateway that site agents connect to.
 gateway:
-  # Host name of the gateway, like fed.example.org; if empty, no gateway runs.
+  # Gateway host name, such as fed.example.org. If empty, no gateway is installed.
   host: ""
-  # The Ingress, which ends TLS and passes the sites' requests on to the gateway.
+  # The Ingress, which terminates TLS and forwards requests to the gateway.
   ingress:
-    # The IngressClass; if empty, the cluster's default.
+    # IngressClass name. Defaults to the cluster's default class.
     className: ""
-    # The certificate of the host.
+    # TLS certificate for the host.
     tls:
-      # Secret with the certificate in the gateway's namespace; if empty, the ingress controller
-      # chooses the certificate.
+      # TLS Secret in the gateway's namespace. If empty, the ingress controller chooses the
+      # certificate.
       secretName: ""
-    # Annotations of the Ingress. The default lets two controllers with nginx accept the 32 MiB that
-    # a site sends at once. Sites send less after a refusal.
+    # Ingress annotations. The defaults let two nginx-based controllers accept the 32 MiB chunks
+    # that sites upload. If a chunk is rejected, sites send smaller ones.
     annotations: {nginx.ingress.kubernetes.io/proxy-body-size: 32m, nginx.org/client-max-body-size: 32m}
-  # The claim `fedtrain-sites`, which trainings with participants at sites use as their exchange.
+  # The `fedtrain-sites` PVC, the exchange volume for trainings with participants at sites.
   exchange:
-    # Size of the claim, like 500Gi; if empty, you create the claim yourself.
+    # PVC size, such as 500Gi. If empty, you must create the PVC yourself.
     size: ""
-    # The StorageClass of the claim; if empty, the cluster's default.
+    # StorageClass for the PVC. Defaults to the cluster's default class.
     storageClassName: ""
-    # Access mode of the claim. Gateway, aggregator and participants run on different nodes, so only
-    # a cluster with one node can do without ReadWriteMany.
+    # PVC access mode. The gateway, aggregator and participants share the volume, so it must be
+    # ReadWriteMany unless the cluster has a single node.
     accessMode: ReadWriteMany
-  # Group that owns the files on the claim; if null, the cluster chooses the group (OpenShift).
+  # Group that owns the files on the PVC. Set to null to let the cluster choose (OpenShift).
   fsGroup: 65532
-  # Resources of the gateway's container.
+  # Resources for the gateway container.
   resources:
-    # Requests of the gateway's container.
+    # Resource requests for the gateway.
     requests: {cpu: 100m, memory: 128Mi}
-    # Limits of the gateway's container.
+    # Resource limits for the gateway.
     limits: {memory: 512Mi}
 
-# A site: this cluster does the work of participants for a coordinator in another cluster.
+# Makes this cluster a site, which runs participants for a coordinator in another cluster.
 site:
-  # Name of the site, as the coordinator knows it. With a name, the chart installs the agent of the
-  # site and the CRD of its consents, in place of the operator.
+  # Site name, as registered with the coordinator. If set, the chart installs the site's agent and
+  # CRDs instead of the operator.
   name: ""
-  # Address of the coordinator's gateway, like https://fed.example.org.
+  # URL of the coordinator's gateway, such as https://fed.example.org.
   gateway: ""
-  # Certificates of the only CAs that the agent trusts, as PEM text; if empty, the CAs of the image.
-  # Use `--set-file site.caFile=ca.pem`.
+  # PEM certificates of the only CAs that the agent should trust. Defaults to the image's CAs. Set
+  # it with `--set-file site.caFile=ca.pem`.
   caFile: ""
-  # Address of the proxy through which the agent reaches the gateway, like http://proxy:3128; if
-  # empty, no proxy. The agent needs no proxy for its own API server.
+  # Proxy URL for reaching the gateway, such as http://proxy:3128. It isn't needed for the site's
+  # own API server.
   proxy: ""
-  # Secret with the site's `key`, and with `ca.crt` for a private CA; if empty, the chart makes a
-  # Secret with a random key. Tools that render the chart without a cluster, such as Argo CD, need a
-  # Secret of yours.
+  # Existing Secret with the site's `key`, plus `ca.crt` for a private CA. If empty, the chart
+  # generates a random key. Required with tools that render the chart without a cluster, such as
+  # Argo CD.
   secretName: ""
-  # Let the participants' pods use the cluster's DNS, through which a script can send data out. If
-  # false, only participants with one node can run.
+  # Let participants' pods use cluster DNS, through which a script could leak data. If false, only
+  # single-node participants can run.
   dns: true
-  # The claim `fedtrain-site`, with the site's models, outputs and privacy ledger. Helm keeps it
-  # when you uninstall the release.
+  # The `fedtrain-site` PVC, which holds the site's models, outputs and privacy ledger. Helm keeps
+  # it on uninstall.
   exchange:
-    # Size of the claim, like 200Gi; if empty, you create the claim yourself.
+    # PVC size, such as 200Gi. If empty, you must create the PVC yourself.
     size: ""
-    # The StorageClass of the claim; if empty, the cluster's default.
+    # StorageClass for the PVC. Defaults to the cluster's default class.
     storageClassName: ""
-    # Access mode of the claim. The agent and the participants run on different nodes, so only a
-    # cluster with one node can do without ReadWriteMany.
+    # PVC access mode. The agent and participants share the volume, so it must be ReadWriteMany
+    # unless the cluster has a single node.
     accessMode: ReadWriteMany
-  # Group that owns the files on the claim; if null, the cluster chooses the users and groups of all
-  # pods (OpenShift).
+  # Group that owns the files on the PVC. Set to null to let the cluster choose the user and group
+  # of all pods (OpenShift).
   fsGroup: 65532
-  # Resources of the agent's container.
+  # Resources for the agent container.
   resources:
-    # Requests of the agent's container.
+    # Resource requests for the agent.
     requests: {cpu: 50m, memory: 128Mi}
-    # Limits of the agent's container.
+    # Resource limits for the agent.
     limits: {memory: 512Mi}
 
-# The tracker: a pod that sends the rounds of trainings with spec.tracking to MLflow or TensorBoard.
+# The tracker, which sends the rounds of trainings with spec.tracking to MLflow or TensorBoard.
 tracking:
-  # Run the tracker, which needs mlflow.uri, tensorboard.claimName, or both. If false, users get a
-  # warning when they apply a training with spec.tracking.
+  # Run the tracker. Requires mlflow.uri, tensorboard.claimName or both. If false, applying a
+  # training with spec.tracking gives a warning.
   enabled: false
-  # Image of the tracker: the controller with the clients of MLflow and TensorBoard.
+  # The tracker image: the controller image plus the MLflow and TensorBoard clients.
   image:
-    # Repository of the image, without tag and digest.
+    # Image repository, without a tag.
     repository: fedtrain/tracker
-    # Tag of the image; if empty, the chart's appVersion.
+    # Image tag. Defaults to the chart's appVersion.
     tag: ""
-    # Digest of the image, like "sha256:...". The digest replaces the tag.
+    # Image digest, such as "sha256:...". Overrides the tag.
     digest: ""
-    # When the tracker's pod pulls the image: Always, IfNotPresent or Never.
+    # Image pull policy: Always, IfNotPresent or Never.
     pullPolicy: IfNotPresent
   # The MLflow server.
   mlflow:
-    # URL of the MLflow server, http or https; if empty, nothing is sent to MLflow. Trainings choose
-    # their experiment, but not the server.
+    # HTTP or HTTPS URL of the MLflow server. If empty, nothing is sent to MLflow. Trainings can
+    # choose the experiment, but not the server.
     uri: ""
-    # Secret in the release's namespace with MLFLOW_TRACKING_TOKEN, or MLFLOW_TRACKING_USERNAME and
-    # MLFLOW_TRACKING_PASSWORD; if empty, no login.
+    # Secret in the release namespace with MLFLOW_TRACKING_TOKEN, or with MLFLOW_TRACKING_USERNAME
+    # and MLFLOW_TRACKING_PASSWORD. If empty, the tracker doesn't authenticate.
     secretName: ""
-  # Event files for TensorBoard.
+  # TensorBoard event files.
   tensorboard:
-    # Claim in the release's namespace for the event files; if empty, no event files.
+    # PVC in the release namespace for the event files. If empty, none are written.
     claimName: ""
-  # Group that owns the files on TensorBoard's claim; if null, the cluster chooses the group
+  # Group that owns the files on the TensorBoard PVC. Set to null to let the cluster choose
   # (OpenShift).
   fsGroup: 65532
-  # Resources of the tracker's container.
+  # Resources for the tracker container.
   resources:
-    # Requests of the tracker's container.
+    # Resource requests for the tracker.
     requests: {cpu: 20m, memory: 192Mi}
-    # Limits of the tracker's container.
+    # Resource limits for the tracker.
     limits: {memory: 512Mi}

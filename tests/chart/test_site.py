@@ -75,7 +75,7 @@ def test_the_notes_have_the_digest_of_the_sites_key(helm):
     digest = keys.hash_key(secret["stringData"]["key"])
     assert f"\n  fedtrain site add hospital-a --key {digest}\n" in notes
     own = helm("install", "fedtrain", CHART, *where, *SET, "--set=site.secretName=ours")
-    assert "The agent's log has a line to send to" in own.partition("\nNOTES:\n")[2]
+    assert "kubectl logs -n fedtrain deploy/fedtrain-agent" in own.partition("\nNOTES:\n")[2]
 
 
 def test_values_that_exclude_each_other_are_refused(helm):
