@@ -60,41 +60,52 @@ nav:
 - fedtrain: index.md
 - Tutorial:
   - tutorial/index.md
-  - On a laptop: tutorial/laptop.md
+  - Installation: tutorial/install.md
+  - Train on your laptop: tutorial/laptop.md
   - Fine-tune a language model: tutorial/finetune.md
-  - On a cluster: tutorial/cluster.md
-  - At sites of their own: tutorial/sites.md
+  - Train on Kubernetes: tutorial/cluster.md
+  - Train across sites: tutorial/sites.md
   - Examples:
+    - A first federation: examples/00-first/README.md
     - Handwritten digits: examples/01-digits/README.md
-    - A language model: examples/02-lora-llm/README.md
+    - LoRA fine-tuning: examples/02-lora-llm/README.md
     - DiLoCo: examples/03-diloco/README.md
-    - Participants who mean harm: examples/04-untrusted/README.md
-    - A privacy budget: examples/06-private/README.md
+    - Malicious participants: examples/04-untrusted/README.md
+    - Remote sites: examples/05-sites/README.md
+    - Differential privacy: examples/06-private/README.md
 - How-to:
   - how-to/index.md
-  - Fine-tune:
+  - Fine-tune a language model:
     - Without code: how-to/recipe.md
+    - With the Transformers Trainer: how-to/trainer.md
     - With TRL: how-to/trl.md
-    - Privately: how-to/private-llm.md
-    - Use, serve or upload the model: how-to/serve.md
-  - Bring:
-    - Your torch script: how-to/script.md
-    - Your Hugging Face model: how-to/hugging-face.md
-    - Adapters: how-to/adapters.md
-    - Your GPUs: how-to/gpus.md
-    - Your storage: how-to/storage.md
-    - A notebook: how-to/notebook.md
-    - Your tracker: how-to/tracking.md
-    - Your keys: how-to/identities.md
-  - Run:
-    - With Kueue: how-to/kueue.md
-    - Two tenants: how-to/tenants.md
-    - Sites of their own: how-to/sites.md
+    - Load and export models: how-to/hugging-face.md
+    - LoRA adapters: how-to/adapters.md
+    - Serve or upload a model: how-to/serve.md
+  - Train your own model:
+    - Write a training script: how-to/script.md
+    - Evaluate a model: how-to/evaluation.md
+    - Personalize models: how-to/personalization.md
+    - Use a notebook: how-to/notebook.md
+    - Track metrics: how-to/tracking.md
+    - Generate a report: how-to/report.md
+  - Privacy:
+    - Differential privacy: how-to/differential-privacy.md
+    - Private fine-tuning: how-to/private-llm.md
+    - Signatures and secure aggregation: how-to/identities.md
+  - Sites:
+    - Connect remote sites: how-to/sites.md
+    - Protect patient data: how-to/site-privacy.md
+    - Operate a site: how-to/site-operations.md
+  - Cluster operations:
+    - GPUs: how-to/gpus.md
+    - Storage: how-to/storage.md
+    - Kueue: how-to/kueue.md
+    - Multi-tenancy: how-to/tenants.md
     - Upgrade: how-to/upgrade.md
     - Back up and restore: how-to/backup.md
     - Debug a stuck round: how-to/stuck-round.md
-    - The chart: charts/fedtrain/README.md
-    - A report: how-to/report.md
+    - Helm chart: charts/fedtrain/README.md
   - Runbooks:
     - how-to/runbooks/FedtrainAggregationRejected.md
     - how-to/runbooks/FedtrainExchangeNearlyFull.md

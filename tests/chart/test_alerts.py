@@ -62,7 +62,7 @@ def test_every_alert_has_its_page_and_every_page_its_alert():
         headings = [
             line for line in (PAGES / f"{name}.md").read_text().splitlines() if "## " in line
         ]
-        wanted = ["## What it means", "## How to see it", "## What to do", "## How it ends"]
+        wanted = ["## Meaning", "## Diagnosis", "## Mitigation", "## Resolution"]
         assert headings == wanted, name
 
 

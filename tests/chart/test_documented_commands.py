@@ -11,9 +11,15 @@ from fedoperator.sites import keys
 from tests.support.chart.documents import ROOT
 from tests.support.docs import DOCS, commands
 
-PAGES = (ROOT / "README.md", DOCS / "tutorial" / "cluster.md", *sorted(DOCS.glob("how-to/*.md")))
+PAGES = (ROOT / "README.md", DOCS / "tutorial" / "install.md", *sorted(DOCS.glob("how-to/*.md")))
 ONLY_ONLINE = ("--create-namespace", "--reset-then-reuse-values")
-COMMANDS = [c for page in PAGES for c in commands(page) if c.startswith("helm ")]
+NEED_A_RELEASE = ("helm test ", "helm uninstall ")  # test_upgrade.py and test_install.py run these
+COMMANDS = [
+    command
+    for page in PAGES
+    for command in commands(page)
+    if command.startswith("helm ") and not command.startswith(NEED_A_RELEASE)
+]
 
 
 def test_the_pages_show_helm_commands() -> None:

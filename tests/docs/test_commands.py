@@ -15,7 +15,7 @@ from fedoperator.runtime import processes
 from tests.support.docs import DOCS, ROOT, blocks, commands, run, write_files
 
 LAPTOP, CLUSTER = DOCS / "tutorial" / "laptop.md", DOCS / "tutorial" / "cluster.md"
-README = ROOT / "README.md"
+INSTALL, README = DOCS / "tutorial" / "install.md", ROOT / "README.md"
 
 ELSEWHERE = {
     "python3 -m venv .venv && . .venv/bin/activate": "the environment of the tests is one",
@@ -153,10 +153,10 @@ def test_the_targets_of_make_exist() -> None:
 
 def test_images_are_built_from_targets_that_exist() -> None:
     stages = (ROOT / "Dockerfile").read_text()
-    built = [c for c in commands(CLUSTER) if c.startswith("docker build")]
+    built = [c for c in commands(INSTALL) if c.startswith("docker build")]
     assert len(built) == 2
     for command in built:
         words = shlex.split(command)
         assert f" AS {words[words.index('--target') + 1]}\n" in stages
-    pushed = [c.split()[-1] for c in commands(CLUSTER) if c.startswith("docker push")]
+    pushed = [c.split()[-1] for c in commands(INSTALL) if c.startswith("docker push")]
     assert pushed == [shlex.split(c)[shlex.split(c).index("-t") + 1] for c in built]
