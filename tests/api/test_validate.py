@@ -70,7 +70,7 @@ def test_with_several_trainings_each_line_names_its_training(judge, a_training) 
         ("a: 1\nb: 2\na: 3\n", "is not YAML in line 3, column 1: a is given twice; "),
         ("\ta: 1", "is not YAML in line 1, column 1: a tab; indent with spaces"),
         ("kind: a\nspec:\n\trounds: 3\n", "is not YAML in line 3, column 1: a tab; indent with"),
-        ("- a\n- b\n", "is a list or a text, not a resource; "),
+        ("- a\n- b\n", "is not a Kubernetes resource; "),
         ("a: &x [*x]\n", "apiVersion: is missing; "),
         ("a: !!python/none x", "is not YAML in line 1, column 4: could not determine"),
         ("? [a]\n: b\n", "is not YAML in line 1, column 3: found unhashable key"),
@@ -110,7 +110,7 @@ def test_a_binary_file_gives_a_clear_error(tmp_path, capsys) -> None:
 
 def test_a_folder_gives_a_clear_error(tmp_path, capsys) -> None:
     assert validate.validate_file(str(tmp_path)) == 1
-    sentence = "is a folder; name a file in it"
+    sentence = "is a directory, not a file"
     assert capsys.readouterr().out == f"{tmp_path}: {sentence}\n"
 
 
@@ -232,7 +232,7 @@ def test_sites_beside_a_training_are_checked_too(judge, a_training) -> None:
 def test_a_site_that_is_there_twice_is_a_problem(judge, a_training) -> None:
     code, lines = judge(a_training(), a_site(KEY), a_site(KEY))
     assert code == 1
-    sentence = "hospital-a is in the file twice; remove one of them"
+    sentence = "hospital-a is defined twice; remove one of them"
     assert lines[1:] == ["hospital-a is valid: 1 key", f"hospital-a: metadata.name: {sentence}"]
 
 
@@ -241,7 +241,7 @@ def test_a_site_that_is_not_in_the_file_is_no_problem(judge, a_training, tmp_pat
     valid = "digits is valid: 3 rounds with 2 participants"
     remark = (
         "the file has no FederatedSite hospital-a; "
-        "add it for `fedtrain run --listen`; a cluster may have it already"
+        "`fedtrain run --listen` needs it, but a cluster may already have it"
     )
     assert judge(training) == (0, [valid, remark])
     file = str(tmp_path / "training.yaml")

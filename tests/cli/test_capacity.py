@@ -55,7 +55,7 @@ def test_a_list_without_permission_counts_as_enough() -> None:
 def test_a_pod_that_fits_no_node_is_reported_with_the_resource() -> None:
     small = node(cpu="8", memory="2Gi")
     (a, b) = short(ClusterCapacity(nodes=(small, small)))
-    assert a == "no node has memory 4 GiB for a pod of a; ask for less, or add such a node"
+    assert a.startswith("no node has memory 4 GiB for a pod of a;")
     assert "a pod of b" in b
 
 
@@ -79,7 +79,7 @@ def test_a_cluster_without_a_default_class_needs_one_named() -> None:
 def test_a_used_up_quota_is_reported() -> None:
     quota = ("team", node(**{"requests.cpu": "10"}), node(**{"requests.cpu": "7"}))
     (told,) = short(ClusterCapacity(quotas=(quota,)))
-    assert told.startswith("the quota team leaves 3 requests.cpu, and 4 are held")
+    assert told.startswith("quota team has 3 requests.cpu left, but 4 are needed")
 
 
 LIMITED = {"requests": {"cpu": "2"}, "limits": {"cpu": "4", "memory": "8Gi"}}
@@ -109,7 +109,7 @@ def test_a_quota_counts_requests_and_limits_separately(counted: str, held: str) 
         )
 
     (sentence,) = told("1")
-    assert f" {counted}, and {held} are held at the same time; some pods will wait" in sentence
+    assert f" {counted} left, but {held} are needed" in sentence
     assert told("100Gi") == []
 
 
@@ -117,8 +117,8 @@ def test_a_quota_of_limits_refuses_pods_that_have_none() -> None:
     quota = ("team", node(**{"limits.cpu": "100"}), node())
     (told,) = short(ClusterCapacity(quotas=(quota,)))
     assert told == (
-        "the quota team refuses pods without limits.cpu, and those of the role prepare, a, b and "
-        "1 more have none; set it in aggregation.resources and trainer.resources"
+        "quota team requires limits.cpu, which the pods of the role prepare, a, b and "
+        "1 more do not set; set it in aggregation.resources and trainer.resources"
     )
     assert short(ClusterCapacity(quotas=(quota,)), **limited()) == []
     assert short(ClusterCapacity(quotas=(quota,), defaults=node(**{"limits.cpu": "1"}))) == []

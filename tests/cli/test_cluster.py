@@ -91,7 +91,7 @@ def test_apply_creates_and_changes_a_training_and_prints_the_changes(
     assert place.fedtrain("apply", str(place.file)) == 0
     assert f"digits in namespace {place.namespace} created" in capsys.readouterr().out
     assert place.fedtrain("apply", str(place.file)) == 0
-    assert "already matches the file" in capsys.readouterr().out
+    assert "unchanged" in capsys.readouterr().out
     place.write(rounds=20)
     assert place.fedtrain("apply", str(place.file)) == 0
     assert "spec.rounds: 10 → 20" in capsys.readouterr().out
@@ -101,7 +101,7 @@ def test_apply_creates_and_changes_a_training_and_prints_the_changes(
 
 def test_apply_creates_and_changes_the_sites_beside_a_training(place: Place, capsys: Said) -> None:
     alone = place.file.read_text()
-    for key, said in (("1", "created"), ("1", "already matches the file"), ("2", "changed:")):
+    for key, said in (("1", "created"), ("1", "unchanged"), ("2", "changed:")):
         site = {
             "apiVersion": "fedtrain.dev/v1alpha1",
             "kind": "FederatedSite",
@@ -139,7 +139,7 @@ def test_suspend_and_resume_say_what_will_happen(place: Place, capsys: Said) -> 
     assert place.fedtrain("suspend", "digits") == 0
     assert "is suspended already" in capsys.readouterr().out
     assert place.fedtrain("resume", "digits") == 0
-    assert "goes on with round 4 of 10" in capsys.readouterr().out
+    assert "resuming at round 4 of 10" in capsys.readouterr().out
     stored = place.kubectl.read("federatedtraining", "digits", "-n", place.namespace)
     assert stored["spec"]["suspend"] is False
     place.status(phase="Succeeded")
@@ -159,10 +159,10 @@ def test_describe_models_and_diff_show_the_rounds(place: Place, capsys: Said) ->
     capsys.readouterr()
     assert place.fedtrain("describe", "digits") == 0
     said = capsys.readouterr().out
-    assert f"digits in namespace {place.namespace} is Blocked" in said
-    assert "2 of at most 10 rounds are published, by FedAvg." in said
-    assert "Why it does not go on: ClaimMissing: no claim; create it" in said
-    assert "hospital-b was missing in 3 rounds because of DeadlinePassed." in said
+    assert f"digits (in namespace {place.namespace})\nStatus:      Blocked" in said
+    assert "2 of 10 completed\nStrategy:    FedAvg" in said
+    assert "Blocked by:  ClaimMissing: no claim; create it" in said
+    assert "hospital-b missed 3 rounds (DeadlinePassed)" in said
     assert "too slow" in said
     assert place.fedtrain("describe", "digits", "-o", "json") == 0
     assert [r["spec"]["round"] for r in json.loads(capsys.readouterr().out)["rounds"]] == [0, 1, 2]
@@ -202,19 +202,19 @@ def test_plan_names_what_the_cluster_lacks(place: Place, capsys: Said) -> None:
         document = {**usual, "spec": {"limits": [given]}}
         place.must("create", "-n", place.namespace, "-f", "-", document=document)
         assert place.fedtrain("plan", str(place.file), "--cluster", "--parameters", "1M") == 3
-        assert "the quota small leaves 1 limits.cpu, and 6 are held" in capsys.readouterr().out
+        assert "quota small has 1 limits.cpu left, but 6 are needed" in capsys.readouterr().out
     finally:
         place.must("delete", "node", place.namespace)
     for sentence in (
         "exchange.size: 1Mi is less than the",
         "no node has nvidia.com/gpu 8 for a pod of hospital-a",
-        "16 nvidia.com/gpu are held at the same time, and all nodes together have 4",
+        "16 nvidia.com/gpu are needed at once, but the cluster has only 4",
         "the claim hospital-a-data does not exist (data of hospital-a); create it",
         "exchange.storageClassName: there is no StorageClass fast",
-        "there is no PriorityClass soon",
-        "there is no RuntimeClass nvidia",
-        "the quota small leaves 2 pods, and ",
-        "the quota small refuses pods without limits.cpu, and those of ",
+        "PriorityClass soon does not exist",
+        "RuntimeClass nvidia does not exist",
+        "quota small has 2 pods left, but ",
+        "quota small requires limits.cpu, which the pods of ",
     ):
         assert f"missing     {sentence}" in said
 
@@ -284,7 +284,7 @@ def test_a_missing_permission_gives_a_clear_error(
         assert said.startswith("the API server refuses: 403 federatedtrainings")
         assert len(said.splitlines()) == 1
     assert place.fedtrain("plan", str(place.file), "--cluster") == 0
-    assert "no permission to list nodes; this check is skipped" in capsys.readouterr().out
+    assert "no permission to list nodes; skipping this check" in capsys.readouterr().out
 
 
 def test_kubectl_runs_it_as_a_plugin_and_completes_its_words(place: Place) -> None:

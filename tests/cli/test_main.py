@@ -34,12 +34,12 @@ def test_a_number_of_jobs_is_one_or_more(capsys: pytest.CaptureFixture[str]) -> 
 
 def test_a_claim_is_a_name_and_a_folder_that_exists(capsys: pytest.CaptureFixture[str]) -> None:
     said = _refused(capsys, "run", "x.yaml", "--out", "o", "--claim", "models=/no/such")
-    assert "not NAME=FOLDER with a folder that exists" in said
+    assert "expected NAME=FOLDER with an existing directory" in said
 
 
 def test_a_time_is_written_as_in_the_resource(capsys: pytest.CaptureFixture[str]) -> None:
     said = _refused(capsys, "run", "x.yaml", "--out", "o", "--give-up-after", "5")
-    assert "write it like 90s or 10m" in said
+    assert "'5' is not a duration" in said
 
 
 def test_a_file_that_is_not_there_is_named(
@@ -58,7 +58,7 @@ def test_run_refuses_a_file_with_two_trainings(
     file = tmp_path / "two.yaml"
     file.write_text(yaml.safe_dump_all([one, {**one, "metadata": {"name": "other"}}]))
     assert main.main(["run", str(file), "--out", str(tmp_path / "out")]) == 1
-    assert "2 trainings are in the file" in capsys.readouterr().err
+    assert "contains 2 trainings" in capsys.readouterr().err
 
 
 def test_run_reports_problems_of_a_file_like_validate(
@@ -160,12 +160,12 @@ def test_the_message_about_an_unknown_name_also_mentions_folders(
     assert main.main(["describe", name]) == 1
     said = capsys.readouterr().err
     assert said.startswith("no cluster is configured (")
-    remedy = "set KUBECONFIG, or name the --out folder of a fedtrain run"
-    assert said.endswith(f"; {remedy} ({name} is none)\n")
+    remedy = "set KUBECONFIG, or pass the --out directory of a local run"
+    assert said.endswith(f"; {remedy} ({name} is not one)\n")
 
 
 @pytest.mark.parametrize(
-    ("parameters", "words"), [("1000", "less than 0.1 s a round"), ("700B", " h ")]
+    ("parameters", "words"), [("1000", "less than 0.1 s per round"), ("700B", " h ")]
 )
 def test_the_aggregators_time_has_a_suitable_unit(
     capsys: pytest.CaptureFixture[str], parameters: str, words: str

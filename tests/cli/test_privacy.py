@@ -95,7 +95,7 @@ def test_a_ledger_is_shown_with_a_row_for_each_training(tmp_path, capsys) -> Non
     assert (budget, delta) == ("3", "1e-05")
     assert second.split()[:6] == ["sepsis", "5e6f7a8b", "1", "of", "50", "1"]
     assert total.endswith("of 3 for each patient, at delta 1e-05.")
-    assert remark.startswith("The budget of the first training is the limit")
+    assert remark.startswith("The limit is the first training's budget")
     assert main.main(["privacy", "show", str(tmp_path), "-o", "json"]) == 0
     assert len(json.loads(capsys.readouterr().out)["lines"]) == 6
 

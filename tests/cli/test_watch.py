@@ -112,7 +112,7 @@ def test_a_lost_connection_is_reported_once_and_missed_changes_are_printed(
     _until(process, "digits: Pending")
     wire.cut()
     assert process.stderr is not None
-    assert process.stderr.readline() == "the connection to the API server is lost; trying again\n"
+    assert process.stderr.readline() == "lost the connection to the API server; retrying\n"
     _set(kubectl, phase="Succeeded", message="10 rounds published")
     wire.mend()
     out, err = process.communicate(timeout=30)

@@ -84,7 +84,7 @@ def test_the_readme_the_tutorial_and_make_run_do_what_they_say(folder: Path) -> 
     lines = dict(re.findall(r"^(model|report|next): +(.*)$", said[first], re.M))
     assert Path(lines["model"]).exists()
     assert "0.9111" in Path(lines["report"]).read_text()
-    assert "first in runs/first is Succeeded" in run(lines["next"], folder)
+    assert "first (in runs/first)\nStatus:      Succeeded" in run(lines["next"], folder)
 
     status = yaml.safe_load(said["cat runs/first/status.yaml"])
     assert status["phase"] == "Succeeded"

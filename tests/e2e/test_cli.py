@@ -62,7 +62,7 @@ def test_logs_are_those_of_the_newest_round_and_of_whom_is_asked_for(status: dic
     assert one.returncode == 0, one.stderr
     none = fedtrain("logs", "seen", "--round", 9)
     assert none.returncode == 1
-    assert none.stderr.startswith("there are no logs of round 9; there are logs of rounds: ")
+    assert none.stderr.startswith("there are no logs of round 9; rounds with logs: ")
 
 
 def test_a_report_describes_its_rounds(status: dict, tmp_path: Path) -> None:

@@ -12,8 +12,9 @@ from typing import Any
 import pytest
 import yaml
 
+from fedoperator.api.adapters import Adapters
 from fedoperator.cli import main
-from fedoperator.cli.commands import logs
+from fedoperator.cli.commands import describe, logs
 from fedoperator.runtime.run_directory import RunDir
 
 pytestmark = pytest.mark.processes
@@ -29,10 +30,10 @@ def out(undisturbed: Any) -> str:
 def test_describe_says_how_far_how_good_and_where_the_model_is(out: str, capsys: Said) -> None:
     assert main.main(["describe", out]) == 0
     said = capsys.readouterr().out
-    assert f"linear in {out} is Succeeded after" in said
-    assert "3 of at most 3 rounds are published, by FedAvg." in said
-    assert "The global model of round 3 has loss" in said
-    assert f"What to do: fedtrain models download {out} OUT" in said
+    assert f"linear (in {out})\nStatus:      Succeeded after" in said
+    assert "3 of 3 completed\nStrategy:    FedAvg" in said
+    assert re.search(r"Metrics: +loss .* \(round 3\)", said)
+    assert f"Next step:   fedtrain models download {out} OUT" in said
     assert "ROUND  PHASE" in said
 
 
@@ -44,8 +45,8 @@ def test_describe_says_that_an_interrupted_run_does_not_continue(
     status.write_text(status.read_text().replace("phase: Succeeded", "phase: Training"))
     assert main.main(["describe", str(copy)]) == 0
     said = capsys.readouterr().out
-    assert f"No `fedtrain run` uses {copy} now." in said
-    assert f"What to do: run `fedtrain run FILE --out {copy}` again" in said
+    assert "Interrupted (was Training" in said
+    assert f"Next step:   rerun `fedtrain run FILE --out {copy}`" in said
     with RunDir(copy).lock():
         assert main.main(["describe", str(copy)]) == 0
     assert "fedtrain run FILE" not in capsys.readouterr().out
@@ -62,6 +63,16 @@ def test_a_run_begins_although_another_command_reads_its_folder(tmp_path: Path) 
         with folder.lock():
             assert folder.is_locked
         later.join()
+
+
+def test_describe_suggests_merging_the_adapter_of_a_fine_tuning(out: str) -> None:
+    training = RunDir(Path(out)).read_training()
+    assert training is not None
+    spec = training.spec.model_copy(update={"adapters": Adapters(rank=4)})
+    for namespace, command in (("local", "export"), ("lab", "models push")):
+        tuned = training.model_copy(update={"spec": spec, "namespace": namespace})
+        *_, last = describe.summarize(tuned, [], "", "NAME", False)
+        assert last.endswith(f"fedtrain {command} NAME OUT --merge")
 
 
 def test_describe_says_why_a_model_has_no_metrics(out: str, tmp_path: Path, capsys: Said) -> None:
@@ -123,7 +134,7 @@ def test_models_are_listed_copied_verified_and_written_for_others(
     assert rows[1]["digest"] in capfd.readouterr().out
     assert main.main(["models", "verify", str(copy)]) == 0
     assert main.main(["models", "verify", out]) == 0
-    assert undisturbed.digest in capfd.readouterr().out
+    assert f"{undisturbed.digest} matches the manifest\n" in capfd.readouterr().out
     assert main.main(["models", "download", out, str(copy)]) == 1
     assert "exists and is not empty" in capfd.readouterr().err
     assert main.main(["models", "push", out, str(tmp_path / "pushed")]) == 0

@@ -60,7 +60,7 @@ def test_a_run_whose_scripts_all_fail_ends_without_waiting(federation: Any) -> N
         assert result.stderr.count(f"logs/linear-train-1-{name}-1.log") == 1, (
             "the log is named once"
         )
-    assert "run the same command again to go on" in last
+    assert "rerun the same command" in last
     assert federation.run().returncode == 3
     assert (federation.out / "logs" / "linear-train-1-a-2.log").exists(), "the next run tries again"
 
@@ -119,7 +119,7 @@ def test_a_folder_of_another_training_is_refused(copied: Any) -> None:
     copied.file.write_text(copied.file.read_text().replace("name: linear", "name: other"))
     refused = copied.run()
     assert refused.returncode == 1
-    assert "--out holds the training linear" in refused.stderr
+    assert "--out already contains training linear" in refused.stderr
 
 
 def test_a_command_that_is_not_there_is_named(federation: Any, three: Three) -> None:

@@ -34,7 +34,7 @@ def test_a_stopped_run_leaves_no_process_says_how_to_continue_and_counts_no_fail
         process.send_signal(number)
         _, err = process.communicate(timeout=20)
         assert process.returncode == 128 + number
-        assert "run the same command again to go on" in err
+        assert "rerun the same command" in err
         assert federation.processes == []
     assert federation.run().returncode == 0
     assert [p["state"] for p in federation.records[1]["status"]["participants"]] == ["Accepted"]
@@ -57,4 +57,4 @@ def test_a_second_run_in_one_folder_is_refused(federation: Any) -> None:
     second = federation.run()
     assert second.returncode == 1
     assert len(second.stderr.splitlines()) == 1
-    assert "another `fedtrain run` uses" in second.stderr
+    assert "another `fedtrain run` is using" in second.stderr

@@ -134,12 +134,12 @@ def test_a_model_has_the_same_bytes_if_a_participant_trains_at_its_site(
     sites.write(rounds=1)
     result = sites.federation.run(*sites.listen)
     assert result.returncode == 0, result.stderr
-    assert f"the gateway listens at http://127.0.0.1:{sites.port}" in result.stdout
+    assert f"gateway listening on http://127.0.0.1:{sites.port}" in result.stdout
     assert not (sites.federation.out / "logs" / "linear-train-1-b-1.log").exists()
     digest, sites.federation.out = sites.federation.digest, sites.federation.folder / "here"
     result = sites.federation.run()
     assert result.returncode == 0, result.stderr
-    assert "without --listen, all participants train on this machine" in result.stdout
+    assert "all participants train locally" in result.stdout
     assert sites.federation.digest == digest
 
 
@@ -171,7 +171,7 @@ def test_sites_wait_while_the_gateway_starts_again(sites: AtSites) -> None:
     process.terminate()
     _, err = process.communicate(timeout=30)
     assert process.returncode == 128 + signal.SIGTERM
-    assert "the gateway ended with SIGKILL and starts again" in err
+    assert "the gateway exited with SIGKILL; restarting" in err
     assert processes.find_marked(str(sites.federation.out / "gateway")) == []
 
 
@@ -208,7 +208,7 @@ def a_foreign_certificate(sites: AtSites) -> tuple[str, ...]:
         (
             {"known": "bank"},
             lambda sites: sites.listen,
-            "spec.participants[1].site: the file has no FederatedSite hospital; add the one that",
+            "spec.participants[1].site: the file has no FederatedSite hospital; append the one",
         ),
         ({"site": ""}, lambda sites: sites.listen, "--listen: no participant has a site; name"),
         (
@@ -219,9 +219,9 @@ def a_foreign_certificate(sites: AtSites) -> tuple[str, ...]:
         (
             {},
             lambda sites: (*sites.listen, "--tls-cert", "a.pem"),
-            "--listen, --tls-cert and --tls-key go together; give all three",
+            "--tls-cert and --tls-key must be used together, and require --listen",
         ),
-        ({}, a_foreign_certificate, "is no certificate for the key in --tls-key"),
+        ({}, a_foreign_certificate, "does not match --tls-key"),
     ],
     ids=["an unknown site", "no site", "no encryption", "no key", "a key that does not fit"],
 )
@@ -243,5 +243,5 @@ def test_an_address_in_use_is_refused(sites: AtSites, capsys: Said) -> None:
         out = str(sites.federation.out)
         arguments = ["run", str(sites.federation.file), "--out", out, *sites.listen]
         assert main.main(arguments) == 1
-    sentence = f"--listen: another program uses port {sites.port}; end it, or use another port"
+    sentence = f"--listen: port {sites.port} is already in use; free it or choose another port"
     assert sentence in capsys.readouterr().err

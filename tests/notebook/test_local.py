@@ -154,7 +154,7 @@ def test_it_runs_from_any_thread(folder: Path, federation: Federation) -> None:
 
 def test_a_folder_in_which_another_works_is_refused(folder: Path, federation: Federation) -> None:
     run = federation(trainer=SLEEPER).run("out")
-    with pytest.raises(Refused, match="another `fedtrain run` uses"):
+    with pytest.raises(Refused, match="another `fedtrain run` is using"):
         federation().run("out")
     run.stop()
     assert left_of(folder / "out") == []
@@ -180,7 +180,7 @@ def test_a_blocked_training_warns_and_is_ended_after_a_while(
     with pytest.warns(UserWarning, match="Blocked"), pytest.raises(Failed) as failed:
         begun.wait()
     assert failed.value.reason == "Blocked"
-    assert "run it again to go on" in str(failed.value)
+    assert "run it again to resume" in str(failed.value)
 
 
 @pytest.mark.parametrize(
@@ -208,7 +208,7 @@ def test_a_claim_that_the_machine_lacks_is_refused_at_once(
 
 
 def test_a_folder_without_a_training_is_refused(folder: Path) -> None:
-    with pytest.raises(Refused, match="nowhere holds no training"):
+    with pytest.raises(Refused, match=r"no training found in .*nowhere"):
         LocalRun("nowhere")
 
 

@@ -55,9 +55,9 @@ def test_the_report_has_the_epsilon_by_round_and_participant(cluster: SimulatedC
 def test_describe_names_who_has_no_budget_left(cluster: SimulatedCluster) -> None:
     records = sorted(cluster.rounds.values(), key=lambda record: record.spec.round)
     said = list(describe.summarize(cluster.training, records, "in lab", "digits", False))
-    budget = "Each patient has a budget of epsilon 3 at delta 1e-05"
-    assert f"{budget}; spent so far: north 3.0, south 2.3." in said
-    assert "No later round invites north, whose patients have too little budget left." in said
+    assert "Budget:      epsilon 3 per patient at delta 1e-05" in said
+    assert "Spent:       north 3.0, south 2.3" in said
+    assert "Exhausted:   north (no longer invited)" in said
 
 
 def test_a_run_ends_with_the_reason_and_the_model(cluster: SimulatedCluster, tmp_path) -> None:

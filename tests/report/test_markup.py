@@ -5,8 +5,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fedoperator.common.formatting import format_duration
-from fedoperator.report import dropouts, markup
+from fedoperator.common.formatting import format_duration, format_ranges
+from fedoperator.report import markup
 
 
 @pytest.mark.parametrize(
@@ -45,6 +45,6 @@ def test_no_text_ends_the_element_that_it_is_embedded_in(text: str) -> None:
 
 @given(st.sets(st.integers(1, 60)))
 def test_rounds_are_printed_as_ranges(rounds: set[int]) -> None:
-    told = dropouts.format_ranges(sorted(rounds))
+    told = format_ranges(sorted(rounds))
     ends = [part.split("-") for part in told.split(", ") if part]
     assert {n for part in ends for n in range(int(part[0]), int(part[-1]) + 1)} == rounds

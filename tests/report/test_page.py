@@ -199,7 +199,7 @@ def test_a_first_round_under_way_has_no_values_without_a_measurement() -> None:
     since = {"phase": "Training", "phaseSince": reports.moment(0), "durations": {}}
     record = a_round(1, running, **unfinished, **since)
     found = read(a_training(phase="Training", round=1, startedAt=reports.moment(-5)), [record])
-    assert "No round has measured anything yet." in found.words
+    assert "No metrics have been reported yet." in found.words
     assert found.figures["rounds"][0]["spans"] == [["Starting", 0, 4]]
     assert found.figures["strips"][0] == ["north", "o"]
     assert "why-not" not in {given.get("id") for _, given in found.elements}
@@ -220,7 +220,7 @@ def test_losses_have_one_row_for_each_participant_and_reason() -> None:
         a_round(3, {"name": "north", "state": "Late"}, spec={"quarantined": {"west": 4}}),
     ]
     rows = read(a_training(), records).tables["table-dropped"]
-    said = "lost too many rounds; left out up to round 4"
+    said = "missed too many rounds; excluded through round 4"
     assert rows[1:] == [
         ["west", "failed", "1-2", "2", "ScriptFailed", "it broke again"],
         ["north", "late", "3", "1", "Late", ""],
@@ -245,7 +245,7 @@ def test_a_thousand_participants_and_many_rounds_stay_a_page(rounds: int) -> Non
     assert len(shown["participants"]) + shown["leftOut"] == 1000
     assert 2500 <= len(shown["participants"]) * rounds <= 20_000
     assert "site-0999" in {p["name"] for p in shown["participants"]}, "lost participants come first"
-    assert f"all contributions but {len(shown['participants'])}" in found.words
+    assert f"all but {len(shown['participants'])}" in found.words
     loss = found.figures["curves"]["training-loss"]
     assert (len(loss["own"]), loss["leftOut"]) == (24, 975)
     assert loss["greatest"][0] == ["site-0998", 998 / 7]

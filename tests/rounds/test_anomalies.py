@@ -65,7 +65,7 @@ def test_the_norm_of_a_sealed_mean_is_compared_with_the_bound(norm, reasons):
     assert warnings_of(cluster) == reasons
     assert cluster.training.status.round == 2, "describe looks past the unfinished round"
     lines = list(describe.summarize(cluster.training, list(cluster.rounds.values()), "", "", False))
-    assert sum(f"norm {norm:g}, " in line and "%" in line for line in lines) == 1
+    assert sum(f"norm {norm:g} in round 1, " in line and "%" in line for line in lines) == 1
     assert sum("strategy.normBound" in line for line in lines) == len(reasons)
 
 

@@ -215,5 +215,5 @@ def test_describe_names_the_base_model_and_who_still_trains_alone():
     status = cluster.training.status.model_copy(update={"base": base})
     training = cluster.training.model_copy(update={"status": status})
     lines = list(describe.summarize(training, [cluster.round()], "here", "digits", False))
-    assert "The base model is org/model at commit abc123." in lines
-    assert "The participants train alone, as a baseline: 0 of 3 are done." in lines
+    assert "Base model:  org/model at commit abc123" in lines
+    assert "Baseline:    training each participant alone, 0 of 3 done" in lines

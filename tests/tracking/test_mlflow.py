@@ -212,7 +212,7 @@ def test_a_server_that_is_away_disturbs_no_run_and_is_complained_about_once(
     assert result.returncode == 0
     away, rest = result.stderr.splitlines()
     says = f"MLflow at {address} does not answer (Connection refused)"
-    assert away == f"tracking: {says}; the training goes on without it"
+    assert away == f"tracking: {says}; training continues without it"
     sends = f"`fedtrain track {federation.out}` sends the rest"
     assert rest == f"tracking: not everything was sent; {sends}"
     assert list(federation.out.glob("tensorboard/linear-*/events.out.tfevents.*"))
@@ -221,7 +221,7 @@ def test_a_server_that_is_away_disturbs_no_run_and_is_complained_about_once(
 def test_without_an_address_it_names_the_variable_to_set(tracked: Federation) -> None:
     process = track(tracked.out, MLFLOW_TRACKING_URI="")
     out, err = process.communicate(timeout=60)
-    assert err == "tracking: spec.tracking.mlflow: no server is named; set MLFLOW_TRACKING_URI\n"
+    assert err == "tracking: spec.tracking.mlflow: no server configured; set MLFLOW_TRACKING_URI\n"
     assert (process.returncode, "TensorBoard" in out) == (0, True)
 
 

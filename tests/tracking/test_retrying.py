@@ -79,7 +79,7 @@ def test_an_unavailable_tracker_is_reported_once_and_asked_less_and_less(
     for _ in range(600):
         assert not tracker.update(training(), lambda _: a_round(0))
         clock.now += 1.0
-    assert told.complained == ["it is away; the training goes on without it"]
+    assert told.complained == ["it is away; training continues without it"]
     assert 8 < len(sink.asked) < 20
     sink.raises.clear()
     clock.now += 3 * retrying.MAX_DELAY

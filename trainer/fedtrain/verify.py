@@ -84,7 +84,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         print(f"{options.folder} cannot be followed back: {error}", file=sys.stderr)
         return 1
     try:
-        print(f"{options.folder}: {verify_model(options.folder, options.digest)}")
+        digest = verify_model(options.folder, options.digest)
+        expected = " and the expected digest" if options.digest else ""
+        print(f"{options.folder}: {digest} matches the manifest{expected}")
     except (ValueError, OSError) as error:
         print(f"{options.folder} is not as it was published: {error}", file=sys.stderr)
         return 1

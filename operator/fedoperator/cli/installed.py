@@ -38,7 +38,7 @@ def main(arguments: list[str]) -> int:
 
 
 def find_problems(host: str, port: int) -> list[str]:
-    """A sentence for each problem of the operator's pods."""
+    """One message per problem with the operator's pods."""
     try:
         replicas = resolve(host, port)
     except OSError as error:
@@ -62,8 +62,7 @@ def resolve(host: str, port: int) -> list[str]:
 
 
 def _get(address: str, port: int, path: str) -> tuple[int, str]:
-    """HTTP status and body of a pod's answer, or 0 and the reason if the pod does not answer. The
-    request goes directly to the pod, even if environment variables name a proxy."""
+    """The status and body, or 0 and the reason if there is no response. Bypasses any proxy."""
     host = f"[{address}]" if ipaddress.ip_address(address).version == 6 else address
     connection = http.client.HTTPConnection(host, port, timeout=REQUEST_TIMEOUT)
     try:

@@ -1,6 +1,7 @@
 """`fedtrain`: one command for training on this machine and on a cluster."""
 
 import argparse
+import importlib
 import io
 import os
 import sys
@@ -10,25 +11,27 @@ from pathlib import Path
 PLUGIN = "kubectl-fedtrain"
 """File name of this program as a kubectl plugin, which users call as `kubectl fedtrain`."""
 
-DESCRIPTION = """\
-Train one model over data that never leaves its owners.
+COMMANDS = (
+    *("validate", "plan", "run", "apply", "watch", "describe", "logs", "report", "models", "track"),
+    *("export", "suspend", "diff", "site", "consent", "allowlist", "privacy", "keys"),
+)
+"""The modules of `fedoperator.cli.commands`, in the order of --help."""
 
-  fedtrain validate federation.yaml           find mistakes in the file
+DESCRIPTION = """\
+Federated learning on your machine or on Kubernetes: train one model without pooling the data.
+
+  fedtrain validate federation.yaml           check the manifest
   fedtrain plan federation.yaml               estimate pods, accelerators, traffic and storage
-  fedtrain run federation.yaml --out out      run the whole federation on this machine
-  fedtrain apply federation.yaml              create the same training on a cluster
-  fedtrain watch digits                       follow its rounds there
-  fedtrain describe digits                    show its state, and what to do about problems
-  fedtrain report digits                      write its results as one HTML page"""
+  fedtrain run federation.yaml --out out      run the training locally
+  fedtrain apply federation.yaml              submit the same training to a cluster
+  fedtrain watch digits                       follow its progress
+  fedtrain describe digits                    show its status, metrics and problems
+  fedtrain report digits                      generate an HTML report"""
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the `fedtrain` command and return its exit code. `main` reports mistakes of users in
-    sentences, never as stack traces.
-
-    `main` imports fedtrain's modules itself, so that it can handle a Ctrl-C during the import,
-    which takes a second.
-    """
+    """Run the command and return its exit code. Imports are deferred until now, because they take a
+    second and a Ctrl-C during them should not print a traceback."""
     if isinstance(sys.stdout, io.TextIOWrapper):  # an ASCII terminal gets \xf6 instead of ö
         sys.stdout.reconfigure(errors="backslashreplace")
     try:
@@ -59,43 +62,19 @@ def _dispatch(arguments: list[str]) -> int:
 
 
 def build_parser(*, plugin: bool = False) -> argparse.ArgumentParser:
-    """The parser of the command line. plugin: whether kubectl runs the program; this changes only
-    the program's name in the help."""
-    from fedoperator.cli.commands import (
-        allowlist,
-        apply,
-        completion,
-        describe,
-        diff,
-        keys,
-        logs,
-        report,
-        run,
-        suspend,
-        validate,
-    )
-    from fedoperator.cli.commands.consent import command
-    from fedoperator.cli.commands.export import command as export
-    from fedoperator.cli.commands.models import command as models
-    from fedoperator.cli.commands.plan import command as plan
-    from fedoperator.cli.commands.privacy import command as privacy
-    from fedoperator.cli.commands.site import command as site
-    from fedoperator.cli.commands.track import command as track
-    from fedoperator.cli.commands.watch import command as watch
+    """Build the parser. `plugin` only changes the program's name to `kubectl fedtrain`."""
+    from fedoperator.cli.commands import completion
 
-    verbs = [validate, plan, run, apply, watch, describe, logs]
-    verbs += [report, models, track, export, suspend, diff, site, command, allowlist]
-    verbs += [privacy, keys]
     result = argparse.ArgumentParser(
         prog="kubectl fedtrain" if plugin else "fedtrain",
         description=DESCRIPTION,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    text = "print the version, and whether the aggregator has its compiled kernel"
+    text = "print the version and whether the compiled aggregation kernel is available"
     result.add_argument("--version", action=_VersionAction, nargs=0, help=text)
     commands = result.add_subparsers(title="commands", metavar="COMMAND", required=True)
-    for verb in verbs:
-        verb.add_parser(commands)
+    for name in COMMANDS:
+        importlib.import_module(f"fedoperator.cli.commands.{name}").add_parser(commands)
     completion.add_parser(commands, build_parser)
     version = commands.add_parser("version", help="print the version")
     version.set_defaults(act=_print_version)
@@ -109,18 +88,15 @@ def _version() -> str:
 
 
 class _VersionAction(argparse.Action):
-    """Prints fedtrain's version to stdout, which scripts read. Prints to stderr whether the
-    aggregator has its compiled library for sums, the kernel. Only the option --version loads this
-    library, because the library needs numpy."""
+    """Prints the version to stdout, for scripts, and the aggregation kernel's status to stderr.
+    Only --version loads the kernel, because it needs numpy."""
 
     def __call__(self, parser: argparse.ArgumentParser, *_: object) -> None:
         print(_version(), flush=True)
         from fedtrain.aggregation import kernel
 
-        sums = (
-            "compiled kernel" if kernel.load_kernel() else "numpy, slower than the compiled kernel"
-        )
-        print(f"sums: {sums}", file=sys.stderr)
+        fallback = "numpy, slower than the compiled kernel"
+        print(f"sums: {'compiled kernel' if kernel.load_kernel() else fallback}", file=sys.stderr)
         parser.exit()
 
 

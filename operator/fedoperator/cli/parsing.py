@@ -1,27 +1,29 @@
-"""Options and help texts that several subcommands share."""
+"""Flags, argument types and help formatting that several commands share."""
 
 import argparse
 import json
 import re
 import textwrap
+from pathlib import Path
 from typing import Any
+
+from fedoperator.api.base import NAME_LIMIT, NAME_PATTERN
 
 Commands = Any
 """argparse's subparsers, which have no public type."""
 
 EXIT_CODES = {
-    0: "done",
-    1: "an error, which standard error describes in one sentence",
-    2: "an invalid command line",
-    130: "interrupted by Ctrl-C",
-    141: "the output was closed",
+    0: "success",
+    1: "error (details on standard error)",
+    2: "invalid arguments",
+    130: "interrupted (Ctrl-C)",
+    141: "broken pipe",
 }
 """Exit codes that all commands share, unless a command gives a code another meaning."""
 
 
 class HelpFormatter(argparse.HelpFormatter):
-    """Formats the help text: wraps paragraphs to the terminal's width, at most 98 columns. `HelpFormatter`
-    does not wrap a paragraph with an indented line."""
+    """Wraps paragraphs to the terminal (98 columns at most), except those with indented lines."""
 
     def _fill_text(self, text: str, width: int, indent: str) -> str:
         return "\n\n".join(
@@ -43,8 +45,7 @@ def add_command(
     exits: dict[int, str] | None = None,
     epilog: str = "",
 ) -> argparse.ArgumentParser:
-    """Add a subcommand whose help text ends with a list of its exit codes. exits: exit codes of
-    this subcommand, in addition to those in EXITS or instead of them."""
+    """Add a subcommand whose help lists its exit codes: EXIT_CODES, overridden by `exits`."""
     meanings = dict(sorted((EXIT_CODES | (exits or {})).items()))
     codes = "exit codes: " + "\n            ".join(f"{n} {what}" for n, what in meanings.items())
     parser: argparse.ArgumentParser = commands.add_parser(
@@ -59,19 +60,17 @@ def add_command(
 
 def add_cluster_flags(parser: argparse.ArgumentParser) -> None:
     """Add the options that select a cluster and a namespace."""
-    parser.add_argument("-n", "--namespace", help="namespace; default: that of the context")
-    parser.add_argument("--context", help="context of the kubeconfig; default: the current one")
+    parser.add_argument("-n", "--namespace", help="namespace (default: the context's namespace)")
+    parser.add_argument("--context", help="kubeconfig context (default: the current one)")
     parser.add_argument(
-        "--kubeconfig", metavar="FILE", help="kubeconfig file; default: $KUBECONFIG"
+        "--kubeconfig", metavar="FILE", help="path to the kubeconfig (default: $KUBECONFIG)"
     )
 
 
-def add_training_name(
-    parser: argparse.ArgumentParser, name: str = "name", metavar: str = "NAME"
-) -> None:
-    """Add the argument that names a training; see `fedoperator.client.source`."""
-    what = "name of a training on the cluster, or the --out folder of a run"
-    parser.add_argument(name, metavar=metavar, help=what)
+def add_training_name(parser: argparse.ArgumentParser, nargs: str | None = None) -> None:
+    """Add the argument NAME, which `fedoperator.client.source.resolve` interprets."""
+    text = "training name on the cluster, or the --out directory of a local run"
+    parser.add_argument("name", metavar="NAME", nargs=nargs, help=text)
 
 
 def parse_ranks(text: str) -> int:
@@ -82,8 +81,34 @@ def parse_ranks(text: str) -> int:
 
 
 def add_output_flag(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("-o", "--output", choices=("json",), help="print JSON for programs")
+    parser.add_argument("-o", "--output", choices=("json",), help="output format")
 
 
 def print_json(document: object) -> None:
     print(json.dumps(document, indent=2, default=str))
+
+
+def parse_count(text: str) -> int:
+    if not text.isdecimal() or len(text) > 9:
+        raise argparse.ArgumentTypeError(f"{text[:40]!r} is not a whole number")
+    return int(text)
+
+
+def parse_claim(text: str) -> tuple[str, Path]:
+    name, separator, folder = text.partition("=")
+    try:
+        exists = Path(folder).is_dir()
+    except (OSError, ValueError):  # `folder` is not a possible folder name
+        exists = False
+    if not name or not separator or not exists:
+        raise argparse.ArgumentTypeError(
+            f"expected NAME=FOLDER with an existing directory, got {text!r}"
+        )
+    return name, Path(folder).resolve()
+
+
+def parse_name(text: str) -> str:
+    if len(text) > NAME_LIMIT or not re.fullmatch(NAME_PATTERN, text):
+        hint = f"use at most {NAME_LIMIT} lower-case letters, digits and -"
+        raise argparse.ArgumentTypeError(f"{text!r} is not a valid name; {hint}")
+    return text

@@ -9,8 +9,7 @@ from fedoperator.common.errors import UsageError
 
 
 def apply_site(server: KubeClient, document: Document, dry_run: bool) -> list[str] | None:
-    """Create a FederatedSite on the cluster, or change the keys of the existing FederatedSite.
-    Returns a line for each change, or None if the site is new."""
+    """Create a FederatedSite or update its keys. Returns the changes, or None if it is new."""
     metadata = {**document["metadata"], "namespace": server.namespace}
     existing = server.read(server.resource_path(site.PLURAL, metadata["name"]))
     if existing is None:
@@ -29,11 +28,8 @@ def apply_site(server: KubeClient, document: Document, dry_run: bool) -> list[st
 def apply_training(
     server: KubeClient, document: Document, *, dry_run: bool = False
 ) -> list[str] | None:
-    """Create the training on the cluster, or change the training that has the same name.
-
-    Returns a line for each change, or None if the training is new. Raises Refused with a line for
-    each problem, such as a changed field that is fixed once the training has started.
-    """
+    """Create or update a training. Returns the changes, or None if it is new. Raises UsageError
+    listing every problem, such as a change to an immutable field."""
     metadata = document["metadata"]
     desired = {**document, "metadata": {**metadata, "namespace": server.namespace}}
     existing = server.read(server.resource_path(name=metadata["name"]))
@@ -48,8 +44,7 @@ def apply_training(
     if problems:
         raise UsageError("\n".join(str(problem) for problem in problems))
     if not dry_run:
-        # The request contains the training's resourceVersion, so the API server refuses it if
-        # another user has changed the training meanwhile.
+        # `existing` carries its resourceVersion, so a concurrent change causes a conflict.
         server.replace(
             {**existing, "spec": document["spec"], "metadata": _merge_metadata(existing, metadata)}
         )
@@ -57,8 +52,7 @@ def apply_training(
 
 
 def _list_changes(existing: Document, desired: Document) -> list[str]:
-    """A line for each field of the cluster's training that the file changes. If the file leaves out
-    a field, the field's default is compared with the training on the cluster."""
+    """Describe each changed field, comparing omitted fields by their defaults."""
     old, new = (TrainingSpec.model_validate(d["spec"]).to_dict() for d in (existing, desired))
     lines = [changes.format_change(*change) for change in changes.diff(old, new)]
     for part in ("labels", "annotations"):

@@ -1,5 +1,4 @@
-"""Finds the fields in which two documents differ, and describes each in a line, for `fedtrain
-apply` and `fedtrain diff`."""
+"""Field-by-field differences between two documents, for `fedtrain apply` and `fedtrain diff`."""
 
 import json
 from collections.abc import Iterator
@@ -9,12 +8,8 @@ from fedoperator.common import escape
 
 
 def diff(old: Any, new: Any, path: str = "spec") -> Iterator[tuple[str, str, str]]:
-    """(field, before, after) of every value that differs between two documents; "" stands for no
-    value.
-
-    If all entries of two lists have a field `name`, `diff` compares the entries that have the
-    same name.
-    """
+    """Yield (field, before, after) for each value that differs, with "" for an absent value. List
+    entries are matched by `name` if they all have one."""
     if isinstance(old, dict) and isinstance(new, dict):
         for key in [*old, *(key for key in new if key not in old)]:
             yield from diff(old.get(key), new.get(key), f"{path}.{key}")
@@ -40,9 +35,9 @@ def format_value(value: Any) -> str:
 def format_change(field: str, before: str, after: str) -> str:
     """The line that describes a change of a field, such as `spec.rounds: 10 → 20`."""
     if not before:
-        change = f"now {after}"
+        change = f"set to {after}"
     else:
-        change = f"{before} → {after}" if after else f"no longer {before}"
+        change = f"{before} → {after}" if after else f"removed (was {before})"
     return escape.line(f"{field}: {change}")
 
 

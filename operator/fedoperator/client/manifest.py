@@ -1,4 +1,4 @@
-"""Reads a federation's file: a FederatedTraining, and the FederatedSites of its participants."""
+"""Reads and validates a manifest: a FederatedTraining and its participants' FederatedSites."""
 
 import pathlib
 import sys
@@ -14,15 +14,8 @@ from fedoperator.common.errors import UsageError
 from fedoperator.common.yaml_text import UnreadableError as UnreadableError
 
 
-def read_trainings(path: str) -> list[dict[str, Any]]:
-    """The FederatedTrainings in the YAML file `path`, or in standard input if `path` is "-". Raises
-    Unreadable if the file cannot be read or has no FederatedTraining."""
-    return parse_trainings(read_text(path))
-
-
 def parse_trainings(text: str) -> list[dict[str, Any]]:
-    """The FederatedTrainings in a YAML text. Raises Unreadable if the text contains no
-    FederatedTraining."""
+    """The FederatedTrainings in a YAML text. Raises UnreadableError if there are none."""
     return _filter_trainings(parse_resources(text))
 
 
@@ -37,11 +30,7 @@ _NO_TRAINING = f"no {KIND} in it; write kind: {KIND} and apiVersion: {API_VERSIO
 
 
 def parse_resources(text: str) -> list[dict[str, Any]]:
-    """The FederatedTrainings and FederatedSites in a YAML text. A document that is alone in the
-    text counts as a training, whatever its `kind`, unless it is a FederatedSite.
-
-    Raises Unreadable if the text contains no training and no site.
-    """
+    """The trainings and sites in a YAML text. Raises UnreadableError if there are none."""
     found = yaml_text.read(text)
     if not found:
         raise UnreadableError(f"is empty; write a {KIND} into it")
@@ -52,18 +41,18 @@ def parse_resources(text: str) -> list[dict[str, Any]]:
         )
     if not all(isinstance(document, dict) for document in resources):
         raise UnreadableError(
-            "is a list or a text, not a resource; begin with apiVersion, kind, metadata"
+            "is not a Kubernetes resource; expected a mapping with apiVersion, kind and metadata"
         )
     return resources
 
 
 def read_text(path: str) -> str:
-    """The text of the file `path`, or of standard input if `path` is "-". Raises Unreadable."""
+    """Read a file, or standard input if `path` is "-". Raises UnreadableError."""
     try:
         given = sys.stdin.buffer.read() if path == "-" else pathlib.Path(path).read_bytes()
         return given.decode("utf-8")
     except IsADirectoryError as error:
-        raise UnreadableError("is a folder; name a file in it") from error
+        raise UnreadableError("is a directory, not a file") from error
     except OSError as error:
         raise UnreadableError(f"cannot be read: {error.strerror}; check the path") from error
     except UnicodeDecodeError as error:
@@ -74,8 +63,7 @@ def read_text(path: str) -> str:
 
 
 def _is_resource(document: Any, among: int) -> bool:
-    """Whether a document counts as a FederatedTraining or FederatedSite. A document that is alone
-    in its file always counts as one."""
+    """Whether to treat a document as a training or site. A lone one counts, whatever its kind."""
     if among == 1 or is_site(document):
         return True
     if not isinstance(document, dict) or document.get("kind") in (round.KIND, consent.KIND):
@@ -96,8 +84,8 @@ class Manifest:
 
 
 def load(path: str) -> Manifest:
-    """Read the only training of a file, and the FederatedSites of the same file. Raises Unreadable
-    if the file cannot be read or has no training, or Refused if the file has several trainings."""
+    """Read a file with exactly one training, and its sites. Raises UnreadableError if it is
+    unreadable or has no training, and UsageError if it has several."""
     found = parse_resources(read_text(path))
     trainings = _filter_trainings(found)
     if len(trainings) != 1:
@@ -105,14 +93,13 @@ def load(path: str) -> Manifest:
             if document.get("kind") != KIND:  # `kind` is misspelt, such as FederatedSites
                 raise UsageError(str(find_problems(document)[0]))
         raise UsageError(
-            f"{len(trainings)} trainings are in the file; this command takes one, so split it"
+            f"the file contains {len(trainings)} trainings, but this command takes only one"
         )
     return Manifest(trainings[0], list(filter(is_site, found)))
 
 
 def load_valid(path: str) -> Manifest:
-    """Read and validate the only training of a file, and the FederatedSites of the same file.
-    Raises Refused with all problems if the training or a site is invalid."""
+    """Like `load`, but also validates. Raises UsageError listing every problem."""
     try:
         found = load(path)
     except (UnreadableError, UsageError) as reason:
@@ -126,7 +113,7 @@ def load_valid(path: str) -> Manifest:
 
 
 def find_problems(document: dict[str, Any]) -> list[validate.FieldProblem]:
-    """The mistakes for which the API server or the operator would refuse a training or site."""
+    """The reasons why the API server or the operator would reject a training or site."""
     if is_site(document):
         return validate.check_site(document)
     return validate.check_training(None, document)
@@ -135,36 +122,32 @@ def find_problems(document: dict[str, Any]) -> list[validate.FieldProblem]:
 def validate_all(
     found: Sequence[dict[str, Any]],
 ) -> Iterator[tuple[dict[str, Any], list[validate.FieldProblem]]]:
-    """Each training or site of a file, with the list of its problems. If a file has two sites of
-    the same name, the second has a problem."""
+    """Pair each resource with its problems, including duplicate site names."""
     sites: set[str] = set()
     for document in found:
         problems, name = find_problems(document), name_of(document)
         if is_site(document) and isinstance(name, str):
             if name in sites:
-                message = f"{name} is in the file twice; remove one of them"
+                message = f"{name} is defined twice; remove one of them"
                 problems.append(validate.FieldProblem("metadata.name", name, message))
             sites.add(name)
         yield document, problems
 
 
 def format_problems(found: Sequence[dict[str, Any]]) -> Iterator[tuple[dict[str, Any], list[str]]]:
-    """Each training or site of a file, with a line for each of its problems. If the file has
-    several trainings or sites, each line begins with the name of the invalid one."""
+    """Like `validate_all`, but as text, prefixed by the resource's name if there are several."""
     for document, problems in validate_all(found):
         prefix = f"{name_of(document)}: " if len(found) > 1 else ""
         yield document, [f"{prefix}{problem}" for problem in problems]
 
 
 def find_warnings(document: dict[str, Any], found: Sequence[dict[str, Any]]) -> Iterator[str]:
-    """A note about each site that a valid training names, but whose FederatedSite is missing in the
-    training's file. A missing FederatedSite is no problem, because the cluster may have it
-    already."""
+    """Warn about sites that a training names but its file lacks; a cluster may have them."""
     site_names = [name_of(one) for one in found if is_site(one)]
     participants = () if is_site(document) else document["spec"]["participants"]
     for name in dict.fromkeys(participant.get("site") for participant in participants):
         if name is not None and name not in site_names:
-            remedy = "add it for `fedtrain run --listen`; a cluster may have it already"
+            remedy = "`fedtrain run --listen` needs it, but a cluster may already have it"
             yield f"the file has no FederatedSite {name}; {remedy}"
 
 

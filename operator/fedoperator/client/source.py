@@ -1,7 +1,4 @@
-"""Read a training and its rounds, from the folder of a run or from a cluster.
-
-`fedoperator.notebook` and every `fedtrain` command with the argument NAME use this module.
-"""
+"""Reads a training and its rounds from a run directory or a cluster."""
 
 import abc
 import argparse
@@ -27,7 +24,7 @@ if TYPE_CHECKING:
 
 Document = dict[str, Any]
 _QUALIFIED = re.compile(r"[a-z0-9]([-a-z0-9]*[a-z0-9])?/[a-z]([-a-z0-9]*[a-z0-9])?")
-_RUN_DIR_HINT = "name the --out folder of a fedtrain run"
+_RUN_DIR_HINT = "pass the --out directory of a local run"
 
 
 class TrainingNotFoundError(UsageError):
@@ -35,8 +32,7 @@ class TrainingNotFoundError(UsageError):
 
 
 class Source(abc.ABC):
-    """One existing training, in a folder or on a cluster. Every method raises Refused, with a
-    message for the user, if it cannot read the training."""
+    """A training in a run directory or on a cluster. Methods raise UsageError if reading fails."""
 
     @property
     @abc.abstractmethod
@@ -58,8 +54,7 @@ class Source(abc.ABC):
 
     @abc.abstractmethod
     def list_rounds(self, training: Training) -> list[FederatedRound]:
-        """The training's FederatedRounds that still exist, sorted by round, beginning with round
-        0."""
+        """The FederatedRounds that still exist, in order, including round 0."""
 
     @abc.abstractmethod
     def list_events(self) -> list[Document]:
@@ -68,11 +63,8 @@ class Source(abc.ABC):
 
 @dataclass(frozen=True, slots=True)
 class LocalSource(Source):
-    """A training in a folder of `fedtrain run --out`.
-
-    given: the folder as the user wrote it. remedy: advice for the error message if the folder has
-    no training.
-    """
+    """A training in a run directory, which the user typed as `given`. `remedy` is the advice to
+    show if it holds no training."""
 
     folder: RunDir
     given: str
@@ -89,7 +81,7 @@ class LocalSource(Source):
     def get_training(self) -> Training:
         found = self.folder.read_training()
         if found is None:
-            raise TrainingNotFoundError(f"{self.given} holds no training; {self.remedy}")
+            raise TrainingNotFoundError(f"no training found in {self.given}; {self.remedy}")
         return found
 
     def get_round(self, training: Training, number: int) -> FederatedRound | None:
@@ -106,12 +98,11 @@ class LocalSource(Source):
 
 @dataclass(frozen=True, slots=True)
 class ClusterSource(Source):
-    """A training on a cluster, in the namespace of `server`. remedy: advice for the error message
-    if the training does not exist."""
+    """A training in the client's namespace. `remedy` is the advice to show if it is missing."""
 
     server: "KubeClient" = field(repr=False)
     name: str
-    remedy: str = "name another namespace with -n, or the --out folder of a fedtrain run"
+    remedy: str = "check the namespace (-n), or pass the --out directory of a local run"
 
     @property
     def location(self) -> str:
@@ -158,8 +149,7 @@ def _parse_owned_rounds(training: Training, found: list[Document]) -> Iterator[F
 
 @contextmanager
 def _parsing(name: str) -> Iterator[None]:
-    """Raise Refused for an object that another version of fedtrain wrote and this version cannot
-    read."""
+    """Raise UsageError for an object written by an incompatible version of fedtrain."""
     try:
         yield
     except pydantic.ValidationError as error:
@@ -170,25 +160,21 @@ def _parsing(name: str) -> Iterator[None]:
 
 
 def resolve(name: str, options: argparse.Namespace) -> Source:
-    """The training that the argument NAME of a command selects.
-
-    `name` is the folder of a run, or the training's NAME or NAMESPACE/NAME on the cluster that
-    `options` select. The function `resolve` does not read the training yet. Raises Refused if NAME is no
-    folder of a run and no cluster is configured.
-    """
+    """Interpret a command's NAME as a run directory, or as [NAMESPACE/]NAME on the cluster, without
+    reading the training yet. Raises UsageError if it is neither."""
     if is_run_dir(name):
         return LocalSource(RunDir(Path(name).resolve()), name)
     given, namespace = name, options.namespace
     if "/" in name:
         if not _QUALIFIED.fullmatch(name):
-            raise UsageError(f"{name} holds no training; {_RUN_DIR_HINT}")
+            raise UsageError(f"no training found in {name}; {_RUN_DIR_HINT}")
         namespace, name = name.split("/")
     if not re.fullmatch(r"[a-z0-9]([-a-z0-9]*[a-z0-9])?", name):
-        what = "is neither the name of a training nor a folder that holds one"
+        what = "is neither a training name nor a run directory"
         raise UsageError(f"{name!r} {what}; {_RUN_DIR_HINT}, or NAME or NAMESPACE/NAME")
     from fedoperator.client.kube import KubeClient
 
-    remedy = f"set KUBECONFIG, or {_RUN_DIR_HINT} ({given} is none)"
+    remedy = f"set KUBECONFIG, or {_RUN_DIR_HINT} ({given} is not one)"
     return ClusterSource(
         KubeClient(namespace, options.kubeconfig, options.context, remedy=remedy), name
     )

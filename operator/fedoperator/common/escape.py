@@ -1,5 +1,4 @@
-"""Makes texts of participants and scripts safe for a terminal: escapes characters that move the
-cursor, set colours or reverse the order of letters."""
+"""Escapes untrusted text so that it cannot move a terminal's cursor, color or reorder output."""
 
 import re
 

@@ -1,6 +1,8 @@
 """Formats tables, sizes, durations and counts as plain text."""
 
-from collections.abc import Sequence
+import itertools
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import datetime
 
 
 def align_columns(headers: Sequence[str], cells: Sequence[Sequence[str]]) -> list[str]:
@@ -38,3 +40,34 @@ def format_bytes(count: int) -> str:
 def pluralize(count: int, noun: str) -> str:
     """A count with its noun: `1 round`, `3 rounds`."""
     return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
+
+
+def format_metrics(metrics: Mapping[str, float], separator: str = "  ") -> str:
+    """Metrics sorted by name: `accuracy 0.943  loss 0.21`."""
+    return separator.join(f"{name} {value:.4g}" for name, value in sorted(metrics.items()))
+
+
+def format_ranges(numbers: Iterable[int]) -> str:
+    """Ascending numbers as ranges: `3, 5-7`."""
+    groups = itertools.groupby(enumerate(numbers), key=lambda pair: pair[1] - pair[0])
+    runs = [[number for _, number in group] for _, group in groups]
+    return ", ".join(f"{run[0]}-{run[-1]}" if len(run) > 1 else str(run[0]) for run in runs)
+
+
+def join_first(items: Sequence[str], limit: int) -> str:
+    """List up to `limit` items: `a, b and 3 more`."""
+    more = f" and {len(items) - limit} more" if len(items) > limit else ""
+    return ", ".join(items[:limit]) + more
+
+
+def truncate(text: str, limit: int) -> str:
+    return text if len(text) <= limit else text[: limit - 4] + " ..."
+
+
+def seconds_between(start: datetime | None, end: datetime | None) -> float | None:
+    return None if start is None or end is None else (end - start).total_seconds()
+
+
+def format_seconds(seconds: float | None) -> str:
+    """A table cell: seconds with one decimal, or nothing if they are unknown."""
+    return "" if seconds is None else f"{seconds:.1f}"

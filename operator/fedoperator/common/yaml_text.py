@@ -1,4 +1,4 @@
-"""Reads YAML as kubectl does, and changes a field of a text that people edit."""
+"""Reads YAML the way kubectl does, and edits a field without losing the file's comments."""
 
 import json
 import re
@@ -10,12 +10,11 @@ _Dumper: Any = getattr(yaml, "CSafeDumper", yaml.SafeDumper)
 
 
 class UnreadableError(Exception):
-    """Raised if a file cannot be used; the error's text is one sentence for the user."""
+    """A file cannot be used. The message is meant for the user."""
 
 
 _MAX_NODES = 1_000_000
-"""Maximum number of values in a YAML document. The API server accepts objects with some hundred
-thousand values."""
+"""Limit on a document's values; the API server accepts only a few hundred thousand."""
 
 
 class _Loader(yaml.SafeLoader):
@@ -34,8 +33,7 @@ class _Loader(yaml.SafeLoader):
         return super().construct_mapping(node, deep)
 
     def flatten_mapping(self, node: yaml.MappingNode) -> None:
-        """Replace each `<<` by the keys of the mapping that it merges, and turn keys that are
-        booleans or numbers into text."""
+        """Expand `<<` merges, and turn boolean and numeric keys into strings."""
         super().flatten_mapping(node)
         for key, _ in node.value:
             if key.tag in (_BOOL, _FLOAT, _INT):
@@ -43,8 +41,7 @@ class _Loader(yaml.SafeLoader):
                 key.tag = self.DEFAULT_SCALAR_TAG
 
     def number(self, node: yaml.ScalarNode) -> int | float:
-        """Read a number as Go writes it: a whole number has no point, unless it is so large that it
-        needs an exponent."""
+        """Read a float as Go writes it: whole numbers below 1e21 become integers."""
         given: float = self.construct_yaml_float(node)
         return int(given) if given.is_integer() and abs(given) < 1e21 else given
 
@@ -77,15 +74,14 @@ def load_documents(text: str) -> list[Any]:
 
 
 def _replace_tabs(text: str) -> str:
-    """JSON may be indented with tabs, but YAML may not. No JSON string spans several lines, so tabs
-    at the start of a line can become spaces."""
+    """Turn JSON's tab indents, which YAML forbids, into spaces. No JSON string spans lines."""
     if not text.lstrip().startswith("{"):
         return text
     return re.sub(r"^\s+", lambda indent: indent[0].replace("\t", " "), text, flags=re.M)
 
 
 def read(text: str) -> list[Any]:
-    """The documents of a YAML or JSON text, without empty documents. Raises Unreadable."""
+    """The documents of a YAML or JSON text, without empty documents. Raises UnreadableError."""
     try:
         found = load_documents(text)
     except yaml.reader.ReaderError as error:
@@ -109,8 +105,7 @@ def read(text: str) -> list[Any]:
 
 
 def _count_nodes(value: Any, known: dict[int, int]) -> int:
-    """Number of values in a document if each YAML alias is written out. The count stops at a value
-    that contains itself."""
+    """The number of values with all aliases expanded, not following cycles."""
     if not isinstance(value, dict | list):
         return 1
     if id(value) not in known:
@@ -121,8 +116,7 @@ def _count_nodes(value: Any, known: dict[int, int]) -> int:
 
 
 def find_line(text: str, field: str) -> int:
-    """The line number of a field in a valid YAML text of one document. A missing field has the line
-    of its nearest existing parent. field: a path like spec.participants[2].name."""
+    """The line of a field like spec.participants[2].name, or else of its nearest parent."""
     node, line = yaml.compose(_replace_tabs(text), _Loader), 1
     for part in re.findall(r"[^.\[\]]+", field):
         inside: dict[str, tuple[yaml.Node, yaml.Node]] = {}
@@ -138,10 +132,8 @@ def find_line(text: str, field: str) -> int:
 
 
 def replace_field(text: str, field: str, value: Any) -> str:
-    """A valid YAML text of one document, with a new value for the top-level field `field`.
-
-    All fields except `field` keep their comments and their form, unless the document is in braces.
-    """
+    """Set a top-level field in a valid single-document text. The other fields keep their comments
+    and layout, unless the document is in flow style."""
     (document,) = load_documents(text)
     wanted = {**document, field: value}
     root = yaml.compose(_replace_tabs(text), _Loader)
@@ -150,8 +142,7 @@ def replace_field(text: str, field: str, value: Any) -> str:
     for key, old in root.value:
         if key.value == field:
             start, end = key.start_mark.index, old.end_mark.index
-    # For the YAML parser, a mapping includes the comments below it, but these may belong to the
-    # next field.
+    # The parser counts trailing comments as part of a mapping, but they may be the next field's.
     below = re.search(r"(\n(#.*)?)*\Z", text[start:end])
     after = (below[0].lstrip("\n") if below else "") + text[end:].removeprefix("\n")
     before = text[:start] if text[:start].endswith("\n") or not start else f"{text[:start]}\n"

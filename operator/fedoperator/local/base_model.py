@@ -23,11 +23,9 @@ _FIELD = "spec.model.base"
 def fetch_and_link(
     training: Training, folder: RunDir, claims: Mapping[str, Path], *, quiet: bool = False
 ) -> FetchedModel:
-    """Fetch the training's base model unless it is cached, and link it into --out.
-
-    A training that has started keeps the commit in its status. Raises Refused if the model cannot
-    be fetched, or if its digest differs from the spec's, the status's or that of an own copy.
-    """
+    """Fetch the base model unless it is cached, and link it into --out. A started training stays on
+    the commit in its status. Raises UsageError if the fetch fails, or if the digest differs from
+    that of the spec, the status or a participant's own copy."""
     base, recorded = training.spec.model.base, training.status.base
     assert base is not None
     assert base.hub is not None
@@ -55,12 +53,12 @@ def fetch_and_link(
 
 
 def _download(name: str, revision: str | None, *, quiet: bool) -> Path:
-    """Return the model's snapshot in the cache. Raises Refused."""
+    """Return the model's snapshot in the cache. Raises UsageError."""
     try:
         from huggingface_hub import constants
         from huggingface_hub.utils.tqdm import disable_progress_bars
     except ImportError as error:
-        remedy = "pip install 'fedtrain[hub]'"
+        remedy = "pip install huggingface_hub"
         raise UsageError(f"{_FIELD}.hub: needs the package huggingface_hub; {remedy}") from error
     if quiet:
         disable_progress_bars()
@@ -74,9 +72,11 @@ def _download(name: str, revision: str | None, *, quiet: bool) -> Path:
         remedies = {
             hf_hub.GATED: f"; ask for access at {constants.ENDPOINT}/{name}, then {login}",
             hf_hub.NOT_FOUND: f"; check the name, or if it is private, {login}",
-            hf_hub.FAILED: f"; it is not in the cache, and the hub is {constants.ENDPOINT}; "
-            "check the name, your network, HF_ENDPOINT, HF_TOKEN and HF_HUB_OFFLINE, or use a "
-            "folder with claimName and --claim",
+            hf_hub.FAILED: (
+                f"; it is not in the cache, and the hub is {constants.ENDPOINT}; check the name, "
+                "your network, HF_ENDPOINT, HF_TOKEN and HF_HUB_OFFLINE, or use a local copy "
+                "with claimName and --claim"
+            ),
         }
         raise UsageError(f"{error}{remedies.get(error.reason, '')}") from error
 

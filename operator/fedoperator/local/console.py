@@ -2,13 +2,15 @@
 
 import sys
 from collections import deque
-from collections.abc import Mapping
+from datetime import datetime
 from pathlib import Path
 from typing import ClassVar
 
 from fedoperator.api.round import FederatedRound
+from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training
-from fedoperator.common import escape, formatting
+from fedoperator.common import escape
+from fedoperator.common.formatting import align_columns, format_metrics, join_first, seconds_between
 from fedoperator.report import baselines_table
 from fedoperator.rounds import quarantine, training_status
 from fedoperator.rounds.plan import Event
@@ -17,11 +19,10 @@ _IN_ROUND_LINE = frozenset({"RoundPublished", "Evaluated", "Succeeded", "Failed"
 
 
 class Console:
-    """Prints the progress of a run as plain lines to standard output. quiet: whether to print only
-    problems and the last lines."""
+    """Prints a run's progress as plain lines; with `quiet`, only problems and the result."""
 
     is_animated: ClassVar[bool] = False
-    """Whether `fedtrain run` should call `refresh` regularly, even if the training does not change."""
+    """Whether `refresh` should be called regularly, even while nothing changes."""
 
     def __init__(self, *, quiet: bool = False) -> None:
         self._quiet = quiet
@@ -43,20 +44,17 @@ class Console:
         self._print_warning(self._shorten_repeats(line))
 
     def print_result(self, line: str) -> None:
-        """Print the last lines of a run, even if `quiet` is set. The last lines of a run keep their
-        line breaks, as they contain no text that participants wrote."""
+        """Print even if quiet, keeping line breaks; participants' text must be escaped first."""
         self._print(escape.lines(line))
 
     def refresh(self, training: Training, record: FederatedRound | None = None) -> None:
-        """Show the state of the training. `Shell.run` calls `refresh` after every `decide`. record:
-        the round in progress, if known."""
+        """Redraw the progress display. `record` is the round in progress, if known."""
 
     def close(self) -> None:
         """Remove the progress bar before the last line is printed."""
 
     def _shorten_repeats(self, line: str) -> str:
-        """Shorten a line: if a problem was printed before, keep its reason and remove its
-        message."""
+        """Reduce problems that were already printed to their reason."""
         for reason, cause in self._printed_problems:
             for text in (cause, cause[: training_status.CAUSE_LIMIT]):
                 line = line.replace(f"{reason}: {text}", reason)
@@ -70,10 +68,8 @@ class Console:
 
 
 class LiveConsole(Console):
-    """Prints the lines of `Console` above a progress bar.
-
-    clock: whether a thread updates the progress bar. Do not set `clock` in a process that forks.
-    """
+    """Prints above a progress bar. `clock` refreshes it from a thread, which is unsafe in a process
+    that forks."""
 
     is_animated = True
 
@@ -86,12 +82,12 @@ class LiveConsole(Console):
         self._bar = progress_bar.ProgressBar(
             rich.progress.TextColumn("{task.description}", markup=False),
             rich.progress.BarColumn(),
-            rich.progress.TextColumn("{task.fields[news]}", markup=False),
+            rich.progress.TextColumn("{task.fields[details]}", markup=False),
             rich.progress.TimeElapsedColumn(),
             auto_refresh=clock,
             transient=True,
         )
-        self._task = self._bar.add_task("", total=1, news="")
+        self._task = self._bar.add_task("", total=1, details="")
         self._bar.start()
 
     def refresh(self, training: Training, record: FederatedRound | None = None) -> None:
@@ -107,7 +103,7 @@ class LiveConsole(Console):
             description=f"round {status.round}/{spec.rounds} {status.phase}",
             total=spec.rounds,
             completed=done,
-            news=escape.line("  ".join(filter(None, details))),
+            details=_join(*details),
         )
         self._bar.record = record
         self._bar.refresh()
@@ -134,53 +130,49 @@ def create(*, quiet: bool, clock: bool = False) -> Console:
 
 
 def is_round_complete(record: FederatedRound | None) -> bool:
-    """Whether a round is abandoned, or its model is published and evaluated, so that the round's
-    line can be printed."""
+    """Whether a round's result is final: abandoned, or published and evaluated."""
     if record is None or not record.status.is_over or record.spec.round == 0:
         return False
     return not any(evaluation.is_open for evaluation in record.status.evaluation)
 
 
 def format_round(record: FederatedRound, rounds: int) -> str:
-    """The line of a finished round, for example `round 3/10  accepted 3/3  accuracy 0.943
-    loss 0.21  worst north accuracy=0.8  6.1 s`."""
+    """A finished round in one line: `round 3/10  accepted 3/3  accuracy 0.943  6.1 s`."""
     status, number = record.status, record.spec.round
     if status.abandoned is not None:
         return f"round {number}/{rounds}  abandoned ({status.abandoned.reason})"
-    accepted = sum(p.state == "Accepted" for p in status.participants)
-    parts = [f"round {number}/{rounds}", f"accepted {accepted}/{len(status.participants)}"]
-    parts += format_metrics(status.metrics)
-    if status.worst:
-        parts.append(f"worst {status.worst}")
-    missing = [
-        f"{p.name} ({p.reason or p.state})" for p in status.participants if p.state != "Accepted"
-    ]
-    for how, names in (
-        ("without", missing),
-        ("quarantined", list(quarantine.list_excluded(record))),
-    ):
-        if names:
-            more = f" and {len(names) - 5} more" if len(names) > 5 else ""
-            parts.append(f"{how} {', '.join(names[:5])}{more}")
-    if status.started_at is not None and status.published_at is not None:
-        parts.append(f"{(status.published_at - status.started_at).total_seconds():.1f} s")
-    return "  ".join(parts)
+    tasks = status.participants
+    missing = [f"{p.name} ({p.reason or p.state})" for p in tasks if p.state != "Accepted"]
+    excluded = list(quarantine.list_excluded(record))
+    return _join(
+        f"round {number}/{rounds}  accepted {len(tasks) - len(missing)}/{len(tasks)}",
+        format_metrics(status.metrics),
+        f"worst {status.worst}" if status.worst else "",
+        f"without {join_first(missing, 5)}" if missing else "",
+        f"quarantined {join_first(excluded, 5)}" if excluded else "",
+        _format_elapsed(status.started_at, status.published_at),
+    )
 
 
-def format_metrics(metrics: Mapping[str, float]) -> list[str]:
-    return [escape.line(f"{name} {value:.4g}") for name, value in sorted(metrics.items())]
+def format_success(status: TrainingStatus) -> str:
+    return _join(f"Succeeded: {status.message}", format_metrics(status.metrics))
 
 
 def format_result(training: Training, exchange: Path) -> str:
-    """The last lines of a successful training: progress, metrics, duration, path of the model,
-    and the comparison with the baselines."""
-    status = training.status
-    model = status.global_model
-    parts = [escape.line(f"Succeeded: {status.message}"), *format_metrics(status.metrics)]
-    if status.started_at is not None and status.finished_at is not None:
-        parts.append(f"{(status.finished_at - status.started_at).total_seconds():.1f} s")
-    where = f"\nmodel: {exchange / model.path}\ndigest: {model.digest}" if model else ""
-    return "\n".join(["  ".join(parts) + where, *_format_baselines(training)])
+    """The closing lines of a successful run: metrics, duration, model and baselines."""
+    status, model = training.status, training.status.global_model
+    summary = _join(format_success(status), _format_elapsed(status.started_at, status.finished_at))
+    location = [f"model: {exchange / model.path}", f"digest: {model.digest}"] if model else []
+    return "\n".join([summary, *location, *_format_baselines(training)])
+
+
+def _join(*parts: str) -> str:
+    return escape.line("  ".join(filter(None, parts)))
+
+
+def _format_elapsed(start: datetime | None, end: datetime | None) -> str:
+    seconds = seconds_between(start, end)
+    return "" if seconds is None else f"{seconds:.1f} s"
 
 
 def _format_baselines(training: Training) -> list[str]:
@@ -188,5 +180,5 @@ def _format_baselines(training: Training) -> list[str]:
     if table is None:
         return []
     rows = [[escape.line(cell) for cell in row] for row in table.rows]
-    lines = formatting.align_columns(table.headers, rows) if rows else []
+    lines = align_columns(table.headers, rows) if rows else []
     return ["", f"{table.title}:", *lines, *map(escape.line, table.notes)]

@@ -19,8 +19,7 @@ _COLORS |= {"Failed": "red", "Late": "red", "Rejected": "red", "Dropped": "red"}
 
 
 class ProgressBar(rich.progress.Progress):
-    """The progress bar of `fedtrain run`. record: the round in progress, or None to show no
-    participants."""
+    """A progress bar above the participants of `record`, the round in progress."""
 
     record: FederatedRound | None = None
 
@@ -31,8 +30,7 @@ class ProgressBar(rich.progress.Progress):
 
 
 def participant_table(record: FederatedRound, now: datetime) -> rich.table.Table:
-    """A table with the state, attempt, duration, samples and problem of each participant of a
-    round."""
+    """Each participant's state, attempt, duration, samples and problem in a round."""
     tasks = sorted(record.status.participants, key=_sort_key)
     table = rich.table.Table(box=None, pad_edge=False)
     for head in ("participant", "state", "attempt", "seconds", "samples", "why"):

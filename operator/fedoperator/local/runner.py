@@ -18,7 +18,7 @@ from fedoperator.local.console import Console
 from fedoperator.local.tracker_process import TrackerProcess
 from fedoperator.rounds.decide import decide
 from fedoperator.rounds.observed import Failure
-from fedoperator.rounds.plan import Plan
+from fedoperator.rounds.plan import Event, Plan
 from fedoperator.runtime import site_offers
 from fedoperator.runtime.executor import Executor
 from fedoperator.runtime.gateway_process import GatewayAddress, GatewayProcess
@@ -27,10 +27,9 @@ from fedoperator.runtime.run_directory import RunDir
 from fedoperator.runtime.signals import Signals
 from fedtrain.contract import Role
 
-RESUME_HINT = "run the same command again to go on"
+RESUME_HINT = "rerun the same command to resume"
 _BUSY_INTERVAL = 0.01
-"""Seconds between two reconciliations while each reconciliation changes the training or its
-workloads."""
+"""Seconds between reconciliations while they keep changing something."""
 _MIN_INTERVAL = 0.05
 """Minimum seconds between reconciliations that change nothing."""
 _REFRESH_INTERVAL = 0.5
@@ -63,59 +62,50 @@ class RunOptions:
 
 
 def run(options: RunOptions) -> int:
-    """Run the training to its end; returns the exit code. Raises Refused."""
+    """Run the training to its end; returns the exit code. Raises UsageError."""
     folder = RunDir(options.out.resolve())
     machine = Machine(
         folder=folder, scripts=options.scripts, claims=options.claims, secrets=options.secrets
     )
     # Refuse an invalid training file before making the --out folder.
-    spec, keys = (
-        validation.validate_training(options.document, None).spec,
-        validation.read_site_keys(options.sites),
-    )
+    spec = validation.validate_training(options.document, None).spec
+    keys = validation.read_site_keys(options.sites)
     if options.gateway is not None:
         validation.check_sites(spec, keys)
     with folder.lock():
         training = validation.validate_training(options.document, folder.read_training())
-        here = (
-            training.spec if options.gateway is None else site_offers.without_sites(training.spec)
-        )
-        problems = list(machine.find_problems(here))
-        if problems:
+        local_spec = site_offers.without_sites(training.spec) if options.gateway else training.spec
+        if problems := list(machine.find_problems(local_spec)):
             raise UsageError("\n".join(problems))
-        gateway = None
-        if options.gateway is not None:
-            gateway = GatewayProcess(folder, options.gateway, keys)
+        gateway = GatewayProcess(folder, options.gateway, keys) if options.gateway else None
         if training.spec.model.hub is not None and not training.status.terminal:
             training = _fetch_base_model(training, folder, options)
         folder.write_training(training)
-        children = Executor(folder, machine, options.jobs or os.cpu_count() or 1, gateway)
-        children.recover()
+        executor = Executor(folder, machine, options.jobs or os.cpu_count() or 1, gateway)
+        executor.recover()
         output = console.create(quiet=options.quiet)
         if gateway is not None:
             gateway.info, gateway.warn = output.info, output.warn
-        for warning in (
-            *site_offers.describe_placement(training.spec, options.gateway),
-            *machine.find_warnings(here),
-        ):
+        placement = site_offers.describe_placement(training.spec, options.gateway)
+        for warning in (*placement, *machine.find_warnings(local_spec)):
             output.info(warning)
         with Signals() as signals:
-            children.on_hub_report = signals.wake
+            executor.on_hub_report = signals.wake
             tracking = TrackerProcess(folder, training, output)
             try:
-                return Runner(folder, training, children, tracking, output).run(options, signals)
+                return Runner(folder, training, executor, tracking, output).run(options, signals)
             finally:
-                children.stop(should_kill=lambda: len(signals.received) > 1)
+                executor.stop(should_kill=lambda: len(signals.received) > 1)
                 output.close()
                 tracking.stop(should_kill=lambda: bool(signals.received))
 
 
 def _fetch_base_model(training: Training, folder: RunDir, options: RunOptions) -> Training:
-    """Fetch the base model, and return the training with its commit and digest in the status.
-    They are saved with the first status, from which on spec.model is fixed."""
-    say = console.Console(quiet=options.quiet).info
+    """Fetch the base model and record its commit and digest in the status. They are saved with the
+    first status, after which spec.model is immutable."""
+    output = console.Console(quiet=options.quiet)
     base = base_model.fetch_and_link(training, folder, options.claims, quiet=options.quiet)
-    say(f"base model {base.hub} at commit {base.commit}")
+    output.info(f"base model {base.hub} at commit {base.commit}")
     return training.model_copy(update={"status": training.status.model_copy(update={"base": base})})
 
 
@@ -126,32 +116,30 @@ class Runner:
         self,
         folder: RunDir,
         training: Training,
-        children: Executor,
+        executor: Executor,
         tracking: TrackerProcess,
         output: Console,
     ) -> None:
         self._run_dir = folder
         self._training = training
-        self._executor = children
+        self._executor = executor
         self._tracker = tracking
         self._console = output
         self._rounds: dict[int, FederatedRound] = {}
+        self._unannounced: dict[int, Event] = {}
         self._deleted_before = 0
         """Number of the round before which all FederatedRounds are deleted."""
         self._blocked_since: float | None = None
         self._has_tried = False
-        """Whether this run has created a workload other than the preparation or the hub; failures
-        of an earlier run do not end this run."""
+        """Whether this run has started real work, so that earlier failures don't end it."""
 
     def run(self, options: RunOptions, signals: Signals) -> int:
-        """Run until the training is over or cannot continue, or until a signal asks to stop.
-        Returns the exit code."""
-        if self._training.status.round and not self._training.status.terminal:
-            self._console.info(f"goes on with round {self._training.status.round}")
-        if self._training.status.terminal:
-            self._console.info(
-                "this training is over and is not run again; use another --out for that"
-            )
+        """Reconcile until the training ends, gets stuck or is signaled; return the exit code."""
+        status = self._training.status
+        if status.terminal:
+            self._console.info("this training has already finished; use another --out to rerun it")
+        elif status.round:
+            self._console.info(f"resuming at round {status.round}")
         while not signals.received:
             changed = self._executor.poll()
             plan = self._decide()
@@ -185,8 +173,7 @@ class Runner:
         return self._rounds[number]
 
     def _commit(self, plan: Plan) -> bool:
-        """Write the FederatedRounds and the status in `plan`, then create and delete its workloads.
-        Returns whether the plan changed a FederatedRound or a workload."""
+        """Persist the plan, then act on it. Returns whether any round or workload changed."""
         for record in plan.rounds:
             number = record.spec.round
             before = self._get_round(number)
@@ -198,12 +185,7 @@ class Runner:
                 self._blocked_since = None
             self._run_dir.write_status(plan.status)
             self._training = self._training.model_copy(update={"status": plan.status})
-        for event in plan.events:
-            # The last line of `fedtrain run` gives the cause of the failure; do not print the cause
-            # twice.
-            why = plan.status.message if plan.status.phase == "Failed" else ""
-            if (event.cause or event.message) not in why:
-                self._console.print_event(event)
+        self._print_events(plan)
         for workload in plan.create:
             self._executor.create(workload)
             self._has_tried |= workload.key.role is not Role.PREPARE
@@ -214,24 +196,36 @@ class Runner:
             self._delete_old_rounds(plan.prune_before)
         return bool(plan.rounds or plan.create or plan.delete)
 
+    def _print_events(self, plan: Plan) -> None:
+        # The closing line gives the cause of a failure, so don't print it twice.
+        failure = plan.status.message if plan.status.phase == "Failed" else ""
+        for event in plan.events:
+            if event.reason == "RoundStarted":
+                self._unannounced[plan.status.round] = event
+            elif (event.cause or event.message) not in failure:
+                self._console.print_event(event)
+        # A model is evaluated while the next round trains. Announce that round only after the
+        # previous one's result, so that the output reads in order.
+        for number in list(self._unannounced):
+            previous = self._get_round(number - 1) if number > 1 else None
+            if previous is None or console.is_round_complete(previous):
+                self._console.print_event(self._unannounced.pop(number))
+
     def _delete_old_rounds(self, before: int) -> None:
-        """Delete the FederatedRounds of all rounds before `before`, also those of an earlier
-        run."""
+        """Delete all FederatedRounds below `before`, including those from earlier runs."""
         self._run_dir.delete_rounds({round_name(self._training.name, n) for n in range(before)})
         self._rounds = {n: record for n, record in self._rounds.items() if n >= before}
         self._deleted_before = before
 
     def _exit_code(self, give_up_after: timedelta | None) -> int | None:
-        """If the training is over or cannot continue, print the last line and return the exit code;
-        otherwise return None."""
+        """If the run should end, print its closing line and return the exit code."""
         status = self._training.status
         if status.terminal:
             self._executor.drain(_DRAIN_SECONDS)
         if status.phase == "Succeeded":
             self._console.close()
-            self._console.print_result(
-                console.format_result(self._training, self._run_dir.exchange)
-            )
+            result = console.format_result(self._training, self._run_dir.exchange)
+            self._console.print_result(result)
             return 0
         if status.phase == "Failed":
             self._console.close()
@@ -239,12 +233,11 @@ class Runner:
             return 1
         if status.phase == "Suspended" and self._executor.is_idle:
             self._console.close()
-            self._console.warn(f"Suspended: {status.message}, and {RESUME_HINT}")
+            self._console.warn(f"Suspended: {status.message}; then {RESUME_HINT}")
             return EXIT_UNFINISHED
         if status.phase == "Blocked" and self._blocked_since is None:
             self._blocked_since = time.monotonic()
-        # A blocked training leaves the phase Blocked while it retries, so only a new global model
-        # resets `_blocked_since`.
+        # Retries leave the phase Blocked for a while, so only a new global model resets the timer.
         if self._blocked_since is None or status.phase != "Blocked":
             return None
         unrecoverable = self._has_tried and self._is_unrecoverable()
@@ -256,9 +249,8 @@ class Runner:
         return EXIT_UNFINISHED
 
     def _is_unrecoverable(self) -> bool:
-        """Whether a blocked training cannot continue by itself. A training cannot continue if all
-        remaining scripts or all attempts to make the initial model have failed, or if the user's
-        checkpoint is invalid."""
+        """Whether waiting cannot unblock the training, because every remaining script or every
+        attempt at the initial model has failed, or the user's checkpoint is invalid."""
         record = self._get_round(self._training.status.round)
         if record is None:
             return False

@@ -1,8 +1,5 @@
-"""Runs `fedtrain track` beside `fedtrain run` if spec.tracking is set.
-
-The tracker only reads the run's folder, so problems of the tracker cannot disturb the run. No round
-waits for the tracker.
-"""
+"""Runs `fedtrain track` alongside `fedtrain run` if spec.tracking is set. It only reads the run
+directory and no round waits for it, so it cannot disturb the run."""
 
 import subprocess
 import sys
@@ -44,7 +41,7 @@ class TrackerProcess:
                 str(folder.root / "tracking"),
             )
         except OSError as error:
-            console.warn(f"{_WARNING_PREFIX}cannot be started: {error.strerror}")
+            console.warn(f"{_WARNING_PREFIX}cannot start the tracker: {error.strerror}")
 
     def forward_output(self) -> None:
         """Print the lines that the tracker has written since the last call of `forward_output`."""
@@ -54,9 +51,8 @@ class TrackerProcess:
             (self._console.warn if line.startswith(_WARNING_PREFIX) else self._console.info)(line)
 
     def stop(self, should_kill: Callable[[], bool]) -> None:
-        """Let the tracker send the last rounds, then end it. If the training is not over, or if
-        `should_kill` returns True, send the tracker SIGTERM at once. After SIGTERM, the tracker sends new
-        rounds a last time."""
+        """Stop the tracker, giving it time to finish if the training has ended and `should_kill` is
+        false. Even after SIGTERM, it sends new rounds one last time."""
         if self._process is None:
             return
         training = self._folder.read_training()

@@ -1,5 +1,4 @@
-"""Does for `fedtrain run` what the API server does on a cluster: validates the training's YAML
-document, then creates or changes the training."""
+"""Validates and applies a manifest for `fedtrain run`, as the API server does on a cluster."""
 
 import uuid
 from collections.abc import Mapping, Sequence
@@ -15,11 +14,10 @@ from fedoperator.runtime.run_directory import NAMESPACE
 
 
 def validate_training(document: dict[str, Any], old: Training | None) -> Training:
-    """Validate a training's YAML document, and return the new or changed training. old: the
-    existing training in --out. Raises Refused.
+    """Return the new training, or `old` (the one in --out) updated. Raises UsageError.
 
-    The document may lack the fields `exchange` and `trainer.image`, and with a recipe all of
-    `trainer`. `fedtrain run` uses a folder in --out as the exchange, and needs no image.
+    A local run needs no volume and no image, so `exchange` and `trainer.image` are optional, and so
+    is all of `trainer` with a recipe.
     """
     if isinstance(document.get("spec"), dict):
         given = {"exchange": _default_exchange(document["spec"]), **document["spec"]}
@@ -32,7 +30,7 @@ def validate_training(document: dict[str, Any], old: Training | None) -> Trainin
     if problems:
         lines = [str(problem) for problem in problems]
         if any(IMMUTABLE.partition(";")[0] in line for line in lines):
-            lines.append("use another --out for a new training")
+            lines.append("use a different --out to start a new training")
         raise UsageError("\n".join(lines))
     name = document["metadata"].get("name")
     if name is None:
@@ -42,20 +40,21 @@ def validate_training(document: dict[str, Any], old: Training | None) -> Trainin
         uid = str(uuid.uuid4())
         return Training(name=name, namespace=NAMESPACE, uid=uid, generation=1, spec=spec)
     if old.name != name:
-        raise UsageError(f"--out holds the training {old.name}; use another folder for {name}")
+        raise UsageError(
+            f"--out already contains training {old.name}; use a different directory for {name}"
+        )
     if old.spec.to_dict() == spec.to_dict():
         return old
     if old.status.terminal:
         end = f"has {old.status.phase.lower()} after {old.status.progress} rounds"
-        remedy = "use another --out; a new training can begin with this model, see spec.model"
-        raise UsageError(f"--out holds the training {name}, which {end}; {remedy}")
+        remedy = "use a different --out, and set spec.model to start from this model"
+        raise UsageError(f"--out already contains training {name}, which {end}; {remedy}")
     return old.model_copy(update={"spec": spec, "generation": old.generation + 1})
 
 
 def _previous_document(old: Training | None, new: dict[str, Any]) -> dict[str, Any] | None:
-    """The existing training as a document, to find changed fields that are fixed, or None if the
-    training has not started. The document has the exchange volume of `new`, because `fedtrain run`
-    allows any change of this volume. `fedtrain run` always keeps the exchange in --out."""
+    """The started training as a document, for the immutability check. It takes its exchange volume
+    from `new`, because a local run ignores that volume and so lets it change."""
     if old is None or old.status.started_at is None:
         return None
     spec, patterns = old.spec.to_dict(), ("include", "exclude")
@@ -68,8 +67,7 @@ def _previous_document(old: Training | None, new: dict[str, Any]) -> dict[str, A
 
 
 def _default_exchange(spec: dict[str, Any]) -> dict[str, str]:
-    """The default of the field `exchange`, for a spec that leaves the field out. If participants
-    train at sites, the exchange must be the gateway's volume claim."""
+    """The default for spec.exchange, which must be the gateway's claim if there are sites."""
     participants = spec.get("participants")
     sites = isinstance(participants, list) and any(
         isinstance(p, dict) and p.get("site") for p in participants
@@ -78,8 +76,7 @@ def _default_exchange(spec: dict[str, Any]) -> dict[str, str]:
 
 
 def read_site_keys(sites: Sequence[dict[str, Any]]) -> dict[str, list[str]]:
-    """Name of each FederatedSite in the training's file → the digests of the site's keys. Raises
-    Refused."""
+    """Map each FederatedSite's name to its key digests. Raises UsageError."""
     keys: dict[str, list[str]] = {}
     for document in sites:
         problems = validate.check_site(document)
@@ -87,19 +84,21 @@ def read_site_keys(sites: Sequence[dict[str, Any]]) -> dict[str, list[str]]:
             raise UsageError("\n".join(f"{site.KIND}: {problem}" for problem in problems))
         name = document["metadata"]["name"]
         if name in keys:
-            raise UsageError(f"{site.KIND}: {name} is in the file twice; remove one of them")
+            raise UsageError(f"{site.KIND}: {name} is defined twice; remove one of them")
         keys[name] = document["spec"]["keys"]
     return keys
 
 
 def check_sites(spec: TrainingSpec, keys: Mapping[str, Sequence[str]]) -> None:
-    """Raise Refused if no participant has a site, or a site has no key."""
+    """Raise UsageError if no participant has a site, or a site has no key."""
     if all(participant.site is None for participant in spec.participants):
-        remedy = "name the site of a participant in spec.participants[].site, or leave --listen out"
+        remedy = "set spec.participants[].site, or omit --listen"
         raise UsageError(f"--listen: no participant has a site; {remedy}")
     missing = [
-        f"spec.participants[{index}].site: the file has no FederatedSite {participant.site}; add "
-        "the one that `fedtrain site run` prints, after a line ---"
+        (
+            f"spec.participants[{index}].site: the file has no FederatedSite {participant.site}; "
+            "append the one printed by `fedtrain site run`, separated by ---"
+        )
         for index, participant in enumerate(spec.participants)
         if participant.site not in (None, *keys)
     ]

@@ -1,18 +1,12 @@
-"""Federated training from Python, for notebooks: define a training, run it, and load its model.
+"""Define a federated training in Python, run it, and load its model.
 
-    from fedoperator import FederatedTraining
+from fedoperator import FederatedTraining
 
-    training = FederatedTraining("digits", rounds=10, participants=["north", "south"], ...)
-    run = training.run(out="runs/digits")        # on this machine; .submit() for a cluster
-    for rnd in run:                              # yields each round when it ends
-        print(rnd.number, rnd.metrics)
-    model.load_state_dict(run.model().torch())
-
-The module `training` builds a FederatedTraining from Python objects. `run` has the code that
-`local` and `cluster` share. `local` runs a training on this machine, in a new process that executes
-`child`. `cluster` follows a training on a Kubernetes cluster. `rounds` describes a finished round,
-and `model` loads a global model into memory. `plot` draws the metrics of a training, and `html`
-makes tables for notebooks.
+training = FederatedTraining("digits", rounds=10, participants=["north", "south"], ...)
+run = training.run(out="runs/digits")        # locally; use .submit() for a cluster
+for rnd in run:                              # yields each round as it finishes
+    print(rnd.number, rnd.metrics)
+model.load_state_dict(run.model().torch())
 """
 
 from typing import TYPE_CHECKING, Any
@@ -41,8 +35,7 @@ __all__ = [
 
 
 def __getattr__(name: str) -> Any:
-    """Import `ClusterRun` and the Kubernetes client only when a notebook uses `ClusterRun` (PEP
-    562)."""
+    """Import `ClusterRun`, and with it the Kubernetes client, only on first use (PEP 562)."""
     if name == "ClusterRun":
         from fedoperator.notebook.cluster import ClusterRun
 

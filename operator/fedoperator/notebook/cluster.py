@@ -1,9 +1,5 @@
-"""Follows a training on a cluster by reading it from the API server about once a second.
-
-`ClusterRun` sends two small requests a second. If a laptop sleeps or the connection breaks, the
-next request just reads the training again. The command `fedtrain watch` keeps a Kubernetes watch
-open instead of reading the training every second.
-"""
+"""Follows a training on a cluster by polling, which survives a sleeping laptop or a lost connection
+at the cost of two small requests per second."""
 
 import time
 from pathlib import Path
@@ -17,15 +13,20 @@ from fedoperator.common.errors import UsageError
 from fedoperator.notebook.run import Run
 
 _POLL_INTERVAL = 1.0
-_REMEDY = "give kubeconfig="
+_REMEDY = "pass kubeconfig="
 
 
 class ClusterRun(Run):
-    """A training on a cluster, by its name. Raises Refused if the training does not exist, or no
-    cluster answers.
+    """A training on a cluster. It keeps running when you leave the loop or close the notebook.
 
-    Leaving a loop over the run, or ending the notebook, changes nothing on the cluster; `suspend`,
-    `resume` and `delete` do. namespace, kubeconfig, context: as for `FederatedTraining.submit`.
+    Args:
+        name: Name of the FederatedTraining.
+        namespace: Defaults to the namespace of the kubeconfig's context.
+        kubeconfig: Defaults to $KUBECONFIG, ~/.kube/config or the pod's service account.
+        context: The kubeconfig context; defaults to the current one.
+
+    Raises:
+        Refused: The training does not exist, or the cluster is unreachable.
     """
 
     def __init__(
@@ -48,7 +49,7 @@ class ClusterRun(Run):
         kubeconfig: str | Path | None,
         context: str | None,
     ) -> Self:
-        """Create the training; if the training exists, change the fields that may change."""
+        """Create or update the training in `document`. Prefer `FederatedTraining.submit`."""
         metadata = document["metadata"]
         namespace = namespace or metadata.get("namespace")
         server = KubeClient(namespace, kubeconfig, context, remedy=_REMEDY)
@@ -57,17 +58,19 @@ class ClusterRun(Run):
 
     @property
     def namespace(self) -> str:
+        """The training's namespace."""
         return self._server.namespace
 
     def suspend(self) -> None:
-        """Suspend the training: end running attempts; `resume` continues with the same round."""
+        """Suspend the training, which stops its running attempts."""
         self._server.patch_training(self.name, {"spec": {"suspend": True}})
 
     def resume(self) -> None:
+        """Resume a suspended training in the round where it stopped."""
         self._server.patch_training(self.name, {"spec": {"suspend": False}})
 
     def delete(self) -> None:
-        """Delete the training, its rounds and its pods, but not the claim with the model."""
+        """Delete the training, its rounds and its pods. The PVC with the model is kept."""
         self._server.delete(self._server.resource_path(name=self.name))
 
     def _is_finished(self) -> bool:

@@ -1,4 +1,4 @@
-"""Turns Python objects into mappings, lists, texts and numbers, as a YAML parser returns them."""
+"""Converts Python objects to the plain values that a YAML parser would return."""
 
 import dataclasses
 import numbers
@@ -13,14 +13,11 @@ Schema = Mapping[str, Any]
 
 
 def to_plain(value: Any, schema: Schema) -> Any:
-    """Turn a value into mappings, lists, texts and numbers, with the field names of the
-    FederatedTraining API.
+    """Convert a value to dicts, lists and scalars. Raises ValueError if YAML cannot express it.
 
-    A snake_case name becomes camelCase if the schema has the camelCase field. Keys that users
-    choose themselves, as in `parameters`, labels and resources, stay as they are. Fields that are
-    not in the schema stay in the result, so that the validation can report them. A text in
-    `participants` becomes a participant of that name. Raises ValueError for a value that YAML
-    cannot express.
+    snake_case keys become camelCase where the schema has such a field. Other keys stay as they are,
+    because they are either the user's own (`parameters`, labels) or for validation to report. A
+    string in a list keyed by name, such as `participants`, becomes `{"name": ...}`.
     """
     if isinstance(value, pydantic.BaseModel):
         value = value.model_dump(mode="json", by_alias=True, exclude_unset=True)

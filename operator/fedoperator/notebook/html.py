@@ -1,6 +1,6 @@
 """Small HTML tables for notebooks. `table` always escapes texts from participants and scripts."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from html import escape
 
 MAX_ROWS = 20
@@ -14,8 +14,7 @@ def table(
     rows: Iterable[Iterable[object]],
     left_out: tuple[int, str] = (0, ""),
 ) -> str:
-    """A table as HTML. left_out: the number of rows that the table leaves out, and a noun for these
-    rows, such as `participants`."""
+    """Render a table. `left_out` counts and names the omitted rows, e.g. (3, "participants")."""
     head = "".join(f"<th>{escape(text)}</th>" for text in headers)
     body = "".join(
         f"<tr>{''.join(f'<td>{escape(str(cell))}</td>' for cell in row)}</tr>" for row in rows
@@ -24,8 +23,3 @@ def table(
     count, what = left_out
     more = f"<p>and {count} more {escape(what)}</p>" if count > 0 else ""
     return f"<table>{caption}<thead><tr>{head}</tr></thead><tbody>{body}</tbody></table>{more}"
-
-
-def format_metrics(metrics: Mapping[str, float]) -> str:
-    """All metrics as the text of one cell of a table."""
-    return ", ".join(f"{name} {value:.4g}" for name, value in sorted(metrics.items()))

@@ -1,8 +1,4 @@
-"""Starts a training on this machine in a new process, and reads the folder of the run.
-
-`local.processes` can only start processes where no other thread runs, and a notebook has threads.
-So `notebook.child` runs the training in a process without other threads.
-"""
+"""Runs a training locally for a notebook, in a `worker` process, and reads its run directory."""
 
 import contextlib
 import json
@@ -29,16 +25,20 @@ from fedoperator.runtime.run_directory import RunDir
 _POLL_INTERVAL = 0.02
 """Seconds between two checks whether files in the run's folder have changed."""
 _MAX_WAIT = 1.0
-"""Seconds after which the run's files are read even if their folders show no change: a coarse clock
-can hide a change."""
+"""Reread the run at least this often, because coarse mtimes can hide a change."""
 _STOP_TIMEOUT = machine.GRACE_SECONDS + 10.0
 
 
 class LocalRun(Run):
-    """A training in a folder that `fedtrain run --out` or `FederatedTraining.run` has written.
+    """A training on this machine, as returned by `FederatedTraining.run`.
 
-    `FederatedTraining.run` returns a LocalRun that is under way. `LocalRun("runs/digits")` reads a
-    run's folder without starting a process. Raises Refused if the folder holds no training.
+    Construct one yourself to read an existing run without starting it.
+
+    Args:
+        out: A run directory, written by `FederatedTraining.run` or `fedtrain run --out`.
+
+    Raises:
+        Refused: The directory contains no training.
     """
 
     def __init__(self, out: str | Path) -> None:
@@ -57,7 +57,7 @@ class LocalRun(Run):
         claims: Mapping[str, Path],
         give_up_after: str,
     ) -> Self:
-        """Start a run; returns once the run has locked its folder and accepted the training."""
+        """Start a run and wait until it accepts the training. Prefer `FederatedTraining.run`."""
         options = {
             "document": document,
             "out": str(out.resolve()),
@@ -73,27 +73,24 @@ class LocalRun(Run):
         return run
 
     def __iter__(self) -> Iterator[Round]:
-        """Yield each round when it ends. Leaving the loop by break, Ctrl-C or an error ends the
-        run's processes."""
+        """Yield each round as it finishes. Leaving the loop in any way stops the run."""
         try:
             yield from super().__iter__()
         finally:
             self.stop()
 
     def stop(self) -> None:
-        """End all processes of the run and wait for their end; `training.run` with the same `out`
-        continues the training."""
+        """Stop the run's processes. To resume, call `training.run` with the same `out`."""
         if self._process is not None:
             self._process.stop()
 
     @property
     def out(self) -> Path:
-        """The folder of the run, with status.yaml, rounds/, logs/ and exchange/."""
+        """The run directory, which contains status.yaml, rounds/, logs/ and exchange/."""
         return self._folder.root
 
     def _get_training(self) -> Training:
-        # Note the mtimes of the run's folders before reading the training; otherwise, a change
-        # between the two steps could be missed.
+        # Take the mtimes first, or a change just after the read could be missed.
         self._seen = self._mtimes()
         return super()._get_training()
 
@@ -119,13 +116,14 @@ class LocalRun(Run):
         if status.terminal or process is None or process.stopped:
             return
         if status.phase in ("Blocked", "Suspended"):
-            raise Failed(status.phase, f"{status.reason}: {status.message}; run it again to go on")
-        raise Failed("Interrupted", f"{process.read_output() or 'it ended'}; run it again to go on")
+            raise Failed(status.phase, f"{status.reason}: {status.message}; run it again to resume")
+        raise Failed(
+            "Interrupted", f"{process.read_output() or 'it ended'}; run it again to resume"
+        )
 
 
 class _WorkerProcess:
-    """A process that runs a training by `python -m fedoperator.notebook.worker`, and ends at the
-    latest with the notebook."""
+    """The `fedoperator.notebook.worker` process, which never outlives the notebook."""
 
     def __init__(self, options: Mapping[str, Any], out: Path) -> None:
         self._out = out
@@ -154,8 +152,7 @@ class _WorkerProcess:
         return self._process.poll() is not None
 
     def wait_until_started(self) -> None:
-        """Wait until the run has written a new training.yaml. Raises Refused with the run's output
-        if the run ends before it has written training.yaml."""
+        """Wait for a new training.yaml. Raises UsageError with the output if the worker exits."""
         try:
             while self._training_file_id() == self._before:
                 if self.has_exited:
@@ -170,8 +167,7 @@ class _WorkerProcess:
             raise
 
     def stop(self) -> None:
-        """Send the run's process SIGTERM, and later SIGKILL if it still runs. If the user presses
-        Ctrl-C while `stop` waits, send SIGTERM again."""
+        """Send SIGTERM, again on Ctrl-C, and SIGKILL if the worker does not exit in time."""
         self.stopped = self.stopped or not self.has_exited
         self._finalize()
 
@@ -194,8 +190,7 @@ class _WorkerProcess:
 def _stop_process(
     owner_pid: int, process: subprocess.Popen[str], output: IO[str], out: Path
 ) -> None:
-    """End the process of a run. Python also calls `_stop_process` when the interpreter ends or the run is
-    garbage-collected. In a fork of the notebook's process, `_stop_process` does nothing."""
+    """Stop the worker, also on exit or garbage collection. Does nothing in a forked notebook."""
     if os.getpid() != owner_pid:
         return
     if process.poll() is None:

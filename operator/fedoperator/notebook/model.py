@@ -11,16 +11,15 @@ from fedtrain.files import codecs, modelfiles, schema, tensorfile
 
 
 class StateDict(dict[str, "np.ndarray[Any, Any]"]):
-    """A model's tensors by name, as numpy arrays. A tied tensor has an entry for each of its names.
-    The method `torch` returns torch tensors.
+    """A dict of a model's tensors as NumPy arrays, with tied tensors under each of their names.
 
-    path: the safetensors file of the model, or the index of its files.
+    `path` is the safetensors file or index that the model was loaded from.
     """
 
     path: Path
 
     def torch(self) -> "dict[str, Any]":
-        """The model's tensors for `load_state_dict` of torch, without a copy."""
+        """Return torch tensors that share the arrays' memory, ready for `load_state_dict`."""
         import torch
 
         return {name: torch.from_numpy(array) for name, array in self.items()}
@@ -31,12 +30,8 @@ class StateDict(dict[str, "np.ndarray[Any, Any]"]):
 
 
 def read(path: str | Path) -> StateDict:
-    """Load the model at `path`, which is a safetensors file, the index of several such files, or a
-    folder with either.
-
-    `read` loads the whole model into memory. numpy has no bf16, so bf16 tensors become float32.
-    Raises Refused if the path has no model or the model cannot be read.
-    """
+    """Load a safetensors file, an index or a directory into memory, widening bf16 to float32
+    because NumPy lacks it. Raises UsageError if there is no readable model."""
     location = Path(path)
     result = StateDict()
     result.path = location

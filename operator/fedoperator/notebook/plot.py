@@ -13,13 +13,12 @@ if TYPE_CHECKING:
 def plot_history(
     rounds: Sequence[Round], metrics: Sequence[str], ax: "Axes | None"
 ) -> "list[Axes]":
-    """Draw a plot for each metric, or draw all metrics into the matplotlib axes `ax` if given.
-    Raises Refused for an unknown metric."""
+    """Draw one plot per metric, or all of them on `ax`. Raises UsageError for unknown metrics."""
     try:
         from matplotlib import pyplot
         from matplotlib.ticker import MaxNLocator
     except ImportError as error:
-        raise UsageError("matplotlib is not installed; pip install 'fedtrain[notebook]'") from error
+        raise UsageError("matplotlib is not installed; pip install matplotlib") from error
 
     known = sorted({name for rnd in rounds for name in (*rnd.metrics, *rnd.trained())})
     for name in metrics:

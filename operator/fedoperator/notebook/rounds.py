@@ -6,6 +6,7 @@ from pathlib import Path
 
 from fedoperator.api.base import GlobalModel
 from fedoperator.api.round import FederatedRound, TaskStatus
+from fedoperator.common.formatting import format_metrics, format_seconds, seconds_between
 from fedoperator.notebook import html
 from fedoperator.notebook.model import StateDict
 
@@ -14,14 +15,14 @@ ModelLoader = Callable[[GlobalModel | None, "str | Path | None"], StateDict]
 
 @dataclass(frozen=True, slots=True)
 class Round:
-    """A finished round. record: the FederatedRound of the round, with all its fields."""
+    """A finished round, as yielded by a `Run`. `record` is the underlying FederatedRound."""
 
     record: FederatedRound
     _read: ModelLoader = field(repr=False, compare=False)
 
     @property
     def number(self) -> int:
-        """Number of the round, counted from 1."""
+        """The round number, starting at 1."""
         return self.record.spec.round
 
     @property
@@ -41,22 +42,19 @@ class Round:
 
     @property
     def missing(self) -> Mapping[str, str]:
-        """Each invited participant without an accepted update → the reason, in one word."""
+        """Maps each invited participant without an accepted update to the reason."""
         return {p.name: p.reason or p.state for p in self.participants if p.state != "Accepted"}
 
     @property
     def samples(self) -> int:
-        """Number of samples on which the accepted participants trained in this round, in the unit
-        of spec.weight."""
+        """Total samples that the accepted participants trained on, in the unit of spec.weight."""
         return sum(p.samples or 0 for p in self.participants if p.state == "Accepted")
 
     @property
     def seconds(self) -> float | None:
         """Seconds from the start of the round until its global model was published."""
         status = self.record.status
-        if status.started_at is None or status.published_at is None:
-            return None
-        return (status.published_at - status.started_at).total_seconds()
+        return seconds_between(status.started_at, status.published_at)
 
     @property
     def digest(self) -> str | None:
@@ -65,16 +63,18 @@ class Round:
         return model.digest if model is not None else None
 
     def trained(self) -> dict[str, float]:
-        """Mean of each training metric over the accepted participants, with the same weights as
-        their updates."""
+        """Return the accepted participants' training metrics, weighted like their updates."""
         status = self.record.status
         reported = sorted({name for p in self.participants for name in p.metrics})
         means = {name: status.training_metric(name) for name in reported}
         return {name: mean for name, mean in means.items() if mean is not None}
 
     def model(self, exchange: str | Path | None = None) -> StateDict:
-        """Load the round's global model, if the exchange volume still has this model. exchange: the
-        folder that holds the exchange, as for `Run.model`."""
+        """Load this round's global model, as long as spec.keep has retained it.
+
+        Args:
+            exchange: Where the exchange volume is mounted, as in `Run.model`.
+        """
         return self._read(self.record.status.global_model, exchange)
 
     def __repr__(self) -> str:
@@ -89,13 +89,13 @@ class Round:
                 p.state,
                 "" if p.samples is None else p.samples,
                 "" if p.weight is None else f"{p.weight:.1%}",
-                html.format_metrics(p.metrics),
-                "" if p.seconds is None else f"{p.seconds:.1f}",
+                format_metrics(p.metrics, ", "),
+                format_seconds(p.seconds),
                 "" if p.state == "Accepted" else p.message or p.reason,
             ]
             for p in self.participants[: html.MAX_ROWS]
         ]
-        heads = ["participant", "state", "samples", "weight", "metrics", "seconds", "why not"]
+        heads = ["participant", "state", "samples", "weight", "metrics", "seconds", "problem"]
         left_out = len(self.participants) - html.MAX_ROWS, "participants"
-        title = html.format_metrics(self.metrics)
+        title = format_metrics(self.metrics, ", ")
         return html.table(f"round {self.number}", title, heads, rows, left_out)

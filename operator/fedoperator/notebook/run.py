@@ -1,5 +1,4 @@
-"""Defines `Run`, the base class of runs on this machine and on a cluster, with their rounds, models
-and plots."""
+"""`Run`, the base class of local and cluster runs."""
 
 import abc
 import warnings
@@ -13,6 +12,7 @@ from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training
 from fedoperator.client.source import Source
 from fedoperator.common.errors import UsageError
+from fedoperator.common.formatting import format_metrics, format_seconds
 from fedoperator.local import console
 from fedoperator.notebook import html
 from fedoperator.notebook import model as models
@@ -24,8 +24,7 @@ if TYPE_CHECKING:
 
 
 class Failed(RuntimeError):
-    """A training did not succeed. The attribute `reason` says in one word why the training did not
-    succeed; the error's text also has a sentence."""
+    """Raised when a training does not succeed. `reason` is a single CamelCase word."""
 
     def __init__(self, reason: str, message: str) -> None:
         super().__init__(f"{reason}: {message}")
@@ -33,25 +32,22 @@ class Failed(RuntimeError):
 
 
 class Run(abc.ABC):
-    """A training that is under way or over. Iterate over a Run to get each round when it ends.
+    """A running or finished training.
 
-    Iterating over a Run begins with the first round, even if this round ended long ago, and waits
-    for later rounds. Iterating over a Run ends after the last round, or raises Failed. A blocked
-    training causes a warning.
+    Iterating yields every round from the first, waiting for those that have not finished. It warns
+    while the training is blocked, and raises `Failed` if the training does not succeed.
     """
 
     def __init__(self, found: Source) -> None:
         self._source = found
         self._completed: dict[tuple[str, int], FederatedRound] = {}
-        """FederatedRounds of finished rounds, which do not change any more, by the training's uid
-        and the round's number."""
+        """Cache of finished rounds, which never change, by training uid and round number."""
         self._name = found.get_training().name
 
     def __iter__(self) -> Iterator[Round]:
         number, last_warning = 1, ""
         while True:
-            # Check whether the run is over before reading its rounds; otherwise, rounds that end
-            # between the two steps could be missed.
+            # Check for the end first, or a round that finishes after the read could be missed.
             over = self._is_finished()
             training = self._get_training()
             for record in self._completed_rounds(number, training):
@@ -65,33 +61,34 @@ class Run(abc.ABC):
 
     @property
     def rounds(self) -> list[Round]:
-        """All finished rounds of the training."""
+        """The rounds that have finished so far."""
         return [self._round(record) for record in self._completed_rounds(1, self._get_training())]
 
     @property
     def status(self) -> TrainingStatus:
-        """The training's status: phase, round, progress, metrics, global_model, message ..."""
+        """The current status, including `phase`, `round`, `metrics` and `global_model`."""
         return self._get_training().status
 
     def wait(self) -> Self:
-        """Wait until the training is over. Raises Failed if the training did not succeed."""
+        """Block until the training ends and return this run. Raises `Failed` unless it succeeds."""
         for _ in self:
             pass
         return self
 
     def model(self, exchange: str | Path | None = None) -> StateDict:
-        """The training's newest global model, as a state dict.
+        """Load the latest global model. Raises `Refused` if there is none or it cannot be read.
 
-        exchange: the folder that holds the exchange; for a training on a cluster, the folder where
-        the exchange's claim is mounted. Raises Refused if this folder has no model (yet).
+        Args:
+            exchange: Where the exchange volume is mounted; required for a training on a cluster.
         """
         return self._load_model(self.status.global_model, exchange)
 
     def plot(self, *metrics: str, ax: "Axes | None" = None) -> "list[Axes]":
-        """Plot the history, one plot per metric: lines for global models, dots for participants.
+        """Plot metrics by round, with lines for global models and dots for participants.
 
-        metrics: names of metrics; all metrics if none is given. ax: draw all metrics into these
-        axes.
+        Args:
+            *metrics: Names of the metrics to plot; defaults to all.
+            ax: Matplotlib axes to draw all metrics on, instead of one new plot each.
         """
         from fedoperator.notebook import plot
 
@@ -108,8 +105,7 @@ class Run(abc.ABC):
 
     @abc.abstractmethod
     def _is_finished(self) -> bool:
-        """Whether the run has ended, so that the training's status and rounds will not change any
-        more."""
+        """Whether the run has ended, so that its status and rounds are final."""
 
     @abc.abstractmethod
     def _wait_for_change(self) -> None:
@@ -117,8 +113,7 @@ class Run(abc.ABC):
 
     @abc.abstractmethod
     def _model_path(self, model: GlobalModel, exchange: str | Path | None) -> Path:
-        """The path at which this machine can read a global model. Raises Refused if the path is
-        unknown."""
+        """The local path of a global model. Raises UsageError if it is unknown."""
 
     def _raise_if_failed(self, status: TrainingStatus) -> None:
         """Raise Failed if the training did not succeed."""
@@ -138,8 +133,7 @@ class Run(abc.ABC):
         return models.read(path)
 
     def _completed_rounds(self, number: int, training: Training) -> Iterator[FederatedRound]:
-        """FederatedRounds of finished rounds from `number` on, except deleted ones
-        (spec.history)."""
+        """The finished rounds from `number` on, skipping those deleted by spec.history."""
         for n in range(number, training.status.round + 1):
             key = (training.uid, n)
             record = self._completed.get(key) or self._source.get_round(training, n)
@@ -161,18 +155,17 @@ def table(name: str, status: TrainingStatus, rounds: Sequence[Round]) -> str:
     """A training as an HTML table for a notebook, with its last rounds."""
     rows = []
     for rnd in rounds[-html.MAX_ROWS :]:
-        seconds = "" if rnd.seconds is None else f"{rnd.seconds:.1f}"
+        seconds = format_seconds(rnd.seconds)
         missing = ", ".join(f"{who} ({why})" for who, why in rnd.missing.items())
         count = f"{len(rnd.accepted)}/{len(rnd.participants)}"
-        rows.append([rnd.number, count, html.format_metrics(rnd.metrics), seconds, missing])
+        rows.append([rnd.number, count, format_metrics(rnd.metrics, ", "), seconds, missing])
     title = " ".join(filter(None, [status.phase, status.progress, status.message]))
     heads = ["round", "accepted", "metrics", "seconds", "without"]
     return html.table(name, title, heads, rows, (len(rounds) - html.MAX_ROWS, "earlier rounds"))
 
 
 def _warn_if_stalled(status: TrainingStatus, last_warning: str) -> str:
-    """Warn about a blocked or suspended training, unless the last warning, `last_warning`, had the same
-    text. Returns the text of the last warning."""
+    """Warn if the training is blocked or suspended for a new reason; return the last warning."""
     if status.phase not in ("Blocked", "Suspended"):
         return last_warning
     message = f"{status.phase}: {status.reason}: {status.message}"

@@ -21,16 +21,16 @@ if TYPE_CHECKING:
 
 
 class Invalid(ValueError):
-    """A training is invalid. The error's text has the lines that `fedtrain validate` prints, one
-    per problem."""
+    """Raised for an invalid training, with one line per problem as in `fedtrain validate`."""
 
 
 class FederatedTraining:
-    """A FederatedTraining: the same resource as in YAML, validated when the object is made.
+    """The FederatedTraining resource as a Python object. Raises `Invalid` if validation fails.
 
-    The keyword arguments are the fields of `spec`, in snake_case or camelCase. The fields take
-    mappings, lists or the pydantic models of `fedoperator.api`. A participant may be given by its
-    name alone. Raises Invalid.
+    Args:
+        name: The training's name.
+        **spec: Fields of `spec` in snake_case or camelCase, as dicts, lists or `fedoperator.api`
+            models. A participant can be just its name.
     """
 
     __signature__: ClassVar[inspect.Signature] = inspect.Signature(
@@ -65,6 +65,7 @@ class FederatedTraining:
 
     @property
     def name(self) -> str:
+        """The training's name."""
         return str(self._document["metadata"]["name"])
 
     @property
@@ -74,7 +75,11 @@ class FederatedTraining:
         return copied
 
     def replace(self, **changes: Any) -> "FederatedTraining":
-        """A new training with the given fields of the spec changed."""
+        """Return a modified copy. Raises `Invalid` if validation fails.
+
+        Args:
+            **changes: Top-level spec fields to replace, written as for the constructor.
+        """
         document = self.document
         made = type(self).__new__(type(self))
         made._set_document(
@@ -83,23 +88,20 @@ class FederatedTraining:
         return made
 
     def to_yaml(self) -> str:
-        """The training as YAML, for `kubectl apply -f` and `fedtrain run`."""
+        """Return the manifest as YAML, for `kubectl apply -f` or `fedtrain run`."""
         return dump_yaml(self._document)
 
     @classmethod
     def from_yaml(cls, source: str | Path) -> "FederatedTraining":
-        """Read the only training in a YAML file, or in a YAML text of several lines. Raises
-        Invalid.
+        """Load a manifest with exactly one training. Raises `Invalid` if validation fails.
 
-        The commands of a training from a file run in the folder of that file.
+        Args:
+            source: A file path, or YAML text of more than one line.
         """
         text = isinstance(source, str) and ("\n" in source or source.lstrip().startswith("{"))
         try:
-            found = (
-                manifest.parse_trainings(str(source))
-                if text
-                else manifest.read_trainings(str(source))
-            )
+            content = str(source) if text else manifest.read_text(str(source))
+            found = manifest.parse_trainings(content)
         except manifest.UnreadableError as error:
             raise Invalid(f"{'the text' if text else source} {error}") from error
         if len(found) != 1:
@@ -117,13 +119,17 @@ class FederatedTraining:
         claims: dict[str, str | Path] | None = None,
         give_up_after: str = "10m",
     ) -> LocalRun:
-        """Start or continue the training on this machine, as `fedtrain run --out` does.
+        """Start or resume the training locally, like `fedtrain run`. Raises `Refused` on failure.
 
-        scripts: the folder that commands run in; by default the folder of the YAML file, else the
-        current folder. jobs: ranks that run at a time; by default as many as there are cores.
-        claims: name of a claim → folder that stands for the claim. give_up_after: time after which
-        a blocked training is ended. The training's processes end with this process, with `stop()`,
-        and when a loop over the run is left. Raises Refused.
+        The run stops when you call `stop()`, leave a loop over it, or exit Python.
+
+        Args:
+            out: Directory for the run's state and output.
+            scripts: Working directory for trainer commands. Defaults to the directory of the YAML
+                file if there is one, otherwise the current directory.
+            jobs: Maximum number of concurrent ranks; defaults to the number of cores.
+            claims: Local directories to use for PVCs, by claim name.
+            give_up_after: How long the training may stay blocked, e.g. "90s".
         """
         if len(give_up_after) < 2 or not re.match(base.DURATION_PATTERN, give_up_after):
             remedy = "write it like 90s or 10m"
@@ -148,11 +154,12 @@ class FederatedTraining:
         kubeconfig: str | Path | None = None,
         context: str | None = None,
     ) -> "ClusterRun":
-        """Create the training on a cluster, or change the training that has the same name. Raises
-        Refused.
+        """Create or update the training on a cluster. Raises `Refused` on failure.
 
-        namespace: by default the namespace of the kubeconfig's context. kubeconfig: a file; by
-        default KUBECONFIG, ~/.kube/config or, in a pod, the pod's service account.
+        Args:
+            namespace: Defaults to the manifest's namespace, then to that of the context.
+            kubeconfig: Defaults to $KUBECONFIG, ~/.kube/config or the pod's service account.
+            context: The kubeconfig context; defaults to the current one.
         """
         from fedoperator.notebook.cluster import ClusterRun
 
@@ -182,8 +189,7 @@ class FederatedTraining:
 
 
 def _to_api_fields(fields: dict[str, Any]) -> dict[str, Any]:
-    """Turn the fields of a spec from Python objects into the names and values of the
-    FederatedTraining API."""
+    """Convert spec fields from Python objects to the API's names and plain values."""
     try:
         spelled: dict[str, Any] = to_plain(fields, crd.spec_schema())
     except ValueError as error:

@@ -1,13 +1,8 @@
-"""`python -m fedoperator.notebook.worker`: run a training on this machine, with options from
-standard input.
+"""The process that runs a notebook's local training, with the exit codes of `fedtrain run`.
 
-A local run is a process of its own, because the run handles signals and starts processes. Signals
-and new processes need a process without other threads, and a notebook has several threads.
-
-The notebook writes the run's options into this process's standard input, a pipe, as one line of
-JSON, and keeps the pipe open. When the notebook ends, the pipe closes, and the run ends as after a
-SIGTERM. A process that the notebook forks inherits the pipe and keeps the run alive. The notebook
-reads the run's output. The process ends with the same exit codes as `fedtrain run`.
+A run handles signals and forks, which is only safe without other threads, and a notebook has
+several. The options arrive as one line of JSON on stdin. The notebook keeps that pipe open, and its
+closing acts as SIGTERM; a process forked from the notebook therefore keeps the run alive.
 """
 
 import fcntl
@@ -45,11 +40,7 @@ def main() -> int:
 
 
 def _terminate_on_eof(fd: int) -> None:
-    """Send this process a SIGTERM when the notebook's end of the pipe closes.
-
-    The kernel sends this process SIGIO when the pipe closes. No thread can wait for the end of the
-    pipe, because `local.processes` can only start processes where no other thread runs.
-    """
+    """Turn the closing of the pipe into SIGTERM, by way of SIGIO because we cannot use a thread."""
     signal.signal(signal.SIGIO, _terminate)
     fcntl.fcntl(fd, fcntl.F_SETOWN, os.getpid())
     fcntl.fcntl(fd, fcntl.F_SETFL, fcntl.fcntl(fd, fcntl.F_GETFL) | os.O_ASYNC)

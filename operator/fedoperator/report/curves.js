@@ -34,7 +34,7 @@ function drawCurve(figure) {
   const curve = found.curves[figure.dataset.curve];
   const place = figure.querySelector(".plot");
   const width = place.clientWidth, rounds = found.trained;
-  const svg = canvas(place, width, HEIGHT, `${curve.title}; arrow keys go from round to round`);
+  const svg = canvas(place, width, HEIGHT, `${curve.title}; use the arrow keys to move between rounds`);
   const named = curve.own.length <= 8 ? curve.own.map(([name]) => name) : [];
   const longest = Math.max(curve.centreName.length, ...named.map((name) => name.length), 1);
   const right = width - Math.min(longest * 6.3 + 24, width * 0.32), bottom = HEIGHT - 24;

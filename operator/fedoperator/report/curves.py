@@ -1,9 +1,10 @@
-"""Collects the values of the report's plots, which show metrics, norms and cosines of updates, and
-spent privacy budgets by round."""
+"""Per-round series for the report's plots: metrics, update norms and cosines, and epsilon."""
 
 import math
+import statistics
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from operator import attrgetter
 
 from fedoperator.api.round import FederatedRound, TaskStatus
 from fedoperator.api.training import TrainingSpec
@@ -11,8 +12,7 @@ from fedoperator.api.training import TrainingSpec
 MAX_METRICS = 12
 """Maximum number of metrics that the report draws."""
 MAX_LINES = 24
-"""Maximum number of participants with a line of their own in a plot; the plot's band covers all
-participants."""
+"""Participants drawn as individual lines; the band covers all of them."""
 
 Values = tuple[float | None, ...]
 """The measured value of each round, or None for a round without a measured value."""
@@ -20,8 +20,7 @@ Values = tuple[float | None, ...]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ParticipantValue:
-    """The smallest or largest value that a participant had in a round. name: the participant with
-    the value; empty if the FederatedRound has only the range of the values."""
+    """A round's minimum or maximum. `name` is empty if the round recorded only the range."""
 
     name: str
     value: float
@@ -29,8 +28,7 @@ class ParticipantValue:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Curve:
-    """One plot. centre: the values of the plot's main line, which may all be None. own: the values
-    of each participant's line in the plot."""
+    """One plot: a main line (`center`, possibly all None) and a line per participant."""
 
     key: str
     title: str
@@ -49,8 +47,7 @@ class Curve:
 
 
 def metric_names(spec: TrainingSpec, records: Sequence[FederatedRound]) -> list[str]:
-    """Names of all metrics: first the metric of spec.stop, then accuracy and loss, then all others
-    by name."""
+    """All metric names: that of spec.stop, then accuracy and loss, then the rest by name."""
     names = {
         name
         for record in records
@@ -63,24 +60,23 @@ def metric_names(spec: TrainingSpec, records: Sequence[FederatedRound]) -> list[
 
 
 def metric_curves(spec: TrainingSpec, records: Sequence[FederatedRound]) -> tuple[list[Curve], int]:
-    """The plots of the first MOST metrics, and the number of metrics without plots. A metric has
-    one plot for the global model and one for the training, unless a plot would be empty."""
+    """The non-empty evaluation and training plots, and the number of metrics omitted."""
     names = metric_names(spec, records)
     found = []
     for name in names[:MAX_METRICS]:
-        better = "less is better" if spec.less_is_better(name) else "more is better"
+        better = "lower is better" if spec.less_is_better(name) else "higher is better"
         found += [
             build_curve(
                 f"model-{name}",
                 f"{name} of the global model",
-                f"as measured after the round; {better}",
+                f"evaluated after each round; {better}",
                 ("global model", [finite(r.status.metrics.get(name)) for r in records]),
                 [_metric_values(record.status.evaluation, name) for record in records],
             ),
             build_curve(
                 f"training-{name}",
                 f"{name} in training",
-                f"as the scripts reported it with their updates; {better}",
+                f"reported by participants with their updates; {better}",
                 ("weighted mean", [record.status.training_metric(name) for record in records]),
                 [_metric_values(record.status.participants, name) for record in records],
             ),
@@ -89,20 +85,19 @@ def metric_curves(spec: TrainingSpec, records: Sequence[FederatedRound]) -> tupl
 
 
 def update_curves(records: Sequence[FederatedRound]) -> list[Curve]:
-    """Plots of the spent privacy budget, and of the updates' norms and cosines, if the
-    FederatedRounds have these values. The FederatedRound of a large round has only the range of
-    norms and cosines, not the values of each participant."""
+    """Plots of epsilon and of update norms and cosines, where recorded. Large rounds record only
+    the range of norms and cosines, not each participant's."""
     wanted = (
-        ("norm", "norm of the updates", "Euclidean norm of each accepted update's parameters"),
+        ("norm", "update norm", "Euclidean norm of each accepted update's parameters"),
         (
             "cosine",
-            "cosine of the updates",
-            "cosine between an update and the combined update; 1 means the same direction",
+            "update cosine similarity",
+            "similarity between each update and the aggregate; 1 means the same direction",
         ),
     )
     found = [_budget_curve(records)]
     for key, title, subtitle in wanted:
-        rounds = [_values(r.status.participants, _field(key)) for r in records]
+        rounds = [_values(r.status.participants, attrgetter(key)) for r in records]
         ranges = [getattr(r.status.measured, f"{key}s", None) for r in records]
         medians = [
             _median(values) if given is None else finite(given.median)
@@ -121,11 +116,11 @@ def update_curves(records: Sequence[FederatedRound]) -> list[Curve]:
 
 def _budget_curve(records: Sequence[FederatedRound]) -> Curve:
     """The plot of the privacy budget that each participant's patients have spent."""
-    rounds = [_values(r.status.participants, _field("epsilon")) for r in records]
+    rounds = [_values(r.status.participants, attrgetter("epsilon")) for r in records]
     return build_curve(
         "update-epsilon",
-        "epsilon of each patient",
-        "the part of spec.privacy.budget that the participants' patients have spent so far",
+        "epsilon per patient",
+        "how much of spec.privacy.budget each participant has spent",
         ("largest", [max(values.values(), default=None) for values in rounds]),
         rounds,
     )
@@ -172,13 +167,8 @@ def _values(tasks: Iterable[TaskStatus], read: Callable[[TaskStatus], object]) -
     return found
 
 
-def _field(name: str) -> Callable[[TaskStatus], object]:
-    return lambda task: getattr(task, name)
-
-
 def _outermost(names: Sequence[str], rounds: Sequence[Mapping[str, float]]) -> list[str]:
-    """The participants that get a line of their own: those with the smallest and largest last
-    values, sorted by name."""
+    """The participants with the lowest and highest final values, sorted by name."""
     last = {name: value for values in rounds for name, value in values.items()}
     ranked = sorted(names, key=lambda name: (last[name], name))
     return sorted({*ranked[: MAX_LINES // 2], *ranked[-(MAX_LINES // 2) :]})
@@ -194,8 +184,7 @@ def _extreme(values: Mapping[str, float], choose: Callable[..., str]) -> Partici
 def _fill_from_range(
     named: Sequence[ParticipantValue | None], values: Sequence[float | None]
 ) -> tuple[ParticipantValue | None, ...]:
-    """The smallest or largest value of each round. If a FederatedRound lacks the values of single
-    participants, the value comes from `values`."""
+    """Fill in each round's extreme from `values` where no participant's value is known."""
     return tuple(
         ParticipantValue(name="", value=value) if one is None and value is not None else one
         for one, value in zip(named, values, strict=True)
@@ -203,8 +192,4 @@ def _fill_from_range(
 
 
 def _median(values: Mapping[str, float]) -> float | None:
-    ranked = sorted(values.values())
-    middle = len(ranked) // 2
-    if not ranked:
-        return None
-    return ranked[middle] if len(ranked) % 2 else (ranked[middle - 1] + ranked[middle]) / 2
+    return statistics.median(values.values()) if values else None

@@ -16,16 +16,14 @@ class Dropout:
 
     name: str
     kind: str
-    """The kind of problem: failed, late, rejected, dropped or quarantined; or retried if the
-    participant needed another attempt."""
+    """One of failed, late, rejected, dropped, quarantined and retried."""
     reason: str
     message: str
     rounds: tuple[int, ...]
 
 
 def collect(records: Sequence[FederatedRound]) -> list[Dropout]:
-    """One `Dropout` for each participant, kind of problem and reason. Problems in many rounds come
-    first, and retried attempts come last."""
+    """One entry per participant, kind and reason; the most frequent first and retries last."""
     found: dict[tuple[str, str, str], Dropout] = {}
     for record in records:
         for dropout in _round_dropouts(record):
@@ -57,7 +55,7 @@ def _round_dropouts(record: FederatedRound) -> Iterator[Dropout]:
                 name=p.name, kind="retried", reason=reason, message=message, rounds=number
             )
     for name, until in quarantine.list_excluded(record).items():
-        message = f"lost too many rounds; left out up to round {until}"
+        message = f"missed too many rounds; excluded through round {until}"
         yield Dropout(
             name=name, kind="quarantined", reason="Quarantined", message=message, rounds=number
         )
@@ -67,14 +65,3 @@ def _split_failure(failure: str) -> tuple[str, str]:
     """Split a failure like `NoSubmit: the script ended` into its reason and its message."""
     reason, colon, message = failure.partition(": ")
     return (reason, message) if colon and reason.isalnum() else ("Failed", failure)
-
-
-def format_ranges(rounds: Sequence[int]) -> str:
-    """The numbers of rounds as text, like `3, 5-7`."""
-    parts: list[list[int]] = []
-    for number in rounds:
-        if parts and parts[-1][-1] == number - 1:
-            parts[-1] = [parts[-1][0], number]
-        else:
-            parts.append([number])
-    return ", ".join("-".join(str(n) for n in part) for part in parts)

@@ -15,13 +15,13 @@ function axis(svg, x, low, high, width, top, bottom) {
 function drawTiming() {
   const figure = document.getElementById("timing"), place = figure.querySelector(".plot");
   const rounds = found.rounds.filter((r) => r.spans.length);
-  if (!rounds.length) { place.textContent = "No times are known yet."; return; }
+  if (!rounds.length) { place.textContent = "No timing data yet."; return; }
   const byClock = figure.querySelector("input[value=clock]").checked;
   const base = (r) => (byClock && r.offset !== null ? r.offset : 0);
   const high = Math.max(...rounds.flatMap((r) => r.spans.map((s) => base(r) + s[2])), 0.001);
   const width = place.clientWidth, step = Math.max(1.2, Math.min(17, 640 / rounds.length));
   const bottom = 4 + step * rounds.length, left = 34;
-  const svg = canvas(place, width, bottom + 20, "Phases of every round over time; arrow keys go from round to round");
+  const svg = canvas(place, width, bottom + 20, "Phases of every round over time; use the arrow keys to move between rounds");
   const x = scale(0, high, left, width - 14);
   const highlight = put(svg, "rect", { x: 0, width, height: step, class: "row" });
   axis(svg, x, 0, high, width - left, 2, bottom);

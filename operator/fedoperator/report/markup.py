@@ -16,8 +16,7 @@ class Exact:
 
 @dataclass(frozen=True, slots=True)
 class Code:
-    """A digest or path on one line. The page shortens a long digest or path, but copying gives the
-    whole text."""
+    """A digest or path, which the page may shorten but still copies in full."""
 
     text: str
 
@@ -68,7 +67,8 @@ def cell(value: Cell) -> str:
     if isinstance(value, Exact):
         if value.value is None:
             return ""
-        return f'<data value="{value.value!r}" title="{value.value!r}">{format_number(value.value)}</data>'
+        exact = repr(value.value)
+        return f'<data value="{exact}" title="{exact}">{format_number(value.value)}</data>'
     return escape(str(value))
 
 

@@ -15,8 +15,7 @@ _SCRIPTS = ("draw.js", "curves.js", "gantt.js", "round.js", "page.js")
 
 
 def render(training: Training, records: Sequence[FederatedRound]) -> str:
-    """The report of a training as HTML. records: the training's known FederatedRounds, in any
-    order. The same FederatedRounds always give the same HTML."""
+    """Render the report from the training's FederatedRounds, given in any order."""
     found = page_data.collect(training, records)
     style = _asset("page.css")
     script = '"use strict";\n(() => {\n' + "\n".join(_asset(name) for name in _SCRIPTS) + "})();\n"
@@ -40,7 +39,7 @@ def render(training: Training, records: Sequence[FederatedRound]) -> str:
 <body>
 <header>
 <div class="bar"><span>fedtrain report</span>{_navigation(found)}
-<button type="button" id="theme" title="Light, dark, or as set in the system">Theme</button></div>
+<button type="button" id="theme" title="Light, dark or system theme">Theme</button></div>
 {summary.render(found)}
 {sections.render_omissions(found)}
 </header>
@@ -60,7 +59,7 @@ generation {training.generation}. fedtrain {contract.VERSION}.</footer>
 
 def _body(found: page_data.ReportData) -> str:
     if not found.records:
-        return markup.note("No round has begun.")
+        return markup.note("No round has started yet.")
     baselines, updates = sections.render_baselines(found), sections.render_updates(found)
     parts = [
         _section("good", "Metrics", sections.render_metrics(found)),
@@ -69,32 +68,32 @@ def _body(found: page_data.ReportData) -> str:
         _section(
             "time",
             "Time per phase",
-            _TIME + markup.collapsible("The same figures", sections.render_timing(found)),
+            _TIME + markup.collapsible("Show data", sections.render_timing(found)),
         ),
         _section("round", "Rounds", _ROUND),
         _section("who", "Participants", sections.render_participants(found)),
-        _section("dropped", "Lost participants", sections.render_dropouts(found)),
+        _section("dropped", "Dropouts and retries", sections.render_dropouts(found)),
         _section("lineage", "Lineage", sections.render_lineage(found)),
     ]
     return "\n".join(filter(None, parts))
 
 
-_TIME = """<figure id="timing"><figcaption><p>Starting lasts until the first pods are ready.
-Training lasts until all participants are done, or until the deadline. Aggregating lasts until the
-model is published. Evaluating overlaps the next round. Click a round to see its details below.</p>
-<div class="choice" role="radiogroup" aria-label="Where rounds begin"><span>Rounds</span>
+_TIME = """<figure id="timing"><figcaption><p>Starting ends when the first pods are ready,
+Training when all participants finish or the deadline passes, and Aggregating when the model is
+published. Evaluating overlaps the next round. Click a round to see its details below.</p>
+<div class="choice" role="radiogroup" aria-label="Round alignment"><span>Rounds</span>
 <label><input type="radio" name="clock" value="aligned" checked> side by side</label>
-<label><input type="radio" name="clock" value="clock"> by the clock</label></div></figcaption>
+<label><input type="radio" name="clock" value="clock"> on one timeline</label></div></figcaption>
 <div class="legend"></div><div class="plot"></div></figure>"""
 
-_ROUND = """<div class="chooser"><button type="button" id="earlier" aria-label="The round before">
+_ROUND = """<div class="chooser"><button type="button" id="earlier" aria-label="Previous round">
 &larr;</button> <label>Round <select id="chosen"></select></label>
-<button type="button" id="later" aria-label="The round after">&rarr;</button>
+<button type="button" id="later" aria-label="Next round">&rarr;</button>
 <span id="told"></span></div>
-<figure id="contributions"><figcaption><p>A bar begins when all pods of the attempt were ready. Its
-length is the training time that the process measured, without its start-up.</p></figcaption>
+<figure id="contributions"><figcaption><p>Each bar starts when all of the attempt's pods were
+ready and shows the training time measured by the process, excluding startup.</p></figcaption>
 <div class="legend"></div><div class="plot"></div></figure>
-<div class="scroll" tabindex="0" role="region" aria-label="The contributions of the round">
+<div class="scroll" tabindex="0" role="region" aria-label="Participants in this round">
 <table id="table-round"></table></div><p class="note" id="round-note"></p>"""
 
 
@@ -106,11 +105,11 @@ def _navigation(found: page_data.ReportData) -> str:
     if not found.records:
         return ""
     parts = {
-        "good": "how good",
+        "good": "metrics",
         "time": "time",
         "round": "rounds",
-        "who": "who",
-        "dropped": "dropped",
+        "who": "participants",
+        "dropped": "dropouts",
         "lineage": "lineage",
     }
     links = " ".join(f'<a href="#{key}">{title}</a>' for key, title in parts.items())

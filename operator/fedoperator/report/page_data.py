@@ -1,5 +1,4 @@
-"""Collects all values that a training's HTML report shows, from the training and its
-FederatedRounds."""
+"""Collects everything that the HTML report shows from a training and its FederatedRounds."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -7,6 +6,7 @@ from typing import Any
 
 from fedoperator.api.round import FederatedRound, TaskStatus
 from fedoperator.api.training import Training
+from fedoperator.common.formatting import truncate
 from fedoperator.report import curves, dropouts, participants, timing
 from fedoperator.report.curves import Curve
 from fedoperator.report.dropouts import Dropout
@@ -18,14 +18,12 @@ MAX_VALUES = 200_000
 """Maximum number of values of single participants on the report's page, over all rounds."""
 _MIN_PARTICIPANTS = 5
 _MAX_MESSAGE = 400
-"""Maximum number of characters of a message in the JSON of a round; the table of failures has the
-whole text."""
+"""Characters of a message in a round's JSON; the dropouts table has the full text."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReportData:
-    """All values that a training's report shows. records: the latest FederatedRounds, in order,
-    with round 0 if it is known."""
+    """The report's values. `records` are the latest rounds in order, including round 0 if known."""
 
     training: Training
     records: tuple[FederatedRound, ...]
@@ -48,8 +46,7 @@ class ReportData:
 
 
 def collect(training: Training, records: Sequence[FederatedRound]) -> ReportData:
-    """Collect all values of a training's report. records: the training's FederatedRounds in any
-    order."""
+    """Collect the report's values from FederatedRounds given in any order."""
     ordered = sorted(records, key=lambda record: record.spec.round)
     shown = tuple(ordered[-MAX_ROUNDS:])
     trained = [record for record in shown if record.spec.round]
@@ -133,8 +130,7 @@ def _round_json(record: FederatedRound, figures: ReportData) -> dict[str, Any]:
 
 
 def _select_tasks(tasks: Sequence[TaskStatus], limit: int) -> list[TaskStatus]:
-    """Choose at most `limit` participants of a round: first those without an accepted update, then
-    the slowest. The chosen participants keep the order of the FederatedRound."""
+    """Keep `limit` tasks in their order, preferring those not accepted, then the slowest."""
     if len(tasks) <= limit:
         return list(tasks)
     ranked = sorted(tasks, key=lambda a: (a.state == "Accepted", -(a.seconds or 0.0), a.name))
@@ -159,10 +155,6 @@ def _task_json(record: FederatedRound, task: TaskStatus) -> dict[str, Any]:
         "epsilon": curves.finite(task.epsilon),
         "digest": task.digest,
         "reason": task.reason,
-        "message": _truncate(task.message or task.last_failure),
+        "message": truncate(task.message or task.last_failure, _MAX_MESSAGE),
     }
     return {key: value for key, value in values.items() if value not in (None, "", {})}
-
-
-def _truncate(text: str) -> str:
-    return text if len(text) <= _MAX_MESSAGE else text[: _MAX_MESSAGE - 4] + " ..."

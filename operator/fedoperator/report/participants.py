@@ -29,16 +29,15 @@ LEGEND = {
     "R": "rejected",
     "D": "dropped",
     "Q": "quarantined",
-    "o": "at work",
+    "o": "in progress",
     ".": "not invited",
 }
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Row:
-    """A participant's row in the report's table. strip: a letter for the participant's state in
-    each round. samples: the number of samples of the last accepted update. weight, seconds: means
-    over the participant's accepted updates."""
+    """A participant's row. `strip` has one state letter per round, `samples` is from the last
+    accepted update, and `weight` and `seconds` are means over accepted updates."""
 
     name: str
     strip: str
@@ -50,8 +49,7 @@ class Row:
     weight: float | None
     seconds: float | None
     score: float | None
-    """The value of the metric `Figures.score` for the last global model that the participant
-    evaluated."""
+    """The metric `ReportData.score` in the participant's latest evaluation."""
 
 
 def build_rows(spec: TrainingSpec, records: Sequence[FederatedRound], score: str) -> list[Row]:

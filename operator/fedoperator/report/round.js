@@ -68,7 +68,7 @@ function writeRound(round, undrawn) {
     if (["Failed", "Late", "Rejected", "Dropped"].includes(w.state)) row.children[1].className = "failed";
   }
   const left = [];
-  if (round.leftOut) left.push(`${round.leftOut} of ${round.invited} contributions are left out: they were accepted, and faster than these.`);
+  if (round.leftOut) left.push(`${round.leftOut} of ${round.invited} participants are not shown; they were accepted and faster than these.`);
   if (undrawn > 0) left.push(`${undrawn} of these rows are not drawn above.`);
   document.getElementById("round-note").textContent = left.join(" ");
   document.getElementById("told").textContent = round.invited

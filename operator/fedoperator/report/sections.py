@@ -4,24 +4,23 @@ from collections.abc import Container, Iterator, Sequence
 from html import escape
 
 from fedoperator.api.round import FederatedRound
-from fedoperator.common.formatting import format_bytes
+from fedoperator.common.formatting import format_bytes, format_ranges
 from fedoperator.report import baselines_table, curves, dropouts, markup, timing
 from fedoperator.report.curves import Curve, ParticipantValue
 from fedoperator.report.markup import Cell, Code, Exact, Raw
 from fedoperator.report.page_data import MAX_ROUNDS, ReportData
 
 _MAX_COLUMNS = 8
-"""Maximum number of participants with a column of their own; with more participants, a table has
-only the least and greatest values."""
+"""With more participants than this, a table shows only the minimum and maximum."""
 
 
 def render_metrics(figures: ReportData) -> str:
     """The plots of all metrics as HTML."""
     if not figures.curves:
-        return markup.note("No round has measured anything yet.")
+        return markup.note("No metrics have been reported yet.")
     plots = "\n".join(_plot(one, figures.trained) for one in figures.curves)
     left_out = figures.omitted_metrics
-    more = f"The first {curves.MAX_METRICS} metrics are drawn; {left_out} more are left out."
+    more = f"Showing the first {curves.MAX_METRICS} metrics; {left_out} more are omitted."
     return f'<div class="plots">{plots}</div>' + markup.note(more if left_out else "")
 
 
@@ -36,14 +35,16 @@ def render_baselines(figures: ReportData) -> str:
 
 
 def render_updates(figures: ReportData) -> str:
-    """The plots of spent privacy budgets, and of the updates' norms and cosines, as HTML; empty if
-    no FederatedRound has such values."""
+    """The plots of epsilon, update norms and cosines; empty if none were recorded."""
     plots = "\n".join(_plot(one, figures.trained) for one in figures.updates)
     return f'<div class="plots">{plots}</div>' if plots else ""
 
 
 def _plot(one: Curve, records: Sequence[FederatedRound]) -> str:
-    drawn = f"{len(one.by_participant)} participants are drawn: those with the least and greatest last values"
+    drawn = (
+        f"Showing the {len(one.by_participant)} participants with the lowest and highest final "
+        "values"
+    )
     more = f"{drawn}; {one.omitted} more are within the band." if one.omitted else ""
     return (
         f'<figure class="curve" data-curve="{escape(one.key)}"><figcaption>'
@@ -62,7 +63,7 @@ def _curve_table(one: Curve, records: Sequence[FederatedRound]) -> str:
     )
     ends = not each and any(one.minimum)
     headers += [f"{name}#" for name in one.by_participant] if each else []
-    headers += ["least#", "of", "greatest#", "of"] if ends else []
+    headers += ["min#", "participant", "max#", "participant"] if ends else []
     rows: list[list[Cell]] = []
     for index, record in enumerate(records):
         row: list[Cell] = [record.spec.round, Exact(one.center[index])]
@@ -84,8 +85,8 @@ def render_timing(figures: ReportData) -> str:
         {span.phase: span.seconds for span in timing.spans(record)} for record in figures.records
     ]
     phases = [phase for phase in timing.PHASES if any(phase in each for each in spent)]
-    headers = ["round#", "began (UTC)", *(f"{phase}, s#" for phase in phases)]
-    headers += ["to the model, s#", "accepted", "misses#", "bytes read#", "peak memory#"]
+    headers = ["round#", "started (UTC)", *(f"{phase}, s#" for phase in phases)]
+    headers += ["time to publish, s#", "accepted", "missed quorums#", "bytes read#", "peak memory#"]
     accelerated = any(record.status.accelerators for record in figures.records)
     headers += ["accelerators held, s#", "used, s#"] if accelerated else []
     rows = []
@@ -93,7 +94,7 @@ def render_timing(figures: ReportData) -> str:
         seconds = [_seconds(each.get(phase)) for phase in phases]
         row = _time_row(record, seconds)
         rows.append(row + _accelerators(record) if accelerated else row)
-    return markup.table("table-time", "Seconds of each round by phase", headers, rows)
+    return markup.table("table-time", "Round duration by phase, in seconds", headers, rows)
 
 
 def _time_row(record: FederatedRound, seconds: Sequence[Cell]) -> list[Cell]:
@@ -126,8 +127,7 @@ def _seconds(value: float | None) -> Cell:
 
 
 def render_participants(figures: ReportData) -> str:
-    """A table with a row for each participant; a strip of marks in the row shows the participant's
-    state in each round."""
+    """One row per participant, with a strip that shows its state in each round."""
     headers = ["participant", "rounds", "accepted", "lost#", "failed attempts#", "samples#"]
     headers += ["weight, mean#", "seconds, mean#"]
     headers += [f"{figures.score}, last#"] if figures.score else []
@@ -145,45 +145,38 @@ def render_participants(figures: ReportData) -> str:
         ]
         rows.append(cells + ([Exact(row.score)] if figures.score else []))
     note = (
-        "Samples are those of the last accepted round; weights and seconds are means over all"
-        " accepted rounds"
+        "Samples are from the last accepted round; weight and seconds are averaged over "
+        "accepted rounds"
     )
-    score = f"; {figures.score} is that of the last global model that the participant evaluated"
+    score = f"; {figures.score} is from the participant's latest evaluation of a global model"
     notes = f"{note}{score if figures.score else ''}."
     legend = '<div class="legend" id="strip-legend"></div>'
     return legend + markup.table(
-        "table-who", "Present and earlier participants", headers, rows, notes
+        "table-who", "Current and former participants", headers, rows, notes
     )
 
 
 def render_dropouts(figures: ReportData) -> str:
     """A table of missing updates and failed attempts, by participant, with reasons."""
     if not figures.dropouts:
-        return markup.note("None: so far, every requested update is part of a global model.")
-    headers = ["participant", "what", "rounds", "times#", "reason", "last message"]
+        return markup.note("None so far: every requested update was aggregated.")
+    headers = ["participant", "outcome", "rounds", "times#", "reason", "last message"]
     rows: list[list[Cell]] = [
-        [
-            one.name,
-            one.kind,
-            dropouts.format_ranges(one.rounds),
-            len(one.rounds),
-            one.reason,
-            one.message,
-        ]
+        [one.name, one.kind, format_ranges(one.rounds), len(one.rounds), one.reason, one.message]
         for one in figures.dropouts[: dropouts.MAX_ROWS]
     ]
     left_out = len(figures.dropouts) - len(rows)
-    more = f" {left_out} more rows, with the fewest rounds, are left out." if left_out else ""
+    more = f" {left_out} less frequent rows are omitted." if left_out else ""
     notes = f"Retried: an attempt failed, and a later one succeeded.{more}"
-    return markup.table("table-dropped", "Losses by participant and reason", headers, rows, notes)
+    return markup.table("table-dropped", "Dropouts by participant and reason", headers, rows, notes)
 
 
 def render_lineage(figures: ReportData) -> str:
     """A table of the global models: each digest, with the round and updates that made the model."""
-    headers = ["round#", "model", "made of", "accepted", "path on the exchange"]
+    headers = ["round#", "model", "built from", "accepted", "path on the exchange"]
     notes = (
-        "A model is made of the previous model and the accepted updates. The table of the round has"
-        " the digests of these updates."
+        "Each model is built from the previous model and the accepted updates, whose digests "
+        "are listed under Rounds."
     )
     rows = list(_lineage_rows(figures.records, figures.training.status.abandoned_rounds or ()))
     return markup.table("table-lineage", "Digests of the global models", headers, rows, notes)
@@ -212,14 +205,14 @@ def render_omissions(figures: ReportData) -> str:
     parts = []
     if figures.omitted_rounds:
         parts.append(
-            f"{figures.omitted_rounds} earlier rounds (a page holds the last {MAX_ROUNDS})"
+            f"{figures.omitted_rounds} earlier rounds (a report shows the last {MAX_ROUNDS})"
         )
     first = figures.records[0].spec.round if figures.records else 0
     if first > 1 and not figures.omitted_rounds:
-        parts.append(f"rounds before {first}, whose records are deleted (spec.history)")
+        parts.append(f"rounds before {first}, which have been deleted (spec.history)")
     if any(len(r.status.participants) > figures.max_participants for r in figures.records):
         parts.append(
-            f"all contributions but {figures.max_participants} in large rounds: the page shows "
-            "those that were not accepted, then the slowest"
+            f"all but {figures.max_participants} participants in large rounds (those not "
+            "accepted come first, then the slowest)"
         )
-    return markup.note(f"Left out: {'; '.join(parts)}." if parts else "")
+    return markup.note(f"Not shown: {'; '.join(parts)}." if parts else "")

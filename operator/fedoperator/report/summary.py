@@ -5,7 +5,7 @@ from html import escape
 
 from fedoperator.api.privacy import Budget
 from fedoperator.api.training import Training
-from fedoperator.common.formatting import format_bytes, format_duration
+from fedoperator.common.formatting import format_bytes, format_duration, pluralize
 from fedoperator.report import markup
 from fedoperator.report.markup import Code, Exact
 from fedoperator.report.page_data import ReportData
@@ -16,8 +16,7 @@ _MAX_PARAMETERS = 12
 
 
 def render(figures: ReportData) -> str:
-    """The top of the report's page as HTML: a heading, and a list with the training's progress,
-    metrics, model and settings."""
+    """The page header: a heading, then progress, metrics, model and settings."""
     training = figures.training
     status = training.status
     terms = "".join(
@@ -37,7 +36,7 @@ def _headline(training: Training) -> str:
     words = [f"{status.published_rounds} of {spec.rounds} rounds"]
     words += [f"{len(status.abandoned_rounds)} abandoned"] if status.abandoned_rounds else []
     words += [status.score.replace("=", " ")] if status.score else []
-    words += [_count(len(spec.participants), "participant"), spec.strategy.name]
+    words += [pluralize(len(spec.participants), "participant"), spec.strategy.name]
     if status.started_at and status.finished_at:
         words.append(format_duration((status.finished_at - status.started_at).total_seconds()))
     return ", ".join(words)
@@ -48,13 +47,13 @@ def _terms(figures: ReportData) -> Iterator[tuple[str, str, str]]:
     status = training.status
     yield "how-far", "Progress", _progress(training)
     of = status.evaluated_round
-    term = "Metrics" if of is None else f"Metrics of the model of round {of}"
+    term = "Metrics" if of is None else f"Metrics (round {of})"
     yield "how-good", term, _metrics(figures)
     if status.phase != "Succeeded" and (status.reason or status.message):
         detail = escape(f"{status.reason}: {status.message}" if status.reason else status.message)
         yield "why-not", "Reason", detail
     if remarked := [f"<div>{escape(message)}</div>" for message in _list_remarks(figures)]:
-        yield "look-at", "Remarks", "".join(remarked)
+        yield "look-at", "Warnings", "".join(remarked)
     if training.spec.budget is not None:
         yield "privacy", "Privacy budget", _privacy(training, training.spec.budget)
     yield "model", "Model", _model(training)
@@ -83,7 +82,7 @@ def _progress(training: Training) -> str:
 def _metrics(figures: ReportData) -> str:
     status = figures.training.status
     if not status.metrics:
-        return "No global model has been measured yet."
+        return "No global model has been evaluated yet."
     parts = []
     for name in sorted(status.metrics, key=lambda name: (name != figures.score, name)):
         text = f"{escape(name)} <b>{markup.cell(Exact(status.metrics[name]))}</b>"
@@ -109,7 +108,7 @@ def _model(training: Training) -> str:
     details = "".join(
         f"<div>{words}{markup.cell(Code(text))}</div>" for words, text in parts if text
     )
-    return f"of round {model.round}{details}"
+    return f"round {model.round}{details}"
 
 
 def _privacy(training: Training, budget: Budget) -> str:
@@ -122,8 +121,8 @@ def _participants(figures: ReportData) -> str:
     invited = sum(row.invited for row in figures.rows)
     accepted = sum(row.accepted for row in figures.rows)
     words = [
-        _count(len(figures.training.spec.participants), "participant"),
-        f"{accepted} of {invited} contributions accepted",
+        pluralize(len(figures.training.spec.participants), "participant"),
+        f"{accepted} of {invited} updates accepted",
     ]
     last = [r for r in figures.trained if any(p.state == "Accepted" for p in r.status.participants)]
     if last:
@@ -131,7 +130,7 @@ def _participants(figures: ReportData) -> str:
         samples = sum(p.samples or 0 for p in taken)
         words.append(f"{samples} samples from {len(taken)} of them in round {last[-1].spec.round}")
     if figures.training.status.quarantine:
-        words.append(f"left out: {figures.training.status.quarantine}")
+        words.append(f"quarantined: {figures.training.status.quarantine}")
     return escape("; ".join(words))
 
 
@@ -140,14 +139,14 @@ def _settings(training: Training) -> str:
     chosen = spec.strategy.to_dict()
     given = ", ".join(f"{key} {value}" for key, value in sorted(chosen.items()) if key != "name")
     words = [f"{spec.strategy.name} ({given})" if given else spec.strategy.name]
-    words.append(f"weights by {spec.weight.by}")
+    words.append(f"weighted by {spec.weight.by}")
     words.append(f"quorum of {spec.quorum.minimum}")
     if spec.quorum.deadline:
         words.append(f"deadline {spec.quorum.deadline}")
     if spec.compression is not None:
         words.append(f"updates as {spec.compression.codec}")
     if spec.stop is not None:
-        words.append(f"stops by {spec.stop.metric}")
+        words.append(f"early stopping on {spec.stop.metric}")
     parameters = [f"{name} {value}" for name, value in sorted(spec.script_parameters.items())]
     words += [text[:80] for text in parameters[:_MAX_PARAMETERS]]
     if len(parameters) > _MAX_PARAMETERS:
@@ -158,7 +157,7 @@ def _settings(training: Training) -> str:
 def _timing(figures: ReportData) -> str:
     status = figures.training.status
     if status.started_at is None:
-        return "The training has not begun."
+        return "The training has not started."
     words = [f"from {status.started_at:%Y-%m-%d %H:%M:%S} UTC"]
     if status.finished_at is not None:
         took = format_duration((status.finished_at - status.started_at).total_seconds())
@@ -170,7 +169,3 @@ def _timing(figures: ReportData) -> str:
         total = format_bytes(sum(m.bytes for m in measured))
         words.append(f"{total} of updates were aggregated")
     return escape("; ".join(words))
-
-
-def _count(number: int, what: str) -> str:
-    return f"{number} {what}" if number == 1 else f"{number} {what}s"

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from fedoperator.api.round import FederatedRound, TaskStatus
+from fedoperator.common.formatting import seconds_between
 from fedoperator.report import curves
 
 PHASES = (
@@ -32,25 +33,20 @@ class Span:
 
 
 def seconds_since_start(record: FederatedRound, moment: datetime | None) -> float | None:
-    """Seconds from the start of the round to `moment`, never negative, or None if one of the two
-    times is unknown."""
-    begun = record.status.started_at
-    if begun is None or moment is None:
-        return None
-    return max(0.0, round((moment - begun).total_seconds(), 3))
+    """Seconds from the round's start to `moment`, at least 0; None if either is unknown."""
+    seconds = seconds_between(record.status.started_at, moment)
+    return None if seconds is None else max(0.0, round(seconds, 3))
 
 
 def spans(record: FederatedRound) -> tuple[Span, ...]:
-    """The phases of a round, one after the other, with their durations.
+    """The round's phases, laid out one after the other.
 
-    The phase Starting is the part of Training or Initialising before the first pods were ready. The
-    length of Starting is known only if a first attempt's pods were ready and the time was recorded.
-    The chart shows the phase Suspended after Training, whenever the suspension was. The phase
-    Evaluating begins when the model is published and overlaps the next round. The current phase
-    lasts until the last known start or end of an attempt.
+    Starting is the part of Training or Initialising before a first attempt's pods were ready, if
+    that time was recorded. Suspended always follows Training, whenever it happened. Evaluating
+    begins when the model is published, and the current phase ends with the last known activity.
     """
     status = record.status
-    workers = list(status.participants) if record.spec.round else _as_list(status.init)
+    workers = status.participants if record.spec.round else [status.init] if status.init else []
     durations = dict(status.durations)
     since_when = seconds_since_start(record, status.phase_since)
     if not status.is_over and since_when is not None:
@@ -78,8 +74,7 @@ def _split(span: Span, first: float | None) -> list[Span]:
 
 
 def _first_ready(record: FederatedRound, tasks: Iterable[TaskStatus]) -> float | None:
-    """Seconds from the round's start until a task's pods were first ready; only first attempts
-    count."""
+    """Seconds from the round's start until the pods of any first attempt were ready."""
     moments = [
         task.started_at for task in tasks if task.started_at is not None and task.attempt == 1
     ]
@@ -87,14 +82,9 @@ def _first_ready(record: FederatedRound, tasks: Iterable[TaskStatus]) -> float |
 
 
 def _last_known_times(record: FederatedRound, tasks: Iterable[TaskStatus]) -> list[float]:
-    """The last known time of each task in seconds since the round's start: the task's end, or its
-    start if it has not ended."""
+    """Each task's end, or its start if it is unfinished, in seconds since the round's start."""
     return [
         begin + (curves.finite(a.seconds) or 0.0)
         for a in tasks
         if (begin := seconds_since_start(record, a.started_at)) is not None
     ]
-
-
-def _as_list(task: TaskStatus | None) -> list[TaskStatus]:
-    return [] if task is None else [task]

@@ -1,10 +1,8 @@
-"""Queues, starts and ends the workloads of `fedtrain run` (its children), as the Job controller and
-kubelets do on a cluster.
+"""Queues, starts and stops local workloads, as the Job controller and kubelets do on a cluster.
 
-A finished workload's file child.json stays on disk until `decide` asks to delete the workload. When
-`fedtrain run` ends, it deletes unfinished workloads on this machine. In the next `fedtrain run`,
-`decide` asks for the deleted attempts again. If an unfinished attempt has published a result, the
-next `fedtrain run` uses the result.
+A finished workload's child.json stays on disk until `decide` deletes the workload. Unfinished local
+workloads are deleted on exit; the next run recreates those attempts, and reuses any result that
+they had already published.
 """
 
 import contextlib
@@ -31,8 +29,7 @@ from fedtrain.contract import Exit, Role
 
 @dataclass(slots=True, kw_only=True)
 class RunningWorkload:
-    """A workload whose processes have started. ended: (node, exit code) of each ended process, in
-    the order in which the processes ended."""
+    """A started workload. `exit_codes` holds (node, code) in the order of exit."""
 
     status: WorkloadStatus
     nodes: Sequence[subprocess.Popen[bytes]]
@@ -42,10 +39,9 @@ class RunningWorkload:
     kill_at: float | None = None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True)
 class QueuedWorkload:
-    """A workload that waits until --jobs allows its start. machine: the object that makes the
-    workload's commands."""
+    """A workload waiting for capacity under --jobs."""
 
     status: WorkloadStatus
     workload: Workload
@@ -53,9 +49,8 @@ class QueuedWorkload:
 
 
 class Executor:
-    """All workloads of a local run, by name. jobs: how many ranks may run at a time. gateway: the
-    gateway through which sites do the work of their participants, or None if all work runs on this
-    machine."""
+    """Runs workloads, at most `jobs` ranks at a time. With a `gateway`, the workloads of
+    participants at sites are offered to those sites instead."""
 
     def __init__(
         self, run_dir: RunDir, machine: Machine, jobs: int, gateway: GatewayProcess | None = None
@@ -68,21 +63,17 @@ class Executor:
         self._running: dict[str, RunningWorkload] = {}
         self._remote: dict[str, WorkloadStatus] = {}
         self._finished: dict[str, WorkloadStatus] = {}
-        self._hub: tuple[str, HubClient] | None = None
+        self._hub: HubClient | None = None
         self.on_hub_report: Callable[[], None] = lambda: None
         """Function that a thread calls when the hub has a new report."""
 
     def recover(self) -> None:
-        """Kill processes that an earlier `fedtrain run` left behind. Read the state of the earlier
-        run's finished workloads, and of its workloads at sites, which still run."""
+        """Kill an earlier run's leftover processes, and adopt its finished and remote workloads."""
         processes.kill(self._marker())
         for path in sorted(self._run_dir.children.iterdir()):
             if (child := status_file.read(path.name, self._run_dir)) is not None:
                 self._finished[child.name] = child
-            elif (
-                self._gateway
-                and (child := site_offers.read_status(path.name, self._run_dir)) is not None
-            ):
+            elif self._gateway and (child := site_offers.read_status(path.name, self._run_dir)):
                 self._remote[child.name] = child
             else:
                 self._run_dir.remove_workload(path.name)
@@ -98,26 +89,21 @@ class Executor:
         children = (*self._finished.values(), *running, *waiting, *self._remote.values())
         if self._hub is None:
             return Observed(workloads=children)
-        link = self._hub[1]
         return Observed(
-            workloads=children,
-            reports=link.reports(),
-            reports_since=link.synced_at,
+            workloads=children, reports=self._hub.reports(), reports_since=self._hub.synced_at
         )
 
     def dispatch_tasks(self, plan: Plan) -> None:
         """Send the tasks in `plan` to the hub, which hands them to the resident processes."""
         if self._hub is not None:
-            self._hub[1].send_tasks(plan)
+            self._hub.send_tasks(plan)
 
     def create(self, workload: Workload, machine: Machine | None = None) -> None:
-        """Queue the workload, or offer it to its participant's site. If a workload of the same name
-        exists, do nothing, because a name stands for a single attempt. machine: the Machine that
-        makes the workload's commands, if the workload needs folders of its own."""
+        """Queue the workload or offer it to its site. Idempotent, because a name identifies one
+        attempt. Pass `machine` if the workload needs directories of its own."""
         name = workload.name
-        if any(
-            name in known for known in (self._queued, self._running, self._remote, self._finished)
-        ):
+        known = (self._queued, self._running, self._remote, self._finished)
+        if any(name in workloads for workloads in known):
             return
         child = WorkloadStatus(
             key=workload.key,
@@ -128,10 +114,7 @@ class Executor:
             resident=workload.resident,
         )
         if self._gateway is None or workload.site is None:
-            queued = QueuedWorkload(
-                status=child, workload=workload, machine=machine or self._machine
-            )
-            self._queued[name] = queued
+            self._queued[name] = QueuedWorkload(child, workload, machine or self._machine)
         else:
             site_offers.write_offer(child, workload, self._run_dir)
             self._remote[name] = child
@@ -149,8 +132,7 @@ class Executor:
             self._terminate(running)
 
     def poll(self) -> bool:
-        """Reap ended processes, kill processes that ignore SIGTERM, and start queued workloads.
-        Read the progress of the workloads at sites. Returns whether a workload changed."""
+        """Reap, kill and start processes, and check on sites. Returns whether anything changed."""
         changed = self._poll_sites()
         for running in list(self._running.values()):
             changed |= self._reap(running)
@@ -166,8 +148,7 @@ class Executor:
         return changed
 
     def _poll_sites(self) -> bool:
-        """Start the gateway again if it has ended. Read the progress of the workloads at sites,
-        which the gateway writes into files."""
+        """Keep the gateway running, and read the progress files that it writes."""
         if self._gateway is None:
             return False
         self._gateway.poll()
@@ -181,18 +162,16 @@ class Executor:
 
     @property
     def next_poll_at(self) -> float | None:
-        """Time (monotonic clock) at which `poll` must kill processes that ignore SIGTERM, or start
-        the gateway again."""
+        """When (monotonic) `poll` must next kill a process or restart the gateway."""
         times = [running.kill_at for running in self._running.values()]
         times.append(self._gateway.next_poll_at if self._gateway else None)
         return min((time for time in times if time is not None), default=None)
 
     def stop(self, should_kill: Callable[[], bool] = lambda: False) -> None:
-        """End all processes, wait for their end, and delete unfinished workloads, but not those at
-        sites. hurry: a function that returns whether to kill the processes at once."""
+        """Stop and delete all unfinished local workloads, at once if `should_kill` is true."""
         self._queued.clear()
         if self._hub is not None:
-            self._hub[1].close()
+            self._hub.close()
         for running in self._running.values():
             self._terminate(running)
         until = max((r.kill_at for r in self._running.values() if r.kill_at), default=0.0)
@@ -228,21 +207,17 @@ class Executor:
             return
         running.status = replace(child, state=WorkloadState.READY)
         if child.resident and child.key.role is Role.PREPARE:
-            self._connect_to_hub(child.name)
+            self._connect_to_hub()
         status_file.write(running.status, self._run_dir, [node.pid for node in nodes])
 
-    def _connect_to_hub(self, name: str) -> None:
+    def _connect_to_hub(self) -> None:
         hub = self._machine.hub
         if self._hub is not None:
-            self._hub[1].close()
-        self._hub = (
-            name,
-            HubClient(("127.0.0.1", hub.port), hub.token, lambda: self.on_hub_report()),
-        )
+            self._hub.close()
+        self._hub = HubClient(("127.0.0.1", hub.port), hub.token, lambda: self.on_hub_report())
 
     def drain(self, seconds: float) -> None:
-        """After the training, withdraw the offers of work to sites. Wait up to `seconds` until the
-        resident processes exit; the hub has told them to stop."""
+        """Withdraw all site offers, and give resident processes `seconds` to exit by themselves."""
         if self._gateway is not None:
             site_offers.withdraw_all(self._run_dir)
         until = time.monotonic() + seconds
@@ -252,9 +227,8 @@ class Executor:
                 self._reap(running)
 
     def _reap(self, running: RunningWorkload, *, keep: bool = True) -> bool:
-        """Record the exit codes of a workload's ended processes; returns whether all its processes
-        have ended. keep: whether to keep the state of a failed workload; `stop` causes failures
-        that say nothing about the workload."""
+        """Collect exit codes, and return whether the workload has ended. `stop` passes `keep=False`
+        to discard failures, since it caused them itself."""
         known = {node for node, _ in running.exit_codes}
         new = [
             (index, code)
@@ -266,8 +240,7 @@ class Executor:
             processes.kill(self._marker(running.status.name))
         if len(running.exit_codes) < len(running.nodes):
             if any(code != 0 for _, code in new):
-                # When one process of a workload fails, end the workload's other processes, as
-                # Kubernetes' Job controller does.
+                # As in a Kubernetes Job, one failed node stops all the others.
                 self._terminate(running)
             return False
         failed = next(((node, code) for node, code in running.exit_codes if code != 0), None)
@@ -283,8 +256,7 @@ class Executor:
     def _finish(
         self, running: RunningWorkload, code: int, message: str = "", node: int = 0
     ) -> None:
-        """Record that a workload has ended, with the exit code and the termination message of one
-        of its nodes."""
+        """Record the workload's result from one node's exit code and termination message."""
         name = running.status.name
         path = self._machine.message_path(name, node)
         log = self._machine.log_paths(name, max(len(running.nodes), 1))[node]

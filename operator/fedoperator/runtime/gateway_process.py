@@ -1,8 +1,6 @@
-"""Runs the gateway, the server to which sites connect, beside `fedtrain run --listen`. If the
-gateway ends, this module starts it again.
+"""Runs the site gateway alongside `fedtrain run --listen`, and restarts it if it exits.
 
-`fedtrain run` itself holds the listening socket. A site that connects while the gateway starts
-again therefore has to wait, but is not refused.
+The parent owns the listening socket, so sites that connect during a restart wait rather than fail.
 """
 
 import errno
@@ -48,11 +46,11 @@ class GatewayAddress:
 
 
 def listen(address: GatewayAddress) -> socket.socket:
-    """A socket that listens at the gateway's address. Raises Refused."""
+    """A socket that listens at the gateway's address. Raises UsageError."""
     try:
         found = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
     except OSError as error:
-        raise UsageError(f"--listen: {address.host} is no address of this machine") from error
+        raise UsageError(f"--listen: cannot resolve {address.host}") from error
     family, _, _, _, sockaddr = found[0]
     if address.tls is not None:
         _check_certificate(*address.tls)
@@ -64,12 +62,12 @@ def listen(address: GatewayAddress) -> socket.socket:
     except OSError as error:
         why = f"{address.host}:{address.port}: {error.strerror}"
         if error.errno == errno.EADDRINUSE:
-            why = f"another program uses port {address.port}; end it, or use another port"
+            why = f"port {address.port} is already in use; free it or choose another port"
         raise UsageError(f"--listen: {why}") from error
 
 
 def _check_certificate(certificate: Path, key: Path) -> None:
-    """Raise Refused if the gateway could not use the files of --tls-cert and --tls-key."""
+    """Raise UsageError if the gateway could not use the files of --tls-cert and --tls-key."""
     for option, path in (("--tls-cert", certificate), ("--tls-key", key)):
         try:
             path.read_bytes()
@@ -79,14 +77,14 @@ def _check_certificate(certificate: Path, key: Path) -> None:
     try:
         context.load_cert_chain(certificate, key, password="")
     except ssl.SSLError as error:
-        what = "is no certificate for the key in --tls-key"
-        remedy = "use PEM files that belong together, and a key without a password"
+        what = "does not match --tls-key"
+        remedy = "use a matching PEM certificate and an unencrypted key"
         raise UsageError(f"--tls-cert {certificate}: {what}; {remedy}") from error
 
 
 class GatewayProcess:
-    """The gateway's process, which `poll` starts. keys: name of each site that may connect → the
-    digests of its keys. Raises Refused if the gateway cannot listen at `address`."""
+    """Supervises the gateway, which `poll` starts. `keys` maps each site to its key digests. Raises
+    UsageError if `address` cannot be bound."""
 
     def __init__(
         self, run_dir: RunDir, address: GatewayAddress, keys: Mapping[str, Sequence[str]]
@@ -113,8 +111,7 @@ class GatewayProcess:
         return None if self._process is not None else self._started + _RESTART_DELAY
 
     def poll(self) -> None:
-        """Start the gateway if it does not run, but wait some seconds if it has just started. Print
-        the lines that the gateway has logged, such as the sites that have connected."""
+        """Forward the gateway's log, and (re)start it unless it was started moments ago."""
         for line in self._lines.read_new_lines():
             self.info(line)
         if self._process is not None and (code := self._process.poll()) is not None:
@@ -122,7 +119,7 @@ class GatewayProcess:
             if code not in self._reported_codes:
                 self._reported_codes.add(code)
                 how = f"exit code {code}" if code >= 0 else signal.Signals(-code).name
-                self.warn(f"the gateway ended with {how} and starts again")
+                self.warn(f"the gateway exited with {how}; restarting it")
         if self._process is None and time.monotonic() >= self._started + _RESTART_DELAY:
             self._start()
 
@@ -143,8 +140,7 @@ class GatewayProcess:
             self.warn(f"the gateway cannot be started: {error.strerror}")
 
     def stop(self, should_kill: Callable[[], bool]) -> None:
-        """Send the gateway SIGTERM and wait for its end. hurry: a function that returns whether to
-        kill the gateway at once."""
+        """Terminate the gateway and wait for it, killing it at once if `should_kill` is true."""
         self._socket.close()
         if self._process is None:
             return

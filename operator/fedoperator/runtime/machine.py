@@ -1,5 +1,4 @@
-"""Makes the commands that run workloads on this machine instead of a cluster, and reports fields of
-a spec that this machine does not support."""
+"""Builds the commands that run workloads locally, and checks a spec against this machine."""
 
 import contextlib
 import os
@@ -29,8 +28,7 @@ NO_IMAGE = "none"
 """The value of the required field `image` if a trainer of `fedtrain run` names no image."""
 
 GRACE_SECONDS = 10.0
-"""Seconds from SIGTERM to SIGKILL, unless the trainer sets another time. In 10 s, torchrun can end
-its workers and a script can save a small model."""
+"""Default time from SIGTERM to SIGKILL: enough to stop torchrun and save a small model."""
 
 _PORTS = range(20_000, 30_000)
 
@@ -62,8 +60,7 @@ class Machine:
     base: Path | None = None
 
     def build_commands(self, workload: Workload, uid: str) -> list[Command]:
-        """The commands that start the workload's processes, one for each node. uid: the workload's
-        id, in place of the uid of a Job."""
+        """One command per node. `uid` takes the place of the Job's uid."""
         root = str(self.folder.exchange / workload.folder)
         logs = self.log_paths(workload.name, workload.nodes)
         trainer = workload.trainer
@@ -146,8 +143,8 @@ class Machine:
                 missing = variable.value_from is not None and variable.name not in os.environ
                 if missing and not _is_optional(variable):
                     yield (
-                        f"{name}.env: {variable.name} comes from a Secret or ConfigMap, and this "
-                        f"machine has none; set {variable.name} in your shell"
+                        f"{name}.env: {variable.name} comes from a Secret or ConfigMap, which "
+                        f"is not available locally; set {variable.name} in your shell"
                     )
 
     def find_warnings(self, spec: TrainingSpec) -> Iterator[str]:
@@ -162,11 +159,14 @@ class Machine:
             ignored.add("aggregation.resources")
         if ignored:
             names = ", ".join(sorted(ignored))
-            yield f"these fields have no effect on this machine: {names}"
+            yield f"ignoring fields that only apply on a cluster: {names}"
         claims = {party.data.claim_name for party in spec.parties if party.data}
         if missing := sorted(claims - set(self.claims)):
             options = " ".join(f"--claim {claim}=FOLDER" for claim in missing)
-            yield f"data claims without a folder; if your script calls data_dir(), add {options}"
+            yield (
+                "some data claims have no local directory; if your script calls data_dir(), add "
+                f"{options}"
+            )
         yield from scratch.find_warnings(self.folder, spec, self.claims)
 
     def _base_model_env(self, workload: Workload) -> dict[str, str]:
@@ -199,8 +199,7 @@ class Machine:
             environment[contract.DATA_CLAIM_ENV] = ""
 
     def _localize_task(self, workload: Workload) -> contract.Task:
-        """The workload's task. If the task imports a checkpoint, it gets the checkpoint's path on
-        this machine."""
+        """The workload's task, with an imported checkpoint's path mapped to this machine."""
         task, model = workload.task, workload.training.spec.model
         if not isinstance(task, contract.ImportTask) or model.claim_name is None:
             return task
@@ -214,16 +213,13 @@ def grace_period(workload: Workload) -> float:
 
 
 def inherited_env() -> dict[str, str]:
-    """The environment variables that a workload inherits from `fedtrain run`, without those that
-    fedtrain sets for each workload. PATH begins with the folder of the Python that runs `fedtrain
-    run`."""
+    """Our own environment, minus the variables that fedtrain sets for each workload."""
     environment = {
         name: value
         for name, value in os.environ.items()
         if not name.startswith(contract.RESERVED_ENV_PREFIXES) and name not in contract.RESERVED_ENV
     }
-    # With the folder of this Python in PATH, scripts find its torchrun, even if its venv is not
-    # activated.
+    # Lets scripts find this Python's torchrun even if its venv is not activated.
     bin_dir = os.path.dirname(sys.executable)
     environment["PATH"] = os.pathsep.join([bin_dir, environment.get("PATH", os.defpath)])
     # Scripts run in another folder, so relative paths in PYTHONPATH have to become absolute.
@@ -234,10 +230,8 @@ def inherited_env() -> dict[str, str]:
 
 
 def free_port() -> int:
-    """A free TCP port for a server that starts seconds later, such as torchrun.
-
-    The port is below 32768, because the kernel gives later ports to connections.
-    """
+    """A free TCP port for a server that starts later, such as torchrun. It is below 32768, because
+    the kernel hands out higher ports to outgoing connections."""
     for port in (secrets.choice(_PORTS) for _ in _PORTS):
         with socket.socket() as probe, contextlib.suppress(OSError):
             probe.bind(("127.0.0.1", port))
@@ -249,15 +243,13 @@ def _rendezvous_env() -> dict[str, str]:
     return {
         "PET_MASTER_ADDR": "127.0.0.1",
         "PET_MASTER_PORT": str(free_port()),
-        # Without GLOO_SOCKET_IFNAME, gloo uses the interface of the address to which this machine's
-        # name resolves.
+        # Otherwise gloo picks the interface that the hostname resolves to.
         "GLOO_SOCKET_IFNAME": os.environ.get("GLOO_SOCKET_IFNAME", LOOPBACK),
     }
 
 
 def _literal_env(trainer: TrainerFields) -> dict[str, str]:
-    """The environment variables whose values are in spec.trainer.env. The result lacks variables
-    from a Secret or ConfigMap, because their values come from the user's shell."""
+    """Variables with literal values; those from Secrets or ConfigMaps come from the shell."""
     given = trainer.env or []
     return {variable.name: variable.value or "" for variable in given if not variable.value_from}
 

@@ -24,8 +24,7 @@ _LIBC = ctypes.CDLL(None) if sys.platform == "linux" else None
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Command:
-    """A process to start: its arguments, environment, working folder, and the file for its
-    output."""
+    """A process to start, with its working directory and log file."""
 
     arguments: Sequence[str]
     environment: dict[str, str]
@@ -34,12 +33,10 @@ class Command:
 
 
 def start(command: Command, marker: str, pass_fds: Sequence[int] = ()) -> subprocess.Popen[bytes]:
-    """Start the process in a session of its own. keep: the file descriptors that the process
-    inherits, besides its output. Raises OSError.
+    """Start the process in a new session. Raises OSError.
 
-    Only the main thread may call `start`: when a thread ends, the kernel signals the processes that
-    *this thread* has started. The Python code between fork and exec takes no lock that another
-    thread may hold.
+    Call this from the main thread only, because the parent-death signal fires when the *thread*
+    that forked exits. The code between fork and exec takes no lock that another thread may hold.
     """
     with command.log.open("ab") as log:
         return subprocess.Popen(
@@ -56,8 +53,7 @@ def start(command: Command, marker: str, pass_fds: Sequence[int] = ()) -> subpro
 
 
 def _terminate_with_parent(parent: int) -> Callable[[], None] | None:
-    """On Linux, have the kernel send a child process SIGTERM when `fedtrain run` dies. The program
-    `fedtrain.launch` forwards this SIGTERM to the training script."""
+    """On Linux, have the child get SIGTERM when we die; `fedtrain.launch` forwards it."""
     libc = _LIBC
     if libc is None:
         return None
@@ -83,8 +79,7 @@ def find_marked(marker: str) -> list[int]:
 
 
 def kill(marker: str, wait: float = 5.0) -> int:
-    """Send SIGKILL to all processes with the mark `marker` until none is left or `wait` seconds have
-    passed. Returns the number of processes that got the signal."""
+    """SIGKILL the marked processes for up to `wait` seconds. Returns how many were signaled."""
     signaled: set[int] = set()
     until = time.monotonic() + wait
     while (pids := find_marked(marker)) and time.monotonic() < until:

@@ -72,8 +72,7 @@ class RunDir:
 
     @contextlib.contextmanager
     def lock(self, command: str = "fedtrain run") -> Iterator[None]:
-        """Make the folders in DIR and lock DIR against every other run of `command`. Raises
-        Refused."""
+        """Create the subdirectories and take the exclusive lock. Raises UsageError."""
         try:
             for folder in (self.exchange, self.children, self.logs, self.rounds):
                 folder.mkdir(parents=True, exist_ok=True)
@@ -84,7 +83,7 @@ class RunDir:
             _lock(lock)
         except OSError as error:
             os.close(lock)
-            message = f"another `{command}` uses {self.root}; wait until it ends, or stop it"
+            message = f"another `{command}` is using {self.root}; wait for it to finish or stop it"
             raise UsageError(message) from error
         try:
             yield
@@ -93,8 +92,7 @@ class RunDir:
 
     @property
     def is_locked(self) -> bool:
-        """Whether a `fedtrain run` uses DIR now. `is_locked` is False if the file system has no
-        locks."""
+        """Whether a run holds the lock; always False on file systems without locks."""
         try:
             lock = os.open(self.root / ".lock", os.O_RDONLY | os.O_CLOEXEC)
         except OSError:
@@ -108,7 +106,7 @@ class RunDir:
         return False
 
     def read_training(self) -> Training | None:
-        """The training in DIR, or None if DIR is new. Raises Refused."""
+        """The training in DIR, or None if DIR is new. Raises UsageError."""
         document = self._load(self.root / "training.yaml")
         if document is None:
             return None
@@ -189,8 +187,7 @@ class RunDir:
 
 
 def _lock(file: int) -> None:
-    """Lock a file, or raise OSError if another process holds the lock. `_lock` tries twice, because
-    `RunDir.is_locked` of another process takes the lock for a moment."""
+    """Lock or raise OSError. Tries twice, because `RunDir.is_locked` takes the lock briefly."""
     try:
         fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:

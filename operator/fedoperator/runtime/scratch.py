@@ -32,11 +32,13 @@ def find_problems(folder: RunDir, spec: TrainingSpec, claims: Claims) -> Iterato
     for party in spec.parties:
         path, target = folder.scratch(party.name), _target(party.scratch, claims)
         if path.is_symlink() and not path.exists():
-            yield f"{path} links to {path.readlink()}, which is gone; restore that folder"
+            yield (
+                f"{path} links to {path.readlink()}, which no longer exists; restore that directory"
+            )
         elif target is not None and path.resolve() != target and _is_used(path):
             yield (
-                f"--claim: {party.name} already has its scratch in {path.resolve()}; leave out the "
-                f"option, or move the files to {target} and remove {path}"
+                f"--claim: {party.name} already has a scratch directory at {path.resolve()}; "
+                f"omit the flag, or move the files to {target} and remove {path}"
             )
     common = folder.root / "scratch" / ledger.FOLDER
     if (common / ledger.LIMIT_FILE).exists():

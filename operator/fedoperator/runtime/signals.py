@@ -11,10 +11,8 @@ _STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 class Signals:
-    """A context manager in which `wait` misses no signal that arrives between two waits.
-
-    told: the signals that asked `fedtrain run` to stop, in order.
-    """
+    """A context manager whose `wait` never misses a signal that arrives between two calls.
+    `received` lists the stop signals in order."""
 
     def __init__(self) -> None:
         self.received: list[int] = []

@@ -1,8 +1,7 @@
-"""Offers workloads of `fedtrain run --listen` to sites, and reads the sites' progress.
+"""Offers workloads to sites and reads their progress, for `fedtrain run --listen`.
 
-`fedtrain run` writes an offer, which describes the work for the site, into the workload's folder.
-The gateway writes the site's progress into the workload's folder, too. The offer and the progress
-stay on disk when `fedtrain run` ends, so the next `fedtrain run` continues with the site's work.
+The offer and the progress (written by the gateway) are files in the workload's directory, so work
+at sites carries over to the next run.
 """
 
 import json
@@ -39,8 +38,7 @@ def write_offer(child: WorkloadStatus, workload: Workload, run_dir: RunDir) -> N
 
 
 def read_status(name: str, run_dir: RunDir) -> WorkloadStatus | None:
-    """The state of the workload `name` at its site. Returns None if the workload has no offer, or
-    an offer that this version of fedtrain cannot read."""
+    """A remote workload's status, or None if its offer is missing or unreadable."""
     try:
         document = json.loads((run_dir.children / name / OFFER_FILE).read_text())
         offer = Offer.from_document(document["offer"])
@@ -79,9 +77,8 @@ def without_sites(spec: TrainingSpec) -> TrainingSpec:
 
 
 def describe_placement(spec: TrainingSpec, address: GatewayAddress | None) -> Iterator[str]:
-    """A note about where the participants with a site train. address: where the gateway listens, or
-    None without --listen."""
+    """Say where participants with a site will train; `address` is None without --listen."""
     if address is not None:
-        yield f"the gateway listens at {address}"
+        yield f"gateway listening on {address}"
     elif any(participant.site is not None for participant in spec.participants):
-        yield "without --listen, all participants train on this machine, not at their sites"
+        yield "--listen is not set, so all participants train locally instead of at their sites"

@@ -44,8 +44,7 @@ def finished_status(
 
 
 def write(child: WorkloadStatus, run_dir: RunDir, pids: Sequence[int] = ()) -> None:
-    """Write the state of a workload to its child.json. pids: the ids of the workload's running
-    processes, for users only."""
+    """Write the workload's child.json. `pids` is only there for users to read."""
     identity, problem = child.key, child.problem
     document = {
         "uid": child.uid,
@@ -68,8 +67,7 @@ def write(child: WorkloadStatus, run_dir: RunDir, pids: Sequence[int] = ()) -> N
 
 
 def read(name: str, run_dir: RunDir) -> WorkloadStatus | None:
-    """The state of the workload `name`, or None if the workload is unfinished or its child.json is
-    missing or invalid."""
+    """A finished workload's status, or None if child.json is unfinished, missing or invalid."""
     try:
         document = json.loads((run_dir.children / name / "child.json").read_text())
         failure = observed.Failure(document["failure"]) if document["failure"] else None

@@ -1,9 +1,5 @@
-"""Sends trainings to MLflow: a training is a run of an MLflow experiment, and a tag of the run has
-the training's uid.
-
-`MlflowTracker` uses MLflow's own client, and sends data only to MLflow's tracking server.
-`MlflowTracker` sends no artifacts, as the storage for artifacts may have another address.
-"""
+"""Logs trainings to MLflow, as one run per training tagged with its uid. We talk only to the
+tracking server and send no artifacts, because their storage may be at another address."""
 
 import contextlib
 import os
@@ -19,8 +15,7 @@ from fedoperator.tracking.sync import TrackerRejected, TrackerUnavailable
 
 UID_TAG = "fedtrain.uid"
 METRICS_PER_BATCH = 900
-"""Maximum number of metrics that `MlflowTracker` puts into a request. MLflow accepts 1,000 metrics,
-100 parameters or 100 tags in a request."""
+"""MLflow accepts up to 1,000 metrics, 100 parameters or 100 tags per request."""
 PARAMS_PER_BATCH = 100
 _STATUS = {
     "Running": "RUNNING",
@@ -29,8 +24,7 @@ _STATUS = {
     "Abandoned": "KILLED",
 }
 _ENVIRONMENT = {
-    # MLflow's client tries a request only twice, for 10 s each, because other trainings wait. The
-    # class `Patient` repeats a failed request later.
+    # Fail fast, because other trainings are waiting; `RetryingTracker` tries again later.
     "MLFLOW_HTTP_REQUEST_TIMEOUT": "10",
     "MLFLOW_HTTP_REQUEST_MAX_RETRIES": "1",
     "MLFLOW_SUPPRESS_PRINTING_URL_TO_STDOUT": "true",
@@ -52,12 +46,11 @@ class _RunState:
 
 
 class MlflowTracker:
-    """Sends trainings to an MLflow server. below: whether the name of an experiment begins with the
-    training's namespace. experiment: one experiment for all trainings, instead of the experiments
-    in spec.tracking."""
+    """Logs to an MLflow server. `per_namespace` prefixes experiment names with the namespace, and
+    `experiment` overrides spec.tracking for all trainings."""
 
     def __init__(self, uri: str, *, per_namespace: bool, experiment: str | None = None) -> None:
-        """Raises TrackerRefuses if `uri` is not the address of a server."""
+        """Raises TrackerRejected if `uri` is not the address of a server."""
         if not re.match(r"https?://[^/]", uri):
             raise TrackerRejected(
                 f"{redact(uri)} is not the address of an MLflow server; use http(s)"
@@ -67,7 +60,7 @@ class MlflowTracker:
         try:
             from mlflow.tracking import MlflowClient
         except ImportError as error:
-            missing = "mlflow is not installed; pip install 'fedtrain[tracking]'"
+            missing = "mlflow is not installed; pip install mlflow-skinny"
             raise TrackerRejected(missing) from error
         self._uri, self._per_namespace, self._experiment_override = (
             uri.rstrip("/"),
@@ -85,8 +78,7 @@ class MlflowTracker:
             return known.latest.get(run_data.STEP_MARKER, -1) + 1
 
     def send(self, run: TrackedRun, step: Step) -> None:
-        """Send the step, in batches if it is large. The last batch holds the metric STEP, which
-        marks the step as complete."""
+        """Send the step in batches. STEP_MARKER goes last, because it marks the step complete."""
         from mlflow.entities import Metric
 
         known, at = self._known[self._key(run)], _milliseconds(step.at)
@@ -133,8 +125,7 @@ class MlflowTracker:
         return self._experiment_override or asked
 
     def _find_run(self, run: TrackedRun) -> _RunState | None:
-        """Find the MLflow run of a training, or return None if there is none. Raises TrackerRefuses
-        if the run or its experiment was deleted."""
+        """Find the training's run. Raises TrackerRejected if it or its experiment was deleted."""
         name = self._experiment(run)
         experiment = self._client.get_experiment_by_name(name)
         if experiment is None:
@@ -199,8 +190,7 @@ class MlflowTracker:
 
     @contextlib.contextmanager
     def _translating_errors(self, run: TrackedRun) -> Iterator[None]:
-        """Turn errors of MLflow's client into TrackerRefuses or TrackerUnavailable, and forget the
-        run's state, so that the next call reads this state again."""
+        """Translate client errors, and drop the cached state so that the next call rereads it."""
         try:
             yield
         except (TrackerRejected, TrackerUnavailable):
@@ -211,8 +201,7 @@ class MlflowTracker:
             raise self._translate_error(error) from error
 
     def _translate_error(self, error: Exception) -> TrackerRejected | TrackerUnavailable:
-        """Turn an error of MLflow's client into TrackerUnavailable if a later try may succeed,
-        otherwise into TrackerRefuses."""
+        """TrackerUnavailable if a retry may succeed, otherwise TrackerRejected."""
         from mlflow.exceptions import MlflowException, RestException
 
         where = f"MLflow at {redact(self._uri)}"

@@ -1,8 +1,4 @@
-"""Sends new rounds of trainings to a tracker, such as MLflow.
-
-If a tracker does not answer, `RetryingTracker` prints one warning, and tries again until the tracker
-answers.
-"""
+"""Sends new rounds to a tracker, and rides out its outages with one warning and back-off."""
 
 import time
 from collections.abc import Callable
@@ -10,6 +6,7 @@ from dataclasses import dataclass
 
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import Training
+from fedoperator.common import backoff
 from fedoperator.tracking import sync
 from fedoperator.tracking.run_data import TrackedRun
 from fedoperator.tracking.sync import Sink, TrackerRejected, TrackerUnavailable
@@ -17,8 +14,7 @@ from fedoperator.tracking.sync import Sink, TrackerRejected, TrackerUnavailable
 INITIAL_DELAY = 1.0
 MAX_DELAY = 60.0
 REJECTED_DELAY = 300.0
-"""Seconds until the next try after a tracker has refused a training; a user has to solve the
-problem first."""
+"""Seconds before retrying a rejected training, which needs a user to fix it first."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,16 +26,14 @@ class Output:
 
 
 class RetryingTracker:
-    """Sends any number of trainings to one tracker. The methods of `RetryingTracker` raise no
-    exceptions."""
+    """Sends any number of trainings to one tracker, and never raises its errors."""
 
     def __init__(self, name: str, sink: Sink, output: Output) -> None:
         self.name = name
         self._sink = sink
         self._output = output
-        self._pause = INITIAL_DELAY
-        self._outage: str | None = None
-        """The last printed problem while the tracker is unavailable, else None."""
+        self._failures = 0
+        """Consecutive attempts in which the tracker was unavailable."""
         self._not_before = 0.0
         self._rejected: dict[str, tuple[float, str]] = {}
         """uid of a training → time of the next try, and the last printed problem."""
@@ -47,8 +41,7 @@ class RetryingTracker:
         """uid of a training → the printed address of its run in the tracker."""
 
     def update(self, training: Training, get_round: Callable[[int], FederatedRound | None]) -> bool:
-        """Send the rounds of a training that the tracker lacks. Returns whether the tracker then
-        has all finished rounds."""
+        """Send the missing rounds. Returns whether the tracker now has all finished rounds."""
         retry_at, last_error = self._rejected.get(training.uid, (0.0, ""))
         if time.monotonic() < max(self._not_before, retry_at):
             return False
@@ -56,9 +49,9 @@ class RetryingTracker:
             _, where = sync.catch_up(training, get_round, self._sink)
         except TrackerUnavailable as error:
             self._mark_unavailable(str(error))
-            # The data of this training may have caused the tracker's error, so send all other
-            # trainings first.
-            self._rejected[training.uid] = (self._not_before + self._pause, last_error)
+            # This training's data may have caused the error, so let the others go first.
+            extra = backoff.delay(self._failures + 1, INITIAL_DELAY, MAX_DELAY)
+            self._rejected[training.uid] = (self._not_before + extra, last_error)
             return False
         except TrackerRejected as error:
             if str(error) != last_error:
@@ -73,8 +66,7 @@ class RetryingTracker:
         return True
 
     def abandon(self, run: TrackedRun) -> bool:
-        """Mark a training's run in the tracker as ended early. Returns False if the tracker is
-        unavailable."""
+        """Mark a run as ended early. Returns False if the tracker is unavailable."""
         if time.monotonic() < self._not_before:
             return False
         try:
@@ -93,13 +85,13 @@ class RetryingTracker:
         self._announced.pop(uid, None)
 
     def _mark_unavailable(self, message: str) -> None:
-        if self._outage is None:
-            self._output.warn(f"{message}; the training goes on without it")
-        self._outage = message
-        self._not_before = time.monotonic() + self._pause
-        self._pause = min(2 * self._pause, MAX_DELAY)
+        if not self._failures:
+            self._output.warn(f"{message}; training continues without it")
+        self._failures += 1
+        delay = backoff.delay(self._failures, INITIAL_DELAY, MAX_DELAY)
+        self._not_before = time.monotonic() + delay
 
     def _mark_available(self) -> None:
-        if self._outage is not None:
+        if self._failures:
             self._output.info(f"{self.name} is available again")
-        self._outage, self._pause = None, INITIAL_DELAY
+        self._failures = 0

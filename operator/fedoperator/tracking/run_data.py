@@ -1,7 +1,5 @@
-"""Turns a training into a run of a tracker, such as MLflow, and each round into a step of this run.
-
-The values of a step have names like global/accuracy, which docs/how-to/tracking.md lists.
-"""
+"""Maps a training to a tracker's run, and each round to a step with values such as global/accuracy.
+The names are listed in docs/how-to/tracking.md."""
 
 import json
 import re
@@ -17,16 +15,15 @@ from fedoperator.api import round as round_api
 from fedoperator.api.round import FederatedRound, TaskStatus
 from fedoperator.api.training import Training
 from fedoperator.api.validation import immutability
+from fedoperator.common.formatting import truncate
 from fedoperator.rounds import evaluation, quarantine
 from fedtrain import contract
 
 MAX_PARTICIPANTS = 64
-"""Maximum number of participants that have values of their own; for a larger training, trackers get
-only sums and means."""
+"""Trainings with more participants than this log only sums and means."""
 
 MAX_PARAMS = 200
-"""Maximum number of parameters of a run in a tracker. If a training has more parameters, also
-nested ones, the tracker gets only the first 200."""
+"""Parameters beyond this number, counting nested ones, are not logged."""
 
 MAX_TEXT = 500
 """Maximum number of characters of a parameter or a tag, which every version of MLflow accepts."""
@@ -40,8 +37,7 @@ _NOT_TRACKED = frozenset({"exchange", "security", "network"})
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TrackedRun:
-    """A training as a run of a tracker. uid: the training's uid; params: the fields of the spec
-    that are fixed once the training has started."""
+    """A training as a tracker's run. `params` are the spec's immutable fields."""
 
     uid: str
     name: str
@@ -56,8 +52,7 @@ class TrackedRun:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Step:
-    """A finished round as a step of a tracker's run. at: the time at which the round's model was
-    published."""
+    """A finished round as a step of a run. `at` is when its model was published."""
 
     number: int
     at: datetime
@@ -78,7 +73,7 @@ def build_run(training: Training) -> TrackedRun:
         started_at=status.started_at,
         finished_at=status.finished_at,
         params=_params(training),
-        tags={f"fedtrain.{name}": _truncate(value) for name, value in _tags(training).items()},
+        tags=_qualify(_tags(training)),
     )
 
 
@@ -94,8 +89,7 @@ def is_final(training: Training, record: FederatedRound) -> bool:
     # The evaluation of a model ends during the next round at the latest.
     if number < training.status.round - 1:
         return True
-    # A spent privacy budget can end the training early, and the training's last model is always
-    # evaluated.
+    # A spent budget can end the training early, and the last model is always evaluated.
     if spec.budget is not None:
         return False
     # The model before an abandoned round is always evaluated, too.
@@ -114,7 +108,7 @@ def build_step(training: Training, record: FederatedRound) -> Step:
         number=record.spec.round,
         at=ended,
         values=dict(_values(training, record)),
-        tags={f"fedtrain.{name}": _truncate(value) for name, value in _lineage(record).items()},
+        tags=_qualify(_lineage(record)),
     )
 
 
@@ -189,14 +183,13 @@ def _params(training: Training) -> dict[str, str]:
 
 
 def _flatten(name: str, value: Any) -> Iterator[tuple[str, str]]:
-    """(name, text) of each value in a field: nested keys are joined by dots, and values other than
-    strings are JSON."""
+    """Flatten nested keys with dots, and encode values other than strings as JSON."""
     if isinstance(value, dict):
         for key, inner in value.items():
             yield from _flatten(f"{name}.{key}", inner)
     elif value is not None:
         text = value if isinstance(value, str) else json.dumps(value, sort_keys=True)
-        yield re.sub(r"[^A-Za-z0-9_.\- ]", "_", name)[:250], _truncate(text)
+        yield re.sub(r"[^A-Za-z0-9_.\- ]", "_", name)[:250], truncate(text, MAX_TEXT)
 
 
 def _tags(training: Training) -> dict[str, str]:
@@ -219,8 +212,7 @@ def _tags(training: Training) -> dict[str, str]:
 
 
 def _lineage(record: FederatedRound) -> dict[str, str]:
-    """The tags that a round adds to a tracker's run: the digest of the initial model, why the
-    round was abandoned, or the participants without an accepted update."""
+    """A round's tags: the initial model's digest, why it was abandoned, or who was missing."""
     status, number = record.status, record.spec.round
     if number == 0:
         return {"initial.digest": status.global_model.digest if status.global_model else ""}
@@ -230,5 +222,5 @@ def _lineage(record: FederatedRound) -> dict[str, str]:
     return {"missing": f"round {number}: {', '.join(lost)}"} if lost else {}
 
 
-def _truncate(text: str) -> str:
-    return text if len(text) <= MAX_TEXT else text[: MAX_TEXT - 4] + " ..."
+def _qualify(tags: Mapping[str, str]) -> dict[str, str]:
+    return {f"fedtrain.{name}": truncate(value, MAX_TEXT) for name, value in tags.items()}

@@ -10,44 +10,36 @@ from fedoperator.tracking.run_data import Step, TrackedRun
 
 
 class TrackerUnavailable(Exception):
-    """The tracker does not answer, so `Patient` tries again later. The exception's text
-    describes the problem in one sentence."""
+    """The tracker is not responding; a later attempt may succeed."""
 
 
 class TrackerRejected(Exception):
-    """The tracker refuses a training until a user has solved the problem. The exception's text
-    describes the problem and the remedy in one sentence."""
+    """The tracker rejects a training until a user fixes the problem that the message names."""
 
 
 class Sink(Protocol):
-    """An object that sends data to a tracker. Each method can be called again after a failure, and
-    may raise TrackerUnavailable or TrackerRefuses."""
+    """A tracker backend. Methods may raise either error above, and are safe to retry."""
 
     def begin(self, run: TrackedRun) -> int:
-        """Make the training's run in the tracker if it does not exist. Returns the number of the
-        first step that is not complete in the tracker."""
+        """Create the run if needed, and return the number of its first incomplete step."""
 
     def send(self, run: TrackedRun, step: Step) -> None:
         """Send the next step of the run to the tracker, with all values of this step."""
 
     def update_run(self, run: TrackedRun) -> str:
-        """Send the run's state, parameters and tags to the tracker. Returns the address at which
-        users find the run."""
+        """Send the run's state, parameters and tags, and return where users can find it."""
 
     def abandon(self, run: TrackedRun) -> None:
-        """Mark the tracker's run as ended although the training was not over, because the run will
-        get no more steps."""
+        """End a run that will get no more steps although its training has not finished."""
 
 
 def catch_up(
     training: Training, get_round: Callable[[int], FederatedRound | None], sink: Sink
 ) -> tuple[int, str]:
-    """Send every finished round that the tracker lacks. Returns the number of sent rounds, and the
-    run's address.
+    """Send every finished round that the tracker lacks; return their count and the run's address.
 
-    record_of: a function that returns the FederatedRound of a round's number, or None if the
-    FederatedRound was deleted. `catch_up` sends rounds in order, and stops at the first unfinished
-    round. The last step in the tracker therefore shows the training's progress.
+    `get_round` returns None for a deleted round. Rounds are sent in order up to the first
+    unfinished one, so the tracker's last step shows the training's progress.
     """
     run, status, sent = run_data.build_run(training), training.status, 0
     oldest = max(0, status.round - training.spec.history + 1)
@@ -61,6 +53,6 @@ def catch_up(
             sink.send(run, run_data.build_step(training, record))
         except (ArithmeticError, AssertionError, TypeError, ValueError) as error:
             what = f"round {number} has a value that cannot be sent ({error})"
-            raise TrackerRejected(f"{what}; delete that FederatedRound to go on") from error
+            raise TrackerRejected(f"{what}; delete that FederatedRound to continue") from error
         sent += 1
     return sent, sink.update_run(run)

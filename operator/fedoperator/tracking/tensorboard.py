@@ -1,8 +1,6 @@
-"""Writes trainings for TensorBoard: a folder with an event file for each training, and an event for
-each round.
+"""Writes a TensorBoard event file per training, with one event per round.
 
-TensorBoard's own record writer writes the event files, without torch. If a writer was killed, the
-next writer removes the incomplete last event from the file.
+This uses TensorBoard's record writer, not torch, and drops a partial event left by a killed writer.
 """
 
 import contextlib
@@ -20,31 +18,28 @@ FILE = "events.out.tfevents.0000000000.fedtrain"
 """TensorBoard recognises event files by the part `tfevents` of their name."""
 VERSION = "brain.Event:2"
 MAX_OPEN_FILES = 128
-"""Maximum number of event files that are open at a time. A tracker may write trainings for months,
-and a process can open only 1,024 files."""
+"""A tracker may run for months, while a process can typically open only 1,024 files."""
 _FRAME = 16
 """Bytes around a record of an event file: its length (8) and two checksums (4 each)."""
 
 
 @dataclass(slots=True)
 class _OpenFile:
-    """An event file that this process has locked. steps: the number of the first round that is not
-    in the file."""
+    """An event file that we have locked. `steps` is the first round that it lacks."""
 
     file: BinaryIO
     steps: int
 
 
 class TensorBoardTracker:
-    """Writes event files for TensorBoard. logdir: the folder for `tensorboard --logdir`. below:
-    whether to make a folder in logdir for each namespace."""
+    """Writes event files to `logdir`, optionally in one subdirectory per namespace."""
 
     def __init__(self, logdir: Path, *, per_namespace: bool) -> None:
         try:
             import tensorboard.compat.proto.event_pb2
             import tensorboard.summary.writer.record_writer  # noqa: F401
         except ImportError as error:
-            missing = "tensorboard is not installed; pip install 'fedtrain[tracking]'"
+            missing = "tensorboard is not installed; pip install tensorboard"
             raise TrackerRejected(missing) from error
         self._logdir, self._per_namespace = logdir, per_namespace
         self._files: dict[str, _OpenFile] = {}
@@ -102,7 +97,7 @@ class TensorBoardTracker:
             event = event_pb2.Event.FromString(last)
         except DecodeError as error:
             file.close()
-            remedy = "move it away; all rounds that still have a record are then written again"
+            remedy = "move it aside, and all rounds that still have a FederatedRound are rewritten"
             raise TrackerRejected(f"{folder / FILE} is damaged; {remedy}") from error
         return _OpenFile(file, 0 if event.file_version else event.step + 1)
 

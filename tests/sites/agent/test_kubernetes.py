@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from devcluster import played
-from fedoperator.cli.commands import allowlist
+from fedoperator.cli.commands.allowlist import sync
 from fedoperator.client.kube import KubeClient
 from fedoperator.kube.api_session import ApiSession, load_config
 from fedoperator.resources.site_protocol import Offer
@@ -156,7 +156,7 @@ async def test_work_waits_for_the_allowlist_but_does_not_end_without_it(agent):
     second = agent.coordinator.offer("north", model, number=2, image=IMAGE)
     assert "fedtrain allowlist" in (await agent.told(second, steps.SITE_NOT_READY)).message
     assert list(await agent.harness.jobs()) == [TRAIN]
-    allowlist.update(KubeClient(agent.harness.namespace, agent.admin))
+    sync.update(KubeClient(agent.harness.namespace, agent.admin))
     await until(lambda: agent.job(second.workload_name))
 
 

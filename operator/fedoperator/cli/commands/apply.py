@@ -1,9 +1,9 @@
-"""`fedtrain apply FILE`: check a training, create or change it on a cluster, print the changes."""
+"""`fedtrain apply FILE`: create or update a training and its sites on a cluster."""
 
 import argparse
 from typing import TYPE_CHECKING, Any
 
-from fedoperator.cli import parsing as common
+from fedoperator.cli import parsing
 from fedoperator.client import manifest
 from fedoperator.common.errors import UsageError
 
@@ -11,27 +11,26 @@ if TYPE_CHECKING:
     from fedoperator.client.kube import KubeClient
 
 DESCRIPTION = """\
-Create the training in FILE on a cluster, or change the training with the same name. The same
-happens with the FederatedSites in FILE. The file is first checked, as by `fedtrain validate`. The
-command prints one line for each field that changes, and an error for each field that can no
-longer change."""
+Create or update the FederatedTraining and the FederatedSites in FILE. The manifest is validated
+first, as with `fedtrain validate`. Changed fields are listed, and changes to immutable fields
+are rejected."""
 
 
-def add_parser(commands: common.Commands) -> None:
-    apply = common.add_command(
+def add_parser(commands: parsing.Commands) -> None:
+    apply = parsing.add_command(
         commands,
         "apply",
-        help="create a training on a cluster, or change it",
+        help="create or update a training on a cluster",
         description=DESCRIPTION,
-        exits={0: "the training on the cluster is as in FILE"},
+        exits={0: "the cluster matches FILE"},
     )
     apply.add_argument(
         "file",
         metavar="FILE",
-        help="YAML file with one FederatedTraining and its sites, or - for standard input",
+        help="manifest with one FederatedTraining and its sites, or - for standard input",
     )
-    apply.add_argument("--dry-run", action="store_true", help="only print the changes")
-    common.add_cluster_flags(apply)
+    apply.add_argument("--dry-run", action="store_true", help="print changes without applying them")
+    parsing.add_cluster_flags(apply)
     apply.set_defaults(act=run)
 
 
@@ -42,9 +41,7 @@ def run(options: argparse.Namespace) -> int:
     given = manifest.load_valid(options.file)
     metadata = given.training["metadata"]
     if "name" not in metadata:
-        raise UsageError(
-            f"{options.file}: metadata.name is missing; apply needs it to find the training"
-        )
+        raise UsageError(f"{options.file}: metadata.name is required")
     namespace = metadata.get("namespace")
     if options.namespace and namespace and options.namespace != namespace:
         where = f"{options.file}: metadata.namespace is {namespace}, but -n is {options.namespace}"
@@ -62,14 +59,13 @@ def run(options: argparse.Namespace) -> int:
 def _print_changes(
     server: "KubeClient", document: dict[str, Any], lines: list[str] | None, dry_run: bool
 ) -> None:
-    """Print what `fedtrain apply` has changed in a training or site, or would change without
-    --dry-run."""
+    """Print the outcome for one resource; `lines` is None if it is new."""
     what = "site " if manifest.is_site(document) else ""
     who = f"{what}{document['metadata']['name']} in namespace {server.namespace}"
     would = "would be " if dry_run else ""
     if lines is None:
         print(f"{who} {would}created")
     elif not lines:
-        print(f"{who} already matches the file")
+        print(f"{who} unchanged")
     else:
         print("\n  ".join([f"{who} {would}changed:", *lines]))

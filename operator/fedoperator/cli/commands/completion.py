@@ -3,30 +3,26 @@
 import argparse
 from collections.abc import Callable
 
-from fedoperator.cli import parsing as common
+from fedoperator.cli import parsing
 from fedoperator.common.errors import UsageError
 
 SHELLS = ("bash", "zsh", "tcsh")
 DESCRIPTION = """\
-Print a script with which a shell completes commands and options:
+Generate a shell completion script. To install it:
 
   bash   fedtrain completion bash > ~/.local/share/bash-completion/completions/fedtrain
-  zsh    fedtrain completion zsh > a folder of your $fpath/_fedtrain
-  tcsh   fedtrain completion tcsh > ~/.fedtrain.tcsh, and source it"""
+  zsh    fedtrain completion zsh > DIR/_fedtrain, with DIR in your $fpath
+  tcsh   fedtrain completion tcsh > ~/.fedtrain.tcsh, then source that file"""
 
 
 def add_parser(
-    commands: common.Commands, build_parser: Callable[[], argparse.ArgumentParser]
+    commands: parsing.Commands, build_parser: Callable[[], argparse.ArgumentParser]
 ) -> None:
-    """Add the subcommand `completion`. whole: a function that creates the parser of the whole
-    command line, including `completion`."""
-    completion = common.add_command(
-        commands,
-        "completion",
-        help="print a completion script for a shell",
-        description=DESCRIPTION,
+    """`build_parser` creates the top-level parser, from which the script is generated."""
+    completion = parsing.add_command(
+        commands, "completion", help="generate a shell completion script", description=DESCRIPTION
     )
-    completion.add_argument("shell", choices=SHELLS)
+    completion.add_argument("shell", choices=SHELLS, help="target shell")
     completion.set_defaults(act=lambda options: run(options.shell, build_parser()))
 
 

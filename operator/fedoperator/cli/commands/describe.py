@@ -1,19 +1,23 @@
-"""`fedtrain describe NAME`: the progress of a training, its metrics, its problems, and what to
-do."""
+"""`fedtrain describe NAME`: show a training's status, metrics and problems."""
 
 import argparse
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from datetime import datetime, timedelta
+from datetime import timedelta
 from typing import Any
 
 from fedoperator.api.round import FederatedRound, TaskStatus
+from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training, TrainingSpec
-from fedoperator.cli import parsing as common
-from fedoperator.cli import table
+from fedoperator.cli import parsing, table
 from fedoperator.client import source
 from fedoperator.common import escape
-from fedoperator.local import console
+from fedoperator.common.formatting import (
+    format_metrics,
+    format_seconds,
+    join_first,
+    seconds_between,
+)
 from fedoperator.report import baselines_table
 from fedoperator.rounds import abandonment, anomalies, privacy_budget, quarantine
 from fedoperator.runtime.run_directory import NAMESPACE
@@ -24,23 +28,23 @@ _MAX_BUDGETS = 10
 """Maximum number of participants whose privacy budget `describe` shows."""
 _MAX_EVENTS = 10
 _MAX_ABANDONED = 3
+_EVENT_FIELDS = ("lastTimestamp", "type", "reason", "message")
 
 
-def add_parser(commands: common.Commands) -> None:
-    describe = common.add_command(
+def add_parser(commands: parsing.Commands) -> None:
+    describe = parsing.add_command(
         commands,
         "describe",
-        help="show the state of a training and its problems",
+        help="show a training's status, metrics and problems",
         description=(
-            "Show how far a training is, its metrics, why it does not go on, and what to do about "
-            "it."
+            "Show a training's progress and metrics, what is blocking it, and what to do next."
         ),
     )
-    common.add_training_name(describe)
-    common.add_cluster_flags(describe)
-    common.add_output_flag(describe)
+    parsing.add_training_name(describe)
+    parsing.add_cluster_flags(describe)
+    parsing.add_output_flag(describe)
     describe.add_argument(
-        "--all", action="store_true", help=f"all rounds, not only the last {_MAX_ROUNDS}"
+        "--all", action="store_true", help=f"show all rounds (default: the last {_MAX_ROUNDS})"
     )
     describe.set_defaults(act=run)
 
@@ -50,41 +54,29 @@ def run(options: argparse.Namespace) -> int:
     training = found.get_training()
     records, events = found.list_rounds(training), found.list_events()
     if options.output == "json":
-        common.print_json(to_json(training, records, events))
+        parsing.print_json(to_json(training, records, events))
         return 0
     interrupted = not (found.is_active or training.status.terminal)
     for line in summarize(training, records, found.location, options.name, interrupted):
         print(escape.line(line))
     shown = [r for r in records if r.spec.round > 0][0 if options.all else -_MAX_ROUNDS :]
-    if shown:
-        print()
-        table.print_table(_ROUND_HEADERS, [_round_row(record) for record in shown])
+    _print_section(_ROUND_HEADERS, [_round_row(record) for record in shown])
     _print_baselines(training)
     lost = [*list_dropouts(shown), *list_failed_evaluations(shown)]
-    if lost:
-        print()
-        table.print_table(("round", "without", "reason", "message"), lost)
-    waits = [] if training.status.terminal else list(list_waiting(records))
-    if waits:
-        print()
-        table.print_table(("round", "waits", "reason", "message"), waits)
-    if training.status.conditions:
-        print()
-        rows = [(c.type, c.status, c.reason, c.message) for c in training.status.conditions]
-        table.print_table(("condition", "status", "reason", "message"), rows)
-    if events:
-        print()
-        event_rows = [
-            (
-                e.get("lastTimestamp") or "",
-                e.get("type", ""),
-                e.get("reason", ""),
-                e.get("message") or "",
-            )
-            for e in events[-_MAX_EVENTS:]
-        ]
-        table.print_table(("when", "type", "event", "message"), event_rows)
+    _print_section(("round", "missing", "reason", "message"), lost)
+    if not training.status.terminal:
+        _print_section(("round", "waiting", "reason", "message"), list(list_waiting(records)))
+    conditions = [(c.type, c.status, c.reason, c.message) for c in training.status.conditions]
+    _print_section(("condition", "status", "reason", "message"), conditions)
+    recent = [[event.get(name) for name in _EVENT_FIELDS] for event in events[-_MAX_EVENTS:]]
+    _print_section(("time", "type", "event", "message"), recent)
     return 0
+
+
+def _print_section(headers: Sequence[str], rows: Sequence[Sequence[object]]) -> None:
+    if rows:
+        print()
+        table.print_table(headers, rows)
 
 
 def _print_baselines(training: Training) -> None:
@@ -99,147 +91,133 @@ def _print_baselines(training: Training) -> None:
 
 
 def summarize(
-    training: Training, records: Sequence[FederatedRound], where: str, given: str, interrupted: bool
+    training: Training, records: Sequence[FederatedRound], where: str, name: str, interrupted: bool
 ) -> Iterator[str]:
-    """Sentences that describe the state of a training. given: the training's name as the user typed
-    it. interrupted: whether `fedtrain run` has ended although the training is not over."""
-    status = training.status
-    state = (
-        f"interrupted in the phase {_describe_phase(training)}"
-        if interrupted
-        else _describe_phase(training)
+    """The labeled lines at the top of the output.
+
+    Args:
+        name: The training or run directory as the user typed it, for the suggested command.
+        interrupted: Whether `fedtrain run` exited before the training ended.
+    """
+    fields = [
+        ("Name", f"{training.name} ({where})"),
+        *_describe_progress(training, records, interrupted),
+        *_describe_models(training.status),
+        *(_describe_budget(training.spec, records[-1]) if records else ()),
+        *_describe_problems(training.status, records),
+        ("Next step", _next_step(training, name, interrupted)),
+    ]
+    return (f"{label + ':':<13}{value}" for label, value in fields if value)
+
+
+def _describe_progress(
+    training: Training, records: Sequence[FederatedRound], interrupted: bool
+) -> Iterator[tuple[str, str]]:
+    status, spec = training.status, training.spec
+    seconds = seconds_between(status.started_at, status.finished_at)
+    phase = status.phase + (
+        "" if seconds is None else f" after {timedelta(seconds=round(seconds))}"
     )
-    yield f"{training.name} {where} is {state}"
-    yield _describe_progress(training)
-    if status.base is not None:
-        yield f"The base model is {status.base.hub} at commit {status.base.commit}."
-    model = status.global_model
-    if status.metrics:
-        of = f" of round {status.evaluated_round}" if status.evaluated_round is not None else ""
-        yield f"The global model{of} has {', '.join(console.format_metrics(status.metrics))}."
-    if status.best is not None and status.best.round != status.evaluated_round:
-        value = f"{status.best.metric} {status.best.value:.4g}"
-        yield f"The best model is that of round {status.best.round}, with {value}."
-    causes = [(r.spec.round, r.status.abandoned) for r in records if r.status.abandoned]
-    for number, cause in causes[-_MAX_ABANDONED:]:
-        yield f"Round {number} was abandoned: {cause.reason}: {cause.message}."
-    if records:
-        yield from _describe_budget(training.spec, records[-1])
-    if model is not None:
-        yield f"The model is {model.path} on the exchange, {model.digest}."
-    if status.reason and status.phase != "Succeeded":
-        yield f"Why it does not go on: {status.reason}: {status.message}"
-    counts = status.participants
+    yield "Status", f"Interrupted (was {phase})" if interrupted else phase
+    abandoned = ", ".join(map(str, status.abandoned_rounds or ()))
+    done = f"{status.published_rounds} of {spec.rounds} completed"
+    yield "Rounds", f"{done}; abandoned: {abandoned}" if abandoned else done
+    yield "Strategy", spec.strategy.name
     if interrupted:
-        yield f"No `fedtrain run` uses {given} now."
-    elif records and any(task.is_open for task in records[-1].status.alone):
-        tasks = records[-1].status.alone
-        done = sum(not task.is_open for task in tasks)
-        yield f"The participants train alone, as a baseline: {done} of {len(tasks)} are done."
+        return
+    counts, alone = status.participants, records[-1].status.alone if records else ()
+    if any(task.is_open for task in alone):
+        finished = sum(not task.is_open for task in alone)
+        yield "Baseline", f"training each participant alone, {finished} of {len(alone)} done"
     elif counts.invited and not status.terminal:
-        parts = [f"{counts.invited} invited", f"{counts.running} running"]
-        parts += [f"{counts.reported} reported", f"{counts.failed} failed"]
-        yield f"In round {status.round}: {', '.join(parts)}."
-    if (published := anomalies.find_newest(records)) is not None:
-        yield from _describe_published(published)
-    if records:
-        out = quarantine.list_excluded(records[-1])
-        if out:
-            yield f"In quarantine, because they lost too many rounds: {', '.join(out)}."
-    why = Counter((name, reason) for _, name, reason, _ in list_dropouts(records))
-    for (name, reason), count in why.most_common(3):
-        if count > 1:
-            yield f"{name} was missing in {count} rounds because of {reason}."
-    todo = _next_step(training, given)
-    if interrupted and not todo:
-        todo = f"run `fedtrain run FILE --out {given}` again; the training goes on where it stopped"
-    if todo:
-        yield f"What to do: {todo}"
+        active = f"{counts.invited} invited, {counts.running} running"
+        yield "This round", f"{active}, {counts.reported} reported, {counts.failed} failed"
 
 
-def _describe_published(record: FederatedRound) -> Iterator[str]:
-    """Sentences about the norm of a round's sealed mean, and about what is probably wrong."""
-    number, measured = record.spec.round, record.status.measured
-    if measured is not None and measured.mean_norm is not None and measured.norm_bound:
-        share = f"{100 * measured.mean_norm / measured.norm_bound:.3g}% of the bound"
-        yield f"The mean update of round {number} has norm {measured.mean_norm:.3g}, {share}."
-    for _, message in anomalies.detect(record.status):
-        yield f"Check round {number}: {message}."
+def _describe_models(status: TrainingStatus) -> Iterator[tuple[str, str]]:
+    if status.metrics:
+        suffix = "" if status.evaluated_round is None else f" (round {status.evaluated_round})"
+        yield "Metrics", format_metrics(status.metrics, ", ") + suffix
+    if (best := status.best) is not None and best.round != status.evaluated_round:
+        yield "Best model", f"{best.metric} {best.value:.4g} (round {best.round})"
+    if status.base is not None:
+        yield "Base model", f"{status.base.hub} at commit {status.base.commit}"
+    if status.global_model is not None:
+        yield "Model", f"{status.global_model.path} on the exchange"
+        yield "Digest", status.global_model.digest
 
 
-def _describe_budget(spec: TrainingSpec, last: FederatedRound) -> Iterator[str]:
-    """Sentences about the part of the privacy budget (epsilon) that each participant's patients
-    have spent."""
+def _describe_budget(spec: TrainingSpec, last: FederatedRound) -> Iterator[tuple[str, str]]:
     if spec.budget is None:
         return
-    limit = f"epsilon {spec.budget.epsilon:g} at delta {spec.budget.delta:g}"
-    most = sorted(privacy_budget.epsilons(spec, last).items(), key=lambda one: -one[1])
-    each = ", ".join(
-        f"{name} {privacy_budget.format_epsilon(spent)}" for name, spent in most[:_MAX_BUDGETS]
-    )
-    more = f" and {len(most) - _MAX_BUDGETS} more with less" if len(most) > _MAX_BUDGETS else ""
-    yield f"Each patient has a budget of {limit}; spent so far: {each or 'nothing'}{more}."
-    if spent := privacy_budget.list_spent(spec, last):
-        names = ", ".join(spent)
-        yield f"No later round invites {names}, whose patients have too little budget left."
+    yield "Budget", f"epsilon {spec.budget.epsilon:g} per patient at delta {spec.budget.delta:g}"
+    ranked = sorted(privacy_budget.epsilons(spec, last).items(), key=lambda item: -item[1])
+    spent = [f"{name} {privacy_budget.format_epsilon(epsilon)}" for name, epsilon in ranked]
+    yield "Spent", join_first(spent, _MAX_BUDGETS) or "nothing"
+    if exhausted := privacy_budget.list_spent(spec, last):
+        yield "Exhausted", f"{', '.join(exhausted)} (no longer invited)"
 
 
-def _describe_phase(training: Training) -> str:
-    status = training.status
-    took = _format_elapsed(status.started_at, status.finished_at)
-    return f"{status.phase}{f' after {took}' if took else ''}."
+def _describe_problems(
+    status: TrainingStatus, records: Sequence[FederatedRound]
+) -> Iterator[tuple[str, str]]:
+    if (published := anomalies.find_newest(records)) is not None:
+        number, stats = published.spec.round, published.status.measured
+        if stats is not None and stats.mean_norm is not None and stats.norm_bound:
+            share = f"{100 * stats.mean_norm / stats.norm_bound:.3g}% of the bound"
+            yield "Mean update", f"norm {stats.mean_norm:.3g} in round {number}, {share}"
+        for _, message in anomalies.detect(published.status):
+            yield "Warning", f"round {number}: {message}"
+    causes = [(r.spec.round, r.status.abandoned) for r in records if r.status.abandoned]
+    for number, cause in causes[-_MAX_ABANDONED:]:
+        yield "Abandoned", f"round {number}: {cause.reason}: {cause.message}"
+    if records and (excluded := quarantine.list_excluded(records[-1])):
+        yield "Quarantined", f"{', '.join(excluded)} (missed too many rounds)"
+    dropouts = Counter((name, reason) for _, name, reason, _ in list_dropouts(records))
+    for (name, reason), count in dropouts.most_common(3):
+        if count > 1:
+            yield "Warning", f"{name} missed {count} rounds ({reason})"
+    if status.reason and status.phase != "Succeeded":
+        label = "Blocked by" if status.phase == "Blocked" else "Reason"
+        yield label, f"{status.reason}: {status.message}"
 
 
-def _describe_progress(training: Training) -> str:
-    status, spec = training.status, training.spec
-    done = f"{status.published_rounds} of at most {spec.rounds} rounds are published"
-    abandoned = ", ".join(map(str, status.abandoned_rounds or ()))
-    return f"{done}, by {spec.strategy.name}{f'; abandoned: {abandoned}' if abandoned else ''}."
-
-
-def _next_step(training: Training, name: str) -> str:
+def _next_step(training: Training, name: str, interrupted: bool) -> str:
+    is_local, spec = training.namespace == NAMESPACE, training.spec
+    rerun = f"rerun `fedtrain run FILE --out {name}`"
     match training.status.phase:
-        case "Suspended":
-            return f"fedtrain resume {name}"
+        case "Succeeded" if spec.adapters is not None or spec.recipe is not None:
+            merge = "" if spec.adapters is None else " --merge"
+            return f"fedtrain {'export' if is_local else 'models push'} {name} OUT{merge}"
         case "Succeeded":
             return f"fedtrain models download {name} OUT"
         case "Failed":
-            return f"fedtrain logs {name}, then start a new training from the last model"
+            return f"check `fedtrain logs {name}`, then start a new training from the last model"
+        case "Suspended":
+            return f"unset spec.suspend, then {rerun}" if is_local else f"fedtrain resume {name}"
         case "Blocked":
-            if training.namespace == NAMESPACE:
-                return "follow the message above, then run the same command again"
-            return "follow the message above; the training then goes on by itself"
-    return ""
+            then = f", then {rerun}" if is_local else "; the training resumes automatically"
+            return f"fix the problem above{then}"
+    return f"{rerun} to resume" if interrupted else ""
 
 
 _ROUND_HEADERS = ("round", "phase", "accepted", "metrics", "worst", "seconds", "missing")
 
 
 def _round_row(record: FederatedRound) -> tuple[object, ...]:
-    status = record.status
-    spent = [p.epsilon for p in status.participants if p.epsilon is not None]
-    epsilon = [f"epsilon {privacy_budget.format_epsilon(max(spent))}"] if spent else []
-    metrics = "  ".join([*console.format_metrics(status.metrics), *epsilon])
-    missing = [p.name for p in status.participants if p.state not in ("Accepted", "Reported")]
-    over = status.phase == "Published"
-    accepted = sum(p.state == "Accepted" for p in status.participants)
-    count = f"{accepted}/{len(status.participants)}"
-    seconds = _seconds(status.started_at, status.published_at)
-    names = ", ".join(missing[:3]) + (f" and {len(missing) - 3} more" if len(missing) > 3 else "")
-    return (
-        record.spec.round,
-        status.phase,
-        count,
-        metrics,
-        status.worst,
-        "" if seconds is None else f"{seconds:.1f}",
-        names if over else "",
-    )
+    status, tasks = record.status, record.status.participants
+    metrics = format_metrics(status.metrics)
+    if spent := [p.epsilon for p in tasks if p.epsilon is not None]:
+        metrics = f"{metrics}  epsilon {privacy_budget.format_epsilon(max(spent))}".lstrip()
+    accepted = f"{sum(p.state == 'Accepted' for p in tasks)}/{len(tasks)}"
+    seconds = format_seconds(seconds_between(status.started_at, status.published_at))
+    missing = [p.name for p in tasks if p.state not in ("Accepted", "Reported")]
+    names = join_first(missing, 3) if status.phase == "Published" else ""
+    return record.spec.round, status.phase, accepted, metrics, status.worst, seconds, names
 
 
 def list_dropouts(records: Sequence[FederatedRound]) -> Iterator[tuple[int, str, str, str]]:
-    """(round, participant, reason, message) of every participant whose update is missing in a
-    round's model, except those that are missing only because the round was abandoned."""
+    """(round, participant, reason, message) per missing update, unless lost to abandonment."""
     for record in records:
         for p in record.status.participants:
             if p.is_lost and p.reason != abandonment.REASON:
@@ -257,8 +235,7 @@ def list_failed_evaluations(
 
 
 def list_waiting(records: Sequence[FederatedRound]) -> Iterator[tuple[int, str, str, str]]:
-    """(round, task, reason, message) of every unfinished task that has to wait or is tried
-    again."""
+    """(round, task, reason, message) for each task that is waiting or being retried."""
     for record in records[-2:]:
         for role, task in record.status.tasks():
             if task.is_open and task.reason:
@@ -267,15 +244,12 @@ def list_waiting(records: Sequence[FederatedRound]) -> Iterator[tuple[int, str, 
 
 
 def _reason_and_message(task: TaskStatus) -> tuple[str, str]:
-    """Why a task has failed or has to wait, as (reason in one word, message)."""
     return task.reason or task.state, task.message or task.last_failure
 
 
 def to_json(
     training: Training, records: Sequence[FederatedRound], events: Sequence[dict[str, Any]]
 ) -> dict[str, Any]:
-    """The training's spec, status, rounds and events, for the JSON output of `fedtrain
-    describe`."""
     return {
         "name": training.name,
         "namespace": training.namespace,
@@ -283,17 +257,5 @@ def to_json(
         "spec": training.spec.to_dict(),
         "status": training.status.to_dict(),
         "rounds": [{"spec": r.spec.to_dict(), "status": r.status.to_dict()} for r in records],
-        "events": [
-            {name: event.get(name) for name in ("lastTimestamp", "type", "reason", "message")}
-            for event in events
-        ],
+        "events": [{name: event.get(name) for name in _EVENT_FIELDS} for event in events],
     }
-
-
-def _seconds(start: datetime | None, end: datetime | None) -> float | None:
-    return None if start is None or end is None else (end - start).total_seconds()
-
-
-def _format_elapsed(start: datetime | None, end: datetime | None) -> str:
-    seconds = _seconds(start, end)
-    return "" if seconds is None else str(timedelta(seconds=round(seconds)))

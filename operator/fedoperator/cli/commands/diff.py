@@ -3,46 +3,44 @@
 import argparse
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import TrainingSpec
-from fedoperator.cli import parsing as common
-from fedoperator.cli import table
+from fedoperator.cli import parsing, table
 from fedoperator.client import changes, manifest, source
+from fedoperator.common.formatting import seconds_between
 
 DESCRIPTION = """\
-Compare two trainings. The command prints the fields that differ. Then it prints for each round
-whether the models have the same bytes, the metrics, and the durations. Models with a sha256: and
-a blake3: digest cannot be compared, so their row says "unknown". A and B can each be a file, the
---out folder of a run, or NAME or NAMESPACE/NAME on the cluster."""
+Compare two trainings: first the spec fields that differ, then each round's model digest, metrics
+and duration. A and B can each be a manifest, the --out directory of a local run, or NAME or
+NAMESPACE/NAME on the cluster.
+
+A sha256 digest cannot be compared with a blake3 digest, so such rounds are shown as "unknown"."""
 
 EXIT_DIFFERENT = 3
 _MODELS = {True: "same", False: "differs", None: "unknown"}
 
 
-def add_parser(commands: common.Commands) -> None:
-    diff = common.add_command(
+def add_parser(commands: parsing.Commands) -> None:
+    diff = parsing.add_command(
         commands,
         "diff",
         help="compare two trainings",
         description=DESCRIPTION,
-        exits={
-            0: "the trainings do not differ",
-            EXIT_DIFFERENT: "the trainings differ in a field or in a model",
-        },
+        exits={0: "no differences", EXIT_DIFFERENT: "the specs or the models differ"},
     )
     for name in ("A", "B"):
-        diff.add_argument(name.lower(), metavar=name, help="a file, the folder of a run, or a name")
-    common.add_cluster_flags(diff)
-    common.add_output_flag(diff)
+        diff.add_argument(name.lower(), metavar=name, help="manifest, run directory or name")
+    parsing.add_cluster_flags(diff)
+    parsing.add_output_flag(diff)
     diff.set_defaults(act=run)
 
 
 @dataclass(frozen=True, slots=True)
 class Side:
-    """One of the two compared trainings. spec: the training's spec, with the defaults of fields
-    that the user left out."""
+    """One of the two trainings; `spec` has its defaults filled in."""
 
     spec: dict[str, Any]
     rounds: Mapping[int, FederatedRound]
@@ -55,7 +53,7 @@ def run(options: argparse.Namespace) -> int:
     differ = bool(fields) or any(row["same"] is False for row in rows)
     if options.output == "json":
         changed = [{"field": f, "a": a, "b": b} for f, a, b in fields]
-        common.print_json({"fields": changed, "rounds": rows})
+        parsing.print_json({"fields": changed, "rounds": rows})
         return EXIT_DIFFERENT if differ else 0
     for change in fields:
         print(changes.format_change(*change))
@@ -80,8 +78,6 @@ def _load_side(given: str, options: argparse.Namespace) -> Side:
 
 
 def _is_file(given: str) -> bool:
-    from pathlib import Path
-
     try:
         return given == "-" or Path(given).is_file() or given.endswith((".yaml", ".yml", ".json"))
     except (OSError, ValueError):
@@ -89,8 +85,7 @@ def _is_file(given: str) -> bool:
 
 
 def compare_rounds(a: Side, b: Side) -> Iterator[dict[str, Any]]:
-    """A row that compares the models, metrics and durations, for each round in which both trainings
-    have a model."""
+    """One row for each round in which both trainings published a model."""
     for number in sorted(a.rounds.keys() & b.rounds.keys()):
         one, other = (side.rounds[number].status for side in (a, b))
         if one.global_model is None or other.global_model is None:
@@ -111,9 +106,7 @@ def _is_same_model(one: str, other: str) -> bool | None:
 
 def _summarize_round(record: FederatedRound) -> dict[str, Any]:
     status = record.status
-    seconds = None
-    if status.started_at is not None and status.published_at is not None:
-        seconds = (status.published_at - status.started_at).total_seconds()
+    seconds = seconds_between(status.started_at, status.published_at)
     digest = status.global_model.digest if status.global_model else None
     return {"digest": digest, "metrics": dict(status.metrics), "seconds": seconds}
 
@@ -127,7 +120,6 @@ def _cells(row: dict[str, Any], names: Sequence[str]) -> list[str]:
 
 
 def _format_pair(one: float | None, other: float | None, form: str) -> str:
-    """One metric of both trainings as text, like `0.91 → 0.93`, or a single value if the two are
-    equal."""
+    """`0.91 → 0.93`, or a single value if the two are equal."""
     texts = ["-" if value is None else form.format(value) for value in (one, other)]
     return texts[0] if texts[0] == texts[1] else " → ".join(texts)

@@ -1,75 +1,75 @@
-"""`fedtrain keys make | roster | fingerprint | accept`: make and compare keys for signing
-updates."""
+"""`fedtrain keys make | roster | fingerprint | accept`: manage the keys that sign updates."""
 
 import argparse
-import re
 from pathlib import Path
 
-from fedoperator.api.base import NAME_LIMIT, NAME_PATTERN
-from fedoperator.cli import parsing as common
-from fedoperator.cli.commands.export import command
+from fedoperator.cli import parsing
+from fedoperator.cli.commands import export
 
-ABOUT = "Make the keys with which participants sign their updates, and compare them."
+ABOUT = "Manage the keys that participants use to sign their updates."
 MAKE = """\
-Make the key of the participant NAME. NAME.key is secret. NAME.pub is one line, which goes to the
-person who makes the roster."""
+Generate a key pair for participant NAME. Keep NAME.key secret, and send NAME.pub (a single line)
+to whoever builds the roster."""
 ROSTER = """\
-Print the roster: the list of all participants with their public keys. Every participant accepts
-the same roster, and compares its fingerprint with the others."""
-FINGERPRINT = "Print the fingerprint of a roster, which spec.privacy.roster names."
+Build the roster, which lists every participant's public key, and print it. All participants must
+accept the same roster and compare its fingerprint."""
+FINGERPRINT = "Print a roster's fingerprint, the value for spec.privacy.roster."
 ACCEPT = """\
-Accept a roster for the participant with the secret key in --key. The command prints the
-fingerprint, and asks whether it is the one that the other participants see. Compare it by
-telephone, because the person who sends the roster could have replaced a key.
+Accept a roster as the participant that owns --key. You are asked to confirm that its fingerprint
+matches the one the other participants see. Compare it over a separate channel, such as a phone
+call, because whoever sent you the roster could have replaced a key.
 
-The folder NAME.identity then holds the secret key and the roster. On a cluster it becomes a Secret:
-kubectl create secret generic NAME-identity --from-file=NAME.identity/"""
+The private key and the roster are written to NAME.identity/. On a cluster, store them in a
+Secret:
+
+  kubectl create secret generic NAME-identity --from-file=NAME.identity/"""
 
 
-def add_parser(commands: common.Commands) -> None:
-    keys = commands.add_parser("keys", help="keys that sign and seal updates", description=ABOUT)
+def add_parser(commands: parsing.Commands) -> None:
+    keys = commands.add_parser(
+        "keys", help="manage keys for signing and secure aggregation", description=ABOUT
+    )
     subcommands = keys.add_subparsers(title="commands", metavar="COMMAND", required=True)
-    make = common.add_command(
-        subcommands, "make", help="make the key of a participant", description=MAKE
+    make = parsing.add_command(
+        subcommands, "make", help="generate a participant's key pair", description=MAKE
     )
-    make.add_argument("name", metavar="NAME", type=_name, help="name of the participant")
+    make.add_argument("name", metavar="NAME", type=parsing.parse_name, help="participant name")
     make.set_defaults(act=lambda options: _run("make", options.name))
-    roster = common.add_command(
-        subcommands, "roster", help="list the keys of all participants", description=ROSTER
+    roster = parsing.add_command(
+        subcommands, "roster", help="build a roster from public keys", description=ROSTER
     )
-    roster.add_argument("files", metavar="FILE.pub", nargs="+", help="the participants' keys")
+    roster.add_argument("files", metavar="FILE.pub", nargs="+", help="public key files")
     roster.add_argument(
         "--holders",
         metavar="NAME,NAME[,NAME]",
         default="",
-        help="key holders for sealed updates: two (recommended), who must both open each sum, or "
-        "three, of whom any two do; default: none",
+        help="key holders for secure aggregation (sealed updates): with two (recommended), both "
+        "must open each sum; with three, any two can (default: none)",
     )
     roster.add_argument(
         "--minimum",
         metavar="N",
         default="3",
-        help="smallest number of updates in a sum that is opened; default: %(default)s",
+        help="minimum number of updates in a sum before it can be opened (default: %(default)s)",
     )
     roster.set_defaults(act=_roster)
-    fingerprint = common.add_command(
-        subcommands,
-        "fingerprint",
-        help="print the fingerprint of a roster",
-        description=FINGERPRINT,
+    fingerprint = parsing.add_command(
+        subcommands, "fingerprint", help="print a roster's fingerprint", description=FINGERPRINT
     )
-    fingerprint.add_argument("roster", metavar="ROSTER", help="file of `fedtrain keys roster`")
+    fingerprint.add_argument("roster", metavar="ROSTER", help="output of `fedtrain keys roster`")
     fingerprint.set_defaults(act=lambda options: _run("fingerprint", "--", options.roster))
-    accept = common.add_command(
-        subcommands, "accept", help="accept a roster, after a telephone call", description=ACCEPT
+    accept = parsing.add_command(
+        subcommands, "accept", help="verify and accept a roster", description=ACCEPT
     )
-    accept.add_argument("roster", metavar="ROSTER", help="file of `fedtrain keys roster`")
+    accept.add_argument("roster", metavar="ROSTER", help="output of `fedtrain keys roster`")
     accept.add_argument(
-        "--key", metavar="NAME.key", required=True, help="secret key of the participant"
+        "--key", metavar="NAME.key", required=True, help="the participant's private key"
     )
-    accept.add_argument("--out", metavar="DIR", type=Path, help="default: NAME.identity")
     accept.add_argument(
-        "--fingerprint", metavar="DIGITS", help="the expected fingerprint, instead of a question"
+        "--out", metavar="DIR", type=Path, help="output directory (default: NAME.identity)"
+    )
+    accept.add_argument(
+        "--fingerprint", metavar="DIGITS", help="expected fingerprint; skips the prompt"
     )
     accept.set_defaults(act=_accept)
 
@@ -87,11 +87,4 @@ def _accept(options: argparse.Namespace) -> int:
 
 
 def _run(*arguments: str) -> int:
-    return command.sdk("fedtrain.identity", *arguments)
-
-
-def _name(text: str) -> str:
-    if len(text) > NAME_LIMIT or not re.fullmatch(NAME_PATTERN, text):
-        sentence = f"use at most {NAME_LIMIT} lower-case letters, digits and -"
-        raise argparse.ArgumentTypeError(f"{text!r} is not the name of a participant; {sentence}")
-    return text
+    return export.sdk("fedtrain.identity", *arguments)

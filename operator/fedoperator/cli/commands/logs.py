@@ -1,5 +1,4 @@
-"""`fedtrain logs NAME`: print the logs of a round's pods, or of the processes of a `fedtrain
-run`."""
+"""`fedtrain logs NAME`: print a round's logs, from pods or from a local run."""
 
 import argparse
 import sys
@@ -11,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from fedoperator.api.training import Training
-from fedoperator.cli import parsing as common
+from fedoperator.cli import parsing
 from fedoperator.client import source
 from fedoperator.client.source import ClusterSource, LocalSource, Source
 from fedoperator.common import escape
@@ -29,34 +28,35 @@ from fedoperator.runtime.run_directory import RunDir
 from fedtrain.contract import Role
 
 DESCRIPTION = """\
-Print what the scripts and the aggregator wrote. Without --round, these are the logs of the
-newest round that has any. Resident pods (spec.pods) write everything into the round that
-started them. The operator keeps the pods of the last two rounds; a run keeps all logs in
-DIR/logs."""
+Print the logs of the training scripts and the aggregator for one round. Resident pods
+(spec.pods) log everything under the round in which they started. On a cluster, pods are kept for
+the last two rounds; a local run keeps all logs in DIR/logs."""
 _FILE_POLL_INTERVAL = 0.2
 """Seconds between two reads of the logs in a folder."""
 _POD_POLL_INTERVAL = 1.0
 """Seconds between two requests for the pods of a cluster."""
 
 
-def add_parser(commands: common.Commands) -> None:
-    logs = common.add_command(
+def add_parser(commands: parsing.Commands) -> None:
+    logs = parsing.add_command(
         commands, "logs", help="print the logs of a round", description=DESCRIPTION
     )
-    common.add_training_name(logs)
-    common.add_cluster_flags(logs)
+    parsing.add_training_name(logs)
+    parsing.add_cluster_flags(logs)
     logs.add_argument(
         "--round",
-        type=_number,
+        type=parsing.parse_count,
         metavar="N",
-        help="number of the round; default: the newest with logs",
+        help="round number (default: the latest round with logs)",
     )
-    logs.add_argument("--participant", metavar="NAME", help="only logs of this participant")
-    logs.add_argument("--role", choices=[str(role) for role in Role], help="only logs of this role")
+    logs.add_argument("--participant", metavar="NAME", help="filter by participant")
+    logs.add_argument("--role", choices=[str(role) for role in Role], help="filter by role")
     logs.add_argument(
-        "-f", "--follow", action="store_true", help="continue with new lines, also of later rounds"
+        "-f", "--follow", action="store_true", help="stream new lines, including later rounds"
     )
-    logs.add_argument("--tail", type=_number, metavar="N", help="only the last N lines of each log")
+    logs.add_argument(
+        "--tail", type=parsing.parse_count, metavar="N", help="show the last N lines of each log"
+    )
     logs.set_defaults(act=run)
 
 
@@ -77,8 +77,7 @@ def run(options: argparse.Namespace) -> int:
 
 @dataclass(frozen=True, slots=True)
 class LogFilter:
-    """Which logs the user asked for: of which round, participant and role. A field of `LogFilter` with
-    the value None matches every log. site: the site where the participant trains."""
+    """Which logs to show; None matches anything. `site` is where the participant trains."""
 
     round: int | None
     participant: str | None
@@ -97,8 +96,7 @@ class LogFilter:
         return sorted(fitting, key=lambda log: (log.attempt, log.role, log.participant, log.name))
 
     def newest_round(self, found: list["LogSource"]) -> int:
-        """The newest of the rounds whose logs the user has asked for. Raises Refused if no log fits
-        the options of the user."""
+        """The latest round with a matching log. Raises UsageError if there is none."""
         numbers = {log.round for log in self.select(found)}
         if not numbers:
             there = sorted({log.round for log in replace(self, round=None).select(found)})[-10:]
@@ -109,7 +107,7 @@ class LogFilter:
                 what += " (with resident pods the hub aggregates: --role prepare)"
             if self.site is not None:
                 what += f" (the agent of {self.site} keeps its logs)"
-            raise UsageError(f"{what}; there are logs of rounds: {known}")
+            raise UsageError(f"{what}; rounds with logs: {known}")
         return max(numbers)
 
     def is_over(self, found: Source, training: Training) -> bool:
@@ -125,8 +123,7 @@ class LogFilter:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogSource:
-    """A log that a process wrote. place: name of the log's file, or of the pod that wrote the
-    log."""
+    """One process's log; `name` is that of the log file or the pod."""
 
     name: str
     role: str
@@ -145,8 +142,7 @@ def _print_local_logs(found: LocalSource, wanted: LogFilter, options: argparse.N
     first = wanted.newest_round(list(_list_log_files(found.folder, training)))
     read: dict[str, int] = {}
     while True:
-        # Check whether the processes have ended before reading their logs; otherwise, lines that
-        # are written between the two steps could be missed.
+        # Check for the end first, or lines written just after the read could be missed.
         over = not options.follow or wanted.is_over(found, training)
         logs = [
             log
@@ -178,8 +174,7 @@ def _print_local_logs(found: LocalSource, wanted: LogFilter, options: argparse.N
 
 
 def _list_log_files(folder: RunDir, training: Training) -> Iterator[LogSource]:
-    """The logs of a `fedtrain run`, from files like `digits-train-3-north-1.log`. If a participant
-    has several nodes, the names of its logs end with `-<node>`."""
+    """A local run's logs, named like `digits-train-3-north-1[-NODE].log`."""
     names = [party.name for party in training.spec.parties]
     for path in sorted(folder.logs.glob("*.log")):
         found = parse_file_name(path.name, training.name, names)
@@ -188,8 +183,7 @@ def _list_log_files(folder: RunDir, training: Training) -> Iterator[LogSource]:
 
 
 def parse_file_name(file: str, training: str, names: list[str]) -> LogSource | None:
-    """The role, round, participant and attempt of a log, read from its file name. Returns None if
-    the name was shortened, or if the file is no log."""
+    """Returns None if the name was shortened or does not belong to a workload's log."""
     rest = Path(file).stem.removeprefix(f"{training}-")
     role, _, rest = rest.partition("-")
     number, _, rest = rest.partition("-")
@@ -214,7 +208,7 @@ def _print_pod_logs(found: ClusterSource, wanted: LogFilter, options: argparse.N
             for line in _stream_lines(found, log, query):
                 _print(_label(log, logs, options), [line])
         else:
-            print(f"{log.name} has not started; fedtrain describe says why", file=sys.stderr)
+            print(f"{log.name} has not started; see `fedtrain describe`", file=sys.stderr)
     return 0
 
 
@@ -225,8 +219,7 @@ def _follow_pod_logs(
     options: argparse.Namespace,
     query: dict[str, str],
 ) -> int:
-    """Print new lines of all wanted logs until the last log ends. Returns the exit code: 1 if the
-    connection to a log was lost, otherwise 0."""
+    """Stream all matching logs until they end. Returns 1 if a connection was lost, else 0."""
     from fedoperator.client.kube import ApiError
 
     print_lock, lost = threading.Lock(), list[str]()
@@ -296,8 +289,7 @@ def _has_started(pod: dict[str, Any]) -> bool:
 
 
 def _label(log: LogSource, logs: list[LogSource], options: argparse.Namespace) -> str:
-    """The role and participant that are printed before each line of a log; empty if all lines come
-    from one log."""
+    """The prefix for each line of this log; empty if it is the only log shown."""
     alone = not options.follow or (options.role and options.participant)
     return "" if alone and len(logs) == 1 else log.label
 
@@ -306,9 +298,3 @@ def _print(label: str, lines: list[str]) -> None:
     for line in lines:
         shown = escape.colored_line(line) if sys.stdout.isatty() else line
         print(f"{label}: {shown}" if label else shown, flush=True)
-
-
-def _number(text: str) -> int:
-    if not text.isdecimal() or len(text) > 9:
-        raise argparse.ArgumentTypeError(f"{text[:40]!r} is not a whole number")
-    return int(text)

@@ -4,29 +4,28 @@ import argparse
 import sys
 from pathlib import Path
 
-from fedoperator.cli import parsing as common
+from fedoperator.cli import parsing
 from fedoperator.client import source
 from fedoperator.common.errors import UsageError
 
 DESCRIPTION = """\
-Write a training and its rounds as one HTML page. It shows the metrics of each round, where the
-time went, which participants took part or were dropped and why, and the lineage of the models.
-The file loads nothing from elsewhere, so you can send it. It contains the participants' names
-and messages of their scripts."""
+Generate an HTML report with each round's metrics and timing, which participants took part or
+dropped out and why, and the model lineage. The file is self-contained and easy to share, but
+note that it includes participant names and messages from their scripts."""
 
 
-def add_parser(commands: common.Commands) -> None:
-    report = common.add_command(
-        commands, "report", help="write a training as one HTML page", description=DESCRIPTION
+def add_parser(commands: parsing.Commands) -> None:
+    report = parsing.add_command(
+        commands, "report", help="generate an HTML report", description=DESCRIPTION
     )
-    common.add_training_name(report)
+    parsing.add_training_name(report)
     report.add_argument(
         "-o",
         "--out",
         metavar="FILE",
-        help="output file, or - for standard output; default: the training's name with .html",
+        help="output file, or - for standard output (default: <training name>.html)",
     )
-    common.add_cluster_flags(report)
+    parsing.add_cluster_flags(report)
     report.set_defaults(act=run)
 
 
@@ -35,8 +34,7 @@ def run(options: argparse.Namespace) -> int:
 
     found = source.resolve(options.name, options)
     training = found.get_training()
-    # Text from JSON can contain half a surrogate pair, which UTF-8 cannot express; a question mark
-    # replaces it.
+    # JSON text can contain lone surrogates, which UTF-8 cannot encode.
     text = page.render(training, found.list_rounds(training)).encode("utf-8", "replace")
     if options.out == "-":
         sys.stdout.buffer.write(text)

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from fedoperator.api import base
-from fedoperator.cli import parsing as common
+from fedoperator.cli import parsing
 from fedoperator.client import manifest
 from fedoperator.common.errors import UsageError
 
@@ -16,30 +16,31 @@ if TYPE_CHECKING:
     from fedoperator.runtime.gateway_process import GatewayAddress
 
 DESCRIPTION = """\
-Run a FederatedTraining on this machine, with processes instead of pods and folders instead of
-volumes. The same code makes the decisions as on a cluster. Commands run in the folder of FILE.
+Run a FederatedTraining locally, with processes instead of pods and directories instead of
+volumes. Rounds are driven by the same logic as on a cluster. Trainer commands run in the
+directory that contains FILE.
 
-After Ctrl-C or a crash, the same command continues the training. DIR contains status.yaml
-(globalModel.path is relative to DIR/exchange), rounds/ (one FederatedRound each), logs/ (output
-of the scripts) and exchange/ (models and updates).
+To resume after Ctrl-C or a crash, rerun the same command. DIR contains status.yaml (where
+globalModel.path is relative to DIR/exchange), rounds/ (one FederatedRound per round), logs/
+(script output) and exchange/ (models and updates).
 
-With --listen, the participants that name a site train there. FILE contains the FederatedSite that
-`fedtrain site run` prints, after a line ---. Work at sites goes on while this command does not
-run."""
+With --listen, participants that name a site train at that site. Append the FederatedSite printed
+by `fedtrain site run` to FILE, separated by ---. Sites keep working while this command is
+stopped."""
 
 EPILOG = """\
-Images, resources, volumes and the like have no effect here. Give each data claim a folder with
---claim; scripts get it from fedtrain.data_dir() or the variable DATA. An environment variable
-from a Secret or ConfigMap is taken from your shell."""
+Pod settings such as images, resources and volumes are ignored. Map each data claim to a
+directory with --claim; scripts find it with fedtrain.data_dir() or $DATA. Environment variables
+that refer to a Secret or ConfigMap are read from your shell."""
 
-EXIT_CODES = {0: "succeeded", 1: "failed or refused", 3: "suspended or blocked"}
+EXIT_CODES = {0: "succeeded", 1: "failed, or invalid input", 3: "suspended or blocked"}
 
 
-def add_parser(commands: common.Commands) -> None:
-    parser = common.add_command(
+def add_parser(commands: parsing.Commands) -> None:
+    parser = parsing.add_command(
         commands,
         "run",
-        help="run a federation on this machine",
+        help="run a training locally",
         description=DESCRIPTION,
         exits=EXIT_CODES,
         epilog=EPILOG,
@@ -48,65 +49,68 @@ def add_parser(commands: common.Commands) -> None:
         "file",
         metavar="FILE",
         type=Path,
-        help="YAML of one FederatedTraining, and its FederatedSites",
+        help="manifest with one FederatedTraining and its FederatedSites",
     )
     parser.add_argument(
-        "--out", metavar="DIR", type=Path, required=True, help="folder for all files of the run"
+        "--out",
+        metavar="DIR",
+        type=Path,
+        required=True,
+        help="directory for the run's state and output",
     )
     parser.add_argument(
         "--jobs",
         metavar="N",
-        type=common.parse_ranks,
+        type=parsing.parse_ranks,
         help=(
-            "number of ranks that run at a time; default: the number of cores (one workload "
-            "always runs)"
+            "maximum number of concurrent ranks; at least one workload always runs (default: "
+            "the number of cores)"
         ),
     )
     parser.add_argument("--quiet", action="store_true", help="print only the result and errors")
     parser.add_argument(
         "--claim",
         metavar="NAME=FOLDER",
-        type=parse_claim,
+        type=parsing.parse_claim,
         action="append",
         default=[],
         help=(
-            "the folder that stands for a claim in spec.model, or in a participant's data, base "
-            "or scratch; runs with the same scratch share its privacy ledger"
+            "local directory to use for a PVC in spec.model or in a participant's data, base "
+            "or scratch; runs that share a scratch directory share its privacy ledger"
         ),
     )
     parser.add_argument(
         "--secret",
         metavar="NAME=FOLDER",
-        type=parse_claim,
+        type=parsing.parse_claim,
         action="append",
         default=[],
-        help="the folder that stands for a Secret in participants[].identity",
+        help="local directory to use for a Secret in participants[].identity",
     )
     parser.add_argument(
         "--give-up-after",
         metavar="TIME",
         type=_parse_duration,
-        help="time after which a blocked training is given up; default: 10m, with --listen never",
+        help="exit if the training stays blocked this long (default: 10m, or never with --listen)",
     )
     parser.add_argument(
         "--listen",
         metavar="HOST:PORT",
         type=_parse_address,
-        help="address to which sites connect; their participants then train there",
+        help="accept connections from sites on this address",
     )
     parser.add_argument(
         "--tls-cert",
         metavar="FILE",
         type=Path,
-        help="certificate for --listen (PEM); needed unless HOST is 127.0.0.1 or localhost",
+        help="TLS certificate (PEM) for --listen; required unless HOST is 127.0.0.1 or localhost",
     )
-    parser.add_argument("--tls-key", metavar="FILE", type=Path, help="key of the certificate (PEM)")
+    parser.add_argument("--tls-key", metavar="FILE", type=Path, help="TLS private key (PEM)")
     parser.set_defaults(act=run)
 
 
 def run(options: argparse.Namespace) -> int:
-    """Run the training on this machine, and return the exit code of `fedtrain run`. `run` prints
-    mistakes in the file as `fedtrain validate` does."""
+    """Run the training locally. Manifest errors are printed as by `fedtrain validate`."""
     from fedoperator.local import runner
 
     try:
@@ -136,13 +140,12 @@ _DEFAULT_GIVE_UP_AFTER = timedelta(minutes=10)
 
 
 def _gateway_address(options: argparse.Namespace) -> "GatewayAddress | None":
-    """The address of --listen, at which the gateway listens for sites, with the files for TLS.
-    Raises Refused if --tls-cert or --tls-key is given without the other one or without --listen."""
+    """Combine --listen with the TLS flags. Raises UsageError if they are incomplete."""
     from fedoperator.runtime.gateway_process import GatewayAddress
 
     files = [path.resolve() for path in (options.tls_cert, options.tls_key) if path is not None]
     if files and (len(files) < 2 or options.listen is None):
-        raise UsageError("--listen, --tls-cert and --tls-key go together; give all three")
+        raise UsageError("--tls-cert and --tls-key must be used together, and require --listen")
     if options.listen is None:
         return None
     host, port = options.listen
@@ -156,18 +159,7 @@ def _parse_address(text: str) -> tuple[str, int]:
     return found[1].strip("[]"), int(found[2])
 
 
-def parse_claim(text: str) -> tuple[str, Path]:
-    name, separator, folder = text.partition("=")
-    try:
-        there = Path(folder).is_dir()
-    except (OSError, ValueError):  # `folder` is not a possible folder name
-        there = False
-    if not name or not separator or not there:
-        raise argparse.ArgumentTypeError(f"{text!r} is not NAME=FOLDER with a folder that exists")
-    return name, Path(folder).resolve()
-
-
 def _parse_duration(text: str) -> timedelta:
     if len(text) < 2 or not re.match(base.DURATION_PATTERN, text):
-        raise argparse.ArgumentTypeError(f"{text!r} is not a time; write it like 90s or 10m")
+        raise argparse.ArgumentTypeError(f"{text!r} is not a duration; use a value like 90s or 10m")
     return base.parse_duration(text)

@@ -2,42 +2,42 @@
 
 import argparse
 
-from fedoperator.cli import parsing as common
+from fedoperator.cli import parsing
 from fedoperator.client import source
 from fedoperator.common.errors import UsageError
 
 SUSPEND = """\
-Stop running pods at once, and keep everything: models, updates, and the reports of this round.
-An aggregation in progress finishes first."""
-RESUME = "Continue the suspended round. Participants that were stopped start their next attempt."
+Suspend a training. Running pods stop immediately, although an aggregation in progress finishes
+first. Models, updates and the current round's reports are kept."""
+RESUME = "Resume a suspended training. Participants that were stopped start a new attempt."
 
 
-def add_parser(commands: common.Commands) -> None:
+def add_parser(commands: parsing.Commands) -> None:
     for name, description, help in (
-        ("suspend", SUSPEND, "stop a training on a cluster and keep everything"),
-        ("resume", RESUME, "continue a suspended training"),
+        ("suspend", SUSPEND, "suspend a training on a cluster"),
+        ("resume", RESUME, "resume a suspended training"),
     ):
-        parser = common.add_command(
+        parser = parsing.add_command(
             commands,
             name,
             help=help,
             description=description,
-            exits={0: "the change was requested, or was not needed"},
+            exits={0: "requested, or already in that state"},
         )
         parser.add_argument("name", metavar="NAME", help="name of the FederatedTraining")
-        common.add_cluster_flags(parser)
+        parsing.add_cluster_flags(parser)
         parser.set_defaults(act=run, suspend=name == "suspend")
 
 
 def run(options: argparse.Namespace) -> int:
     found = source.resolve(options.name, options)
     if not isinstance(found, source.ClusterSource):
-        how = "stop it by Ctrl-C, and continue it with the same command"
-        raise UsageError(f"{options.name} is a run on this machine; {how}")
+        how = "stop it with Ctrl-C, and rerun `fedtrain run` to resume"
+        raise UsageError(f"{options.name} is a local run; {how}")
     training = found.get_training()
     status = training.status
     if status.terminal:
-        raise UsageError(f"{found.name} has {status.phase.lower()} already and cannot start again")
+        raise UsageError(f"{found.name} has already {status.phase.lower()} and cannot be restarted")
     if training.spec.suspend == options.suspend:
         print(f"{found.name} is {'suspended' if options.suspend else 'not suspended'} already")
         return 0
@@ -50,5 +50,5 @@ def run(options: argparse.Namespace) -> int:
         kept = f"{counts.reported} reported {updates} kept"
         print(f"{found.name} is being suspended in round {status.round}: {rest}{kept}")
     else:
-        print(f"{found.name} goes on with round {status.round} of {training.spec.rounds}")
+        print(f"{found.name} is resuming at round {status.round} of {training.spec.rounds}")
     return 0

@@ -1,28 +1,27 @@
-"""`fedtrain validate FILE`: find all mistakes in a training before the cluster sees it."""
+"""`fedtrain validate FILE`: check manifests without a cluster."""
 
 import argparse
 from typing import Any
 
-from fedoperator.cli import parsing as common
+from fedoperator.cli import parsing
 from fedoperator.client import manifest
 from fedoperator.client.manifest import UnreadableError
 from fedoperator.common import escape
+from fedoperator.common.formatting import pluralize
 
 
-def add_parser(commands: common.Commands) -> None:
-    validate = common.add_command(
+def add_parser(commands: parsing.Commands) -> None:
+    validate = parsing.add_command(
         commands,
         "validate",
-        help="find mistakes in a file",
-        description=(
-            "Print one line for each problem: the field, what is wrong there, and the remedy."
-        ),
-        exits={0: "nothing is wrong", 1: "there are problems"},
+        help="check a manifest for errors",
+        description=("Validate manifests offline, printing each invalid field and how to fix it."),
+        exits={0: "all files are valid", 1: "validation failed"},
     )
     validate.add_argument(
-        "files", metavar="FILE", nargs="+", help="YAML file, or - for standard input"
+        "files", metavar="FILE", nargs="+", help="manifest, or - for standard input"
     )
-    common.add_output_flag(validate)
+    parsing.add_output_flag(validate)
     validate.set_defaults(act=run)
 
 
@@ -30,7 +29,7 @@ def run(options: argparse.Namespace) -> int:
     if options.output != "json":
         return max(validate_file(path) for path in options.files)
     results = [_to_json(path) for path in options.files]
-    common.print_json(results)
+    parsing.print_json(results)
     return int(any(problem for entry in results for problem in entry["problems"]))
 
 
@@ -44,11 +43,7 @@ def _to_json(path: str) -> dict[str, Any]:
     return {
         "file": path,
         "problems": [
-            {
-                _kind(document): manifest.name_of(document),
-                "field": p.field,
-                "sentence": p.message,
-            }
+            {_kind(document): manifest.name_of(document), "field": p.field, "sentence": p.message}
             for document, problems in judged
             for p in problems
         ],
@@ -62,8 +57,7 @@ def _to_json(path: str) -> dict[str, Any]:
 
 
 def validate_file(path: str) -> int:
-    """Print a line for each problem of a file, and for each valid training and site. Returns 1 if
-    there is a problem, else 0."""
+    """Print the result for each resource in the file. Returns 1 if any is invalid, else 0."""
     try:
         found = manifest.parse_resources(manifest.read_text(path))
     except UnreadableError as reason:
@@ -87,7 +81,7 @@ def _describe_valid(document: dict[str, Any]) -> str:
         counts = {"key": len(spec["keys"])}
     else:
         counts = {"round": int(spec["rounds"]), "participant": len(spec["participants"])}
-    summary = " with ".join(f"{n} {thing}{'s' if n > 1 else ''}" for thing, n in counts.items())
+    summary = " with ".join(pluralize(n, thing) for thing, n in counts.items())
     return f"{manifest.name_of(document) or what} is valid: {summary}"
 
 

@@ -1,1 +1,188 @@
-"""The package fedoperator.cli.commands.consent."""
+"""`fedtrain consent NAME`: allow or refuse a coordinator's request to train on your data."""
+
+import argparse
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from fedoperator.api.adapters import BaseCopy
+from fedoperator.api.base import NAME_LIMIT as NAME_LIMIT
+from fedoperator.api.base import NAME_PATTERN as NAME_PATTERN
+from fedoperator.api.secure_aggregation import PartyIdentity
+from fedoperator.api.training import Data, Scratch
+from fedoperator.cli import parsing
+from fedoperator.common import escape
+from fedoperator.common.errors import UsageError
+
+if TYPE_CHECKING:
+    from fedoperator.api.consent import ConsentSpec
+    from fedoperator.cli.commands.consent.cluster_store import ClusterConsentStore
+    from fedoperator.sites.agent.consent.file_store import FileConsentStore
+
+DATA = "DATA"
+"""Without Kubernetes, the variable through which a script gets the --data directory."""
+
+DESCRIPTION = """\
+Review a coordinator's latest request to train on your data, then allow or refuse it. Your answer
+is stored in the FederatedConsent NAME in the site's cluster. Without Kubernetes, pass the
+directory of `fedtrain site run` as --out, and the answer is stored in DIR/consents/NAME.yaml.
+You can also edit the object or the file directly; the agent picks up changes immediately.
+
+If the request changes, you have to approve it again. To withdraw consent, use --refuse or delete
+the FederatedConsent or the file. Running work then stops, and nothing is uploaded."""
+
+
+def add_parser(commands: parsing.Commands) -> None:
+    parser = parsing.add_command(
+        commands,
+        "consent",
+        help="allow or refuse a training at your site",
+        description=DESCRIPTION,
+        exits={0: "the answer is saved"},
+    )
+    parser.add_argument(
+        "name", metavar="NAME", help="TRAINING.PARTICIPANT, as in `kubectl get fedc`"
+    )
+    parser.add_argument(
+        "--data",
+        metavar="CLAIM",
+        help=(
+            "PVC with the training data, mounted at /data; with --out, a directory, passed "
+            f"to the script as ${DATA}"
+        ),
+    )
+    parser.add_argument(
+        "--base",
+        metavar="CLAIM",
+        help=(
+            "PVC (with --out, a directory) with your own copy of the base model (default: "
+            "download it from the gateway if the training sets model.base.hub)"
+        ),
+    )
+    parser.add_argument(
+        "--scratch",
+        metavar="CLAIM",
+        help="PVC for state that never leaves the site; required for a privacy budget and for key "
+        "holders",
+    )
+    parser.add_argument(
+        "--identity",
+        metavar="SECRET",
+        help="Secret with the participant's identity; required if the training has a roster",
+    )
+    parser.add_argument(
+        "--ledger",
+        metavar="NAME",
+        type=parsing.parse_name,
+        help="privacy ledger to use for a separate group of patients; `default` is the site's "
+        "shared ledger",
+    )
+    parsing.add_cluster_flags(parser)
+    parser.add_argument(
+        "--out", metavar="DIR", type=Path, help="agent directory of a site without Kubernetes"
+    )
+    answer = parser.add_mutually_exclusive_group()
+    answer.add_argument(
+        "--until", metavar="DATE", type=_parse_date, help="expiry date (default: one year from now)"
+    )
+    answer.add_argument(
+        "--refuse", action="store_true", help="refuse the training without prompting"
+    )
+    parser.set_defaults(act=run)
+
+
+def run(options: argparse.Namespace) -> int:
+    from fedoperator.sites.agent.consent import prompt
+
+    consents = _open_store(options)
+    consent = consents.read(options.name)
+    spec = prompt.refuse_spec(consent)
+    if not options.refuse:
+        until = options.until or datetime.now(UTC) + prompt.DEFAULT_VALIDITY
+        wanted = _with_resources(prompt.allow_spec(consent, until), options)
+        try:
+            agreed = prompt.ask(consent, wanted, consents.site)
+        except EOFError as error:
+            raise UsageError(
+                "no answer received, so nothing was saved; run this in a terminal"
+            ) from error
+        spec = wanted if agreed else prompt.decline_spec(consent)
+    consents.save(options.name, spec)
+    print(escape.line(f"{options.name} {_describe_answer(spec, changed=spec != consent.spec)}"))
+    return 0
+
+
+def _open_store(options: argparse.Namespace) -> "FileConsentStore | ClusterConsentStore":
+    """The consents in the --out directory if there is one, otherwise those on the cluster."""
+    if options.out is not None:
+        from fedoperator.sites.agent.consent.file_store import FileConsentStore
+
+        return FileConsentStore(options.out.resolve() / "consents")
+    from fedoperator.cli.commands.consent.cluster_store import ClusterConsentStore
+    from fedoperator.client.kube import KubeClient
+
+    return ClusterConsentStore(KubeClient(options.namespace, options.kubeconfig, options.context))
+
+
+def _with_resources(spec: "ConsentSpec", options: argparse.Namespace) -> "ConsentSpec":
+    """Add the claims, directories, Secret and ledger from the flags to spec.give."""
+    given = _cluster_resources(options) if options.out is None else _local_resources(spec, options)
+    if options.ledger is not None:
+        given["ledger"] = options.ledger
+    return spec.model_copy(update={"give": spec.give.model_copy(update=given)})
+
+
+def _cluster_resources(options: argparse.Namespace) -> dict[str, object]:
+    given: dict[str, object] = {}
+    for flag, model, field, kind in (
+        ("data", Data, "claim_name", "a claim"),
+        ("base", BaseCopy, "claim_name", "a claim"),
+        ("scratch", Scratch, "claim_name", "an object"),
+        ("identity", PartyIdentity, "secret_name", "an object"),
+    ):
+        if (name := getattr(options, flag)) is not None:
+            try:
+                given[flag] = model(**{field: name})
+            except ValueError as error:
+                raise UsageError(f"--{flag} {name!r} is not the name of {kind}") from error
+    return given
+
+
+def _local_resources(spec: "ConsentSpec", options: argparse.Namespace) -> dict[str, object]:
+    given: dict[str, object] = {}
+    if options.data is not None:
+        given["env"] = {**spec.give.env, DATA: _resolve_directory("--data", options.data)}
+    if options.base is not None:
+        given["base_folder"] = _resolve_directory("--base", options.base)
+    for flag, instead in (
+        ("scratch", "the agent's folder has the scratch"),
+        ("identity", "give the folder to `fedtrain site run --identity`"),
+    ):
+        if getattr(options, flag) is not None:
+            raise UsageError(f"--{flag} is for a cluster; without Kubernetes, {instead}")
+    return given
+
+
+def _resolve_directory(flag: str, text: str) -> str:
+    if not Path(text).is_dir():
+        raise UsageError(f"{flag} {text!r} is not a folder; name an existing one")
+    return str(Path(text).resolve())
+
+
+def _describe_answer(spec: "ConsentSpec", *, changed: bool) -> str:
+    if spec.allow is None:
+        return "is refused"
+    if not changed:
+        return "keeps its present consent; --refuse withdraws it"
+    return f"is allowed until {spec.allow.until:%Y-%m-%d}"
+
+
+def _parse_date(text: str) -> datetime:
+    try:
+        given = datetime.fromisoformat(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(f"{text!r} is not a date like 2027-06-30") from error
+    given = given if given.tzinfo else given.replace(tzinfo=UTC)
+    if given <= datetime.now(UTC):
+        raise argparse.ArgumentTypeError(f"{text!r} is in the past")
+    return given

@@ -1,10 +1,9 @@
-"""Reads and writes the FederatedConsents of a site's cluster, by which the owner of the data allows
-or refuses trainings."""
+"""Reads and answers the FederatedConsents in a site's cluster, on behalf of the data owner."""
 
 from dataclasses import replace
 
 from fedoperator.api.consent import PLURAL, ConsentSpec
-from fedoperator.cli.commands import allowlist
+from fedoperator.cli.commands.allowlist import sync
 from fedoperator.client.kube import ApiError, Document, KubeClient
 from fedoperator.common.errors import UsageError
 from fedoperator.sites import consent
@@ -21,8 +20,7 @@ class ClusterConsentStore:
         self._document: Document = {}
 
     def read(self, name: str) -> Consent:
-        """Read the FederatedConsent that has this name. Raises Refused if the FederatedConsent does
-        not exist or is invalid."""
+        """Raises UsageError if the FederatedConsent is missing or invalid."""
         path, namespace = self._server.resource_path(PLURAL), self._server.namespace
         found = self._server.read(f"{path}/{name}")
         if found is None:
@@ -37,12 +35,12 @@ class ClusterConsentStore:
         return read
 
     def save(self, name: str, spec: ConsentSpec) -> None:
-        """Write the answer of the data's owner into the FederatedConsent that `read` returned last,
-        and update the allowlist. Raises Refused, also if the consent has changed since then."""
+        """Answer the consent last returned by `read`, then update the allowlist. Raises UsageError
+        if that fails, for example because the consent has changed since."""
         answered = replace(Consent(name=name), spec=spec).to_object()
         self._server.replace({**self._document, "spec": answered["spec"]}, PLURAL)
         try:
-            allowlist.update(self._server)
+            sync.update(self._server)
         except ApiError as error:
             remedy = f"run `fedtrain allowlist -n {self._server.namespace}`"
             raise UsageError(

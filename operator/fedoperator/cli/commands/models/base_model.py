@@ -11,20 +11,18 @@ from fedtrain import contract
 
 
 def check(training: Training, out: Path) -> None:
-    """Raise Refused unless the training has a fetched base model, and `out` is new."""
+    """Raise UsageError unless the training has a fetched base model, and `out` is new."""
     if training.status.base is None:
         raise UsageError(
-            f"--base-out: {training.name} has fetched no model from the hub; remove it"
+            f"--base-out: {training.name} has no base model from the Hub; omit this flag"
         )
     if out.exists():
-        raise UsageError(f"--base-out: {out} exists; name a new folder")
+        raise UsageError(f"--base-out: {out} already exists; choose a new directory")
 
 
 def copy(found: Source, out: Path, image: str | None) -> None:
-    """Copy the base model into the new folder `out`, and compare it with status.base.digest.
-
-    Raises Refused, and then leaves no folder behind.
-    """
+    """Copy the base model to the new directory `out` and verify it against status.base.digest. On
+    failure, removes `out` and raises UsageError."""
     training = found.get_training()
     check(training, out)
     assert training.status.base is not None

@@ -1,9 +1,8 @@
-"""Download a global model from a cluster, through a temporary pod that mounts the exchange volume.
+"""Downloads a model from a cluster through a temporary pod that mounts the exchange volume.
 
-No existing pod can send the model: the operator mounts no volume, and the pods that mount the
-exchange volume do not serve files. The temporary pod satisfies the Pod Security Standard
-*restricted*, and has no service account token. The temporary pod mounts only the folder of one
-training, and ends by itself if this program cannot delete the pod.
+No existing pod can do this: the operator mounts no volume, and workloads serve no files. The pod
+meets the *restricted* Pod Security Standard, has no service account token, mounts only one
+training's directory, and exits by itself if we fail to delete it.
 """
 
 import shutil
@@ -36,8 +35,7 @@ START_TIMEOUT = 180.0
 _READ_TIMEOUT = 60.0
 """The download fails if the temporary pod sends no byte for this number of seconds."""
 POD_LIFETIME = 3600
-"""Seconds after which the temporary pod ends by itself. A model that takes more than LIFE_SECONDS
-to copy cannot be downloaded."""
+"""Seconds until the pod exits by itself, which also bounds the duration of a download."""
 
 _CHUNK_BYTES = 2**20
 
@@ -59,9 +57,8 @@ with tarfile.open(fileobj=sys.stdout.buffer, mode="w|", dereference=is_base) as 
 
 
 def download(found: ClusterSource, model: GlobalModel, out: Path, image: str | None) -> None:
-    """Copy the folder of a global model from the cluster into `out`. Raises Refused if the
-    temporary pod does not start or sends no complete archive. Raises OSError if a file in `out`
-    cannot be written, or if the connection to the pod is reset."""
+    """Copy a global model to `out`. Raises UsageError if the pod fails to start or the archive is
+    incomplete, and OSError if `out` is not writable or the connection is reset."""
     training = found.get_training()
     server = found.server
     with _temporary_pod(
@@ -101,8 +98,7 @@ def build_pod(training: Training, image: str) -> dict[str, Any]:
         "metadata": {
             "name": f"{training.name[:40]}-download-{uuid.uuid4().hex[:8]}",
             "namespace": training.namespace,
-            # The temporary pod does not have the training's label, because the Services and
-            # NetworkPolicies of the training must not select this pod.
+            # No training label, or the training's Services and NetworkPolicies would select it.
             "labels": {"app.kubernetes.io/managed-by": "fedtrain-cli"},
         },
         "spec": {
@@ -151,8 +147,7 @@ def model_root(training: Training) -> str:
 
 
 def _choose_image(server: KubeClient, training: Training) -> str:
-    """The image of the temporary pod: that of an existing aggregation pod, because this image is
-    small and already pulled, or else the trainer's image."""
+    """Prefer an aggregator pod's image, which is small and already pulled, to the trainer's."""
     selector = f"{TRAINING_LABEL}={training.name},{ROLE_LABEL}=aggregate"
     found = server.list(server.core_path("pods"), labelSelector=selector)
     containers = [container for pod in found for container in pod["spec"]["containers"]]
@@ -163,8 +158,7 @@ def _choose_image(server: KubeClient, training: Training) -> str:
 
 @contextmanager
 def _temporary_pod(server: KubeClient, document: dict[str, Any]) -> Iterator[str]:
-    """Create the temporary pod, yield its name once it runs, and delete the pod when the `with`
-    block ends. Raises Refused."""
+    """Create the pod, yield its name once it is running, and delete it afterwards."""
     name = document["metadata"]["name"]
     server.post(server.core_path("pods"), document)
     try:
@@ -179,7 +173,7 @@ def _wait_until_running(server: KubeClient, name: str) -> None:
     while time.monotonic() < until:
         found = server.read(server.core_path("pods", name))
         if found is None:
-            raise UsageError(f"the pod {name} was deleted by somebody else")
+            raise UsageError(f"the pod {name} was deleted unexpectedly")
         status = found.get("status", {})
         if status.get("phase") == "Running":
             return
@@ -206,9 +200,8 @@ def _describe_waiting(status: dict[str, Any]) -> str:
 def receive(
     server: KubeClient, name: str, folder: str, out: Path, *, is_base: bool = False
 ) -> None:
-    """Copy the files of a folder from the temporary pod into `out`. A command that `exec` starts in
-    the pod sends the files as a tar archive. is_base: whether the folder is a base model, which has
-    subfolders, and in which equal files may be hard links to each other."""
+    """Stream `folder` from the pod to `out` as a tar archive. A base model (`is_base`) may have
+    subdirectories, and hard links between identical files."""
     try:
         with translate_errors():
             response = _stream.stream(
@@ -230,8 +223,7 @@ def receive(
     incoming: Any = ExecStream(response.sock)
     try:
         with tarfile.open(fileobj=incoming, mode="r|") as archive:
-            # Extract only the archive's regular files, never outside `out`, and ignore their modes
-            # in the archive.
+            # Extract regular files only, never outside `out`, and ignore their modes.
             for member in archive:
                 content = archive.extractfile(member) if member.isfile() else None
                 path = member.name.removeprefix("./") if is_base else Path(member.name).name
@@ -252,11 +244,10 @@ def receive(
 
 
 class ExecStream:
-    """Reads the standard output of a command in a pod like a file, one WebSocket frame at a time.
+    """A file-like view of an exec session's stdout, read one WebSocket frame at a time.
 
-    The kubernetes client's own reader keeps all received bytes in memory, and a model may be larger
-    than the memory. Each WebSocket frame from the pod begins with the number of its channel, such
-    as 1 for standard output (kubernetes, "remotecommand").
+    The kubernetes client's own reader buffers everything, and a model may not fit in memory. Each
+    frame starts with its channel number (see Kubernetes' "remotecommand" protocol).
     """
 
     def __init__(self, socket: Any) -> None:

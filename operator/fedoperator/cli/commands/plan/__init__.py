@@ -1,1 +1,243 @@
-"""The package fedoperator.cli.commands.plan."""
+"""`fedtrain plan FILE`: estimate what a training will need before it starts."""
+
+import argparse
+import dataclasses
+import time
+from collections.abc import Iterator, Mapping
+from decimal import Decimal
+from pathlib import Path
+from typing import Any
+
+from blake3 import blake3
+
+from fedoperator.api.field_types import parse_quantity
+from fedoperator.api.training import Training, TrainingSpec
+from fedoperator.cli import parsing
+from fedoperator.cli.commands.plan import capacity, model_size
+from fedoperator.cli.commands.plan.capacity import format_amount
+from fedoperator.client import manifest
+from fedoperator.common.errors import UsageError
+from fedoperator.common.formatting import format_bytes, format_duration, pluralize
+from fedoperator.forecast import estimate
+from fedoperator.forecast.estimate import Forecast
+from fedoperator.rounds import workloads
+from fedtrain.contract import Role
+from fedtrain.privacy import accounting
+
+DESCRIPTION = """\
+Estimate the resources that the training in FILE needs: pods, accelerators, traffic per round,
+space on the exchange volume, and the aggregator's memory and time. With --cluster, also check
+whether the cluster can provide them. Pod counts and sizes assume that no pod fails and that the
+training does not stop early."""
+
+EXIT_INSUFFICIENT = 3
+
+
+def add_parser(commands: parsing.Commands) -> None:
+    plan = parsing.add_command(
+        commands,
+        "plan",
+        help="estimate the resources a training needs",
+        description=DESCRIPTION,
+        exits={0: "all checks passed", EXIT_INSUFFICIENT: "a resource is missing or too small"},
+    )
+    plan.add_argument(
+        "file", metavar="FILE", help="manifest with one FederatedTraining, or - for standard input"
+    )
+    plan.add_argument(
+        "--parameters",
+        metavar="N",
+        type=model_size.parse_parameter_count,
+        help=(
+            "parameter count of the model, or of the adapter if only that is exchanged, e.g. "
+            "25000, 100M or 7B"
+        ),
+    )
+    plan.add_argument(
+        "--model",
+        metavar="PATH",
+        type=Path,
+        help="read the model size from a safetensors file, index or directory, or from the --out "
+        "directory of an earlier run",
+    )
+    plan.add_argument(
+        "--claim",
+        metavar="NAME=FOLDER",
+        type=parsing.parse_claim,
+        action="append",
+        default=[],
+        help="local directory to use for the PVC in spec.model",
+    )
+    plan.add_argument(
+        "--patients",
+        metavar="N",
+        type=int,
+        help="patient count of the smallest participant, to compute the noise for "
+        "spec.privacy.budget",
+    )
+    plan.add_argument(
+        "--batch", metavar="N", type=int, default=64, help="batch= in rnd.private (default: 64)"
+    )
+    plan.add_argument(
+        "--epochs", metavar="N", type=float, default=1, help="epochs= in rnd.private (default: 1)"
+    )
+    plan.add_argument("--cluster", action="store_true", help="check the cluster's capacity")
+    parsing.add_cluster_flags(plan)
+    parsing.add_output_flag(plan)
+    plan.set_defaults(act=run)
+
+
+def run(options: argparse.Namespace) -> int:
+    document = manifest.load_valid(options.file).training
+    spec = TrainingSpec.model_validate(document["spec"])
+    name = document["metadata"].get("name") or "training"
+    model = model_size.resolve(spec, options.model, options.parameters, dict(options.claim))
+    private = _plan_noise(spec, options)
+    needs = estimate.build_forecast(spec, name, model)
+    namespace = options.namespace or document["metadata"].get("namespace")
+    training = Training(
+        name=name, namespace=namespace or "default", uid="00000000", generation=1, spec=spec
+    )
+    missing = list(capacity.check_exchange_size(training, needs))
+    remarks: list[str] = []
+    if options.cluster or options.context or options.kubeconfig:
+        from fedoperator.client.kube import KubeClient
+
+        seen = capacity.read_cluster(KubeClient(namespace, options.kubeconfig, options.context))
+        missing += capacity.find_shortfalls(training, needs, seen)
+        remarks += seen.remarks
+    if options.output == "json":
+        budget = {} if private is None else {"privacy": dataclasses.asdict(private)}
+        parsing.print_json({**_to_json(needs), **budget, "missing": missing, "remarks": remarks})
+    else:
+        output = [
+            *format_plan(training, needs, measure_hash_rate()),
+            *_format_privacy(spec, private),
+            *remarks,
+        ]
+        print("\n".join(output))
+        for message in missing:
+            print(f"missing     {message}")
+    return EXIT_INSUFFICIENT if missing else 0
+
+
+def format_plan(training: Training, needs: Forecast, rate: float) -> Iterator[str]:
+    """The lines that `fedtrain plan` prints. rate: bytes that one core hashes in a second."""
+    spec = training.spec
+    participants = pluralize(len(spec.participants), "participant")
+    yield f"{training.name}: {pluralize(spec.rounds, 'round')}, {participants}"
+    about = "" if needs.exact else "about "
+    yield f"pods        {about}{needs.total}: {_format_by_role(needs.pods)}"
+    yield f"            up to {_format_by_role(needs.per_round)} per round, {needs.at_most} at once"
+    held = f"{_format_resources(needs.held)} at once" if needs.held else "no GPUs or other limits"
+    yield f"resources   {held}"
+    yield f"            {_format_resources(needs.per_round_resources)} requested per round"
+    if spec.stop is not None:
+        yield "            spec.stop may end the training early"
+    yield from _format_sizes(training, needs, rate)
+
+
+def _plan_noise(spec: TrainingSpec, options: argparse.Namespace) -> accounting.NoisePlan | None:
+    """The DP-SGD noise and step count for a participant with --patients patients."""
+    if options.patients is None:
+        return None
+    budget = workloads.budget_settings(spec)
+    if budget is None:
+        raise UsageError("--patients needs a privacy budget; add spec.privacy.budget to the file")
+    try:
+        return accounting.plan(budget, options.patients, options.batch, options.epochs)
+    except ValueError as error:
+        raise UsageError(str(error)) from error
+
+
+def _format_privacy(spec: TrainingSpec, private: accounting.NoisePlan | None) -> Iterator[str]:
+    if spec.budget is None:
+        return
+    noise = "pass --patients to compute the noise"
+    if private is not None:
+        noise = f"noise multiplier {private.noise:.3g}, {private.steps} steps per round"
+    yield (
+        f"privacy     epsilon {spec.budget.epsilon:g} per patient at delta "
+        f"{spec.budget.delta:g} over {spec.rounds} rounds; {noise}"
+    )
+
+
+def _format_sizes(training: Training, needs: Forecast, rate: float) -> Iterator[str]:
+    if needs.moved is None or needs.model_bytes is None or needs.update_bytes is None:
+        yield f"model       size unknown; {model_size.UNKNOWN}"
+        return
+    assert needs.moved_in_all is not None
+    assert needs.peak is not None
+    assert needs.end is not None
+    spec = training.spec
+    codec = f" as {spec.compression.codec}" if spec.compression else ""
+    model, update = format_bytes(needs.model_bytes), format_bytes(needs.update_bytes)
+    yield f"model       {model} global model, {update} per update{codec}"
+    for what, moved in (("read", needs.moved.read), ("written", needs.moved.written)):
+        parts = ", ".join(f"{role} {format_bytes(n)}" for role, n in moved.items())
+        first = "traffic" if what == "read" else ""
+        yield f"{first:<12}{what} per round: {parts}"
+    each, all_rounds = format_bytes(needs.moved.total), format_bytes(needs.moved_in_all)
+    yield f"            {each} per round, {all_rounds} in total"
+    size = f" (exchange.size is {spec.exchange.size})" if spec.exchange.size else ""
+    peak, end = format_bytes(needs.peak), format_bytes(needs.end)
+    yield f"exchange    {peak} at peak{size}, {end} at the end"
+    assert needs.memory is not None
+    cores = aggregator_cores(spec)
+    hashed = needs.moved.read[Role.AGGREGATE] + needs.moved.written[Role.AGGREGATE]
+    seconds = hashed / rate / cores
+    yield (
+        f"aggregator  {format_bytes(needs.memory)} of memory, {_format_estimate(seconds)} per "
+        f"round ({cores:g} core{'s' * (cores > 1)} hashing at this machine's "
+        f"{rate / 1e9:.1f} GB/s per core)"
+    )
+
+
+def _format_estimate(seconds: float) -> str:
+    """A duration as text: `less than 0.1 s`, `about 4.2 s`, `about 5 min 10 s`."""
+    if seconds < 0.1:
+        return "less than 0.1 s"
+    return f"about {format_duration(seconds)}".replace("\N{NO-BREAK SPACE}", " ")
+
+
+def aggregator_cores(spec: TrainingSpec) -> float:
+    """Total cores of the aggregator pods, counting one for a pod without a CPU limit."""
+    given = spec.aggregation.resources
+    limit = (given.limits or {}).get("cpu") if given else None
+    each = float(parse_quantity(limit)) if limit is not None else 1.0
+    return max(each, 0.1) * spec.aggregation.shards
+
+
+def measure_hash_rate() -> float:
+    """Measure this machine's BLAKE3 throughput in bytes per second and core. Hashing dominates an
+    aggregation as long as the exchange volume can keep up with it."""
+    block, started = bytes(16 * 2**20), time.perf_counter()
+    blake3(block).digest()
+    return len(block) / (time.perf_counter() - started)
+
+
+def _format_by_role(counts: Mapping[Role, int]) -> str:
+    return ", ".join(f"{n} {role}" for role, n in counts.items())
+
+
+def _format_resources(amounts: Mapping[str, Decimal]) -> str:
+    parts = (f"{name} {format_amount(name, n)}" for name, n in sorted(amounts.items()))
+    return ", ".join(parts) or "nothing"
+
+
+def _to_json(needs: Forecast) -> dict[str, Any]:
+    """The estimates of `fedtrain plan` as JSON values, with bytes and resources as numbers."""
+    fields = {f.name for f in dataclasses.fields(needs)} - {"largest", "most", "moved"}
+    values = {name: _to_json_value(getattr(needs, name)) for name in sorted(fields)}
+    moved = needs.moved
+    values["moved"] = moved and {
+        "read": _to_json_value(moved.read),
+        "written": _to_json_value(moved.written),
+    }
+    return {"total": needs.total, **values}
+
+
+def _to_json_value(value: Any) -> Any:
+    if isinstance(value, Mapping):
+        return {str(key): _to_json_value(one) for key, one in value.items()}
+    return float(value) if isinstance(value, Decimal) else value

@@ -1,4 +1,4 @@
-"""Compare a training's needs with what a cluster has, and describe each shortage in a sentence."""
+"""Checks whether a cluster has the capacity that a training needs."""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from fedoperator.api.field_types import parse_quantity
 from fedoperator.api.training import Training
 from fedoperator.common.errors import UsageError
-from fedoperator.common.formatting import format_bytes
+from fedoperator.common.formatting import format_bytes, join_first
 from fedoperator.forecast import estimate
 from fedoperator.forecast.estimate import Forecast
 from fedoperator.resources import volumes
@@ -53,14 +53,13 @@ def find_shortfalls(training: Training, needs: Forecast, cluster: ClusterCapacit
         ("RuntimeClass", _class_names(needs, "runtimeClassName"), cluster.runtimes),
     ):
         for name in sorted(wanted - (existing if existing is not None else wanted)):
-            yield f"there is no {kind} {name}; create it, or name another one"
+            yield f"{kind} {name} does not exist; create it or use another one"
     for name, hard, used in cluster.quotas:
         yield from _check_quota(name, hard, used, needs, cluster.defaults)
 
 
 def _check_nodes(needs: Forecast, nodes: tuple[Amounts, ...]) -> Iterator[str]:
-    """Report pods that fit on no node, and accelerators of which all nodes together have too
-    few."""
+    """Report pods that fit on no node, and accelerators that the whole cluster is short of."""
     seen = set()
     for workload in needs.largest:
         wanted = estimate.pod_requests(workload)
@@ -71,13 +70,16 @@ def _check_nodes(needs: Forecast, nodes: tuple[Amounts, ...]) -> Iterator[str]:
             continue
         lacking = [n for n, amount in wanted.items() if all(x.get(n, 0) < amount for x in nodes)]
         what = ", ".join(f"{n} {format_amount(n, wanted[n])}" for n in lacking or wanted)
-        yield f"no node has {what} for a pod of {_owner(workload)}; ask for less, or add such a node"
+        yield (
+            f"no node has {what} for a pod of {_owner(workload)}; request less, or add a larger "
+            "node"
+        )
     for name, amount in needs.held.items():
         total = sum((node.get(name, Decimal()) for node in nodes), Decimal())
         if "/" in name and total < amount:
             yield (
-                f"{format_amount(name, amount)} {name} are held at the same time, and all nodes together "
-                f"have {format_amount(name, total)}; some participants will wait for others"
+                f"{format_amount(name, amount)} {name} are needed at once, but the cluster "
+                f"has only {format_amount(name, total)}; some participants will have to wait"
             )
 
 
@@ -100,14 +102,13 @@ def _check_claims(training: Training, cluster: ClusterCapacity) -> Iterator[str]
 
 
 def check_exchange_size(training: Training, needs: Forecast) -> Iterator[str]:
-    """Report an `exchange.size` that is too small for the training's models and updates. The check
-    of `exchange.size` needs only the training's file, not a cluster."""
+    """Report an exchange.size too small for the models and updates. Needs no cluster."""
     size = training.spec.exchange.size
     if size is not None and needs.peak is not None and parse_quantity(size) < needs.peak:
         wanted = -(-needs.peak * 6 // 5 // 2**30)
         yield (
-            f"exchange.size: {size} is less than the {format_bytes(needs.peak)} that models and "
-            f"updates take; use {wanted}Gi or more, or a smaller keep"
+            f"exchange.size: {size} is less than the {format_bytes(needs.peak)} needed for "
+            f"models and updates; use {wanted}Gi or more, or reduce spec.keep"
         )
 
 
@@ -144,20 +145,20 @@ def _check_quota(
         left, amount = limit - used.get(resource, Decimal()), wanted.get(resource, Decimal())
         if amount > left:
             yield (
-                f"the quota {name} leaves {format_amount(resource, left)} {resource}, and "
-                f"{format_amount(resource, amount)} are held at the same time; some pods will wait"
+                f"quota {name} has {format_amount(resource, left)} {resource} left, but "
+                f"{format_amount(resource, amount)} are needed at once; some pods will have "
+                "to wait"
             )
         if resource not in _MANDATORY_IF_LIMITED or defaults is None:
             continue
         lacking = [w for w in needs.largest if resource not in _quota_usage(w, defaults)]
         if lacking:
             whose = list(dict.fromkeys(map(_owner, lacking)))
-            more = f" and {len(whose) - 3} more" if len(whose) > 3 else ""
             parts = sorted({"trainer" if w.trainer else "aggregation" for w in lacking})
             fields = " and ".join(f"{part}.resources" for part in parts)
             yield (
-                f"the quota {name} refuses pods without {resource}, and those of "
-                f"{', '.join(whose[:3])}{more} have none; set it in {fields}"
+                f"quota {name} requires {resource}, which the pods of "
+                f"{join_first(whose, 3)} do not set; set it in {fields}"
             )
 
 
@@ -173,8 +174,7 @@ _MANDATORY_IF_LIMITED = (
 
 
 def _quota_usage(workload: Workload, defaults: Amounts | None) -> Amounts:
-    """The resources that a ResourceQuota counts for a pod (kubernetes,
-    pkg/quota/v1/evaluator/core/pods.go)."""
+    """What a ResourceQuota charges for a pod (Kubernetes, pkg/quota/v1/evaluator/core/pods.go)."""
     counted = dict(defaults or {})
     counted |= {f"limits.{n}": amount for n, amount in estimate.pod_limits(workload).items()}
     counted |= {f"requests.{n}": amount for n, amount in estimate.pod_requests(workload).items()}
@@ -205,8 +205,7 @@ def format_amount(resource: str, amount: Decimal) -> str:
 
 
 def read_cluster(server: "KubeClient") -> ClusterCapacity:
-    """Read the resources of the cluster that the user has permission to list. `Cluster.remarks`
-    gets a sentence for each missing permission. Raises Refused if the cluster does not answer."""
+    """Read whatever the user may list, with a remark for each missing permission."""
     remarks: list[str] = []
 
     def listed(path: str, what: str) -> list[dict[str, Any]] | None:
@@ -215,7 +214,7 @@ def read_cluster(server: "KubeClient") -> ClusterCapacity:
         except UsageError as error:
             if " 403 " not in str(error):
                 raise
-            remarks.append(f"no permission to list {what}; this check is skipped")
+            remarks.append(f"no permission to list {what}; skipping this check")
             return None
 
     nodes = listed("/api/v1/nodes", "nodes")

@@ -1,5 +1,4 @@
-"""Finds the size of a model for `fedtrain plan`, from a number of parameters or from the headers of
-the model's files."""
+"""Determines a model's size from a parameter count or from its safetensors headers."""
 
 import argparse
 import json
@@ -10,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from fedoperator.api.training import TrainingSpec
-from fedoperator.cli.commands.export import command
+from fedoperator.cli.commands import export
 from fedoperator.common.errors import UsageError
 from fedoperator.forecast import file_sizes
 from fedoperator.forecast.file_sizes import ModelSize
@@ -19,8 +18,8 @@ from fedtrain.contract import MODEL_FILE, MODEL_INDEX_FILE, SCHEMA_FILE
 _HEADER_LIMIT = 100 * 2**20
 _MULTIPLIERS = {"": 1, "k": 10**3, "M": 10**6, "B": 10**9, "G": 10**9, "T": 10**12}
 UNKNOWN = (
-    "the model's size is in no file. Give --parameters (such as 100M), or --model with a "
-    "safetensors file, its folder or index, or the --out folder of an earlier run"
+    "pass --parameters (e.g. 100M), or --model with a safetensors file, index or directory, "
+    "or the --out directory of an earlier run"
 )
 
 
@@ -30,7 +29,7 @@ def parse_parameter_count(text: str) -> int:
     count = round(float(match[1]) * _MULTIPLIERS[match[2]]) if match else 0
     if count < 1:
         raise argparse.ArgumentTypeError(
-            f"{text!r} is not a number of parameters; write it like 25000, 100M or 7B"
+            f"{text!r} is not a parameter count; use a value like 25000, 100M or 7B"
         )
     return count
 
@@ -38,9 +37,7 @@ def parse_parameter_count(text: str) -> int:
 def resolve(
     spec: TrainingSpec, given: Path | None, count: int | None, claims: Mapping[str, Path]
 ) -> ModelSize | None:
-    """The size of the global model, from --model or --parameters. Without --model and --parameters,
-    the size is that of the checkpoint in spec.model, if --claim names the checkpoint's folder.
-    Returns None if no option gives the model's size. Raises Refused."""
+    """The model size from --model, --parameters or the --claim for spec.model, else None."""
     if given is None and count is not None:
         return file_sizes.from_count(count)
     option, claim = "--model", spec.model.claim_name or ""
@@ -50,11 +47,10 @@ def resolve(
 
 
 def read(given: Path, spec: TrainingSpec, option: str = "--model") -> ModelSize:
-    """The size of the model at `given`, which is a safetensors file, an index, a folder with
-    either, or the --out folder of `fedtrain run`. option: the command-line option that named the
-    path. Raises Refused."""
+    """Read the size from a safetensors file or index, its directory, or a run directory. Errors
+    name `option`, the flag that supplied the path."""
     try:
-        path = command.last_model(given) if given.is_dir() else given
+        path = export.last_model(given) if given.is_dir() else given
         schema = path / SCHEMA_FILE
         if path.is_dir() and schema.is_file():
             return file_sizes.from_schema(json.loads(schema.read_text()))
@@ -64,7 +60,7 @@ def read(given: Path, spec: TrainingSpec, option: str = "--model") -> ModelSize:
     except (OSError, ValueError, KeyError, TypeError, struct.error) as error:
         why = getattr(error, "strerror", None) or str(error) or type(error).__name__
         raise UsageError(
-            f"{option}: {given}: {why}; name a safetensors file or its folder"
+            f"{option}: {given}: {why}; expected a safetensors file or its directory"
         ) from error
 
 

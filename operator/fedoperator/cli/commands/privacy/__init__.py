@@ -1,1 +1,239 @@
-"""The package fedoperator.cli.commands.privacy."""
+"""`fedtrain privacy show | limit | allow | recover`: the commands of a privacy ledger's owner."""
+
+import argparse
+import contextlib
+import dataclasses
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+from fedoperator.api.base import UID_PATTERN
+from fedoperator.cli import parsing, table
+from fedoperator.cli.commands.privacy import ledger_folder
+from fedoperator.common.errors import UsageError
+from fedoperator.common.formatting import format_ranges
+from fedtrain.privacy import ledger
+from fedtrain.privacy.ledger import Ledger, LedgerLine
+
+_FOLDER = """\
+FOLDER is scratch/ or ledgers/NAME in a site agent's directory, scratch/PARTICIPANT in a run
+directory, or the root of a participant's scratch volume."""
+SHOW = f"""\
+Show how much of the patients' differential privacy budget each training has spent.
+
+{_FOLDER}"""
+LIMIT = f"""\
+Set the maximum epsilon per patient across all trainings. Each training's own budget still
+applies, and a training without a budget is rejected unless you run `fedtrain privacy allow`. At
+a site, spending is summed over all participants and the lowest limit applies. Until you set a
+limit, the first training's budget serves as the limit.
+
+{_FOLDER}"""
+ALLOW = f"""\
+Exempt a training that has no privacy budget from your limit. There is then no bound on what its
+updates and metrics reveal, and the ledger records the exemption. You can find the training's UID
+in the message that rejected it.
+
+{_FOLDER}"""
+RECOVER = """\
+Add missing rounds to a ledger that you restored from a backup. Each missing round before --round
+is counted once, and --round itself is counted --attempt times. Repeat the command for any
+earlier round that took several attempts. The LedgerMissing error shows the exact command to run.
+
+If the backup contains no round of the training, its noise level is unknown. In that case, lower
+your limit by the training's epsilon and ask the coordinator to start a new training."""
+
+_HEADERS = ("training", "uid", "rounds", "attempts", "patients", "epsilon", "budget", "delta")
+
+
+def add_parser(commands: parsing.Commands) -> None:
+    privacy = commands.add_parser(
+        "privacy", help="manage a differential privacy ledger", description=SHOW
+    )
+    subcommands = privacy.add_subparsers(title="commands", metavar="COMMAND", required=True)
+    show = parsing.add_command(
+        subcommands, "show", help="show the budget spent so far", description=SHOW
+    )
+    show.add_argument("folder", metavar="FOLDER", type=Path, help="ledger directory")
+    parsing.add_output_flag(show)
+    show.set_defaults(act=_show)
+
+    limit = parsing.add_command(
+        subcommands, "limit", help="limit epsilon across all trainings", description=LIMIT
+    )
+    limit.add_argument(
+        "epsilon", metavar="EPSILON", type=float, help="maximum epsilon per patient, e.g. 8"
+    )
+    limit.add_argument(
+        "--delta", metavar="D", type=float, default=1e-5, help="delta for the limit (default: 1e-5)"
+    )
+    limit.set_defaults(act=_limit)
+
+    allow = parsing.add_command(
+        subcommands, "allow", help="allow a training without a budget", description=ALLOW
+    )
+    allow.set_defaults(act=_allow)
+
+    recover = parsing.add_command(
+        subcommands, "recover", help="add missing rounds to a restored ledger", description=RECOVER
+    )
+    recover.add_argument(
+        "--round", metavar="N", type=int, required=True, help="last round you took part in"
+    )
+    recover.add_argument(
+        "--attempt",
+        metavar="N",
+        type=int,
+        default=1,
+        help="last attempt in that round (default: 1)",
+    )
+    recover.set_defaults(act=_recover)
+
+    for parser in (allow, recover):
+        parser.add_argument("uid", metavar="UID", type=_uid, help="the training's UID")
+    for parser in (limit, allow, recover):
+        parser.add_argument(
+            "--folder", metavar="FOLDER", type=Path, required=True, help="ledger directory"
+        )
+    limit.add_argument(
+        "--claim",
+        action="store_true",
+        help="treat FOLDER as a new, unused scratch claim, e.g. for `run --claim`",
+    )
+
+
+def _show(options: argparse.Namespace) -> int:
+    with _as_usage_errors():
+        known = ledger.read(ledger_folder.resolve_existing(options.folder))
+    if options.output == "json":
+        parsing.print_json(_to_json(known))
+        return 0
+    is_site = ledger.find_site(known.folder) is not None
+    rows = [
+        (*row, one.folder.name)[: len(row) + is_site]
+        for one in known.site
+        for row in _rows(one, known.site)
+    ]
+    if rows:
+        table.print_table((*_HEADERS, "folder") if is_site else _HEADERS, rows)
+        print()
+    print("\n".join(_summarize(known)))
+    return 0
+
+
+def _limit(options: argparse.Namespace) -> int:
+    with _as_usage_errors():
+        folder = ledger_folder.resolve_for_limit(options.folder, is_claim=options.claim)
+        try:
+            ledger.set_limit(folder, options.epsilon, options.delta)
+        except (ValueError, OSError) as error:
+            raise UsageError(f"the limit was not written: {error}") from error
+        print("\n".join(_summarize(ledger.read(folder))))
+    return 0
+
+
+def _allow(options: argparse.Namespace) -> int:
+    def allowed(known: Ledger) -> Ledger:
+        return known.with_unbounded(options.uid, allowed=True)
+
+    with _as_usage_errors():
+        folder = ledger_folder.resolve_existing(options.folder)
+        if not ledger.read(folder).owner_limits:
+            raise UsageError(
+                f"the ledger in {options.folder} has no limit, so no exemption is needed"
+            )
+        ledger.update(folder, allowed)
+    print(
+        f"Training {options.uid} may now run without a budget; there is no bound on what it "
+        "reveals."
+    )
+    return 0
+
+
+def _recover(options: argparse.Namespace) -> int:
+    def recovered(known: Ledger) -> Ledger:
+        lines = known.lines_of(options.uid)
+        if not lines:
+            message = f"the ledger in {options.folder} has no round of the training {options.uid}"
+            raise UsageError(f"{message}; see `fedtrain privacy recover --help`")
+        if not (1 <= options.round <= lines[0].rounds and options.attempt >= 1):
+            raise UsageError(
+                f"--round must be from 1 to {lines[0].rounds}, and --attempt 1 or more"
+            )
+        missing = _missing_lines(lines, options.round, options.attempt)
+        return dataclasses.replace(known, lines=(*known.lines, *missing))
+
+    with _as_usage_errors():
+        known = ledger.update(ledger_folder.resolve_existing(options.folder), recovered)
+    print("\n".join(_summarize(known)))
+    return 0
+
+
+def _missing_lines(lines: tuple[LedgerLine, ...], last: int, attempts: int) -> list[LedgerLine]:
+    """Lines for the rounds after those in `lines` up to `last`, and for the attempts of `last`."""
+    known = {(line.round, line.attempt) for line in lines}
+    wanted = [(number, 1) for number in range(max(known)[0] + 1, last)]
+    wanted += [(last, attempt) for attempt in range(1, attempts + 1)]
+    return [
+        dataclasses.replace(lines[0], round=number, attempt=attempt)
+        for number, attempt in wanted
+        if (number, attempt) not in known
+    ]
+
+
+@contextlib.contextmanager
+def _as_usage_errors() -> Iterator[None]:
+    try:
+        yield
+    except (ledger.LedgerError, OSError) as error:
+        raise UsageError(str(error)) from error
+
+
+def _uid(text: str) -> str:
+    if not re.fullmatch(UID_PATTERN, text):
+        raise argparse.ArgumentTypeError(f"{text!r} is not the UID of a training")
+    return text
+
+
+def _to_json(known: Ledger) -> dict[str, object]:
+    """The entries of the whole site, and the smallest limit of its owner."""
+    document: dict[str, object] = {
+        kind: [dataclasses.asdict(entry) for one in known.site for entry in getattr(one, kind)]
+        for kind in ("lines", "counts", "unbounded")
+    }
+    limits = known.owner_limits
+    return {**document, "own_limit": dataclasses.asdict(limits[0]) if limits else None}
+
+
+def _rows(known: Ledger, site: tuple[Ledger, ...]) -> Iterator[tuple[object, ...]]:
+    """A row for each training in one folder of the site."""
+    firsts: list[LedgerLine | ledger.PatientCount] = [*known.lines, *known.counts]
+    for uid in dict.fromkeys(entry.uid for entry in firsts):
+        lines, first = known.lines_of(uid), next(entry for entry in firsts if entry.uid == uid)
+        rounds = sorted({line.round for line in lines})
+        yield (
+            first.training,
+            uid,
+            f"{format_ranges(rounds)} of {lines[0].rounds}" if lines else "none",
+            len(lines),
+            first.patients,
+            ledger.format_epsilon(known.epsilon(first.delta, uid)),
+            f"{first.epsilon:g}",
+            f"{first.delta:g}",
+        )
+    for entry in known.unbounded:
+        # The owner's permission has no name, and may be in another folder than the work.
+        same = [other for one in site for other in one.unbounded if other.uid == entry.uid]
+        if not entry.training and any(other.training for other in same):
+            continue
+        budget = "none, allowed" if any(other.allowed for other in same) else "none"
+        yield (entry.training or "-", entry.uid, "-", "-", "-", "unbounded", budget, "-")
+
+
+def _summarize(known: Ledger) -> Iterator[str]:
+    yield known.summary()
+    if known.limit is not None and not known.owner_limits:
+        yield "The limit is the first training's budget; change it with `fedtrain privacy limit`."
+    for other in known.others:
+        if other.own_limit is not None:
+            yield f"The limit of {other.own_limit.epsilon:g} in {other.folder} also applies."

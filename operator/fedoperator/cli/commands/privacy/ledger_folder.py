@@ -9,21 +9,20 @@ from fedoperator.api.consent import DEFAULT_LEDGER
 from fedoperator.api.field_types import SCRATCH_PATH
 from fedoperator.common.errors import UsageError
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent.privacy_ledgers import NAMED_LEDGERS_DIR
 from fedtrain.privacy import ledger
 
 
 def resolve_existing(given: Path) -> Path:
-    """The ledger's folder. Raises Refused if it is missing, or only contains ledgers."""
+    """The ledger's folder. Raises UsageError if it is missing, or only contains ledgers."""
     folder = Path(os.path.abspath(given))
     if _is_out(folder) or (folder.name == "scratch" and _is_run(folder.parent)):
         out = folder if _is_out(folder) else folder.parent
         right = out / "scratch" / "PARTICIPANT" if _is_run(out) else out / "scratch"
-        raise UsageError(f"{given} is not where trainings keep their ledger; use {right}")
+        raise UsageError(f"{given} is not a ledger directory; use {right}")
     if not folder.is_dir() and not (folder.name == "scratch" and _is_site_ledger(folder)):
         raise UsageError(
-            f"{given} is not a folder; name a scratch folder or a site's ledger. At a new site, "
-            "start the agent once to create it; without --yes, the agent allows nothing"
+            f"{given} is not a directory; pass a scratch directory or a site's ledger. At a "
+            "new site, start the agent once to create it (without --yes, it runs nothing)"
         )
     for root in filter(_is_site_ledger, (folder, folder.parent)):
         ledger.mark_site(root)  # the agent marks a ledger only when it first needs it
@@ -31,11 +30,8 @@ def resolve_existing(given: Path) -> Path:
 
 
 def resolve_for_limit(given: Path, *, is_claim: bool) -> Path:
-    """The folder for a limit, which is made if it is a site's new ledger. Raises Refused if no
-    training would read it.
-
-    is_claim: whether the user says that the folder is, or will stand for, a scratch claim.
-    """
+    """The directory to store a limit in, created if it is a site's new ledger. Raises UsageError if
+    no training would read it, unless the user vouches for it as a scratch claim (`is_claim`)."""
     if _is_site_ledger(new := Path(os.path.abspath(given))):
         ledger.mark_site(new)
     folder = resolve_existing(given)
@@ -51,9 +47,8 @@ def resolve_for_limit(given: Path, *, is_claim: bool) -> Path:
         if _is_unused(out) or (training is not None and training.spec.party(folder.name)):
             return folder
     raise UsageError(
-        f"{given} is not where trainings keep their ledger; use scratch/ in the folder of a site's "
-        "agent, or scratch/PARTICIPANT of a run; for a scratch claim that no training has used, "
-        "add --claim"
+        f"{given} is not a ledger directory; use scratch/ in a site agent's directory or "
+        "scratch/PARTICIPANT in a run directory, or add --claim for a new scratch claim"
     )
 
 
@@ -71,6 +66,8 @@ def _is_run(folder: Path) -> bool:
 
 def _is_site_ledger(folder: Path) -> bool:
     """Whether an agent keeps a ledger in the folder, or will once a consent names it."""
+    from fedoperator.sites.agent.privacy_ledgers import NAMED_LEDGERS_DIR  # slow to import
+
     is_named = (
         folder.parent.name == NAMED_LEDGERS_DIR
         and re.fullmatch(NAME_PATTERN, folder.name) is not None

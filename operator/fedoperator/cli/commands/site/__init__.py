@@ -1,1 +1,98 @@
-"""The package fedoperator.cli.commands.site."""
+"""`fedtrain site run URL --name SITE --scripts DIR --out OUT`: run the agent of a site."""
+
+import argparse
+from pathlib import Path
+
+from fedoperator.api.base import NAME_LIMIT as NAME_LIMIT
+from fedoperator.api.base import NAME_PATTERN as NAME_PATTERN
+from fedoperator.cli import parsing
+from fedoperator.cli.commands.site import add, models
+
+ABOUT = "Join a coordinator's trainings from behind your own firewall, or register such a site."
+RUN = """\
+Start the site agent, which connects to a coordinator's gateway and runs this site's tasks
+locally. It makes only outbound connections, and runs nothing without your consent: it prompts
+you on a terminal, and otherwise waits for `fedtrain consent`.
+
+On first start, the agent prints a FederatedSite. Add it to the training's manifest so that the
+gateway accepts this site.
+
+To resume after Ctrl-C or a crash, rerun the same command. OUT contains key (keep it private),
+consents/, logs/ (script output), scratch/ (including the privacy ledger), base/ (cached base
+models) and exchange/ (models and updates)."""
+
+EXIT_CODES = {1: "refused", 130: "stopped by Ctrl-C"}
+
+
+def add_parser(commands: parsing.Commands) -> None:
+    site = commands.add_parser("site", help="run or register a remote site", description=ABOUT)
+    subcommands = site.add_subparsers(title="commands", metavar="COMMAND", required=True)
+    add.add_parser(subcommands)
+    models.add_parser(subcommands)
+    run = parsing.add_command(
+        subcommands, "run", help="run the site agent", description=RUN, exits=EXIT_CODES
+    )
+    run.add_argument("url", metavar="URL", help="gateway URL, e.g. https://fed.example.org")
+    run.add_argument(
+        "--name",
+        type=parsing.parse_name,
+        required=True,
+        help="site name, as in the training's manifest",
+    )
+    run.add_argument(
+        "--scripts",
+        metavar="DIR",
+        type=_folder,
+        required=True,
+        help="working directory for trainer commands",
+    )
+    run.add_argument(
+        "--out", metavar="OUT", type=Path, required=True, help="directory for the agent's state"
+    )
+    run.add_argument(
+        "--ca",
+        metavar="FILE",
+        type=Path,
+        help="trust only the CAs in this PEM file (default: the system's CAs)",
+    )
+    run.add_argument(
+        "--jobs",
+        metavar="N",
+        type=parsing.parse_ranks,
+        help="maximum number of concurrent ranks (default: the number of cores)",
+    )
+    run.add_argument(
+        "--identity",
+        metavar="DIR",
+        type=_folder,
+        help="identity directory from `fedtrain keys accept`, used to sign updates",
+    )
+    run.add_argument(
+        "--yes",
+        action="store_true",
+        help="approve every request without prompting; a privacy limit still applies",
+    )
+    run.set_defaults(act=_run)
+
+
+def _run(options: argparse.Namespace) -> int:
+    from fedoperator.sites.agent import run_local
+
+    return run_local.run(
+        run_local.SiteOptions(
+            url=options.url,
+            name=options.name,
+            scripts=options.scripts,
+            out=options.out,
+            ca=options.ca,
+            jobs=options.jobs,
+            allow_all=options.yes,
+            identity=options.identity,
+        )
+    )
+
+
+def _folder(text: str) -> Path:
+    if not Path(text).is_dir():
+        raise argparse.ArgumentTypeError(f"{text!r} is not a folder")
+    return Path(text)

@@ -2,33 +2,33 @@
 
 import argparse
 
-from fedoperator.cli import parsing as common
+from fedoperator.cli import parsing
 from fedoperator.common.errors import UsageError
 
 DESCRIPTION = """\
-Create the FederatedSite NAME with the digest of the site's key, which is no secret. The owner of
-the site gets the whole command from `helm install`.
+Register a site by creating the FederatedSite NAME with the digest of its key. The digest is not
+secret, and `helm install` prints the complete command for the site's owner.
 
-If the site exists, the command adds the key to it. A site has at most two keys, so that its owner
-can replace one: add the new key, restart the agent, and remove the old key."""
+If the site already exists, the key is added to it. A site can have two keys, which lets you
+rotate them: add the new key, restart the agent, then remove the old key."""
 
 
-def add_parser(commands: common.Commands) -> None:
-    parser = common.add_command(
+def add_parser(commands: parsing.Commands) -> None:
+    parser = parsing.add_command(
         commands,
         "add",
-        help="let a site connect to this cluster's gateway",
+        help="register a site with this cluster's gateway",
         description=DESCRIPTION,
-        exits={0: "the site may connect with this key"},
+        exits={0: "the key is registered"},
     )
-    parser.add_argument("name", metavar="NAME", help="name of the site, as its owner calls it")
+    parser.add_argument("name", metavar="NAME", help="site name, as chosen by its owner")
     parser.add_argument(
         "--key",
         metavar="DIGEST",
         required=True,
-        help="digest of the key, like sha256:7c1e...",
+        help="digest of the site's key, e.g. sha256:7c1e...",
     )
-    common.add_cluster_flags(parser)
+    parsing.add_cluster_flags(parser)
     parser.set_defaults(act=run)
 
 

@@ -4,28 +4,27 @@ import argparse
 import shutil
 from pathlib import Path
 
-from fedoperator.cli import parsing as common
-from fedoperator.cli import table
+from fedoperator.cli import parsing, table
 from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import format_bytes
 from fedoperator.runtime.run_directory import RunDir
 
 DESCRIPTION = """\
-List the base models that the agent has downloaded from the gateway. It keeps them for later
+List the base models that the agent has downloaded from the gateway. They stay cached for later
 trainings until you remove them.
 
-The agent may run meanwhile. If a training still needs a removed model, a running task may fail, and
-the next one downloads the model again."""
+You can run this while the agent is running. If you remove a model that is still in use, the
+current task may fail, and the next one downloads the model again."""
 
 _ID_LENGTH = 12
 """Number of digits of a digest that identify a model in the list."""
 
 
-def add_parser(commands: common.Commands) -> None:
-    parser = common.add_command(
+def add_parser(commands: parsing.Commands) -> None:
+    parser = parsing.add_command(
         commands,
         "models",
-        help="list or remove the base models that this site keeps",
+        help="list or remove a site's cached base models",
         description=DESCRIPTION,
         exits={0: "listed or removed"},
     )
@@ -34,9 +33,9 @@ def add_parser(commands: common.Commands) -> None:
         metavar="OUT",
         type=Path,
         required=True,
-        help="folder of `fedtrain site run`, or /site in the agent's pod",
+        help="--out directory of `fedtrain site run`, or /site in the agent's pod",
     )
-    parser.add_argument("--remove", metavar="ID", help="remove the model with this ID of the list")
+    parser.add_argument("--remove", metavar="ID", help="remove the model with this ID")
     parser.set_defaults(act=run)
 
 

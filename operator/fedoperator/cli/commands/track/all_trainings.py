@@ -1,9 +1,7 @@
-"""`fedtrain track --all`: send the rounds of all trainings to MLflow or TensorBoard, without
-writing to the cluster.
+"""`fedtrain track --all`: log every training to MLflow or TensorBoard, with read-only access.
 
-`fedtrain track --all` lists the metadata of all trainings every few seconds, and reads the
-trainings that changed. The FederatedRounds on the cluster keep all results, so no result is lost
-while `fedtrain track` or a tracker (MLflow, TensorBoard) is down.
+It polls the trainings' metadata and reads only those that changed. Results stay in the
+FederatedRounds, so nothing is lost while this process or a tracker is down.
 """
 
 import argparse
@@ -23,14 +21,15 @@ from fedoperator.client.source import ClusterSource, TrainingNotFoundError
 from fedoperator.common import logfmt
 from fedoperator.common.errors import UsageError
 from fedoperator.tracking import run_data
+from fedoperator.tracking.mlflow import MlflowTracker
 from fedoperator.tracking.retrying import Output, RetryingTracker
 from fedoperator.tracking.run_data import TrackedRun
 from fedoperator.tracking.sync import TrackerRejected
+from fedoperator.tracking.tensorboard import TensorBoardTracker
 
 POLL_INTERVAL = 10.0
 _METADATA_FIELDS = ("uid", "resourceVersion", "generation")
-"""The only fields of a training's metadata that `TrackingService` keeps in memory, because users may add a
-megabyte of annotations."""
+"""The only metadata kept in memory, because a training can carry a megabyte of annotations."""
 Key = tuple[str, str]
 
 log = logging.getLogger("fedoperator.tracker")
@@ -38,26 +37,24 @@ OUTPUT = Output(info=log.info, warn=log.warning)
 
 
 def run(options: argparse.Namespace) -> int:
-    """Send the rounds of all trainings to the trackers until SIGTERM. Raises Refused if the
-    tracking cannot start."""
+    """Track all trainings until SIGTERM. Raises UsageError if tracking cannot start."""
     logfmt.configure("INFO")
     one_training.silence_client_logs()
     uri, logdir = options.mlflow or os.environ.get(one_training.URI_ENV), options.tensorboard
     trackers = {}
     try:
         if uri:
-            trackers["mlflow"] = RetryingTracker(
-                *one_training.create_mlflow(uri, per_namespace=True), OUTPUT
-            )
+            mlflow = MlflowTracker(uri, per_namespace=True)
+            trackers["mlflow"] = RetryingTracker("MLflow", mlflow, OUTPUT)
         if logdir is not None:
-            trackers["tensorboard"] = RetryingTracker(
-                *one_training.create_tensorboard(logdir, per_namespace=True), OUTPUT
-            )
+            tensorboard = TensorBoardTracker(logdir, per_namespace=True)
+            trackers["tensorboard"] = RetryingTracker("TensorBoard", tensorboard, OUTPUT)
     except TrackerRejected as error:
         raise UsageError(str(error)) from error
     if not trackers:
         raise UsageError(
-            f"no tracker is named; use --mlflow URI (or {one_training.URI_ENV}), --tensorboard DIR"
+            f"no tracker configured; use --mlflow URI (or {one_training.URI_ENV}) or "
+            "--tensorboard DIR"
         )
     client = kube.KubeClient(options.namespace, options.kubeconfig, options.context)
     service = TrackingService(client, all_namespaces=options.all_namespaces, trackers=trackers)
@@ -69,8 +66,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _stop(*_: object) -> None:
-    """End this `fedtrain track --all` at once, even while it sends data. The next `fedtrain track
-    --all` sends the missing part of the data."""
+    """Exit immediately, even mid-request; the next process sends whatever is missing."""
     sys.exit(0)
 
 
@@ -85,21 +81,17 @@ class TrackingService:
         self._trackers = trackers
         self.namespace = "" if all_namespaces else client.namespace
         self._synced: dict[Key, tuple[str, str]] = {}
-        """Training → its uid and resourceVersion at the time when all its finished rounds had been
-        sent."""
+        """The uid and resourceVersion at which each training was last fully sent."""
         self._untracked: dict[Key, tuple[str, int]] = {}
-        """Training whose spec names no tracker → its uid and generation. `TrackingService` reads a
-        training without a tracker again only when the training's spec has changed."""
+        """The uid and generation of trainings without a tracker, skipped until they change."""
         self._runs: dict[Key, dict[str, TrackedRun]] = {}
         """Training → tracker → the tracker's run that gets the training's rounds."""
         self._unconfigured: dict[Key, set[str]] = {}
-        """Training → the trackers that the training's spec.tracking names, but that this process
-        was not given. `TrackingService` reports each missing tracker once."""
+        """Trackers that a training asks for but this process lacks, so that we warn only once."""
         self._disconnected = False
 
     def poll(self) -> None:
-        """Send the new rounds of all trainings to the trackers. If the API server or a tracker
-        fails, `poll` logs the error and raises no exception."""
+        """Send all new rounds. API server and tracker errors are logged, not raised."""
         try:
             listed = self._list_trainings()
             for key, meta in sorted(listed.items()):
@@ -136,9 +128,7 @@ class TrackingService:
         configured = training.spec.tracking
         wanted = [kind for kind in ("mlflow", "tensorboard") if getattr(configured, kind, None)]
         wanted = [] if training.deleting and not training.status.terminal else wanted
-        # Keep a tracker's run in memory without its parameters and tags, which would take much
-        # memory for 1,000 trainings. To end a run in a tracker, `TrackingService` needs no parameters or
-        # tags.
+        # Ending a run needs no parameters or tags, and for 1,000 trainings they take much memory.
         run = replace(run_data.build_run(training), params={}, tags={})
         self._end_stale_runs(key, {kind: run for kind in wanted if kind in self._trackers})
         if not wanted:
@@ -155,15 +145,10 @@ class TrackingService:
             self._synced[key] = seen
 
     def _end_stale_runs(self, key: Key, now: dict[str, TrackedRun]) -> None:
-        """End a training's runs in trackers that get no more data, because the training was deleted
-        or has another tracker, uid or experiment."""
+        """End the runs of a training that was deleted or changed its tracker, uid or experiment."""
         for kind, before in list(self._runs.get(key, {}).items()):
             after = now.get(kind)
-            same = after is not None and (after.uid, after.experiment) == (
-                before.uid,
-                before.experiment,
-            )
-            if same:
+            if after and (after.uid, after.experiment) == (before.uid, before.experiment):
                 continue
             if before.state != "Running":
                 self._trackers[kind].forget(before.uid)
@@ -181,7 +166,7 @@ class TrackingService:
             log.warning("%s/%s asks for %s, which is not set up here", *key, kind)
 
     def _list_trainings(self) -> dict[Key, dict[str, Any]]:
-        """The metadata of all trainings, without their specs. Raises Unserved."""
+        """The metadata of all trainings, without their specs. Raises ApiError."""
         scope = f"/namespaces/{self.namespace}" if self.namespace else ""
         found = self._server.list_metadata(f"{kube.GROUP_PATH}{scope}/{training_api.PLURAL}")
         return {

@@ -7,29 +7,27 @@ import os
 import signal
 import sys
 import time
-from pathlib import Path
 
 from fedoperator.api.training import Training
 from fedoperator.client import source
 from fedoperator.common.errors import UsageError
-from fedoperator.tracking.mlflow import redact
+from fedoperator.tracking.mlflow import MlflowTracker, redact
 from fedoperator.tracking.retrying import Output, RetryingTracker
 from fedoperator.tracking.sync import Sink, TrackerRejected
+from fedoperator.tracking.tensorboard import TensorBoardTracker
 
 URI_ENV = "MLFLOW_TRACKING_URI"
 """The environment variable with the address of the MLflow server, which MLflow itself uses, too."""
 POLL_INTERVAL = 1.0
 """Seconds between two reads of the training."""
 FLUSH_TIMEOUT = 5.0
-"""Seconds for which `fedtrain track` still tries to reach a tracker after the training has
-ended."""
+"""Seconds to keep trying an unavailable tracker after the training has ended."""
 WARNING_PREFIX = "tracking: "
-"""Prefix of lines about a tracker's problems, by which `fedtrain run` recognises these lines."""
+"""Prefix of lines about a tracker's problems, by which `fedtrain run` recognizes them."""
 
 
 def run(options: argparse.Namespace) -> int:
-    """Send the training's rounds to its trackers. Returns the exit code: 0 if all rounds are sent,
-    otherwise 1. Raises Refused."""
+    """Send the training's rounds to its trackers. Returns 0 if all were sent, else 1."""
     silence_client_logs()
     try:
         return _follow(options)
@@ -38,8 +36,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 def silence_client_logs() -> None:
-    """Hide the warnings that MLflow's client prints for each failed request, because `fedtrain`
-    itself prints a sentence about the failure."""
+    """Hide MLflow's warning for each failed request, since we report failures ourselves."""
     for noisy in ("urllib3", "mlflow"):
         logging.getLogger(noisy).setLevel(logging.ERROR)
 
@@ -77,8 +74,7 @@ def _follow(options: argparse.Namespace) -> int:
 def _create_trackers(
     options: argparse.Namespace, training: Training, found: source.Source
 ) -> list[RetryingTracker]:
-    """The trackers (MLflow, TensorBoard) that the options of `fedtrain track` name, or otherwise
-    those in spec.tracking."""
+    """The trackers given by flags, or else those in spec.tracking."""
     per_namespace = isinstance(found, source.ClusterSource)
     uri, logdir, experiment = options.mlflow, options.tensorboard, options.experiment
     missing = []
@@ -86,49 +82,31 @@ def _create_trackers(
         configured = training.spec.tracking
         if configured is None:
             raise UsageError(
-                "no tracker is named; use --mlflow URI, --tensorboard DIR, or spec.tracking"
+                "no tracker configured; use --mlflow URI, --tensorboard DIR or spec.tracking"
             )
         if configured.mlflow is not None:
             uri = os.environ.get(URI_ENV)
-            missing += [] if uri else [f"spec.tracking.mlflow: no server is named; set {URI_ENV}"]
+            missing += [] if uri else [f"spec.tracking.mlflow: no server configured; set {URI_ENV}"]
         if configured.tensorboard is not None and isinstance(found, source.LocalSource):
             logdir = found.folder.root / "tensorboard"
         elif configured.tensorboard is not None:
-            missing.append("spec.tracking.tensorboard: no folder is named; add --tensorboard DIR")
-    sinks: list[tuple[str, Sink]] = []
+            missing.append("spec.tracking.tensorboard: no log directory; add --tensorboard DIR")
+    sinks: dict[str, Sink] = {}
     try:
         if uri:
-            sinks.append(create_mlflow(uri, per_namespace=per_namespace, experiment=experiment))
+            sinks["MLflow"] = MlflowTracker(uri, per_namespace=per_namespace, experiment=experiment)
     except TrackerRejected as error:
         missing.append(str(error))
     try:
         if logdir:
-            sinks.append(create_tensorboard(logdir, per_namespace=per_namespace))
+            sinks["TensorBoard"] = TensorBoardTracker(logdir, per_namespace=per_namespace)
     except TrackerRejected as error:
         missing.append(str(error))
     for message in missing if sinks else []:
         OUTPUT.warn(message)
     if not sinks:
         raise UsageError("; ".join(missing))
-    return [RetryingTracker(name, sink, OUTPUT) for name, sink in sinks]
-
-
-def create_mlflow(
-    uri: str, *, per_namespace: bool, experiment: str | None = None
-) -> tuple[str, Sink]:
-    """Make the object that sends trainings to the MLflow server at `uri`, and return it with its
-    name. Raises TrackerRefuses."""
-    from fedoperator.tracking.mlflow import MlflowTracker
-
-    return "MLflow", MlflowTracker(uri, per_namespace=per_namespace, experiment=experiment)
-
-
-def create_tensorboard(logdir: Path, *, per_namespace: bool) -> tuple[str, Sink]:
-    """Make the object that writes trainings into `logdir` for TensorBoard, and return it with its
-    name. Raises TrackerRefuses."""
-    from fedoperator.tracking.tensorboard import TensorBoardTracker
-
-    return "TensorBoard", TensorBoardTracker(logdir, per_namespace=per_namespace)
+    return [RetryingTracker(name, sink, OUTPUT) for name, sink in sinks.items()]
 
 
 OUTPUT = Output(

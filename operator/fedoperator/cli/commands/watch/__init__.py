@@ -1,1 +1,49 @@
-"""The package fedoperator.cli.commands.watch."""
+"""`fedtrain watch NAME`: follow a training until it is over."""
+
+import argparse
+import time
+from dataclasses import replace
+
+from fedoperator.cli import parsing
+from fedoperator.cli.commands.watch.render import ProgressPrinter
+from fedoperator.client import source
+from fedoperator.local import console
+
+_POLL_INTERVAL = 0.5
+DESCRIPTION = """\
+Follow a training until it ends, printing completed rounds, phase changes and anything that
+blocks it. On a terminal, you also get a progress bar and a live table of participants."""
+
+
+def add_parser(commands: parsing.Commands) -> None:
+    watch = parsing.add_command(
+        commands,
+        "watch",
+        help="follow a training's progress",
+        description=DESCRIPTION,
+        exits={0: "succeeded", 1: "failed or not found"},
+    )
+    parsing.add_training_name(watch)
+    parsing.add_cluster_flags(watch)
+    watch.add_argument(
+        "--until-done",
+        action="store_true",
+        help="wait for the training to be created if it does not exist yet",
+    )
+    watch.set_defaults(act=run)
+
+
+def run(options: argparse.Namespace) -> int:
+    found, output = source.resolve(options.name, options), console.create(quiet=False, clock=True)
+    try:
+        if isinstance(found, source.ClusterSource):
+            from fedoperator.cli.commands.watch import stream
+
+            remedy = "check the namespace (-n), or wait for it with --until-done"
+            return stream.run(replace(found, remedy=remedy), output, wait=options.until_done)
+        printer = ProgressPrinter(output, found.get_round)
+        while (code := printer.update(found.get_training())) is None:
+            time.sleep(_POLL_INTERVAL)
+        return code
+    finally:
+        output.close()

@@ -1,10 +1,9 @@
-"""Turn the successive states of a training into the lines that `fedtrain watch` prints. This module
-sends no requests to the API server."""
+"""Turns successive states of a training into the output of `fedtrain watch`."""
 
 from collections.abc import Callable
 
 from fedoperator.api.round import FederatedRound
-from fedoperator.api.status import Phase
+from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training
 from fedoperator.common import escape
 from fedoperator.local import console
@@ -12,15 +11,12 @@ from fedoperator.local.console import Console
 
 _MAX_EARLIER_ROUNDS = 10
 """Maximum number of earlier rounds that `fedtrain watch` prints when it starts."""
-_ROUTINE_PHASES: frozenset[Phase] = frozenset(
-    {"Training", "Aggregating", "Evaluating", "Personalizing"}
-)
+_ROUTINE_PHASES = frozenset({"Training", "Aggregating", "Evaluating", "Personalizing"})
 """Phases that every round goes through, for which `fedtrain watch` prints no line."""
 
 
 class ProgressPrinter:
-    """Prints the changes of a training as lines. record_of: a function that returns the
-    FederatedRound of a round's number, or None if there is none."""
+    """Prints a training's changes. `get_round` looks up a FederatedRound by its number."""
 
     def __init__(
         self, output: Console, get_round: Callable[[Training, int], FederatedRound | None]
@@ -31,28 +27,21 @@ class ProgressPrinter:
         self._next_round = 0
 
     def update(self, training: Training) -> int | None:
-        """Print what has changed in the training since the last call of `update`. Returns the exit
-        code of `fedtrain watch`, or None if the training is not over."""
+        """Print what changed since the last call. Returns the exit code once the training ends."""
         status = training.status
         if self._last is None:
             self._next_round = max(1, status.round - _MAX_EARLIER_ROUNDS)
             self._console.info(f"{training.name}: {status.phase}, {status.progress or '0 rounds'}")
         elif self._last.uid != training.uid:
-            self._console.info(f"{training.name} was deleted and created again")
+            self._console.info(f"{training.name} was deleted and recreated")
             self._next_round = 1
         self._print_rounds(training)
-        before = self._last.status if self._last is not None else None
-        if before is None or _change_key(before.phase, before.message) != _change_key(
-            status.phase, status.message
-        ):
-            self._print_phase(training, first=before is None)
+        if self._last is None or _change_key(self._last.status) != _change_key(status):
+            self._print_phase(training, first=self._last is None)
         self._last = training
-        # A FederatedRound with 1,000 participants is large, so `fedtrain watch` reads it only to
-        # show the progress on a terminal.
-        is_animated = self._console.is_animated
-        self._console.refresh(
-            training, self._get_round(training, status.round) if is_animated else None
-        )
+        # A round with 1,000 participants is large, so fetch it only for the live display.
+        record = self._get_round(training, status.round) if self._console.is_animated else None
+        self._console.refresh(training, record)
         return {"Succeeded": 0, "Failed": 1}.get(status.phase)
 
     def _print_rounds(self, training: Training) -> None:
@@ -70,20 +59,15 @@ class ProgressPrinter:
         if status.phase in ("Blocked", "Failed"):
             self._console.warn(f"{status.phase}: {status.reason}: {status.message}")
         elif status.phase == "Succeeded":
-            model = status.global_model
-            parts = [
-                escape.line(f"Succeeded: {status.message}"),
-                *console.format_metrics(status.metrics),
-            ]
-            if model is not None:
-                where = escape.line(f"{model.path} on the exchange")
-                parts[-1] += f"\nmodel: {where}\ndigest: {escape.line(model.digest)}"
-            self._console.print_result("  ".join(parts))
+            self._console.print_result(console.format_success(status))
+            if (model := status.global_model) is not None:
+                for line in (f"model: {model.path} on the exchange", f"digest: {model.digest}"):
+                    self._console.print_result(escape.line(line))
         elif status.phase == "Suspended":
             self._console.info(f"Suspended: {status.message}")
         elif not first:
             self._console.info(f"{status.phase}, round {status.round}/{training.spec.rounds}")
 
 
-def _change_key(phase: Phase, message: str) -> tuple[str, str]:
-    return ("at work", "") if phase in _ROUTINE_PHASES else (phase, message)
+def _change_key(status: TrainingStatus) -> tuple[str, str] | None:
+    return None if status.phase in _ROUTINE_PHASES else (status.phase, status.message)

@@ -1,5 +1,4 @@
-"""`fedtrain watch NAME` on a cluster: follow a training through lost connections and expired
-watches."""
+"""Watches a training on a cluster, surviving lost connections and expired watches."""
 
 import time
 from collections.abc import Iterator
@@ -8,27 +7,26 @@ from fedoperator.api.training import Training
 from fedoperator.cli.commands.watch.render import ProgressPrinter
 from fedoperator.client import kube
 from fedoperator.client.source import ClusterSource, TrainingNotFoundError
+from fedoperator.common import backoff
 from fedoperator.common.errors import UsageError
 from fedoperator.local.console import Console
 
 _STREAM_SECONDS = 60
-"""Seconds after which the API server ends a watch of the training. Before the next watch, `fedtrain
-watch` reads the training again, which shows changes whose events were lost."""
+"""Duration of one watch. Rereading the training in between makes up for any lost events."""
 _MIN_DELAY = 0.2
 """Seconds before the next watch, or before the next read of a training that does not exist yet."""
 _MAX_DELAY = 30.0
 
 
 def run(found: ClusterSource, output: Console, *, wait: bool) -> int:
-    """Print the training's progress. Returns the exit code once the training is over.
+    """Print the training's progress until it ends, and return the exit code.
 
-    wait: whether to wait for a training that does not exist yet. If a request fails before the
-    training was read once, `run` raises Refused. If the connection to the API server is lost later,
-    `run` tries again until it succeeds.
+    With `wait`, the training need not exist yet. Connection errors are fatal until it has been read
+    once, and are retried indefinitely after that.
     """
     found.server.retry_timeout = 0.0  # `run` itself repeats failed requests
     printer = ProgressPrinter(output, found.get_round)
-    seen, pause = False, 0.0
+    seen, failures = False, 0
     while True:
         try:
             for training in _watch_training(found):
@@ -36,7 +34,7 @@ def run(found: ClusterSource, output: Console, *, wait: bool) -> int:
                 code = printer.update(training)
                 if code is not None:
                     return code
-            pause = 0.0
+            failures = 0
         except TrainingNotFoundError as missing:
             if seen:
                 who = f"FederatedTraining {found.name}"
@@ -46,19 +44,15 @@ def run(found: ClusterSource, output: Console, *, wait: bool) -> int:
         except kube.ApiError as error:
             if not seen or not error.retryable:
                 raise
-            if not pause:
-                output.warn("the connection to the API server is lost; trying again")
-            pause = min(max(pause * 2, 1.0), _MAX_DELAY)
-        time.sleep(max(pause, _MIN_DELAY))
+            if not failures:
+                output.warn("lost the connection to the API server; retrying")
+            failures += 1
+        time.sleep(backoff.delay(failures, 1.0, _MAX_DELAY) if failures else _MIN_DELAY)
 
 
 def _watch_training(found: ClusterSource) -> Iterator[Training]:
-    """The training as it is now and after each change, until the watch ends or the training is
-    deleted.
-
-    Each watch begins with the current state of the training. A watch that continues from an old
-    resourceVersion could fail, because the API server forgets old changes.
-    """
+    """Yield the training now and after each change, until the watch ends or it is deleted. We
+    always start from the current state, because an old resourceVersion may have expired."""
     training = found.get_training()
     yield training
     query = {"watch": "true", "timeoutSeconds": str(_STREAM_SECONDS)}
