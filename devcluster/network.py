@@ -60,7 +60,7 @@ def inhabitants(netns: pathlib.Path) -> list[int]:
         return []
     ours = netns.stat().st_ino
     found = []
-    for entry in pathlib.Path("/proc").glob("[0-9]*/ns/net"):
+    for entry in (pid / "ns/net" for pid in pathlib.Path("/proc").glob("[0-9]*")):
         try:
             if entry.stat().st_ino == ours:
                 found.append(int(entry.parts[2]))

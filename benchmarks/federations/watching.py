@@ -26,7 +26,7 @@ class TooLong(Exception):
 def descendants(pid: int | None = None) -> list[int]:
     """The pids of all descendants of the process `pid`, or else of this process."""
     children: dict[int, list[int]] = {}
-    for path in Path("/proc").glob("[0-9]*/stat"):
+    for path in (pid / "stat" for pid in Path("/proc").glob("[0-9]*")):
         with contextlib.suppress(OSError, ValueError):
             fields = path.read_text().rpartition(")")[2].split()
             children.setdefault(int(fields[1]), []).append(int(path.parent.name))

@@ -42,7 +42,7 @@ def kubectl(kubeconfig: pathlib.Path, *words: str, stdin: str = "") -> str:
 def processes_in(folder: pathlib.Path) -> list[str]:
     """The processes whose command line contains the path of `folder`."""
     found = []
-    for entry in pathlib.Path("/proc").glob("[0-9]*/cmdline"):
+    for entry in (pid / "cmdline" for pid in pathlib.Path("/proc").glob("[0-9]*")):
         try:
             if os.fsencode(folder) in entry.read_bytes():
                 found.append(entry.parts[2])

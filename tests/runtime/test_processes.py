@@ -3,10 +3,12 @@ environment variables and folders.
 """
 
 import dataclasses
+import os
 import sys
 from pathlib import Path
 
 from fedoperator.rounds.workloads import Workload
+from fedoperator.runtime import processes
 from fedoperator.runtime.executor import Executor
 from fedoperator.runtime.machine import Machine
 from fedoperator.runtime.run_directory import RunDir
@@ -84,3 +86,16 @@ def test_ranks_know_how_long_they_have_to_save(tmp_path: Path) -> None:
         of_each_role(trainer=trainer)[Role.TRAIN], "uid"
     )
     assert command.environment["FEDTRAIN_GRACE"] == "45"
+
+
+def test_a_process_that_exits_during_the_search_is_passed_over(monkeypatch):
+    """Linux answers ESRCH, which pathlib does not take for a missing file."""
+    stat = os.stat
+
+    def stat_after_exit(path, **options):
+        if str(path).endswith("/environ"):
+            raise ProcessLookupError
+        return stat(path, **options)
+
+    monkeypatch.setattr(os, "stat", stat_after_exit)
+    assert processes.find_marked("nobody") == []

@@ -70,7 +70,8 @@ def find_marked(marker: str) -> list[int]:
     """Pids of all processes, except this one, whose mark is `marker` or begins with `mark/`."""
     wanted = f"{MARKER_ENV}={marker}".encode()
     found = []
-    for path in Path("/proc").glob("[0-9]*/environ"):
+    # A pattern with a slash would stat each file, which raises if its process has just exited.
+    for path in (pid / "environ" for pid in Path("/proc").glob("[0-9]*")):
         with contextlib.suppress(OSError):
             for variable in path.read_bytes().split(b"\0"):
                 if variable == wanted or variable.startswith(wanted + b"/"):
