@@ -1,12 +1,11 @@
-"""The fedtrain operator. `api` defines the Kubernetes resources, `rounds` decides what a training
-does next, and `cluster` carries these decisions out on a cluster.
+"""The fedtrain operator, command line and site agent.
 
-The package `cluster` imports `rounds`, and `rounds` imports `api`, never the other way round.
-`local` imports `rounds`, and `cli` may import all packages; a test checks these imports. The
-packages `api` and `rounds` are pure: they use no kopf, asyncio, logging, clock, Kubernetes client
-or file system.
+`api` defines the custom resources, `rounds` decides what a training does next, and `resources`
+builds and reads the Kubernetes objects involved. These three are pure: they use no clock, network,
+logging or file system. `controller` carries out the decisions on a cluster, and `local` on a single
+machine. The import contracts in pyproject.toml list all layers.
 
-    from fedoperator import FederatedTraining      # the class is in fedoperator.notebook
+    from fedoperator import FederatedTraining      # defined in fedoperator.notebook
 """
 
 from typing import TYPE_CHECKING, Any
@@ -18,8 +17,7 @@ __all__ = ["FederatedTraining"]
 
 
 def __getattr__(name: str) -> Any:
-    """Import `fedoperator.notebook` on first use (PEP 562), because the operator itself does not
-    need this package."""
+    """Import `fedoperator.notebook` lazily (PEP 562), because the operator does not need it."""
     if name == "FederatedTraining":
         from fedoperator import notebook
 

@@ -1,8 +1,7 @@
-"""`python -m fedoperator`: run the operator on a cluster. Only this module creates the operator's
-Python objects.
+"""`python -m fedoperator`: run the operator on a cluster.
 
-Each replica of the operator watches the trainings from its start, so that it can take over at once.
-The operator reconciles trainings only while it holds the lease, and exits when it loses the lease.
+Every replica watches trainings from the start, so that it can take over immediately. Only the
+leader reconciles them, and it exits if it loses the lease.
 """
 
 import asyncio
@@ -25,24 +24,21 @@ from fedoperator.controller.reconcile import Reconciler
 from fedoperator.controller.settings import Settings
 from fedoperator.controller.watch import TrainingInformer
 from fedoperator.controller.work_queue import WorkQueue
-from fedoperator.kube import api_session
+from fedoperator.kube.api_session import ApiSession, Configuration, load_config
 from fedoperator.kube.async_client import AsyncKubeClient
 from fedoperator.kube.errors import ClusterError
 
 CRD_CHECK_INTERVAL = 3.0
-"""Seconds between two checks whether fedtrain's CustomResourceDefinitions are installed."""
+"""Seconds between checks for fedtrain's CRDs."""
 
 log = logging.getLogger("fedoperator")
 
 
 class Operator:
-    """Creates all objects that an operator process needs, connects them, and runs them."""
+    """Wires up the components of an operator process and runs them."""
 
-    def __init__(
-        self, settings: Settings, session: api_session.ApiSession, config: api_session.Configuration
-    ) -> None:
+    def __init__(self, settings: Settings, session: ApiSession, config: Configuration) -> None:
         self._settings = settings
-        self._api = session
         self._metrics = metrics = OperatorMetrics()
         session.on_request = metrics.observe_request
         self._cluster = AsyncKubeClient(session)
@@ -88,28 +84,19 @@ class Operator:
         gauge("queue_keys", lambda: queue.keys)
         gauge("queue_depth", lambda: queue.depth)
         gauge("queue_oldest_seconds", queue.oldest_age)
-        gauge("leader", self._leader_gauge)
+        gauge("leader", lambda: float(self._leader.is_leader))
         gauge("event_loop_lag_seconds", lambda: self._health.lag)
         gauge("watch_age_seconds", lambda: max(self._watch.ages().values(), default=0.0))
 
-    def _leader_gauge(self) -> float:
-        return float(self._leader.is_leader)
-
     async def run(self, stop: asyncio.Event) -> None:
-        """Run the operator until `stop` is set. Raises LeaseLost if the lease was not renewed in
-        time, or the error that ended the watch of the trainings."""
+        """Run until `stop` is set. Raises LeaseLost, or the error that ended the watch."""
         server = web.AppRunner(self._health.build_app(), access_log=None, shutdown_timeout=0.1)
         await server.setup()
         await web.TCPSite(server, self._settings.host or None, self._settings.port).start()
         log.info("listening", extra={"port": self._settings.port})
         try:
-            parts = (
-                self._lead_and_reconcile(),
-                self._watch_when_crds_exist(),
-                self._rbac.run(),
-                self._health.measure_lag(),
-            )
-            await _run_until_first_exit(*parts, stop.wait())
+            parts = (self._lead_and_reconcile(), self._watch_when_crds_exist(), self._rbac.run())
+            await _run_until_first_exit(*parts, self._health.measure_lag(), stop.wait())
         finally:
             # The operator no longer writes to the cluster, so another replica may take the lease.
             await self._leader.release()
@@ -122,11 +109,10 @@ class Operator:
         )
 
     async def _watch_when_crds_exist(self) -> None:
-        """Wait until the CustomResourceDefinitions are installed, then watch trainings with kopf.
-        kopf looks for CustomResourceDefinitions only when it starts."""
+        """Wait for the CRDs before watching, because kopf discovers them only at startup."""
         while (missing := await self._check_crds()) is not None:
             self._health.startup_problem = missing
-            log.warning("waiting", extra={"reason": missing})
+            log.warning("waiting for the CRDs", extra={"reason": missing})
             await asyncio.sleep(CRD_CHECK_INTERVAL)
         self._health.startup_problem = ""
         await self._watch.run()
@@ -140,8 +126,7 @@ class Operator:
 
 
 async def _run_until_first_exit(*parts: Coroutine[Any, Any, Any]) -> None:
-    """Run all coroutines until one ends, then cancel the other coroutines and wait for their end.
-    Raises the error of the coroutine that ended first."""
+    """Run coroutines until one of them ends, cancel the others, and raise its error, if any."""
     tasks = [asyncio.create_task(part) for part in parts]
     try:
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -158,8 +143,8 @@ async def run_operator(settings: Settings) -> None:
     stop, loop = asyncio.Event(), asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop.set)
-    config = await api_session.load_config()
-    session = api_session.ApiSession(config)
+    config = await load_config()
+    session = ApiSession(config)
     try:
         await Operator(settings, session, config).run(stop)
     finally:
@@ -167,16 +152,13 @@ async def run_operator(settings: Settings) -> None:
 
 
 def run(main: Coroutine[Any, Any, None]) -> int:
-    """Run `main`. Returns the exit code of the process: 0 after a signal to stop, 1 after an error.
-
-    `run` logs an error in the same key=value form as every log record.
-    """
+    """Run `main` and return the exit code: 0 after a signal, or 1 after logging an error."""
     try:
         asyncio.run(main)
     except Exception as error:
-        log.error("ended", extra={"reason": type(error).__name__, "said": str(error)})
+        log.error("exiting", extra={"reason": type(error).__name__, "error": str(error)})
         return 1
-    log.info("ended")
+    log.info("exiting")
     return 0
 
 

@@ -1,10 +1,8 @@
-"""The operator's end of the connection to a hub, which hands tasks to resident pods;
-`fedtrain.hub.server` is the hub's end.
+"""The operator's connection to a hub (`fedtrain.hub.server`), which hands tasks to resident pods.
 
-The operator on a cluster and `fedtrain run` both use this module. A thread keeps the connection
-open and stores the hub's reports, which the operator can read at any time. At the start of each
-connection, the operator sends all tasks of `Plan.dispatch`, and the hub sends all reports. A broken
-connection therefore loses no task and no report.
+The controller and `fedtrain run` both use it. A background thread keeps the connection open and
+stores the hub's reports. On every reconnect the operator resends all tasks and the hub resends all
+reports, so a broken connection loses nothing.
 """
 
 import json
@@ -15,61 +13,50 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any
 
-from fedoperator.resources import job_status
+from fedoperator.resources.task_result import TaskResult
 from fedoperator.rounds import result_parsing
-from fedoperator.rounds.observed import HubReport
+from fedoperator.rounds.observed import AttemptKey, HubReport, WorkloadState
 from fedoperator.rounds.plan import Plan
 from fedtrain import contract
-from fedtrain.hub.client import HubClient as Call
+from fedtrain.hub import client
 
 MAX_BYTES_PER_SECOND = 8 * 1024 * 1024
-"""Maximum number of bytes that the operator reads from one hub in a second. The operator reads
-further bytes later, so that one hub does not delay the reconciliation of other trainings."""
+"""Rate limit on reads from one hub, so that it cannot delay other trainings."""
 
 MAX_SENDERS = 2048
-"""Maximum number of senders in one training whose reports the operator keeps. 2,048 senders are
-enough for 1,000 participants, 1,000 removed participants, an evaluator and the hub. If more senders
-report, the operator drops the reports of the oldest sender."""
+"""Senders per training whose reports are kept; beyond that, the oldest is dropped. This covers
+1,000 participants, 1,000 removed ones, an evaluator and the hub."""
+
+_MAX_ID_LENGTH = 128
 
 
-class HubClient(Call):
-    """The connection to one hub at a fixed address; another hub needs another Link.
-
-    news: a function that the link's thread calls whenever the hub has sent a new report.
-    """
+class HubClient(client.HubClient):
+    """The connection to the hub at one address. Its thread calls `on_report` for new reports."""
 
     def __init__(
         self, address: tuple[str, int], token: str, on_report: Callable[[], None] = lambda: None
     ) -> None:
         self.problem = ""
-        """A sentence that says why the connection to the hub has failed; empty while the hub is
-        connected."""
+        """Why the connection has failed; empty while it is up."""
         self.synced_at: datetime | None = None
-        """Time at which the hub had sent all its reports for the first time, or None before
-        that."""
+        """When the hub first finished sending all its reports."""
         self.started_at = time.monotonic()
         self._broken_at: float | None = None
-        """Time since which the connection to the hub is broken, or None while the hub is
-        connected."""
         self._token = token
         self._on_report = on_report
         self._reports: dict[str, dict[str, HubReport]] = {}
-        """Participant → ID of a task → the last report about the task."""
-        self._lock = threading.Lock()
-        """Lock for the hub's stored reports. No thread holds the lock while that thread waits for
-        the hub."""
+        """Participant → task ID → latest report."""
+        self._lock = threading.Lock()  # guards `_reports`; never held while waiting for the hub
         self._last_sent: Mapping[str, Any] = {}
         self._synced = threading.Event()
         super().__init__(address)
 
     def reports(self) -> tuple[HubReport, ...]:
-        """The hub's stored reports about the tasks of all participants."""
         with self._lock:
             return tuple(r for reports in self._reports.values() for r in reports.values())
 
     def wait_for_sync(self, seconds: float) -> bool:
-        """Wait up to `seconds` until the hub has sent all its reports to the operator. Returns
-        whether the hub has sent all its reports."""
+        """Wait up to `seconds` for the hub to send all its reports; return whether it has."""
         return self._synced.wait(seconds)
 
     def is_lost(self) -> bool:
@@ -119,11 +106,10 @@ class HubClient(Call):
         time.sleep(len(text) / MAX_BYTES_PER_SECOND)
         now, changed, message = datetime.now(UTC), False, _parse_message(text)
         for name, entry in (message.get("reports") or {}).items():
-            report = job_status.parse_hub_report(name, entry, now)
+            report = _parse_report(name, entry, now)
             if report is not None:
-                result = result_parsing.trim_result(report.key.role, report.result)
                 with self._lock:
-                    changed |= self._store_report(name, replace(report, result=result))
+                    changed |= self._store_report(name, report)
         if "reports" in message and not message.get("more"):
             self.problem = ""
             changed |= self._broken_at is not None
@@ -147,6 +133,34 @@ class HubClient(Call):
         if len(reports) > contract.HUB_REPORTS_EACH:
             del reports[next(iter(reports))]
         return True
+
+
+def _parse_report(task_id: str, entry: Mapping[str, Any], since: datetime) -> HubReport | None:
+    """Parse the hub's report on one task; None if it is invalid."""
+    try:
+        key = AttemptKey(*contract.parse_task_id(task_id))
+        state, job_uid = WorkloadState(entry["state"]), str(entry["carrier"])
+    except (KeyError, TypeError, ValueError):
+        return None
+    if len(task_id) > _MAX_ID_LENGTH or len(job_uid) > _MAX_ID_LENGTH:
+        return None
+    outcome, result = TaskResult(state), entry.get("result")
+    if state is WorkloadState.FAILED:
+        code = entry["exit"] if isinstance(entry.get("exit"), int) else None
+        reason, message = str(entry.get("reason") or ""), str(entry.get("message") or "")
+        outcome = TaskResult.from_exit_code(code, reason[:80], message[:2048])
+    return HubReport(
+        key=key,
+        job_uid=job_uid,
+        state=state,
+        since=since,
+        failure=outcome.failure,
+        problem=outcome.problem,
+        result=result_parsing.trim_result(
+            key.role, result if isinstance(result, Mapping) else None
+        ),
+        expired=entry.get("expired") is True,
+    )
 
 
 def _parse_message(text: bytes) -> Mapping[str, Any]:

@@ -231,7 +231,7 @@ def test_a_refusal_of_the_server_gives_a_clear_error(place: Place, capsys: Said)
         assert said.startswith(sentence)
         assert len(said.splitlines()) == 1
     assert main.main(["apply", str(place.file), "-n", "nowhere"]) == 1
-    assert capsys.readouterr().err.startswith("the API server refuses: 404 namespaces")
+    assert capsys.readouterr().err.startswith("the API server returned 404 namespaces")
 
 
 def test_a_connection_that_is_refused_gives_a_clear_error(
@@ -281,7 +281,7 @@ def test_a_missing_permission_gives_a_clear_error(
     for words in (("describe", "digits"), ("suspend", "digits"), ("apply", str(place.file))):
         assert place.fedtrain(*words) == 1
         said = capsys.readouterr().err
-        assert said.startswith("the API server refuses: 403 federatedtrainings")
+        assert said.startswith("the API server returned 403 federatedtrainings")
         assert len(said.splitlines()) == 1
     assert place.fedtrain("plan", str(place.file), "--cluster") == 0
     assert "no permission to list nodes; skipping this check" in capsys.readouterr().out

@@ -234,4 +234,4 @@ def test_without_an_image_it_names_the_missing_variable():
         [sys.executable, "-m", "fedoperator"], env=environment, capture_output=True, text=True
     )
     assert result.returncode == 2
-    assert result.stderr.startswith("FEDTRAIN_CONTROLLER_IMAGE is not set; name the image")
+    assert result.stderr.startswith("FEDTRAIN_CONTROLLER_IMAGE is not set")

@@ -144,7 +144,7 @@ async def test_a_pod_on_a_lost_node_is_given_up_and_its_work_done_elsewhere(harn
     found = await north(harness)
     assert (found["state"], found["reason"]) == ("Retrying", "NodeLost")
     assert "failures" not in found
-    assert "its node gone does not answer" in found["message"]
+    assert "its node gone is not responding" in found["message"]
     harness.advance_time(seconds=3)
     await harness.settle()
     assert "digits-train-1-north-2" in await harness.jobs()
@@ -193,7 +193,7 @@ async def test_a_round_that_cannot_begin_in_such_a_namespace_is_reported(harness
     await harness.apply(a_training(rounds=1))
     await terminate(harness)
     for _ in range(2):
-        with pytest.raises(errors.Refused, match="because it is being terminated"):
+        with pytest.raises(errors.RequestRejected, match="because it is being terminated"):
             await harness.reconcile()
     status = await harness.status()
     assert (status["phase"], status["reason"]) == ("Blocked", "Refused")

@@ -124,7 +124,7 @@ async def test_one_review_is_enough_if_lease_and_trainings_share_a_namespace():
 
 async def test_an_account_without_reviews_counts_as_allowed():
     def refuse(_):
-        raise errors.Refused("selfsubjectrulesreviews is forbidden")
+        raise errors.RequestRejected("selfsubjectrulesreviews is forbidden")
 
     known, _ = await after_one_question(refuse)
     assert list(known.failures()) == []

@@ -148,8 +148,8 @@ async def test_a_job_with_changed_labels_is_reported_and_made_again_once_it_is_d
     status = await harness.status()
     assert (status["phase"], status["reason"]) == ("Blocked", "NameTaken")
     assert status["message"] == (
-        "the labels of Job 'digits-prepare-0-1' were changed, so it is not found; "
-        "delete it, and the operator creates it again"
+        "the labels of Job 'digits-prepare-0-1' were changed, so the operator cannot find it; "
+        "delete it to have it recreated"
     )
     await harness.delete("jobs", "digits-prepare-0-1")
     harness.advance_time(minutes=1)

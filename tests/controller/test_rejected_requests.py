@@ -6,8 +6,8 @@ from collections import Counter
 import pytest
 
 from fedoperator.controller.commit import MAX_CONCURRENT_REQUESTS, MAX_REJECTIONS
-from fedoperator.controller.reconcile import MAX_EVENT_LOOKUPS
-from fedoperator.kube import api_session, errors
+from fedoperator.controller.job_observer import MAX_EVENT_LOOKUPS
+from fedoperator.kube import errors, rest
 from tests.support.controller import job_statuses
 from tests.support.controller.harness import NAME, a_training
 
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.apiserver
 async def test_a_policy_that_refuses_deletions_holds_up_no_round(harness):
     def refuses(method, path, body):
         if method == "DELETE":
-            raise errors.Refused("policy 'audit' denied request: nothing is deleted here")
+            raise errors.RequestRejected("policy 'audit' denied request: nothing is deleted here")
 
     harness.request_hook = refuses
     await harness.apply(a_training(rounds=5, history=2))
@@ -50,7 +50,7 @@ async def test_a_policy_that_refuses_deletions_holds_up_no_round(harness):
 async def test_a_refused_job_is_reported_for_any_code_and_does_not_stop_others(harness, code, said):
     def refuses(method, path, body):
         if method == "POST" and "-train-1-north-" in body["metadata"]["name"]:
-            raise api_session._classify_error(code, {"message": said}, "POST jobs")
+            raise rest.classify_error(code, {"message": said}, "POST jobs")
 
     harness.request_hook = refuses
     await harness.apply(a_training())
@@ -164,9 +164,7 @@ async def test_a_conflict_at_a_quota_delays_only_its_own_job(harness, times):
             tried[body["metadata"]["name"]] += 1
             if tried[body["metadata"]["name"]] <= times:
                 said = 'Operation cannot be fulfilled on resourcequotas "team": it has changed'
-                raise api_session._classify_error(
-                    409, {"reason": "Conflict", "message": said}, "POST jobs"
-                )
+                raise rest.classify_error(409, {"reason": "Conflict", "message": said}, "POST jobs")
 
     await harness.apply(a_training([f"site-{n}" for n in range(20)]))
     await harness.settle()
@@ -204,12 +202,14 @@ async def test_a_missing_permission_to_read_is_reported_in_the_status(harness, p
 
     def refuses(method, path, body):
         if method == "GET" and path.endswith(f"/{plural}"):
-            raise errors.Refused(f"{plural} is forbidden: User cannot list resource {plural!r}")
+            raise errors.RequestRejected(
+                f"{plural} is forbidden: User cannot list resource {plural!r}"
+            )
 
     await harness.apply(a_training())
     harness.request_hook = refuses
     for _ in range(3):
-        with contextlib.suppress(errors.Refused):
+        with contextlib.suppress(errors.RequestRejected):
             await harness.reconcile()
         harness.advance_time(minutes=1)
     harness.request_hook = lambda *request: None
@@ -257,7 +257,9 @@ async def test_a_reconcile_tries_only_some_deletions_if_all_are_refused(harness)
 
     def refuses(method, path, body):
         if method == "DELETE":
-            raise errors.Refused('failed calling webhook "jobs.example.com": deadline exceeded')
+            raise errors.RequestRejected(
+                'failed calling webhook "jobs.example.com": deadline exceeded'
+            )
 
     def tried():
         return sum(count for what, count in harness.attempted.items() if what.startswith("DELETE"))
@@ -282,7 +284,7 @@ async def test_a_401_right_after_the_servers_start_is_not_a_refusal(harness):
 
     def refuses(method, path, body):
         if method == "DELETE" and (code := next(answers, None)):
-            raise api_session._classify_error(code, {"message": "Unauthorized"}, f"{method} {path}")
+            raise rest.classify_error(code, {"message": "Unauthorized"}, f"{method} {path}")
 
     await harness.apply(a_training())
     await harness.settle()

@@ -124,7 +124,7 @@ async def test_a_list_in_which_the_hub_is_not_ready_yet_deletes_nothing(
 async def test_a_job_that_is_gone_is_read_once_and_replaced(harness, reports):
     def refuse_jobs(method, path, body):
         if (method, path) == ("POST", harness.path("jobs")):
-            raise errors.Refused("the quota is full")
+            raise errors.RequestRejected("the quota is full")
 
     await play_until_round(harness, reports, 2)
     await harness.delete("jobs", NORTH)

@@ -378,9 +378,9 @@ def test_expected_errors_are_one_line_and_unexpected_ones_come_with_a_traceback(
             await asyncio.sleep(0.1)
 
     with caplog.at_level(logging.INFO):
-        run(main(errors.Refused("exceeded quota")))
+        run(main(errors.RequestRejected("exceeded quota")))
         run(main(KeyError("metadata")))
     # An asyncio task of an earlier test may log an error when it is garbage-collected.
     refused, unexpected = (said for said in caplog.records if said.name == work_queue.log.name)
-    assert (refused.reason, refused.said, refused.exc_info) == ("Refused", "exceeded quota", None)
+    assert (refused.reason, refused.error, refused.exc_info) == ("Refused", "exceeded quota", None)
     assert unexpected.exc_info is not None

@@ -6,9 +6,10 @@ import pytest
 from aiohttp import web
 
 from fedoperator.api.training import Training
-from fedoperator.kube import api_session, async_client, errors
+from fedoperator.kube import api_session, async_client, errors, rest
 from fedoperator.kube.async_client import AsyncKubeClient
 from fedoperator.resources import jobs
+from fedoperator.resources.metadata import is_owned
 from tests.support.controller.harness import NAME, a_training
 from tests.support.resources.rendering import workloads
 
@@ -82,11 +83,11 @@ async def test_a_job_is_deleted_only_if_it_is_the_very_one(harness, cluster):
     await harness.apply(a_training())
     await harness.settle()
     ((name, job),) = (await harness.jobs()).items()
-    await cluster.delete_job(harness.namespace, name, "another-uid")
+    await cluster.delete("Job", harness.namespace, name, "another-uid")
     assert name in await harness.jobs()
-    await cluster.delete_job(harness.namespace, name, job["metadata"]["uid"])
+    await cluster.delete("Job", harness.namespace, name, job["metadata"]["uid"])
     assert name not in await harness.jobs(), "in the background: no finalizer holds it"
-    await cluster.delete_job(harness.namespace, name, job["metadata"]["uid"])
+    await cluster.delete("Job", harness.namespace, name, job["metadata"]["uid"])
 
 
 @apiserver
@@ -95,11 +96,11 @@ async def test_a_record_is_deleted_only_if_it_is_the_very_one(harness, cluster):
     await harness.settle()
     (record,) = await harness.rounds()
     name, uid = record["metadata"]["name"], record["metadata"]["uid"]
-    await cluster.delete_round(harness.namespace, name, "another-uid")
+    await cluster.delete("FederatedRound", harness.namespace, name, "another-uid")
     assert await harness.rounds()
-    await cluster.delete_round(harness.namespace, name, uid)
+    await cluster.delete("FederatedRound", harness.namespace, name, uid)
     assert not await harness.rounds()
-    await cluster.delete_round(harness.namespace, name, uid)
+    await cluster.delete("FederatedRound", harness.namespace, name, uid)
 
 
 @apiserver
@@ -108,7 +109,7 @@ async def test_records_are_listed_by_their_metadata_alone(harness, cluster):
     await harness.settle()
     (listed,) = await cluster.list_rounds(harness.namespace, NAME)
     assert listed["metadata"]["name"] == "digits-00000"
-    assert async_client.is_owned(listed, training["metadata"]["uid"])
+    assert is_owned(listed, training["metadata"]["uid"])
     assert not {"spec", "status"} & set(listed), "a thousand participants fill 175 KB"
     assert not await cluster.list_rounds(harness.namespace, "letters")
 
@@ -117,7 +118,7 @@ async def test_records_are_listed_by_their_metadata_alone(harness, cluster):
 async def test_long_lists_come_in_chunks_and_hold_only_what_is_labelled(
     harness, cluster, monkeypatch
 ):
-    monkeypatch.setattr(async_client, "PAGE_SIZE", 2)
+    monkeypatch.setattr(rest, "PAGE_SIZE", 2)
     pod = {"template": {"spec": {"containers": [{"name": "c", "image": "i"}]}}}
     pod["template"]["spec"]["restartPolicy"] = "Never"
     for number in range(5):
@@ -210,7 +211,7 @@ async def test_a_refusal_has_the_message_of_the_api_server(harness, cluster):
     service = a_service(training)
     service["spec"]["ports"] = []
     service["spec"]["type"] = "LoadBalancer"
-    with pytest.raises(errors.Refused, match="Invalid value"):
+    with pytest.raises(errors.RequestRejected, match="Invalid value"):
         await cluster.create(service, training.uid)
 
 
@@ -253,7 +254,7 @@ async def mute(monkeypatch):
 
 async def test_every_request_has_a_time_limit(mute):
     session, told = mute
-    with pytest.raises(errors.Unavailable, match="no answer"):
+    with pytest.raises(errors.Unavailable, match="no response"):
         await session.request("GET", "/apis/batch/v1/namespaces/n/jobs")
     assert told == [("GET", "jobs", "0")]
     assert session.last_response_at == float("-inf")
@@ -403,7 +404,7 @@ async def test_a_network_policy_with_another_owner_stops_the_training(harness):
 @apiserver
 async def test_only_ranges_of_addresses_are_egress(harness):
     for cidr in ("10.20.0.1/16", "example.com", "10.0.0.1"):
-        with pytest.raises(errors.Refused, match="not a range of addresses"):
+        with pytest.raises(errors.RequestRejected, match="not a range of addresses"):
             await harness.apply(a_training(network={"egress": [{"cidr": cidr}]}))
 
 

@@ -177,5 +177,5 @@ def test_its_model_is_read_where_the_claim_is_mounted(
 def test_a_missing_namespace_gives_the_api_servers_own_message(
     namespace: Namespace, federation: Federation
 ) -> None:
-    with pytest.raises(Refused, match=r'the API server refuses: 404 .*"nowhere" not found'):
+    with pytest.raises(Refused, match=r'the API server returned 404 .*"nowhere" not found'):
         federation().submit("nowhere")

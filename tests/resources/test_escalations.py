@@ -112,7 +112,7 @@ async def test_no_attempt_makes_an_offending_pod(strict, document, transport) ->
         query = {"dryRun": "All", "fieldValidation": strict}
         try:
             stored = await transport.request("POST", path, document(spec), query)
-        except errors.Refused:
+        except errors.RequestRejected:
             refused.append(name)
             continue
         for made in workloads(training_of(stored)):

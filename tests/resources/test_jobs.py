@@ -71,9 +71,9 @@ def test_labels_give_the_identity_back(identity):
 
 def test_a_copy_of_a_job_under_another_name_is_not_taken_for_its_work():
     job = rendered(a_workload())
-    assert not is_user_copy(job, "digits")
+    assert not is_user_copy(job)
     job["metadata"]["name"] = "debug"
-    assert is_user_copy(job, "digits")
+    assert is_user_copy(job)
 
 
 def test_every_pod_of_a_training_is_restricted():

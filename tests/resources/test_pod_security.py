@@ -148,5 +148,5 @@ async def _made(api: ApiSession, pod: Object) -> tuple[str | None, Object]:
     path = "/api/v1/namespaces/restricted-pods/pods"
     try:
         return None, await api.request("POST", path, pod, {"dryRun": "All"})
-    except errors.Refused as error:
+    except errors.RequestRejected as error:
         return str(error), pod

@@ -36,6 +36,7 @@ def a_remote_job(*reports: Progress) -> dict:
         Progress(reason="Queued", message="busy").with_hold("ExchangeFull", "no space is left"),
         Progress(state="Failed", reason="NoSamples", message="no data\nexit code 3: x", exit=65),
         Progress(state="Failed", reason="Killed", message="out of memory"),
+        Progress(state="Failed", reason="Killed", message="exit code 64: only quoted"),
         Progress(state="Failed", reason="NotSigned", exit=66, result={"unsigned": ["north"]}),
         Progress(state="Succeeded", result={"digest": "sha256:0", "metrics": {"loss": 0.5}}),
     ],
@@ -46,6 +47,17 @@ def test_the_operator_reads_what_the_gateway_has_written(progress):
     assert found.state is WorkloadState(progress.state)
     assert (found.problem.reason if found.problem else "") == progress.reason
     assert found.result == progress.result
+
+
+@pytest.mark.parametrize(
+    ("text", "message", "code"), [("exit code 65: no data", "no data", 65), ("gone", "gone", None)]
+)
+def test_a_failure_without_the_exit_code_condition_stays_readable(text, message, code):
+    job = a_remote_job()
+    failed = {"status": "True", "reason": "NoSamples", "message": text}
+    job["status"]["conditions"] = [{"type": kind, **failed} for kind in ("FailureTarget", "Failed")]
+    expected = Progress(state="Failed", reason="NoSamples", message=message, exit=code)
+    assert read_progress(job) == expected
 
 
 def test_a_condition_keeps_the_time_at_which_it_began():

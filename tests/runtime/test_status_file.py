@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from fedoperator.resources import job_status
+from fedoperator.resources import task_result
 from fedoperator.rounds.observed import AttemptKey, WorkloadStatus
 from fedoperator.runtime import status_file
 from fedtrain.contract import Role
@@ -26,7 +26,7 @@ def test_an_exit_code_without_a_message_has_the_reason_it_has_on_a_cluster(
 ) -> None:
     ended = status_file.finished_status(CHILD, code, tmp_path / "none", "logs/a.log")
     assert ended.problem is not None
-    assert ended.problem.reason == reason == job_status.reason_for_exit_code(code)
+    assert ended.problem.reason == reason == task_result.reason_for_exit_code(code)
 
 
 def test_a_signal_is_reported_by_its_name(tmp_path: Path) -> None:

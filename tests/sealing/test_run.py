@@ -82,4 +82,4 @@ def test_hospitals_here_and_at_sites_seal_updates_and_open_the_sum(training):
     assert "NothingTrained" not in said
     code, lineage = ended(training, "models", "verify", "out", "--roster", "roster.json")
     assert "round 1: updates signed by hospital-a, hospital-b, university" in lineage
-    assert "opens the sum" in (training / "hospital-a.log").read_text()
+    assert "is unmasking the sum" in (training / "hospital-a.log").read_text()

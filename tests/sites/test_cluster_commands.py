@@ -49,7 +49,7 @@ def test_the_owner_allows_with_a_claim_and_then_refuses(kubectl, home, monkeypat
     options = ["--data=ct-scans", "--until=2999-06-30"]
     assert main.main(["consent", NAME, *home, *options]) == 0
     said = capsys.readouterr().out
-    assert "The coordinator asks this cluster for the consent" in said
+    assert "The coordinator asks this cluster to consent to" in said
     assert f"{NAME} is allowed until 2999-06-30" in said
     spec = kubectl.read("fedc", NAME, home[1])["spec"]
     assert spec["allow"] == {**asked, "until": "2999-06-30T00:00:00Z"}

@@ -44,14 +44,14 @@ def test_later_rounds_of_the_same_training_are_covered(task: dict[str, Any]) -> 
         (an_offer({"parameters": {"path": "/"}}), 'parameters: the consent does not name ["path"]'),
         (an_offer({"exclude": ("norm",)}), 'tensors.exclude: the request does not exclude ["head'),
         (an_offer(image=PINNED.replace("4", "5")), f'image: the request has "{PINNED[:28]}'),
-        (an_offer(image=None), 'image: the request has "none", and the consent has "regis'),
+        (an_offer(image=None), 'image: the request has "none", but the consent allows "regis'),
         (an_offer(command=["sh", "-c", "ls"]), 'command: the request has ["sh", "-c", "ls"], and'),
         (an_offer(command=["torchrun train.py"]), 'command: the request has ["torchrun train.py"]'),
         (an_offer(args=["--part", "0", "-v"]), 'args: the request has ["--part", "0", "-v"], and'),
-        (an_offer(args=None), 'args: the request has [], and the consent has ["--part", "0"]'),
-        (an_offer(env=None), 'env.SPLIT: the request has nothing, and the consent has "shards"'),
-        (an_offer(nodes=3), "nodes: the request has 3, and the consent allows 2"),
-        (an_offer(processesPerNode=5), "processesPerNode: the request has 5, and the consent al"),
+        (an_offer(args=None), 'args: the request has [], but the consent allows ["--part", "0"]'),
+        (an_offer(env=None), 'env.SPLIT: the request has nothing, but the consent allows "shards"'),
+        (an_offer(nodes=3), "nodes: the request has 3, but the consent allows 2"),
+        (an_offer(processesPerNode=5), "processesPerNode: the request has 5, but the consent al"),
     ],
 )
 def test_one_changed_field_is_refused_with_one_message(offer: Offer, beginning: str) -> None:
@@ -62,8 +62,8 @@ def test_one_changed_field_is_refused_with_one_message(offer: Offer, beginning: 
 def test_each_variable_that_differs_has_its_message() -> None:
     offer = an_offer(env=[{"name": "SPLIT", "value": "iid"}, {"name": "LD_PRELOAD", "value": "x"}])
     assert find_violations(a_consent(), offer, NOW) == [
-        'env.LD_PRELOAD: the request has "x", and the consent has nothing',
-        'env.SPLIT: the request has "iid", and the consent has "shards"',
+        'env.LD_PRELOAD: the request has "x", but the consent allows nothing',
+        'env.SPLIT: the request has "iid", but the consent allows "shards"',
     ]
 
 
@@ -71,7 +71,7 @@ def test_a_role_that_the_owner_removed_is_refused() -> None:
     narrow = a_consent(roles=["Train", "Evaluate"])
     assert find_violations(narrow, an_offer(), NOW) == []
     offer = an_offer({"role": Role.PERSONALIZE})
-    expected = "roles: the request is for Personalize, and the consent for Train, Evaluate"
+    expected = "roles: the request is for Personalize, not Train or Evaluate"
     assert find_violations(narrow, offer, NOW) == [expected]
 
 
@@ -83,11 +83,11 @@ def test_a_training_must_keep_the_privacy_budget_of_the_consent() -> None:
         assert find_violations(private, an_offer({"budget": budget | fitting}), NOW) == []
     larger = an_offer({"budget": budget | {"epsilon": 8, "delta": 1e-4}})
     assert find_violations(private, larger, NOW) == [
-        "budget.epsilon: the request has 8, and the consent allows 3",
-        "budget.delta: the request has 0.0001, and the consent allows 1e-05",
+        "budget.epsilon: the request has 8, but the consent allows 3",
+        "budget.delta: the request has 0.0001, but the consent allows 1e-05",
     ]
     (sentence,) = find_violations(private, an_offer(), NOW)
-    assert sentence.startswith("budget: the request has none, and the consent allows")
+    assert sentence.startswith("budget: the request has none, but the consent allows")
     assert find_violations(a_consent(), an_offer({"budget": budget}), NOW) == []
 
 
@@ -95,7 +95,7 @@ def test_a_training_must_keep_the_roster_of_the_consent() -> None:
     signed = a_consent(an_offer({"roster": "9" * 32}))
     assert find_violations(signed, an_offer({"roster": "9" * 32}), NOW) == []
     for other, shown in (("7" * 32, f'"{"7" * 32}"'), (None, "nothing")):
-        expected = f'roster: the request has {shown}, and the consent has "{"9" * 32}"'
+        expected = f'roster: the request has {shown}, but the consent allows "{"9" * 32}"'
         assert find_violations(signed, an_offer({"roster": other}), NOW) == [expected]
     assert find_violations(a_consent(), an_offer({"roster": "9" * 32}), NOW) == []
 
@@ -114,11 +114,11 @@ def test_only_tensors_that_the_consent_includes_may_leave() -> None:
         ({"nvidia.com/gpu": "4", "memory": "65536Mi"}, []),
         ({"nvidia.com/gpu": 2, "memory": "68e9"}, []),
         ({"memory": 2**36, "cpu": "500m"}, []),
-        ({"memory": "69G"}, ["resources.memory: the request has 69G, and the consent allows 64Gi"]),
-        ({}, ["resources.memory: the request has no limit, and the consent allows 64Gi"]),
+        ({"memory": "69G"}, ["resources.memory: the request has 69G, but the consent allows 64Gi"]),
+        ({}, ["resources.memory: the request has no limit, but the consent allows 64Gi"]),
         (
             {"memory": 1, "amd.com/gpu": 1},
-            ["resources.amd.com/gpu: the request has 1, and the consent does not name it"],
+            ["resources.amd.com/gpu: the request has 1, but the consent does not name it"],
         ),
     ],
 )
@@ -130,8 +130,8 @@ def test_resources_are_compared_as_quantities(limits: dict[str, Any], expected: 
 def test_more_gpus_are_also_more_processes() -> None:
     offer = an_offer(resources={"limits": {"nvidia.com/gpu": 8, "memory": "1Gi"}})
     assert find_violations(a_consent(), offer, NOW) == [
-        "processesPerNode: the request has 8, and the consent allows 4",
-        "resources.nvidia.com/gpu: the request has 8, and the consent allows 4",
+        "processesPerNode: the request has 8, but the consent allows 4",
+        "resources.nvidia.com/gpu: the request has 8, but the consent allows 4",
     ]
 
 
@@ -139,7 +139,7 @@ def test_a_consent_ends_at_its_time() -> None:
     ending = a_consent(until="2026-12-20")
     assert find_violations(ending, an_offer(), NOW - timedelta(microseconds=1)) == []
     sentences = find_violations(ending, an_offer(), NOW)
-    assert sentences == ["until: the consent ended at 2026-12-20 00:00 UTC"]
+    assert sentences == ["until: the consent expired at 2026-12-20 00:00 UTC"]
 
 
 def test_without_an_answer_or_after_a_refusal_no_work_starts() -> None:
@@ -147,9 +147,7 @@ def test_without_an_answer_or_after_a_refusal_no_work_starts() -> None:
     (sentence,) = find_violations(empty, an_offer(), NOW)
     assert "has not answered" in sentence
     refused = replace(empty, spec=ConsentSpec(refuse="4f0c1d2e-0000"))
-    assert find_violations(refused, an_offer(), NOW) == [
-        "the owner of the data refuses this training"
-    ]
+    assert find_violations(refused, an_offer(), NOW) == ["the data owner has refused this training"]
     (sentence,) = find_violations(refused, an_offer({"uid": "5f0c1d2e-0000"}), NOW)
     assert "has not answered" in sentence
 

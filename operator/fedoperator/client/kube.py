@@ -1,4 +1,4 @@
-"""A client for the requests that the `fedtrain` command and notebooks send to an API server."""
+"""A blocking Kubernetes client for the `fedtrain` command and notebooks."""
 
 import copy
 import os
@@ -11,26 +11,20 @@ from typing import Any, Self
 import kubernetes
 import urllib3.exceptions
 
-from fedoperator import api
 from fedoperator.api import training as training_api
+from fedoperator.common import backoff
 from fedoperator.common.errors import UsageError
-from fedoperator.kube import json_depth
+from fedoperator.kube import rest
 
 _client: Any = kubernetes
 """The kubernetes package, typed as Any because the package has only some type annotations."""
 
-_PAGE_SIZE = 50
-"""Number of objects whose metadata the client asks for in one request."""
-_JSON = "application/json"
-_METADATA = f"{_JSON};as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"
 
 Document = dict[str, Any]
-GROUP_PATH = f"/apis/{api.GROUP}/{api.VERSION}"
 
 
 class ApiError(UsageError):
-    """A request to the API server that failed. status: the HTTP status of the answer, or None if
-    the API server did not answer."""
+    """A failed request, with its HTTP `status`, or None if there was no response."""
 
     def __init__(self, message: str, status: int | None = None) -> None:
         super().__init__(message)
@@ -38,23 +32,18 @@ class ApiError(UsageError):
 
     @property
     def retryable(self) -> bool:
-        """Whether the failed request may succeed if it is sent again later."""
-        return self.status in (None, 0, 410, 429, 500, 502, 503, 504)
+        return rest.is_retryable(self.status)
 
 
 class KubeClient:
-    """A client for one namespace of an API server. Every request raises Unserved, with a message
-    for the user, if it fails.
+    """A client for one namespace, by default that of the kubeconfig's context.
 
-    namespace: the client's namespace; by default that of the kubeconfig's context.
-    kubeconfig: path of the kubeconfig file. By default, the client uses KUBECONFIG, ~/.kube/config
-    or, in a pod, the pod's service account. Raises Refused if there is neither a kubeconfig nor a
-    service account.
+    Without `kubeconfig` it uses KUBECONFIG, ~/.kube/config or the pod's service account, and raises
+    UsageError if there is none. A failed request raises ApiError.
     """
 
     retry_timeout = 300.0
-    """Seconds for which `read` repeats a failed request, if the API server has answered an earlier
-    one."""
+    """Seconds for which `read` retries, once the API server has responded to an earlier request."""
 
     def __init__(
         self,
@@ -88,10 +77,9 @@ class KubeClient:
         return other
 
     def replace(self, document: Document, plural: str = training_api.PLURAL) -> None:
-        """Replace a FederatedTraining, or another resource of fedtrain, by `parse_object`."""
-        self._request(
-            "PUT", self.resource_path(plural, document["metadata"]["name"]), body=document
-        )
+        """Replace a FederatedTraining, or another of fedtrain's resources."""
+        path = self.resource_path(plural, document["metadata"]["name"])
+        self._request("PUT", path, body=document)
 
     def patch_training(self, name: str, change: Mapping[str, Any]) -> None:
         """Merge a change into the FederatedTraining `name`."""
@@ -103,24 +91,22 @@ class KubeClient:
 
     def resource_path(self, plural: str = training_api.PLURAL, name: str = "") -> str:
         """The URL path of fedtrain's resources in the namespace."""
-        return f"{GROUP_PATH}/namespaces/{self.namespace}/{plural}/{name}".rstrip("/")
+        return rest.path(rest.FEDTRAIN_GROUP, self.namespace, plural, name)
 
     def core_path(self, plural: str, name: str = "") -> str:
         """The URL path of resources of the core group in the namespace."""
-        return f"/api/v1/namespaces/{self.namespace}/{plural}/{name}".rstrip("/")
+        return rest.path(rest.CORE_GROUP, self.namespace, plural, name)
 
     def read(self, path: str, **query: str) -> Document | None:
-        """Read the object at the URL path `path`, or return None if the object does not exist. If
-        the API server has answered an earlier request, repeat a failed request for up to `retry_timeout`
-        seconds."""
-        until, pause = time.monotonic() + (self.retry_timeout if self._has_connected else 0.0), 1.0
+        """Read an object, or return None if it does not exist. See `retry_timeout`."""
+        until, failures = time.monotonic() + (self.retry_timeout if self._has_connected else 0.0), 0
         while True:
             try:
                 found: Document | None = self._request("GET", path, query)
             except ApiError as error:
                 if error.retryable and time.monotonic() < until:
-                    time.sleep(pause)
-                    pause = min(2 * pause, 30.0)
+                    failures += 1
+                    time.sleep(backoff.delay(failures, 1.0, 30.0))
                     continue
                 if error.status != 404:
                     raise
@@ -135,14 +121,11 @@ class KubeClient:
 
     def list_metadata(self, path: str) -> Iterator[Document]:
         """The metadata of all objects of a kind, without their specs."""
-        query = {"limit": str(_PAGE_SIZE)}
-        while True:
-            response: Document = self._request("GET", path, query, accept=_METADATA)
-            yield from (item["metadata"] for item in response.get("items") or [])
-            rest = (response.get("metadata") or {}).get("continue")
-            if not rest:
-                return
-            query = {**query, "continue": rest}
+        query: dict[str, str] | None = rest.first_page()
+        while query is not None:
+            page: Document = self._request("GET", path, query, accept=rest.METADATA_ONLY)
+            yield from (item["metadata"] for item in page.get("items") or [])
+            query = rest.next_page(query, page)
 
     def post(self, path: str, document: Document) -> None:
         self._request("POST", path, body=document)
@@ -156,19 +139,18 @@ class KubeClient:
                 raise
 
     def stream_lines(self, path: str, read_timeout: float | None, **query: str) -> Iterator[bytes]:
-        """The lines of an API server's answer as they arrive. silence: seconds without a byte after
-        which the connection counts as lost."""
+        """Yield the lines of a response as they arrive, until `read_timeout` seconds of silence."""
         response = self._request(
             "GET", path, query, accept="*/*", stream=True, read_timeout=read_timeout
         )
-        rest = b""
+        partial = b""
         try:
             with translate_errors():
                 for chunk in response.stream(65536):
-                    *whole, rest = (rest + chunk).split(b"\n")
+                    *whole, partial = (partial + chunk).split(b"\n")
                     yield from whole
-            if rest:
-                yield rest
+            if partial:
+                yield partial
         finally:
             response.close()
 
@@ -179,8 +161,8 @@ class KubeClient:
         query: Mapping[str, str] | None = None,
         *,
         body: Mapping[str, Any] | None = None,
-        kind: str = _JSON,
-        accept: str = _JSON,
+        kind: str = rest.JSON,
+        accept: str = rest.JSON,
         stream: bool = False,
         read_timeout: float | None = 30.0,
     ) -> Any:
@@ -206,37 +188,23 @@ class KubeClient:
 
 @contextmanager
 def translate_errors() -> Iterator[None]:
-    """Turn errors of the API server and of the connection into Unserved, with a message for the
-    user."""
+    """Turn API and connection errors into ApiError."""
     try:
         yield
     except (_client.client.ApiException, urllib3.exceptions.HTTPError, OSError) as error:
         status = getattr(error, "status", None)
         if status is None:
             raise ApiError(f"the API server cannot be reached: {error}") from error
-        detail = _status_message(getattr(error, "body", None)) or getattr(error, "reason", "")
-        raise ApiError(f"the API server refuses: {status} {detail}", status) from error
+        body = rest.parse_object(getattr(error, "body", None) or b"") or {}
+        detail = body.get("message") or getattr(error, "reason", "")
+        raise ApiError(f"the API server returned {status} {detail}", status) from error
 
 
 def parse_object(text: bytes) -> Document:
-    """Parse the object in an API server's answer, and leave out values that are nested too
-    deeply."""
-    try:
-        found = json_depth.loads(text)
-    except ValueError as error:
-        raise ApiError("the answer of the API server is not JSON") from error
-    if not isinstance(found, dict):
-        raise ApiError("the answer of the API server is not an object")
-    return found
-
-
-def _status_message(body: object) -> str:
-    """The message of the Status object in an API server's answer."""
-    text = body.decode(errors="replace") if isinstance(body, bytes) else str(body)
-    try:
-        return str(json_depth.loads(text)["message"])
-    except (ValueError, KeyError, TypeError):
-        return ""
+    """Parse the object in a response of the API server. Raises ApiError."""
+    if (document := rest.parse_object(text)) is None:
+        raise ApiError("the API server's response is not a JSON object")
+    return document
 
 
 def _context_namespace(file: str | None, context: str | None) -> str:

@@ -29,7 +29,16 @@ def write_atomic(
             os.fsync(fd)
     temporary.replace(path)
     if durable:
-        sync(path.parent)
+        sync_directory(path.parent)
+
+
+def sync_directory(path: Path) -> None:
+    """Flush the entries of a directory to disk, on file systems that support it."""
+    try:
+        sync(path)
+    except OSError as error:
+        if error.errno not in (errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP):
+            raise
 
 
 def sync(path: Path) -> None:

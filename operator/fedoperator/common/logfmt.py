@@ -9,8 +9,7 @@ _STANDARD_ATTRIBUTES = frozenset(vars(logging.makeLogRecord({}))) | {"message", 
 
 
 class LogfmtFormatter(logging.Formatter):
-    """Formats a log record as key=value pairs: time, level, logger, msg, and the fields in `extra`
-    of the logging call."""
+    """Formats a record as key=value pairs: time, level, logger, msg and the fields in `extra`."""
 
     def format(self, record: logging.LogRecord) -> str:
         moment = datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds")

@@ -1,17 +1,15 @@
-"""Carries out a plan of `decide`, always in one order: first FederatedRounds, then status,
-creations, deletions and events.
+"""Commits a plan in a fixed order: rounds, status, creations, deletions, events.
 
-The operator writes FederatedRounds and status before it creates or deletes objects. So after a
-crash at any point, no failure is counted twice. The operator sends events only for changes that it
-has written.
+Rounds and status come first so that no failure is counted twice after a crash at any point. Events
+are posted only for changes that have been written.
 """
 
 import asyncio
+import functools
 import logging
 import secrets
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
-from typing import Any
 
 from fedoperator.api import API_VERSION
 from fedoperator.api import round as round_api
@@ -22,30 +20,27 @@ from fedoperator.api.training import Training
 from fedoperator.controller.cache import TrainingCache
 from fedoperator.controller.metrics.registry import OperatorMetrics
 from fedoperator.kube import errors
-from fedoperator.kube.api_session import Object
-from fedoperator.kube.async_client import AsyncKubeClient, is_owned
+from fedoperator.kube.async_client import AsyncKubeClient
 from fedoperator.resources import jobs
+from fedoperator.resources.metadata import Object, format_time, is_owned
 from fedoperator.rounds.observed import Problem, WorkloadStatus
 from fedoperator.rounds.plan import Event, Plan
 from fedoperator.rounds.workloads import Workload
 from fedtrain.contract import Role
 
 MAX_CONCURRENT_REQUESTS = 8
-"""Maximum number of requests that `commit` sends at the same time."""
 
 MAX_REJECTIONS = 10
-"""Number of refused creations after which `commit` creates no more objects, because a full quota
-would refuse a thousand Jobs alike."""
+"""A commit stops after this many rejections, as a full quota would reject 1,000 Jobs alike."""
 
 MAX_EVENTS = 25
-"""Maximum number of events that `commit` posts; a thousand participants that fail alike need no
-thousand events."""
+"""Events per commit; 1,000 participants that fail alike do not need 1,000 events."""
 
 log = logging.getLogger(__name__)
 
 
 class Committer:
-    """Makes all writes for a training; no other class writes trainings, FederatedRounds or Jobs."""
+    """The only writer of trainings, FederatedRounds and Jobs."""
 
     def __init__(
         self,
@@ -67,35 +62,31 @@ class Committer:
 
     async def commit(
         self,
-        read: Object,
+        stored: Object,
         training: Training,
-        records: Sequence[FederatedRound],
+        rounds: Sequence[FederatedRound],
         plan: Plan,
         cache: TrainingCache,
     ) -> bool:
-        """Carry out the plan that `decide` made for the training. Returns whether the next
-        reconciliation should follow at once.
+        """Carry out a plan, and return whether to reconcile again right away.
 
-        The result is True if an object was created or deleted, or a creation was refused for a new
-        reason. After writes to records and status alone, the next reconciliation would find nothing
-        new.
-
-        Raises Conflict as soon as an object has changed since the operator read it, and NameTaken
-        if another owner has the name of a FederatedRound. A workload that cannot be created is
-        remembered in `known.troubles` instead.
+        That is the case if an object was created or deleted, or rejected for a new reason; writes
+        to rounds and status alone leave nothing new to observe. A rejected workload goes into
+        `cache.create_backoff`. Raises Conflict if an object has changed since it was read, and
+        NameTaken if a round's name belongs to another owner.
         """
-        written_rounds = await self._write_rounds(training, records, plan)
-        written = await self.write_status(read, plan.status)
+        written_rounds = await self._write_rounds(training, rounds, plan)
+        written = await self.write_status(stored, plan.status)
         cache.create_backoff.retain([workload.name for workload in plan.create])
         now = self._clock()
         create = [w for w in plan.create if cache.create_backoff.is_due(w.name, now)]
         before = plan.prune_before
         should_prune = before is not None and cache.pruned_before < before
-        delete = [child for child in plan.delete if child.uid not in cache.undeletable_jobs]
+        delete = [job for job in plan.delete if job.uid not in cache.undeletable_jobs]
         has_actions = bool(create or delete) or should_prune
         if has_actions and written is None:
-            await self._check_training_unchanged(read)
-        unwritten = [record for record in records if record.spec.round not in written_rounds]
+            await self._check_training_unchanged(stored)
+        unwritten = [rnd for rnd in rounds if rnd.spec.round not in written_rounds]
         await self._check_rounds_unchanged(training, unwritten, create, delete)
         acted = await self._create_workloads(training, create, cache)
         acted |= await self._delete_jobs(training, delete, cache)
@@ -104,49 +95,43 @@ class Committer:
             cache.pruned_before = before
         if written_rounds or written is not None:
             await self.post_events(training, plan.events)
-        stored = {record.spec.round: record for record in records} | written_rounds
-        cache.rounds = tuple(record for _, record in sorted(stored.items()))
-        cache.version = (written or read)["metadata"]["resourceVersion"]
+        latest = {rnd.spec.round: rnd for rnd in rounds} | written_rounds
+        cache.rounds = tuple(rnd for _, rnd in sorted(latest.items()))
+        cache.version = (written or stored)["metadata"]["resourceVersion"]
         return acted
 
-    async def write_status(self, read: Object, status: TrainingStatus) -> Object | None:
-        """Write the training's status if it has changed. Returns the training as stored, or None if
-        nothing was written."""
-        old, new = read.get("status"), status.to_dict()
+    async def write_status(self, stored: Object, status: TrainingStatus) -> Object | None:
+        """Write the status and return the training as stored, or None if nothing has changed."""
+        old, new = stored.get("status"), status.to_dict()
         if old is not None and TrainingStatus.model_validate(old).to_dict() == new:
             return None
         self._require_leadership()
-        written = await self._cluster.put_training_status(read, new)
-        meta = read["metadata"]
+        written = await self._cluster.put_training_status(stored, new)
+        meta = stored["metadata"]
         self._log_write("status", meta["namespace"], meta["name"], phase=new["phase"])
         return written
 
     async def _write_rounds(
-        self, training: Training, records: Sequence[FederatedRound], plan: Plan
+        self, training: Training, rounds: Sequence[FederatedRound], plan: Plan
     ) -> dict[int, FederatedRound]:
-        """Write the FederatedRounds that have changed, and return them as stored, by number of the
-        round."""
-        before = {r.name: r.status.to_dict() for r in records if r.resource_version}
+        """Write the rounds that have changed, and return them as stored, by round number."""
+        before = {r.name: r.status.to_dict() for r in rounds if r.resource_version}
         changed = [r for r in plan.rounds if before.get(r.name) != r.status.to_dict()]
         written = {}
-        for record in changed:
+        for rnd in changed:
             self._require_leadership()
-            if record.resource_version:
-                stored = await self._cluster.put_round_status(training.namespace, record)
+            if rnd.resource_version:
+                stored = await self._cluster.put_round_status(training.namespace, rnd)
             else:
-                stored = await self._cluster.create_round(training, record)
-            written[record.spec.round] = stored
-            self._log_write("record", training.namespace, record.name, phase=record.status.phase)
+                stored = await self._cluster.create_round(training, rnd)
+            written[rnd.spec.round] = stored
+            self._log_write("record", training.namespace, rnd.name, phase=rnd.status.phase)
         return written
 
-    async def _check_training_unchanged(self, read: Object) -> None:
-        """Read the training again before objects are created or deleted, unless a write of its
-        status has just checked its version.
-
-        Raises Conflict if the training has changed, and NotLeading.
-        """
+    async def _check_training_unchanged(self, stored: Object) -> None:
+        """Raise Conflict if the training has changed; needed if no status write checked it."""
         self._require_leadership()
-        meta = read["metadata"]
+        meta = stored["metadata"]
         current = await self._cluster.get_training(meta["namespace"], meta["name"])
         if current["metadata"]["resourceVersion"] != meta["resourceVersion"]:
             raise errors.Conflict(f"{meta['name']} has changed since it was read")
@@ -154,32 +139,29 @@ class Committer:
     async def _check_rounds_unchanged(
         self,
         training: Training,
-        records: Sequence[FederatedRound],
+        rounds: Sequence[FederatedRound],
         create: Sequence[Workload],
         delete: Sequence[WorkloadStatus],
     ) -> None:
-        """Check that FederatedRounds which this commit did not write are still current, if
-        creations or deletions rely on them.
+        """Raise Conflict if a round on which creations or deletions rely has changed.
 
-        The FederatedRounds may come from memory. If another operator has held the lease meanwhile,
-        a plan from old FederatedRounds would delete the Jobs of that operator. Raises Conflict if a
-        FederatedRound has changed.
+        The rounds may come from the cache. If another replica has held the lease meanwhile, a plan
+        based on them would delete that replica's Jobs.
         """
-        ends = any(not child.finished for child in delete)
+        ends = any(not job.finished for job in delete)
         begins = {workload.key.round for workload in create}
-        for record in records:
-            if not ends and record.spec.round not in begins:
+        for rnd in rounds:
+            if not ends and rnd.spec.round not in begins:
                 continue
-            current = await self._cluster.get_round(training.namespace, record.name, training.uid)
-            if current is None or current.resource_version != record.resource_version:
-                raise errors.Conflict(f"{record.name} has changed since it was read")
+            current = await self._cluster.get_round(training.namespace, rnd.name, training.uid)
+            if current is None or current.resource_version != rnd.resource_version:
+                raise errors.Conflict(f"{rnd.name} has changed since it was read")
 
     async def _create_workloads(
         self, training: Training, wanted: Sequence[Workload], cache: TrainingCache
     ) -> bool:
-        """Create the Jobs of the plan's workloads, a few at a time. Returns whether a workload was
-        created, or refused for a new reason."""
-        acted, failures = False, 0
+        """Create Jobs in batches. Returns whether one was created or rejected for a new reason."""
+        acted, failures, backoff = False, 0, cache.create_backoff
         rejected: dict[tuple[str, str], Problem] = {}
         # Before a retry, check again that the objects shared by Jobs exist, as a missing object may
         # have caused the failure. Check shared objects also before the first pods, because no pod
@@ -191,9 +173,7 @@ class Committer:
             problems = [
                 await self._create_shared_objects(training, w, cache, rejected) for w in batch
             ]
-            creations = (
-                self._create_job(training, w, t) for w, t in zip(batch, problems, strict=True)
-            )
+            creations = map(functools.partial(self._create_job, training), batch, problems)
             # Wait for all requests: none may still run when the reconciliation ends.
             outcomes = await asyncio.gather(*creations, return_exceptions=True)
             for workload, outcome in zip(batch, outcomes, strict=True):
@@ -201,12 +181,10 @@ class Committer:
                     raise outcome
                 if isinstance(outcome, Problem):
                     failures += 1
-                    acted |= cache.create_backoff.record_failure(
-                        workload.name, outcome, self._clock()
-                    )
+                    acted |= backoff.record_failure(workload.name, outcome, self._clock())
                 else:
                     acted |= outcome
-                    cache.create_backoff.record_success(workload.name)
+                    backoff.record_success(workload.name)
             if failures >= MAX_REJECTIONS:
                 break
         return acted
@@ -218,11 +196,8 @@ class Committer:
         cache: TrainingCache,
         rejected: dict[tuple[str, str], Problem],
     ) -> Problem | None:
-        """Create the objects that a workload needs beside its Job, NetworkPolicies first.
-
-        Returns a Trouble if an object cannot be created. refused: the objects that this commit
-        could not create and does not try again.
-        """
+        """Create what a workload needs besides its Job, NetworkPolicies first, or say why not.
+        Objects in `rejected` have already failed in this commit and are not tried again."""
         for document in jobs.build_shared_objects(workload, self._namespace, self._name_servers):
             name = (document["kind"], document["metadata"]["name"])
             if name not in cache.shared_objects and name not in rejected:
@@ -238,8 +213,7 @@ class Committer:
     async def _create_job(
         self, training: Training, workload: Workload, problem: Problem | None
     ) -> Problem | bool:
-        """Create the workload's Job unless `problem` says that a shared object is missing. Returns
-        a Trouble if the Job cannot be created, else whether the Job is new."""
+        """Create the Job like `create_object`, unless a shared object has a `problem`."""
         if problem is not None:
             return problem
         job = jobs.build_job(workload, self._image)
@@ -252,51 +226,42 @@ class Committer:
     async def create_object(
         self, training: Training, document: Object, owner: str
     ) -> Problem | bool:
-        """Create one Kubernetes object. Returns a Trouble if the object is refused, else whether
-        the object is new.
-
-        owner: the uid of the object's controller.
-        """
+        """Create an object for the uid `owner`. Returns why it was rejected, or whether it is
+        new."""
         self._require_leadership()
+        meta = document["metadata"]
         try:
             created = await self._cluster.create(document, owner)
-        except (errors.NameTaken, errors.Refused) as error:
-            context = {"namespace": training.namespace, "object": document["metadata"]["name"]}
-            log.warning(
-                "not created", extra={**context, "reason": error.reason, "said": str(error)}
-            )
+        except (errors.NameTaken, errors.RequestRejected) as error:
+            extra = {
+                "namespace": training.namespace,
+                "object": meta["name"],
+                "reason": error.reason,
+            }
+            log.warning("failed to create object", extra={**extra, "error": str(error)})
             return Problem(reason=error.reason, message=str(error)[:2048])
         if created:
-            meta = document["metadata"]
             self._log_write("create", meta["namespace"], meta["name"], kind=document["kind"])
         return created
 
     async def _delete_jobs(
         self, training: Training, wanted: Sequence[WorkloadStatus], cache: TrainingCache
     ) -> bool:
-        """Delete the Jobs that the plan names. Returns True if a Job was deleted, or if Jobs are
-        left for the next reconciliation to delete. If a policy protects a Job, an event reports the
-        Job, and `commit` still deletes the other Jobs."""
-        delete, acted = self._cluster.delete_job, False
-        remaining = [child for child in wanted if not child.deleting]
+        """Delete Jobs in batches. Returns whether one was deleted or is left for the next commit.
+        A Job that a policy protects is reported in an event, and does not hold up the others."""
+        acted, namespace = False, training.namespace
+        remaining = [job for job in wanted if not job.deleting]
         warnings: list[Event] = []
-        # Stop after a few refused deletions, as each may have waited for the timeout of an
-        # admission webhook.
+        # Stop after a few rejections, as each may have waited for a webhook to time out.
         while remaining and len(warnings) < MAX_REJECTIONS:
-            batch, remaining = (
-                remaining[:MAX_CONCURRENT_REQUESTS],
-                remaining[MAX_CONCURRENT_REQUESTS:],
-            )
-            tries = (
-                self._delete_object(delete, "Job", training.namespace, c.name, c.uid) for c in batch
-            )
-            outcomes = await asyncio.gather(*tries, return_exceptions=True)
-            for child, error in zip(batch, outcomes, strict=True):
-                if isinstance(error, errors.Refused):
-                    cache.undeletable_jobs.add(child.uid)
-                    message = (
-                        f"Job {child.name!r} is no longer needed but cannot be deleted: {error}"
-                    )
+            batch = remaining[:MAX_CONCURRENT_REQUESTS]
+            del remaining[:MAX_CONCURRENT_REQUESTS]
+            deletions = (self._delete_object("Job", namespace, job.name, job.uid) for job in batch)
+            outcomes = await asyncio.gather(*deletions, return_exceptions=True)
+            for job, error in zip(batch, outcomes, strict=True):
+                if isinstance(error, errors.RequestRejected):
+                    cache.undeletable_jobs.add(job.uid)
+                    message = f"Job {job.name!r} is no longer needed but cannot be deleted: {error}"
                     warnings.append(Event(reason=error.reason, message=message, warning=True))
                 elif error is not None:
                     raise error
@@ -306,8 +271,7 @@ class Committer:
         return acted or bool(remaining)
 
     async def _prune_rounds(self, training: Training, before: int) -> None:
-        """Delete the FederatedRounds of all rounds before `before`, also if an earlier
-        reconciliation could not delete them."""
+        """Delete all rounds before `before`, including any that an earlier commit had to leave."""
         namespace, rejected = training.namespace, 0
         for listed in await self._cluster.list_rounds(namespace, training.name):
             meta = listed["metadata"]
@@ -317,46 +281,36 @@ class Committer:
             if not is_owned(listed, training.uid) or rejected >= MAX_REJECTIONS:
                 continue
             try:
-                delete, name, uid = self._cluster.delete_round, meta["name"], meta["uid"]
-                await self._delete_object(delete, round_api.KIND, namespace, name, uid)
-            except errors.Refused:
+                await self._delete_object(round_api.KIND, namespace, meta["name"], meta["uid"])
+            except errors.RequestRejected:
                 rejected += 1
 
-    async def _delete_object(
-        self,
-        delete: Callable[[str, str, str], Awaitable[None]],
-        kind: str,
-        namespace: str,
-        name: str,
-        uid: str,
-    ) -> None:
-        """Delete one Kubernetes object, and log the deletion. Raises Refused if a policy protects
-        the object."""
+    async def _delete_object(self, kind: str, namespace: str, name: str, uid: str) -> None:
+        """Delete an object. Raises RequestRejected if a policy protects it."""
         self._require_leadership()
         try:
-            await delete(namespace, name, uid)
-        except errors.Refused as error:
-            context = {"namespace": namespace, "object": name, "said": str(error)}
-            log.warning("not deleted", extra=context)
+            await self._cluster.delete(kind, namespace, name, uid)
+        except errors.RequestRejected as error:
+            extra = {"namespace": namespace, "object": name, "error": str(error)}
+            log.warning("failed to delete object", extra=extra)
             raise
         self._log_write("delete", namespace, name, kind=kind)
 
     async def post_events(self, training: Training, events: Sequence[Event]) -> None:
-        """Post events about the training. If the API server refuses an event, `post_events` only logs the
-        error, because the training's status has the same facts."""
+        """Post events about the training. Failures are only logged, as the status says it all."""
         now = self._clock()
         for number, event in enumerate(events[:MAX_EVENTS]):
             try:
                 await self._cluster.post_event(_build_event(training, event, now, number))
             except errors.ClusterError as error:
-                extra = {"training": training.name, "reason": error.reason, "said": str(error)}
-                log.warning("event not posted", extra=extra)
+                extra = {"training": training.name, "reason": error.reason, "error": str(error)}
+                log.warning("failed to post event", extra=extra)
                 return
             self._metrics.count_write("event")
 
     def _require_leadership(self) -> None:
         if not self._is_leader():
-            raise errors.NotLeading("this operator no longer holds the lease, so it writes nothing")
+            raise errors.NotLeading("this replica no longer holds the lease and must not write")
 
     def _log_write(self, what: str, namespace: str, name: str, **more: str) -> None:
         self._metrics.count_write(what)
@@ -364,21 +318,15 @@ class Committer:
         log.info("written", extra=extra)
 
 
-def _build_event(training: Training, event: Event, now: datetime, number: int) -> dict[str, Any]:
-    """A core/v1 Event about the training.
-
-    The times of events are whole seconds. kubectl sorts events by time, then by name, so the names
-    increase with time.
-    """
+def _build_event(training: Training, event: Event, now: datetime, number: int) -> Object:
+    """Build a core/v1 Event. Its name increases with time, because timestamps have whole seconds
+    and kubectl breaks ties by name."""
     moment = int(now.timestamp() * 1e6) * 1000 + number
-    at = now.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    at = format_time(now)
     return {
         "apiVersion": "v1",
         "kind": "Event",
-        "metadata": {
-            "name": f"{training.name}.{moment:x}",
-            "namespace": training.namespace,
-        },
+        "metadata": {"name": f"{training.name}.{moment:x}", "namespace": training.namespace},
         "involvedObject": {
             "apiVersion": API_VERSION,
             "kind": training_api.KIND,

@@ -1,10 +1,10 @@
-"""Remembers, until the operator restarts, which workloads could not be created and when to try
-again."""
+"""In-memory back-off for workloads whose creation was rejected."""
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
+from fedoperator.common import backoff
 from fedoperator.rounds.observed import Problem
 
 MAX_DELAY = timedelta(seconds=60)
@@ -35,7 +35,7 @@ class CreateBackoff:
         """Remember why a workload could not be created. Returns whether the reason is new."""
         old = self._entries.get(name)
         tries = old.tries + 1 if old else 1
-        wait = min(MAX_DELAY, timedelta(seconds=2.0 ** min(tries, 10)))
+        wait = backoff.delay(tries, timedelta(seconds=2), MAX_DELAY)
         self._entries[name] = _Entry(problem, tries, now + wait)
         return old is None or old.problem != problem
 

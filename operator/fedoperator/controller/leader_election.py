@@ -1,9 +1,8 @@
-"""Elects the operator that may write: the holder of a Lease, as in client-go's leader election.
+"""Leader election with a Lease, as in client-go.
 
-The election does not rely on the clocks of other machines. A lease has expired if this process, by
-its own clock, has seen no change of the lease for the lease's duration. The operator does not use
-the leader election of the kubernetes client, which writes local time as UTC, has no request timeout
-and cannot release the lease.
+It does not rely on other machines' clocks: a lease has expired once this process has seen no change
+to it for its duration. The Python client's own election is not used, because it writes local time
+as UTC, has no request timeout and cannot release the lease.
 """
 
 import asyncio
@@ -11,15 +10,15 @@ import logging
 import time
 from datetime import UTC, datetime
 
-from fedoperator.kube import errors
-from fedoperator.kube.api_session import ApiSession, Object
+from fedoperator.kube import errors, rest
+from fedoperator.kube.api_session import ApiSession
+from fedoperator.resources.metadata import Object
 
 LEASE_DURATION = 15
 """Seconds for which other candidates respect a lease that is not renewed."""
 
 RENEW_DEADLINE = 10.0
-"""Seconds without a renewal after which the holder stops, well before another candidate may acquire
-the lease."""
+"""Seconds without a renewal after which the leader stops, well before another can take over."""
 
 RETRY_PERIOD = 2.0
 """Seconds between two tries to get the lease, and between two renewals."""
@@ -28,8 +27,7 @@ log = logging.getLogger(__name__)
 
 
 class LeaseLost(Exception):
-    """The lease was not renewed in time. Another operator may hold the lease now, so this process
-    must end without any write."""
+    """The lease was not renewed in time, so this process must exit without writing anything."""
 
 
 class LeaderElector:
@@ -37,7 +35,7 @@ class LeaderElector:
 
     def __init__(self, api: ApiSession, *, namespace: str, name: str, identity: str) -> None:
         self._api = api
-        self._path = f"/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases"
+        self._path = rest.path("/apis/coordination.k8s.io/v1", namespace, "leases")
         self._namespace, self._name, self._identity = namespace, name, identity
         self._lease: Object | None = None
         self._observed_at = float("-inf")
@@ -57,9 +55,7 @@ class LeaderElector:
 
     async def acquire(self) -> None:
         """Wait until this process holds the lease."""
-        while True:
-            if await self._try_acquire_or_renew():
-                break
+        while not await self._try_acquire_or_renew():  # noqa: ASYNC110 - polls the API server
             await asyncio.sleep(RETRY_PERIOD)
         log.info("lease acquired", extra={"identity": self._identity, "lease": self._name})
 
@@ -71,40 +67,37 @@ class LeaderElector:
                 raise LeaseLost(f"lease {self._name} was not renewed for {RENEW_DEADLINE:.0f} s")
 
     async def release(self) -> None:
-        """Release the lease, so that another candidate can acquire it at once. If the request
-        fails, `release` logs the error and does not raise it."""
+        """Release the lease so that another replica can take over; failures are only logged."""
         if not self.is_leader or self._lease is None:
             return
         self._released = True
         try:
-            async with asyncio.timeout(
-                RENEW_DEADLINE / 2
-            ):  # the kubelet soon kills a terminating pod
+            async with asyncio.timeout(RENEW_DEADLINE / 2):  # the kubelet will soon kill the pod
                 await self._clear_holder(self._lease)
             log.info("lease released", extra={"identity": self._identity})
         except (errors.ClusterError, TimeoutError) as error:
-            log.warning("lease not released", extra={"said": str(error) or "no answer"})
+            log.warning("failed to release lease", extra={"error": str(error) or "timeout"})
 
     async def _clear_holder(self, lease: Object) -> None:
         try:
             await self._put(self._without_holder(lease))
         except errors.Conflict:
-            # A cancelled renewal may still have reached the API server and changed the lease's
-            # resourceVersion.
+            # A cancelled renewal may still have changed the lease's resourceVersion.
             lease = await self._api.request("GET", f"{self._path}/{self._name}")
             if lease["spec"].get("holderIdentity") == self._identity:
                 await self._put(self._without_holder(lease))
 
     async def _try_acquire_or_renew(self) -> bool:
-        """Try once to acquire or renew the lease. Returns whether this process holds the lease
-        now."""
+        """Try once, and return whether this process now holds the lease."""
         started = self._tried_at = time.monotonic()
         try:
             async with asyncio.timeout(RENEW_DEADLINE / 2):
                 acquired = await self._acquire_or_renew()
         except (errors.ClusterError, TimeoutError) as error:
             if not isinstance(error, errors.Conflict):
-                log.warning("lease not renewed", extra={"said": str(error) or "no answer"})
+                log.warning(
+                    "failed to acquire or renew lease", extra={"error": str(error) or "timeout"}
+                )
             return False
         if acquired:
             self._renewed_at = started
@@ -113,23 +106,21 @@ class LeaderElector:
     async def _acquire_or_renew(self) -> bool:
         if self.is_leader and self._lease is not None:
             try:
-                self._observe(await self._put(self._with_own_identity(self._lease)))
+                self._observe(await self._put(self._claim(self._lease)))
                 return True
             except errors.Conflict:
                 pass  # The lease has changed: read its holder.
         try:
             self._observe(await self._api.request("GET", f"{self._path}/{self._name}"))
         except errors.Gone:
-            self._observe(
-                await self._api.request("POST", self._path, self._with_own_identity(None))
-            )
+            self._observe(await self._api.request("POST", self._path, self._claim(None)))
             return True
         assert self._lease is not None, "the lease was just read"
         holder = (self._lease.get("spec") or {}).get("holderIdentity")
         if holder not in (None, "", self._identity) and not self._is_expired():
             self._renewed_at = float("-inf")
             return False
-        self._observe(await self._put(self._with_own_identity(self._lease)))
+        self._observe(await self._put(self._claim(self._lease)))
         return True
 
     def _observe(self, lease: Object) -> None:
@@ -143,9 +134,8 @@ class LeaderElector:
         duration = self._lease["spec"].get("leaseDurationSeconds") or LEASE_DURATION
         return time.monotonic() - self._observed_at > float(duration)
 
-    def _with_own_identity(self, lease: Object | None) -> Object:
-        """The Lease object that names this process as the holder, and the present time as the time
-        of renewal."""
+    def _claim(self, lease: Object | None) -> Object:
+        """The Lease with this process as its holder, renewed now."""
         now = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
         spec = dict((lease or {}).get("spec") or {})
         if spec.get("holderIdentity") != self._identity:

@@ -6,12 +6,12 @@ operator dies after it has created the Job, the next reconciliation creates the 
 """
 
 from collections.abc import Sequence
-from typing import Any
 
 from fedoperator.api.training import Training
 from fedoperator.controller.commit import MAX_REJECTIONS, Committer
 from fedoperator.kube import errors
 from fedoperator.resources import job_status, jobs
+from fedoperator.resources.metadata import Object, is_deleting
 from fedoperator.rounds.observed import Problem
 from fedoperator.rounds.plan import Event
 
@@ -25,33 +25,27 @@ GANG_UNAVAILABLE = Event(
 
 
 class PodGroups:
-    """Creates PodGroups. Remembers which Jobs have a PodGroup, and which events it has posted about
-    each training."""
+    """Creates the PodGroups of gang-scheduled Jobs."""
 
     def __init__(self, committer: Committer) -> None:
         self._committer = committer
         self._grouped: dict[str, set[str]] = {}
         """uid of a training → uids of its Jobs that have a PodGroup."""
         self._posted_reasons: dict[str, set[str]] = {}
-        """uid of a training → reasons of the events that `PodGroups` has posted about the training."""
+        """uid of a training → reasons of the events already posted about it."""
 
-    async def ensure(self, training: Training, owned: Sequence[dict[str, Any]]) -> bool:
-        """Create a PodGroup for each listed Job of the training that needs one and has none.
-
-        Returns whether a PodGroup was refused. No event reports when a refused PodGroup could be
-        created, so the caller has to try again later.
-        """
+    async def ensure(self, training: Training, owned: Sequence[Object]) -> bool:
+        """Create the missing PodGroups, and return whether one was rejected. In that case the
+        caller must retry later, because no event says when it would be accepted."""
         rejected = 0
         if training.spec.scheduling is None or not training.spec.scheduling.gang:
             return False
         multi_pod_jobs = [job for job in owned if (job["spec"].get("completions") or 1) > 1]
-        grouped = self._grouped.get(training.uid, set()) & {
-            j["metadata"]["uid"] for j in multi_pod_jobs
-        }
-        self._grouped[training.uid] = grouped
+        grouped = self._grouped.setdefault(training.uid, set())
+        grouped &= {job["metadata"]["uid"] for job in multi_pod_jobs}
         for job in multi_pod_jobs:
             meta, group = job["metadata"], jobs.build_pod_group(job)
-            if meta["uid"] in grouped or "deletionTimestamp" in meta or job_status.is_finished(job):
+            if meta["uid"] in grouped or is_deleting(job) or job_status.is_finished(job):
                 continue
             if group is None:  # An API server without PodGroups drops a pod's schedulingGroup.
                 await self._post_event_once(training, GANG_UNAVAILABLE)
@@ -72,8 +66,7 @@ class PodGroups:
         return rejected > 0
 
     async def _post_event_once(self, training: Training, event: Event) -> None:
-        """Post an event about the training, but only one for each reason, not one at every
-        reconciliation."""
+        """Post one event per reason, rather than one at every reconciliation."""
         posted = self._posted_reasons.setdefault(training.uid, set())
         if event.reason not in posted:
             posted.add(event.reason)

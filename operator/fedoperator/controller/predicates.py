@@ -1,37 +1,25 @@
 """Decides which watch events make the operator reconcile a training."""
 
-from collections.abc import Mapping
-from typing import Any
-
 from fedoperator.resources import job_status
+from fedoperator.resources.metadata import View, is_deleting
 
 
-def needs_reconcile(training: Mapping[str, Any]) -> bool:
-    """Whether the operator must reconcile a changed training.
-
-    A change of only the status, labels or annotations is no news: the operator itself writes the
-    status, and reads neither labels nor annotations."""
-    meta, status = training["metadata"], training.get("status") or {}
-    known = status.get("observedGeneration") == meta.get("generation")
-    return not known or "deletionTimestamp" in meta
+def needs_reconcile(training: View) -> bool:
+    """Whether a change to a training matters. The operator writes the status itself, and reads
+    neither labels nor annotations."""
+    observed = (training.get("status") or {}).get("observedGeneration")
+    return observed != training["metadata"].get("generation") or is_deleting(training)
 
 
-def job_facts(job: Mapping[str, Any]) -> frozenset[str]:
-    """The facts in a Job's status; a new fact makes the operator reconcile the training.
-
-    A new Job has no facts, so it causes no reconciliation until its status changes or the Job is
-    overdue."""
+def job_facts(job: View) -> frozenset[str]:
+    """Summarize a Job's status; a change in the summary triggers a reconciliation. It is empty for
+    a new Job, which thus triggers none until its status changes or it is overdue."""
     status = job.get("status") or {}
-    facts = {
-        "deleting": "deletionTimestamp" in job["metadata"],
-        "over": job_status.is_finished(job),
-    }
+    facts = {"deleting": is_deleting(job), "over": job_status.is_finished(job)}
     if not facts["over"]:  # a Job reports its end in two conditions; only the first is a new fact
         facts |= {"suspended": job_status.is_suspended(job), "ready": job_status.is_ready(job)}
-        conditions = [
-            (c["type"], c["status"], c.get("reason")) for c in status.get("conditions") or ()
-        ]
-        facts |= {" ".join(map(str, condition)): True for condition in conditions}
+        conditions = status.get("conditions") or ()
+        facts |= {f"{c['type']} {c['status']} {c.get('reason')}": True for c in conditions}
         pods = [(field, status.get(field)) for field in ("failed", "succeeded", "terminating")]
         facts |= {f"{number} {field}": bool(number) for field, number in pods}
     return frozenset(fact for fact, holds in facts.items() if holds)

@@ -1,7 +1,6 @@
-"""Checks the operator's permissions every few seconds by asking the API server.
+"""Periodically checks the operator's own RBAC permissions, for the readiness probe.
 
-Without checks of its permissions, the operator would notice a deleted Role too late. After the Role
-is deleted, a watch fails only when it is opened again, and a request only when a training needs it.
+Otherwise a deleted Role would go unnoticed until a watch is reopened or a training needs a request.
 """
 
 import asyncio
@@ -27,19 +26,16 @@ REQUIRED: Sequence[Permission] = (
     ("", "events", "list create"),
     ("networking.k8s.io", "networkpolicies", "get create"),
 )
-"""The operator's permissions in the namespaces of trainings: exactly those that it uses and that
-the Helm chart grants."""
+"""Permissions in the trainings' namespaces: exactly what the operator uses and the chart grants."""
 
 GANG_PERMISSIONS: Sequence[Permission] = (("scheduling.k8s.io", "podgroups", "get create"),)
-"""Permissions that only trainings with `scheduling.gang` need; if one is missing, an event of the
-training reports it."""
+"""Needed only for `scheduling.gang`; if one is missing, the training gets an event."""
 
 LEASE_PERMISSIONS: Sequence[Permission] = (("coordination.k8s.io", "leases", "get create update"),)
 """The operator's permissions in the namespace of its lease."""
 
 CHECK_INTERVAL = 10.0
-"""Seconds between two checks of the permissions; the API server answers these checks from
-memory."""
+"""Seconds between checks, which the API server answers from memory."""
 
 _REVIEWS = "/apis/authorization.k8s.io/v1/selfsubjectrulesreviews"
 
@@ -49,8 +45,7 @@ log = logging.getLogger(__name__)
 
 
 class RbacCheck:
-    """Checks which permissions the operator has. watched: the namespace whose trainings the
-    operator watches; empty for all namespaces."""
+    """Checks the permissions in the namespace `watched`, which is empty for all namespaces."""
 
     def __init__(
         self, api: ApiSession, *, watched: str, lease_namespace: str, lease_name: str
@@ -62,7 +57,7 @@ class RbacCheck:
         self._failures: tuple[str, ...] | None = None
 
     def failures(self) -> Iterator[str]:
-        """The permissions that the operator needs and lacks, in a sentence for each namespace."""
+        """Yield a message for each namespace in which permissions are missing."""
         if self._failures is None:
             yield "the operator's permissions are not known yet"
         else:
@@ -76,9 +71,8 @@ class RbacCheck:
             except errors.Unavailable:
                 pass  # Keep the last known permissions, as `Health` reports a silent API server.
             except errors.ClusterError as error:
-                # Some clusters forbid checks of permissions; missing permissions then only show in
-                # failed requests.
-                log.debug("rights not known", extra={"said": str(error)})
+                # Some clusters forbid the check; only failed requests show what is missing there.
+                log.debug("failed to check permissions", extra={"error": str(error)})
                 self._failures = ()
             await asyncio.sleep(CHECK_INTERVAL)
 
@@ -96,22 +90,18 @@ class RbacCheck:
         return found + ([_format_missing(missing, self._lease_namespace)] if missing else [])
 
     async def _fetch_rules(self, namespace: str) -> list[Rule] | None:
-        """The RBAC rules that apply to the operator in the namespace, or None if the API server
-        does not know all rules."""
-        answer = await self._api.request("POST", _REVIEWS, _build_review(namespace))
-        status = answer.get("status") or {}
+        """The operator's rules in a namespace, or None if the API server cannot list them all."""
+        kind = {"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectRulesReview"}
+        review = {**kind, "spec": {"namespace": namespace}}
+        status = (await self._api.request("POST", _REVIEWS, review)).get("status") or {}
         return None if status.get("incomplete") else list(status.get("resourceRules") or [])
 
 
 def missing_permissions(
     needed: Iterable[Permission], rules: Sequence[Rule] | None, name: str | None = None
 ) -> Iterator[str]:
-    """The needed permissions that no rule grants, such as "create and delete jobs.batch"; none if
-    `rules` is None.
-
-    name: name of the needed object. If `name` is None, a rule that is limited to objects with
-    certain names does not count.
-    """
+    """Yield what no rule grants, such as "create and delete jobs.batch"; nothing for unknown rules.
+    Rules with resourceNames count only if they include `name`."""
     for group, resource, verbs in needed if rules is not None else ():
         lacking = [
             verb for verb in verbs.split() if not _is_allowed(rules, group, resource, verb, name)
@@ -123,22 +113,21 @@ def missing_permissions(
 
 
 def _is_allowed(rules: Any, group: str, resource: str, verb: str, name: str | None) -> bool:
-    def holds(rule: Rule, field: str, *wanted: str) -> bool:
+    def matches(rule: Rule, field: str, *wanted: str) -> bool:
         return any(one in (rule.get(field) or ()) for one in (*wanted, "*"))
 
-    def of_names(rule: Rule) -> bool:
+    def matches_name(rule: Rule) -> bool:
         names = rule.get("resourceNames") or ()
-        # An object has no name yet when it is created, so a rule for certain names never allows its
-        # creation.
+        # A rule with resourceNames never allows `create`, because the object has no name yet.
         return not names or (name in names and verb != "create")
 
     _, _, sub = resource.partition("/")
     resources = (resource, f"*/{sub}") if sub else (resource,)
     return any(
-        holds(rule, "verbs", verb)
-        and holds(rule, "apiGroups", group)
-        and holds(rule, "resources", *resources)
-        and of_names(rule)
+        matches(rule, "verbs", verb)
+        and matches(rule, "apiGroups", group)
+        and matches(rule, "resources", *resources)
+        and matches_name(rule)
         for rule in rules
     )
 
@@ -147,11 +136,3 @@ def _format_missing(missing: Sequence[str], namespace: str) -> str:
     where = f"in namespace {namespace}" if namespace else "in all namespaces"
     remedy = "bind the rules of the chart's templates/rbac.yaml to its ServiceAccount"
     return f"the operator may not {'; '.join(missing)} {where}: {remedy}"
-
-
-def _build_review(namespace: str) -> dict[str, Any]:
-    return {
-        "apiVersion": "authorization.k8s.io/v1",
-        "kind": "SelfSubjectRulesReview",
-        "spec": {"namespace": namespace},
-    }

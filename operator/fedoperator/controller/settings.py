@@ -16,8 +16,7 @@ _LEVELS = ("DEBUG", "INFO", "WARNING", "ERROR")
 
 
 def _default_identity() -> str:
-    """A unique name for this operator process, if the settings give none. Two operator processes
-    must never have the same name."""
+    """A name for this process in the leader election, which must be unique."""
     return f"{socket.gethostname()}_{uuid.uuid4().hex[:8]}"
 
 
@@ -46,23 +45,22 @@ class Settings:
 
     @classmethod
     def from_environment(cls, environment: Mapping[str, str] = os.environ) -> Self:
-        """Read the operator's settings from the environment. Raises ValueError with one sentence
-        that names the variable and the remedy."""
+        """Read the settings. Raises ValueError, naming the variable and the remedy."""
 
         def text(name: str, default: str = "") -> str:
             return environment.get(f"FEDTRAIN_{name}", "").strip() or default
 
-        def whole(name: str, default: int, limits: tuple[int, int]) -> int:
+        def integer(name: str, default: int, limits: tuple[int, int]) -> int:
             given, (low, high) = text(name, str(default)), limits
             if not given.isascii() or not given.isdigit() or not low <= int(given) <= high:
-                sentence = f"FEDTRAIN_{name}: {given!r} is not a whole number"
-                raise ValueError(f"{sentence} from {low} to {high}; leave it out for {default}")
+                message = f"FEDTRAIN_{name}: {given!r} is not a whole number"
+                raise ValueError(f"{message} from {low} to {high}; leave it out for {default}")
             return int(given)
 
         image = text("CONTROLLER_IMAGE")
         if not image:
-            sentence = "FEDTRAIN_CONTROLLER_IMAGE is not set; name the image of the pods that"
-            raise ValueError(f"{sentence} prepare and aggregate, usually the operator's own")
+            message = "FEDTRAIN_CONTROLLER_IMAGE is not set; set it to the image of the pods that"
+            raise ValueError(f"{message} prepare and aggregate, usually the operator's own")
         level = text("LOG_LEVEL", "INFO").upper()
         if level not in _LEVELS:
             raise ValueError(f"FEDTRAIN_LOG_LEVEL: {level!r} is not one of {', '.join(_LEVELS)}")
@@ -74,16 +72,15 @@ class Settings:
             lease_name=text("LEASE_NAME", "fedtrain-operator"),
             identity=text("IDENTITY") or _default_identity(),
             host=text("HOST"),
-            port=whole("PORT", 8080, (0, 65535)),
-            workers=whole("WORKERS", 16, (1, 64)),
+            port=integer("PORT", 8080, (0, 65535)),
+            workers=integer("WORKERS", 16, (1, 64)),
             log_level=level,
             name_servers=read_name_servers(_RESOLVER_FILE),
         )
 
 
 def read_name_servers(resolver: Path) -> tuple[str, ...]:
-    """The addresses of name servers in a resolv.conf, without loopback addresses; empty if the file
-    does not exist."""
+    """The non-loopback name servers in a resolv.conf; empty if the file does not exist."""
     found = []
     for line in resolver.read_text(errors="replace").splitlines() if resolver.exists() else ():
         match line.split():

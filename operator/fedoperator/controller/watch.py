@@ -1,4 +1,4 @@
-"""Watches FederatedTrainings and their Jobs, and tells `workqueue` which trainings have changed."""
+"""Watches FederatedTrainings and their Jobs, and reports which trainings need to be reconciled."""
 
 import asyncio
 from collections.abc import Callable, Mapping
@@ -13,11 +13,11 @@ from fedoperator.controller import predicates
 from fedoperator.controller.work_queue import Key
 from fedoperator.kube.informer import Informer, WatchSpec
 from fedoperator.resources.labels import TRAINING_LABEL
+from fedoperator.resources.metadata import get_label
 
 
 class TrainingInformer(Informer):
-    """Watches the cluster. `on_change` is called for a changed training, and `on_delete` (by default `on_change`)
-    for a deleted training, both in the thread of `loop`."""
+    """Calls `on_change`, or `on_delete` if given, with a training's key in the thread of `loop`."""
 
     def __init__(
         self,
@@ -27,18 +27,17 @@ class TrainingInformer(Informer):
         namespace: str = "",
         on_delete: Callable[[Key], None] | None = None,
     ) -> None:
-        streams = (
+        watches = (
             WatchSpec(GROUP, VERSION, training_api.PLURAL, self._on_training),
             WatchSpec("batch", "v1", "jobs", self._on_job, TRAINING_LABEL),
         )
-        super().__init__(configuration, loop, namespace, streams)
+        super().__init__(configuration, loop, namespace, watches)
         self._on_change = on_change
         self._on_delete = on_delete or on_change
         self._live_uids: dict[Key, set[str]] = {}
-        """Name of a training → uids of the existing trainings of that name. A name has two uids if
-        the deletion of the old training is reported after the creation of the new training. The
-        operator ignores a Job whose training no longer exists, as garbage collection deletes the
-        Job."""
+        """Key → uids of the trainings of that name; two if the deletion of the old one is reported
+        after the creation of the new one. Jobs of other trainings are ignored, because garbage
+        collection deletes them."""
 
     async def _on_training(
         self,
@@ -68,15 +67,13 @@ class TrainingInformer(Informer):
         memo: kopf.Memo,
         **_: Any,
     ) -> None:
-        """Make the operator reconcile a training whose Job was deleted, has changed, or is in the
-        first list of Jobs (type None).
+        """Report a Job that was deleted, has changed, or is in the initial list (type None).
 
-        A Job that is added later was mostly created by this operator just before.
-        memo: kopf's memory of the Job, which lasts as long as the Job.
+        A Job that is added later was almost always just created by this operator. `memo` is kopf's
+        storage for the lifetime of the Job.
         """
-        previous, memo["told"] = memo.get("told"), predicates.job_facts(body)
-        if type in (None, "DELETED") or (memo["told"] and memo["told"] != previous):
-            labels = body["metadata"].get("labels") or {}
-            key = (namespace or "", labels.get(TRAINING_LABEL, ""))
+        previous, memo["facts"] = memo.get("facts"), predicates.job_facts(body)
+        if type in (None, "DELETED") or (memo["facts"] and memo["facts"] != previous):
+            key = (namespace or "", get_label(body, TRAINING_LABEL) or "")
             if key in self._live_uids:
                 self._loop.call_soon_threadsafe(self._on_change, key)

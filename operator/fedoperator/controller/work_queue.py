@@ -1,10 +1,8 @@
-"""A queue that reconciles each training soon after a change, but not too often, and never twice at
-the same time.
+"""A rate-limited work queue that never reconciles the same training twice at once.
 
-A key is the namespace and name of a training. The queue reconciles a training after events, at the
-time that its last reconciliation asked for, and every few minutes (resync). However many events a
-training gets, the queue has its key only once. So the number of trainings bounds the queue's memory
-and work. The queue repeats a reconciliation that fails.
+A training is reconciled after an event, at the time that its last reconciliation asked for, after a
+failure, and every few minutes (resync). Its key is queued only once however many events arrive, so
+memory and work are bounded by the number of trainings.
 """
 
 import asyncio
@@ -16,41 +14,34 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Protocol
 
+from fedoperator.common import backoff
 from fedoperator.kube import errors
 
 Key = tuple[str, str]
 """Namespace and name of a training."""
 
 MIN_INTERVAL = 1.0
-"""Minimum seconds between the starts of two reconciliations of a training, unless the first
-reconciliation asks for a shorter pause."""
+"""Default minimum seconds between the starts of two reconciliations of a training."""
 
 MAX_COOLDOWN = 5.0
-"""The longest rest between a training's reconciliations, in seconds; a rest is twice as long as the
-reconciliation before it. A thousand Jobs that start cause a thousand events, and each
-reconciliation lists all Jobs. No rest follows a reconciliation that asks for a pause below PAUSE,
-because its training has few Jobs. Only a busy API server can make the reconciliation of few Jobs
-slow."""
+"""Cap in seconds on the cooldown after a reconciliation, which lasts twice its duration. It matters
+when 1,000 starting Jobs cause 1,000 events and each reconciliation lists them all. Small trainings,
+which ask for less than MIN_INTERVAL, skip it: only a busy API server slows them down."""
 
 RESYNC_PERIOD = 300.0
-"""Seconds after which a training is reconciled even without an event; ±10 %, so that not all
-trainings are due at once."""
+"""Seconds until a training is reconciled without an event, ±10 % to spread the load."""
 
 MAX_BACKOFF = 60.0
 RECONCILE_TIMEOUT = 300.0
-"""Timeout of a reconciliation in seconds. Every request to the API server has its own, much shorter
-timeout."""
+"""Timeout of a reconciliation in seconds; each request has its own, much shorter one."""
 
 log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReconcileResult:
-    """The answer of a reconciliation to the queue: when to reconcile the training again.
-
-    wake_at: time of the next reconciliation; pause: minimum seconds from the start of this
-    reconciliation to the start of the next; gone: whether to forget the key.
-    """
+    """When to reconcile again: at `wake_at`, but no sooner than `min_interval` seconds after the
+    start of this reconciliation. With `gone`, the queue forgets the key."""
 
     wake_at: datetime | None = None
     min_interval: float = MIN_INTERVAL
@@ -58,9 +49,7 @@ class ReconcileResult:
 
 
 class QueueMetrics(Protocol):
-    """The queue calls a Watcher with the times of every reconciliation, for metrics. seconds: how
-    long the training waited for its reconciliation (`observe_wait`), or how long the reconciliation took
-    (`observe_reconcile`)."""
+    """Receives how long each reconciliation waited and how long it took."""
 
     def observe_wait(self, seconds: float, is_retry: bool) -> None: ...
 
@@ -69,8 +58,7 @@ class QueueMetrics(Protocol):
 
 @dataclass(slots=True)
 class _Item:
-    """The state of a training in the queue: it waits for `timer`, is due since `ready_at`, or is
-    being reconciled."""
+    """A queued training: waiting for `timer`, due since `ready_at`, or running."""
 
     started_at: float = float("-inf")
     not_before: float = float("-inf")
@@ -82,13 +70,12 @@ class _Item:
     running: bool = False
     dirty: bool = False
     urgent: bool = False
-    """Whether the repetition that `again` asks for skips the pause between two reconciliations."""
+    """Whether the rerun that `dirty` asks for skips the minimum interval."""
     failures: int = 0
 
 
 class WorkQueue:
-    """Runs the reconciliations of all trainings. Call all methods from the event loop that runs the
-    queue."""
+    """Schedules reconciliations. Call all methods from the event loop that runs the queue."""
 
     def __init__(
         self,
@@ -107,7 +94,6 @@ class WorkQueue:
         self._has_ready = asyncio.Event()
         self._running_since: float | None = None
         self._ended_at = float("-inf")
-        """Time at which the last reconciliation ended."""
 
     @property
     def keys(self) -> int:
@@ -128,16 +114,14 @@ class WorkQueue:
         return max((now - max(s, self._running_since) for s in since), default=0.0)
 
     def stalled_for(self) -> float:
-        """Seconds for which a key has been due or running while no reconciliation of any key has
-        ended."""
+        """Seconds for which work has been pending without any reconciliation finishing."""
         return min(self.oldest_age(), asyncio.get_running_loop().time() - self._ended_at)
 
     def enqueue(self, key: Key, *, urgent: bool = False) -> None:
-        """Reconcile the key's training soon, or after a back-off if its last reconciliation failed.
+        """Reconcile a training soon, or after the back-off if its last reconciliation failed.
 
-        at_once: skip the pause between two reconciliations, because resident processes wait for
-        their next tasks. The rest after a long reconciliation still applies, or a thousand resident
-        processes would keep a worker busy.
+        `urgent` skips the minimum interval, because resident pods are waiting for their next task.
+        The cooldown still applies, or 1,000 of them would keep a worker busy.
         """
         item = self._items.setdefault(key, _Item())
         if item.running:
@@ -149,16 +133,14 @@ class WorkQueue:
             self._schedule(key, item, item.cooldown_until if urgent else item.not_before)
 
     def enqueue_deleted(self, key: Key) -> None:
-        """Reconcile a deleted training once more, to clean up its state. Before `run`, only forget
-        its key, as no reconciliation has left any state."""
+        """Reconcile a deleted training once more to drop its state; before `run` it has none."""
         if self._running_since is None:
             self.forget(key)
         else:
             self.enqueue(key)
 
     def forget(self, key: Key) -> None:
-        """Cancel the key's next reconciliation and drop the key's state, unless a reconciliation is
-        running."""
+        """Drop a key and cancel its next reconciliation, unless one is running."""
         item = self._items.get(key)
         if item is None or item.running:
             return
@@ -201,11 +183,8 @@ class WorkQueue:
                 self._schedule(key, item, self._next_time(item, result))
 
     async def _reconcile_item(self, key: Key, item: _Item) -> ReconcileResult:
-        """Reconcile the training of a key once. After an exception the queue tries the key again,
-        and continues to reconcile all other keys.
-
-        No other function of the operator catches exceptions of every kind and continues.
-        """
+        """Reconcile one key. This is the only place where the operator survives any exception, so
+        that one training cannot stop the others."""
         failure_reason: str | None = None
         try:
             async with asyncio.timeout(RECONCILE_TIMEOUT):
@@ -225,7 +204,7 @@ class WorkQueue:
                     "namespace": key[0],
                     "training": key[1],
                     "reason": failure_reason,
-                    "said": str(error),
+                    "error": str(error),
                     "failures": item.failures,
                 },
             )
@@ -238,7 +217,7 @@ class WorkQueue:
         """Time of the key's next reconciliation, on the clock of the event loop."""
         now = asyncio.get_running_loop().time()
         if item.failures:
-            limit = min(MAX_BACKOFF, MIN_INTERVAL * 2.0 ** min(item.failures - 1, 10))
+            limit = backoff.delay(item.failures, MIN_INTERVAL, MAX_BACKOFF)
             return max(now + limit * (0.5 + self._jitter() / 2), item.not_before)
         if item.dirty:
             return item.cooldown_until if item.urgent else item.not_before

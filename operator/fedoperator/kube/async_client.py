@@ -1,15 +1,13 @@
-"""The requests that the operator makes to a Kubernetes API server.
+"""Typed requests to the API server, for the controller, the gateway and the site agent.
 
-The operator creates an object once, by POST, and never applies the object again. Every write names
-the state that it expects: a status write names the uid and resourceVersion, a deletion names the
-uid.
+Objects are created once, by POST, and never applied again. Every write has a precondition: the uid
+and resourceVersion for a status update, and the uid for a deletion.
 """
 
 import time
-from collections.abc import Collection, Mapping
-from typing import Any
+from collections.abc import Collection, Sequence
 
-from fedoperator.api import API_VERSION, GROUP, VERSION
+from fedoperator.api import API_VERSION
 from fedoperator.api import allowlist as allowlist_api
 from fedoperator.api import consent as consent_api
 from fedoperator.api import round as round_api
@@ -17,93 +15,75 @@ from fedoperator.api import site as site_api
 from fedoperator.api import training as training_api
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import Training
-from fedoperator.kube import errors
-from fedoperator.kube.api_session import JSON, ApiSession, Object
+from fedoperator.kube import errors, rest
+from fedoperator.kube.api_session import ApiSession
 from fedoperator.resources import jobs
 from fedoperator.resources.labels import JOB_UID_LABEL, TRAINING_LABEL, attempt_key, is_resident
-from fedoperator.rounds.observed import AttemptKey
-
-PAGE_SIZE = 50
-"""Maximum number of objects in one chunk of a list from the API server. Users can make each object
-as large as a megabyte."""
+from fedoperator.resources.metadata import Object, get_label, is_deleting, is_owned
 
 MAX_UIDS_IN_SELECTOR = 25
-"""Maximum number of Jobs whose pods the operator lists by the Jobs' uids. For more than NAMED Jobs,
-the operator lists all pods of the training: a selector of all uids would be as long as the
-answer."""
+"""Beyond this many Jobs, all pods of the training are listed instead of selecting them by Job,
+because the selector would be as long as the response."""
 
 STALE_LIST_WINDOW = 600.0
-"""Seconds after the creation of a Job in which the operator refuses a list of Jobs that is older
-than this Job. After LAG seconds the operator accepts older lists, because resourceVersions go back
-when a cluster is restored from a backup."""
+"""Seconds after creating a Job during which an older list of Jobs is rejected. Later it is
+accepted, because resourceVersions go backward when a cluster is restored from a backup."""
 
-METADATA = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"
-"""The media type that asks for a list of objects without spec and status."""
 
 MAX_EVENTS = 20
-"""Maximum number of events that the operator reads for one object; it uses only the last
-warning."""
+"""Events read per object; only the last warning among them is used."""
 
 _COLLECTIONS = {
+    "Event": (rest.CORE_GROUP, "events"),
+    "Pod": (rest.CORE_GROUP, "pods"),
+    "Service": (rest.CORE_GROUP, "services"),
+    "PersistentVolumeClaim": (rest.CORE_GROUP, "persistentvolumeclaims"),
     "Job": ("/apis/batch/v1", "jobs"),
-    "Service": ("/api/v1", "services"),
-    "PersistentVolumeClaim": ("/api/v1", "persistentvolumeclaims"),
     "PodGroup": ("/apis/scheduling.k8s.io/v1beta1", "podgroups"),
     "NetworkPolicy": ("/apis/networking.k8s.io/v1", "networkpolicies"),
-    training_api.KIND: (f"/apis/{GROUP}/{VERSION}", training_api.PLURAL),
-    round_api.KIND: (f"/apis/{GROUP}/{VERSION}", round_api.PLURAL),
-    site_api.KIND: (f"/apis/{GROUP}/{VERSION}", site_api.PLURAL),
-    consent_api.KIND: (f"/apis/{GROUP}/{VERSION}", consent_api.PLURAL),
-    allowlist_api.KIND: (f"/apis/{GROUP}/{VERSION}", allowlist_api.PLURAL),
+} | {
+    module.KIND: (rest.FEDTRAIN_GROUP, module.PLURAL)
+    for module in (training_api, round_api, site_api, consent_api, allowlist_api)
 }
 
 
 class AsyncKubeClient:
-    """The operator's requests to the API server: all that a reconciliation reads and writes.
+    """Reads and writes Kubernetes objects. Every method raises ClusterError if its request fails.
 
-    Every method raises errors.ClusterError if its request fails. The methods return Kubernetes
-    objects as the dicts that the API server has sent. Only FederatedRounds are parsed, because only
-    the operator writes them.
+    Objects are plain dicts. Only FederatedRounds are parsed, because only the operator writes them.
     """
 
     def __init__(self, api: ApiSession) -> None:
         self._api = api
         self._last_created: dict[str, tuple[int, float]] = {}
-        """Path of a collection of Jobs → resourceVersion of the last Job created in it (a number,
-        KEP-5504), and the time of that Job's creation."""
-        self._served: set[str] = set()
-        """Kinds of objects that the API server is known to serve."""
+        """Path of a Job collection → resourceVersion (a number, KEP-5504) and creation time of the
+        last Job that this client created in it."""
+        self._served_kinds: set[str] = set()
 
     async def serves_kind(self, kind: str) -> bool:
         """Whether the API server serves `kind`, one of the kinds that the operator creates."""
-        if kind not in self._served:
+        if kind not in self._served_kinds:
             try:
                 await self._api.request("GET", _COLLECTIONS[kind][0])
             except errors.Gone:
                 return False
-            self._served.add(kind)
+            self._served_kinds.add(kind)
         return True
 
     async def list_jobs(self, namespace: str, training: str) -> list[Object]:
-        """The Jobs with the training's label, also Jobs that the training does not own.
-
-        Raises Conflict if the API server's list is older than a Job that this process has made.
-        """
+        """List the Jobs with the training's label, whoever owns them. Raises Conflict if the list
+        is older than a Job that this client has created."""
         return await self._list(_path("Job", namespace), _training_selector(training))
 
-    async def list_pods(
-        self, namespace: str, training: str, owners: Collection[str]
-    ) -> list[Object]:
-        """The pods of the training's Jobs with the uids `owners`; for more than NAMED uids, all
-        pods of the training."""
-        path, selector = f"/api/v1/namespaces/{namespace}/pods", _training_selector(training)
-        if len(owners) <= MAX_UIDS_IN_SELECTOR:
-            selector += f",{JOB_UID_LABEL} in ({','.join(sorted(owners))})"
-        return await self._list(path, selector)
+    async def list_pods(self, namespace: str, training: str, uids: Collection[str]) -> list[Object]:
+        """List the pods of the Jobs with these uids, or all of the training's if there are many."""
+        selector = _training_selector(training)
+        if len(uids) <= MAX_UIDS_IN_SELECTOR:
+            selector += f",{JOB_UID_LABEL} in ({','.join(sorted(uids))})"
+        return await self._list(_path("Pod", namespace), selector)
 
     async def list_objects(self, kind: str, namespace: str, selector: str = "") -> list[Object]:
-        """The objects of a kind that match the label selector. Jobs include the pod template and
-        the annotation OFFER, which the method `jobs` leaves out."""
+        """List objects by label. Unlike in `list_jobs`, Jobs keep their pod template and offer."""
         return await self._list(_path(kind, namespace), selector, full=True)
 
     async def get_object(self, kind: str, namespace: str, name: str) -> Object | None:
@@ -114,173 +94,108 @@ class AsyncKubeClient:
             return None
 
     async def _list(
-        self, path: str, selector: str, accept: str = JSON, *, full: bool = False
+        self, path: str, selector: str, accept: str = rest.JSON, *, full: bool = False
     ) -> list[Object]:
-        """The objects in all chunks of one consistent list. Raises Gone if the list expires between
-        two chunks."""
-        found: list[Object] = []
-        query = {"labelSelector": selector, "limit": str(PAGE_SIZE)}
+        """Read all pages of one consistent list. Raises Gone if it expires between two pages."""
+        items: list[Object] = []
+        query: dict[str, str] | None = rest.first_page({"labelSelector": selector})
         created, created_at = self._last_created.get(path, (0, 0.0))
-        while True:
-            response = await self._api.request("GET", path, query=query, accept=accept)
-            older = int(response["metadata"]["resourceVersion"]) < created
-            if older and time.monotonic() - created_at < STALE_LIST_WINDOW:
-                raise errors.Conflict(
-                    f"the list of {path} is older than an object that the operator created in it"
-                )
-            for item in response.get("items") or []:
-                # The operator never reads managedFields, which take a third of a Job.
-                item["metadata"].pop("managedFields", None)
+        while query is not None:
+            page = await self._api.request("GET", path, query=query, accept=accept)
+            is_older = int(page["metadata"]["resourceVersion"]) < created
+            if is_older and time.monotonic() - created_at < STALE_LIST_WINDOW:
+                raise errors.Conflict(f"the list of {path} is older than an object created in it")
+            for item in page.get("items") or []:
+                item["metadata"].pop("managedFields", None)  # never read, and a third of a Job
                 if path.endswith("/jobs") and not full and not is_resident(item):
-                    # The operator reads the pod template only in a hub's Job, for the hub's token.
-                    jobs.strip_large_fields(item)
-                found.append(item)
-            rest = response["metadata"].get("continue")
-            if not rest:
-                return found
-            query = {**query, "continue": rest}
+                    jobs.strip_large_fields(item)  # only a hub's template is read, for its token
+                items.append(item)
+            query = rest.next_page(query, page)
+        return items
 
-    async def list_events(self, namespace: str, uid: str) -> list[Object]:
-        """The first EVENTS events about the object with the uid `uid`."""
-        path = f"/api/v1/namespaces/{namespace}/events"
-        query = {"fieldSelector": f"involvedObject.uid={uid}", "limit": str(MAX_EVENTS)}
-        response = await self._api.request("GET", path, query=query)
-        return list(response.get("items") or [])
+    async def list_job_events(self, job: Object, pods: Sequence[Object]) -> list[Object]:
+        """List the events of a Job and of its first pod, such as a failure to mount a volume."""
+        path, events = _path("Event", job["metadata"]["namespace"]), []
+        for document in (job, *pods[:1]):
+            selector = f"involvedObject.uid={document['metadata']['uid']}"
+            query = {"fieldSelector": selector, "limit": str(MAX_EVENTS)}
+            events += (await self._api.request("GET", path, query=query)).get("items") or []
+        return events
 
     async def get_training(self, namespace: str, name: str) -> Object:
         """Read the FederatedTraining. Raises Gone."""
         return await self._api.request("GET", _path(training_api.KIND, namespace, name))
 
     async def get_round(self, namespace: str, name: str, owner: str) -> FederatedRound | None:
-        """Return the FederatedRound `name`, or None if the training with the uid `owner` has no
-        such round."""
-        try:
-            found = await self._api.request("GET", _path(round_api.KIND, namespace, name))
-        except errors.Gone:
+        """Read a FederatedRound; None if the training with the uid `owner` has no such round."""
+        document = await self.get_object(round_api.KIND, namespace, name)
+        # A round of an earlier training with the same name is waiting for garbage collection.
+        if document is None or not is_owned(document, owner):
             return None
-        # Ignore a FederatedRound whose training was deleted and created again; garbage collection
-        # deletes the FederatedRound.
-        if not is_owned(found, owner):
-            return None
-        record = FederatedRound.from_object(found)
-        # Ignore a FederatedRound whose spec.round does not match its name: a user has written it by
-        # hand.
-        expected_name = round_api.round_name(record.spec.training, record.spec.round)
-        return record if expected_name == name else None
+        rnd = FederatedRound.from_object(document)
+        # If spec.round does not match the name, a user has written the object by hand.
+        return rnd if round_api.round_name(rnd.spec.training, rnd.spec.round) == name else None
 
     async def list_rounds(self, namespace: str, training: str) -> list[Object]:
-        """The FederatedRounds with the training's label, as metadata only."""
-        # A whole FederatedRound of a thousand participants has 175 KB.
-        return await self._list(
-            _path(round_api.KIND, namespace), _training_selector(training), METADATA
-        )
+        """List only the metadata of a training's rounds; 1,000 participants take 175 KB a round."""
+        path = _path(round_api.KIND, namespace)
+        return await self._list(path, _training_selector(training), rest.METADATA_ONLY)
 
-    async def create_round(self, training: Training, record: FederatedRound) -> FederatedRound:
-        """Create the FederatedRound and return it as stored. Raises Conflict if the round has begun
-        already, and NameTaken if another owner has an object of that name."""
-        document: Object = {
-            "apiVersion": API_VERSION,
-            "kind": round_api.KIND,
-            "metadata": {
-                "name": record.name,
-                "namespace": training.namespace,
-                "labels": {TRAINING_LABEL: training.name},
-                "ownerReferences": [jobs.owner_reference(training)],
-            },
-            "spec": record.spec.to_dict(),
-        }
+    async def create_round(self, training: Training, rnd: FederatedRound) -> FederatedRound:
+        """Create a FederatedRound and return it as stored. Raises Conflict if the round has already
+        started, and NameTaken if the name belongs to another owner."""
+        namespace, owners = training.namespace, [jobs.owner_reference(training)]
+        labels = {TRAINING_LABEL: training.name}
+        document = _round_object(rnd, namespace=namespace, labels=labels, ownerReferences=owners)
         try:
-            created = await self._api.request(
-                "POST", _path(round_api.KIND, training.namespace), document
-            )
+            created = await self._api.request("POST", _path(round_api.KIND, namespace), document)
         except errors.AlreadyExists as error:
-            existing = await self.get_round(training.namespace, record.name, training.uid)
-            if existing is None:
+            if await self.get_round(namespace, rnd.name, training.uid) is None:
                 raise _name_taken_error(document) from error
-            raise errors.Conflict(f"{record.name} has begun already") from error
-        stored = FederatedRound.from_object(created).model_copy(update={"status": record.status})
-        return await self.put_round_status(training.namespace, stored)
+            raise errors.Conflict(f"{rnd.name} has already started") from error
+        stored = FederatedRound.from_object(created).model_copy(update={"status": rnd.status})
+        return await self.put_round_status(namespace, stored)
 
-    async def put_round_status(self, namespace: str, record: FederatedRound) -> FederatedRound:
-        """Write the status of the FederatedRound and return it as stored. Raises Conflict if the
-        FederatedRound has changed since it was read."""
-        document = {
-            "apiVersion": API_VERSION,
-            "kind": round_api.KIND,
-            "metadata": {
-                "name": record.name,
-                "namespace": namespace,
-                "uid": record.uid,
-                "resourceVersion": record.resource_version,
-            },
-            "spec": record.spec.to_dict(),
-            "status": record.status.to_dict(),
-        }
-        path = _path(round_api.KIND, namespace, record.name)
-        written = await self._put_status(path, document)
-        version = written["metadata"]["resourceVersion"]
-        return record.model_copy(update={"resource_version": version})
+    async def put_round_status(self, namespace: str, rnd: FederatedRound) -> FederatedRound:
+        """Write a round's status and return the round as stored. Raises Conflict."""
+        version = rnd.resource_version
+        document = _round_object(rnd, namespace=namespace, uid=rnd.uid, resourceVersion=version)
+        written = await self.put_status(round_api.KIND, document, rnd.status.to_dict())
+        return rnd.model_copy(update={"resource_version": written["metadata"]["resourceVersion"]})
 
     async def put_training_status(self, read: Object, status: Object) -> Object:
-        """Write the training's status and return the training as stored. Raises Conflict if the
-        stored training is newer than `read`."""
+        """Write a training's status and return the training as stored. Raises Conflict."""
         return await self.put_status(training_api.KIND, read, status)
 
     async def put_status(self, kind: str, read: Object, status: Object) -> Object:
         """Write the status of an object and return the object as stored. Raises Conflict if the
         stored object is newer than `read`, or is gone."""
         path = _path(kind, read["metadata"]["namespace"], read["metadata"]["name"])
-        return await self._put_status(path, {**read, "status": status})
-
-    async def _put_status(self, path: str, document: Object) -> Object:
         try:
-            return await self._api.request("PUT", f"{path}/status", document)
+            return await self._api.request("PUT", f"{path}/status", {**read, "status": status})
         except errors.Gone as error:
             raise errors.Conflict(str(error)) from error
 
     async def create(self, document: Object, owner: str) -> bool:
-        """Create a Kubernetes object. Returns False if the owner has an object of this name
-        already. Raises NameTaken if another object blocks the name, and Refused if the API server
-        refuses the object.
+        """Create an object, or return False if its owner, given by uid, already has it.
 
-        owner: the uid of the object's controller.
+        Raises NameTaken if another object has the name, and RequestRejected.
         """
         kind, meta = document["kind"], document["metadata"]
         path = _path(kind, meta["namespace"])
         try:
             created = await self._post_with_quota_retry(path, document)
-        except errors.AlreadyExists as error:
-            existing = await self._api.request("GET", _path(kind, meta["namespace"], meta["name"]))
-            if "ownerReferences" in meta:
-                ours = is_owned(existing, owner)
-            else:
-                # A PersistentVolumeClaim outlives its training, and the next training of that name
-                # uses the claim again.
-                ours = training_label(existing) == training_label(document)
-            if not ours:
-                raise _name_taken_error(document) from error
-            if "deletionTimestamp" in existing["metadata"]:
-                message = f"{kind} {meta['name']!r} is being deleted"
-                raise errors.NameTaken(
-                    f"{message}; the operator creates it again afterwards"
-                ) from error
-            if kind == "Job" and _lookup_labels(existing) != _lookup_labels(document):
-                message = f"the labels of Job {meta['name']!r} were changed, so it is not found"
-                raise errors.NameTaken(
-                    f"{message}; delete it, and the operator creates it again"
-                ) from error
+        except errors.AlreadyExists:
+            existing = await self._api.request("GET", f"{path}/{meta['name']}")
+            _check_reusable(existing, document, owner)
             return False
         if kind == "Job":
             self._last_created[path] = int(created["metadata"]["resourceVersion"]), time.monotonic()
         return True
 
     async def _post_with_quota_retry(self, path: str, document: Object) -> Object:
-        """POST an object that a quota may count; if the quota changes meanwhile, the API server
-        answers with a Conflict.
-
-        After a Conflict the POST is repeated once. If the second POST fails too, only this object
-        is refused and has to wait.
-        """
+        """POST an object, and retry once after a Conflict, which a concurrent quota update causes.
+        A second Conflict counts as a rejection, so that only this object has to wait."""
         try:
             return await self._api.request("POST", path, document)
         except errors.Conflict:
@@ -288,19 +203,10 @@ class AsyncKubeClient:
         try:
             return await self._api.request("POST", path, document)
         except errors.Conflict as error:
-            raise errors.Refused(str(error)) from error
+            raise errors.RequestRejected(str(error)) from error
 
-    async def delete_job(self, namespace: str, name: str, uid: str) -> None:
-        """Delete the Job with its pods. A Job that is gone, or has another uid by now, is no
-        error."""
-        await self._delete(_path("Job", namespace, name), uid)
-
-    async def delete_round(self, namespace: str, name: str, uid: str) -> None:
-        """Delete the FederatedRound. A FederatedRound that is gone, or has another uid by now, is
-        no error."""
-        await self._delete(_path(round_api.KIND, namespace, name), uid)
-
-    async def _delete(self, path: str, uid: str) -> None:
+    async def delete(self, kind: str, namespace: str, name: str, uid: str) -> None:
+        """Delete an object and its dependents, unless it is gone or has another uid by now."""
         body = {
             "apiVersion": "v1",
             "kind": "DeleteOptions",
@@ -308,54 +214,53 @@ class AsyncKubeClient:
             "preconditions": {"uid": uid},
         }
         try:
-            await self._api.request("DELETE", path, body)
+            await self._api.request("DELETE", _path(kind, namespace, name), body)
         except (errors.Gone, errors.Conflict):
             return
 
     async def post_event(self, event: Object) -> None:
-        path = f"/api/v1/namespaces/{event['metadata']['namespace']}/events"
-        await self._api.request("POST", path, event)
+        await self._api.request("POST", _path("Event", event["metadata"]["namespace"]), event)
 
     async def has_crds(self) -> bool:
         """Whether the API server serves FederatedTraining and FederatedRound."""
         try:
-            response = await self._api.request("GET", f"/apis/{GROUP}/{VERSION}")
+            response = await self._api.request("GET", rest.FEDTRAIN_GROUP)
         except errors.Gone:
             return False
         served = {resource["name"] for resource in response.get("resources") or []}
         return {training_api.PLURAL, round_api.PLURAL} <= served
 
 
-def is_owned(document: Mapping[str, Any], owner: str) -> bool:
-    """Whether the controller of the object has the uid `owner`."""
-    references = document["metadata"].get("ownerReferences") or []
-    return any(r.get("controller") and r.get("uid") == owner for r in references)
-
-
-def training_label(document: Mapping[str, Any]) -> str | None:
-    """The name of the training to which the object belongs, from the object's label."""
-    label: str | None = (document["metadata"].get("labels") or {}).get(TRAINING_LABEL)
-    return label
+def _round_object(rnd: FederatedRound, **metadata: object) -> Object:
+    header = {"apiVersion": API_VERSION, "kind": round_api.KIND}
+    return {**header, "metadata": {"name": rnd.name, **metadata}, "spec": rnd.spec.to_dict()}
 
 
 def _training_selector(training: str) -> str:
-    """The label selector that matches all objects of the training."""
     return f"{TRAINING_LABEL}={training}"
 
 
-def _lookup_labels(job: Mapping[str, Any]) -> tuple[str | None, AttemptKey | None]:
-    """The training and the task that a Job's labels name; the operator finds the Job by these
-    labels."""
-    return training_label(job), attempt_key(job)
+def _check_reusable(existing: Object, wanted: Object, owner: str) -> None:
+    """Raise NameTaken unless `existing` is what an earlier attempt to create `wanted` has left."""
+    kind, name = wanted["kind"], wanted["metadata"]["name"]
+    same_training = get_label(existing, TRAINING_LABEL) == get_label(wanted, TRAINING_LABEL)
+    # A PersistentVolumeClaim has no owner: the next training of the same name reuses it.
+    has_owner = "ownerReferences" in wanted["metadata"]
+    if not (is_owned(existing, owner) if has_owner else same_training):
+        raise _name_taken_error(wanted)
+    if is_deleting(existing):
+        raise errors.NameTaken(f"{kind} {name!r} is being deleted; it will be recreated afterward")
+    if kind == "Job" and not (same_training and attempt_key(existing) == attempt_key(wanted)):
+        message = f"the labels of Job {name!r} were changed, so the operator cannot find it"
+        raise errors.NameTaken(f"{message}; delete it to have it recreated")
 
 
 def _path(kind: str, namespace: str, name: str = "") -> str:
-    prefix, plural = _COLLECTIONS[kind]
-    path = f"{prefix}/namespaces/{namespace}/{plural}"
-    return f"{path}/{name}" if name else path
+    group, plural = _COLLECTIONS[kind]
+    return rest.path(group, namespace, plural, name)
 
 
-def _name_taken_error(document: Mapping[str, Any]) -> errors.NameTaken:
+def _name_taken_error(document: Object) -> errors.NameTaken:
     kind, meta = document["kind"], document["metadata"]
     remedy = "delete it"
     if kind == "PersistentVolumeClaim":

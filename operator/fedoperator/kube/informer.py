@@ -1,9 +1,9 @@
-"""Watches objects of the API server with kopf, in a thread, and writes nothing to the cluster.
+"""Watches Kubernetes objects with kopf, in a thread, without writing to the cluster.
 
-The module has `on.event` handlers only, so kopf adds no finalizer and no annotation. The module
-uses no index, timer, daemon or peering of kopf. kopf runs in a thread with its own event loop, as
-kopf's manual says for embedding. When kopf ends, it cancels every task of its event loop, but the
-operator must still release the lease after kopf has ended.
+Only `on.event` handlers are registered, so kopf adds no finalizers or annotations, and its indexes,
+timers, daemons and peering are unused. kopf gets its own thread and event loop, as its manual
+recommends for embedding: it cancels every task of its loop when it exits, and the operator must
+still release the lease after that.
 """
 
 import asyncio
@@ -19,21 +19,19 @@ import aiohttp
 import kopf
 from kubernetes.aio import client as kubernetes
 
-from fedoperator.kube import kopf_response
+from fedoperator.kube import kopf_response, rest
 
 SERVER_TIMEOUT = 300
 """Seconds after which the API server ends a watch; kopf then opens the next one."""
 
 STALE_GRACE = 150
-"""Seconds beyond SERVER_TIMEOUT after which a watch that kopf has not opened again counts as
-stuck."""
+"""Seconds beyond SERVER_TIMEOUT after which a watch that was not reopened counts as stuck."""
 
 
 @dataclass(frozen=True, slots=True)
 class WatchSpec:
-    """The watch events about one kind of object. handler: called in kopf's thread for each event,
-    with the arguments of `kopf.on.event`. selector: labels of the watched objects, or empty for
-    all."""
+    """A watch on one resource, optionally filtered by a label selector. `handler` is called in
+    kopf's thread with the arguments of `kopf.on.event`."""
 
     group: str
     version: str
@@ -43,7 +41,7 @@ class WatchSpec:
 
 
 class Informer:
-    """Watches the `watches` in one namespace, or in all namespaces if `namespace` is empty."""
+    """Runs watches in one namespace, or in all of them if `namespace` is empty."""
 
     def __init__(
         self,
@@ -76,16 +74,14 @@ class Informer:
         return {watch: now - opened for watch, opened in list(self._opened.items())}
 
     def find_stale_watch(self) -> str | None:
-        """A sentence about a watch that kopf has not opened again in time, or None if there is
-        none."""
+        """Describe a watch that kopf has not reopened in time, if there is one."""
         for watch, age in self.ages().items():
             if age > SERVER_TIMEOUT + STALE_GRACE:
                 return f"the watch of {watch} was last opened {age:.0f} s ago"
         return None
 
     async def run(self) -> None:
-        """Watch the cluster until cancelled. Raises the error that ended kopf; kopf should never
-        end by itself."""
+        """Watch until cancelled. kopf should never exit by itself; if it does, this raises."""
         ended: asyncio.Future[None] = self._loop.create_future()
         thread = threading.Thread(
             target=self._run_kopf_thread, args=(ended,), name="watch", daemon=True
@@ -98,8 +94,7 @@ class Informer:
             self._stop.set()
 
     def _run_kopf_thread(self, ended: "asyncio.Future[None]") -> None:
-        """Run kopf, and pass the error that ends kopf to the operator's event loop; a thread would
-        swallow the error."""
+        """Run kopf and pass its error to the caller's event loop, since a thread swallows it."""
         try:
             asyncio.run(self._run_kopf(ended))
         except BaseException as error:
@@ -134,8 +129,7 @@ class Informer:
             self._stop.set()
 
     def _build_registry(self) -> kopf.OperatorRegistry:
-        """A plain registry of kopf; kopf's default registry would import the synchronous Kubernetes
-        client to log in."""
+        """Use a plain registry, because the default one imports the blocking Kubernetes client."""
         registry = kopf.OperatorRegistry()
         kopf.on.login(registry=registry)(self._login)
         for watch in self._watches:
@@ -146,8 +140,7 @@ class Informer:
     async def _login(self, **_: Any) -> kopf.AiohttpSession:
         """A session for kopf, which renews the token of the service account at every request."""
         configuration = self._configuration
-        rest = kubernetes.ApiClient(configuration).rest_client
-        context: ssl.SSLContext = rest.ssl_context
+        context: ssl.SSLContext = kubernetes.ApiClient(configuration).rest_client.ssl_context
 
         async def authorize(
             request: aiohttp.ClientRequest, handler: aiohttp.ClientHandlerType
@@ -171,8 +164,7 @@ class Informer:
 
 
 class _NoDiffBaseStorage(kopf.DiffBaseStorage):
-    """Keeps kopf from copying the last state of each object, because `on.event` handlers need no
-    comparison with the last state."""
+    """Stops kopf from copying each object's last state, which `on.event` handlers do not need."""
 
     def build(self, *, body: kopf.Body, extra_fields: object = None) -> kopf.BodyEssence:
         return kopf.BodyEssence()
@@ -194,14 +186,13 @@ def _kopf_settings(watches: Sequence[WatchSpec]) -> kopf.OperatorSettings:
     settings.posting.enabled = False
     settings.posting.loggers = False
     settings.peering.standalone = True
-    # Do not watch namespaces or CRDs; the caller has checked that the CRDs of fedtrain are
-    # installed.
+    # Do not watch namespaces or CRDs; the caller has checked that the CRDs are installed.
     settings.scanning.disabled = True
     settings.watching.server_timeout = SERVER_TIMEOUT
     settings.watching.client_timeout = SERVER_TIMEOUT + 15
     settings.watching.connect_timeout = 10
     settings.watching.reconnect_backoff = 1
-    settings.watching.chunk_size = 50  # objects in one answer; each may have a megabyte
+    settings.watching.chunk_size = rest.PAGE_SIZE
     for watch in watches:
         if watch.selector:
             resource = (watch.group, watch.version, watch.plural)

@@ -1,10 +1,9 @@
-"""Reads JSON from the API server, which may be nested deeper than Python's parser can read.
+"""Parses JSON that may be nested more deeply than Python's parser allows.
 
-The API server accepts ten thousand levels of nesting, and Python's parser fails at about a
-thousand. Any user who may write a training, Job, pod or event can nest the object ten thousand
-levels deep, in spec.parameters or metadata.managedFields. One object that is nested so deeply would
-make a whole list unreadable. This module therefore replaces each value that is nested deeper than
-LIMIT levels by null. The operator itself writes no such values.
+The API server accepts 10,000 levels, while Python fails at about 1,000. Anyone who can write a
+training, Job, pod or event can nest that deeply in spec.parameters or metadata.managedFields, and
+one such object would make a whole list unreadable. Values below MAX_DEPTH, which the operator never
+writes itself, are therefore replaced with null.
 """
 
 import json
@@ -12,15 +11,13 @@ import re
 from typing import Any
 
 MAX_DEPTH = 300
-"""Maximum depth of nested JSON that the operator reads, in levels. LIMIT includes the levels of a
-list around its objects, and leaves room for the frames that are on Python's stack already."""
+"""Includes the levels of the enclosing list, and leaves room for frames already on the stack."""
 
 _TOKEN = re.compile(rb'"(?:[^"\\]++|\\.)*+"|[\[\]{}]')
 
 
 def loads(text: str | bytes) -> Any:
-    """Like json.loads, but in a text that Python cannot parse, values nested deeper than LIMIT
-    become null."""
+    """Like `json.loads`, but truncates a document that is too deep to parse."""
     try:
         return json.loads(text)
     except RecursionError:
@@ -28,7 +25,7 @@ def loads(text: str | bytes) -> Any:
 
 
 def truncate(text: bytes) -> bytes:
-    """The JSON text with null for every value that is nested deeper than LIMIT levels."""
+    """The JSON text with null for every value that is nested deeper than MAX_DEPTH."""
     if text.count(b"{") + text.count(b"[") <= MAX_DEPTH:
         return text
     depth, begin, parts = 0, 0, []
@@ -41,6 +38,5 @@ def truncate(text: bytes) -> bytes:
             if depth == MAX_DEPTH + 1:
                 begin = token.end()
             depth -= 1
-    # A text that ends inside a value nested deeper than LIMIT was cut off: return invalid JSON, so
-    # that any parser refuses the text.
+    # Text that ends inside a dropped value was cut off; keep it invalid, so that parsing fails.
     return b"".join([*parts, text[begin:]]) if depth <= MAX_DEPTH else b"".join(parts)

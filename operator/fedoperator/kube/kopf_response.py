@@ -1,4 +1,4 @@
-"""Prepares the API server's answers for kopf: lists as a whole, and watches line by line."""
+"""Sanitizes API responses before kopf parses them: lists as a whole, watches line by line."""
 
 from collections.abc import AsyncIterator
 from typing import Any
@@ -41,5 +41,4 @@ class _LineReader:
             *lines, rest = (rest + chunk).split(b"\n")
             if lines:
                 yield b"".join(json_depth.truncate(line) + b"\n" for line in lines)
-        # Drop an incomplete last line: kopf would fail on it, and the next watch sends the event
-        # again.
+        # Drop an incomplete last line: kopf would fail on it, and the next watch resends it.

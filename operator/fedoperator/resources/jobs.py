@@ -1,11 +1,11 @@
-"""Makes the Kubernetes objects of a workload: an Indexed Job, and the objects that its pods need.
+"""Builds the Kubernetes objects of a workload: an Indexed Job, and whatever its pods need.
 
-The operator creates each object once and never applies it again. Every pod passes the Pod Security
-Standard *restricted*."""
+Each object is created once and never updated. Every pod meets the *restricted* Pod Security
+Standard.
+"""
 
 import json
 from collections.abc import Sequence
-from typing import Any
 
 from fedoperator.api import API_VERSION
 from fedoperator.api import training as training_api
@@ -29,6 +29,7 @@ from fedoperator.resources.labels import (
     SPEC_HASH_ANNOTATION,
     TRAINING_LABEL,
 )
+from fedoperator.resources.metadata import Object
 from fedoperator.resources.site_protocol import Offer
 from fedoperator.rounds import resident_pods
 from fedoperator.rounds.workloads import JOB_TIME_LIMIT, Workload
@@ -39,14 +40,10 @@ RENDEZVOUS_PORT = 29500
 """Port of the torchrun rendezvous; the default of PyTorch."""
 
 DEFAULT_RESOURCES = {"requests": {"cpu": "100m", "memory": "256Mi"}}
-"""Resource requests of pods with the controller's image, unless spec.aggregation.resources is set.
-By default, pods that open a sealed sum of updates have the same requests."""
+"""Default requests of pods that run the controller image or unmask a sealed sum."""
 
 REMOTE_SCHEDULING_GATE = "fedtrain.dev/at-a-site"
-"""The scheduling gate in the pod template of a remote Job, whose work is done at a site outside
-this cluster."""
 
-Object = dict[str, Any]
 
 POD_SECURITY_CONTEXT: Object = {"runAsNonRoot": True, "seccompProfile": {"type": "RuntimeDefault"}}
 CONTAINER_SECURITY_CONTEXT: Object = {
@@ -91,8 +88,7 @@ def _core_object(training: Training, kind: str, name: str, spec: Object) -> Obje
 
 
 def _exchange_claim(training: Training) -> Object:
-    """The PersistentVolumeClaim for models and updates. It has no owner, so it stays when the
-    training is deleted."""
+    """The PVC of the exchange volume. It has no owner, so it outlives the training."""
     exchange = training.spec.exchange
     spec: Object = {
         "accessModes": list(exchange.access_modes),
@@ -128,16 +124,15 @@ def _hub_service(training: Training) -> Object:
 
 
 def set_hub_token(job: Object, token: str) -> None:
-    """Give a hub the token that it shares with the operator. An environment variable is safe enough
-    for the token: a user who can read it could also mount the exchange and write to it."""
+    """Give a hub the token that it shares with the operator. An environment variable is safe
+    enough, because anyone who can read it could also mount the exchange volume and write to it."""
     environment = job["spec"]["template"]["spec"]["containers"][0]["env"]
     environment.append({"name": contract.HUB_TOKEN_ENV, "value": token})
 
 
 def build_job(workload: Workload, controller_image: str) -> Object:
-    """The Job of a workload. A participant at a site gets a remote Job, for which Kubernetes starts
-    no pods. The gateway offers the work of a remote Job to the site, and writes the Job's
-    status."""
+    """Build a workload's Job. A participant at a site gets a remote Job, which starts no pods: the
+    gateway offers its task to the site and writes its status."""
     training, identity = workload.training, workload.key
     labels = {
         "app.kubernetes.io/managed-by": "fedtrain",
@@ -168,14 +163,12 @@ def build_job(workload: Workload, controller_image: str) -> Object:
         return {**document, "spec": _remote_job_spec(workload)}
     queue = training.spec.scheduling.queue_name if training.spec.scheduling else None
     if queue is not None:
-        # Set the label of the Kueue queue only on the Job, because Kueue would also admit each
-        # labelled pod.
+        # Label only the Job, because Kueue would also admit each labeled pod.
         document["metadata"]["labels"][QUEUE_LABEL] = queue
     return {
         **document,
         "spec": {
-            # Create a queued Job suspended. Kueue resumes the Job, as the operator never changes an
-            # existing Job.
+            # A queued Job starts suspended, and Kueue resumes it; the operator never updates Jobs.
             **({"suspend": True} if queue is not None else {}),
             "completionMode": "Indexed",
             "completions": workload.nodes,
@@ -198,8 +191,7 @@ def build_job(workload: Workload, controller_image: str) -> Object:
 
 
 def _remote_job_spec(workload: Workload) -> Object:
-    """The spec of a remote Job. The API server requires a pod template in every Job, but Kubernetes
-    makes no pod for a remote Job."""
+    """The spec of a remote Job, with a pod template only because the API server requires one."""
     assert workload.trainer is not None, "only participants have a site"
     pod: Object = {
         "restartPolicy": "Never",
@@ -219,8 +211,7 @@ def _remote_job_spec(workload: Workload) -> Object:
 
 
 def _topology_spread(workload: Workload, labels: Object) -> Object:
-    """Spread the pods of a sharded aggregation over nodes if possible, to use the nodes'
-    bandwidth."""
+    """Prefer to spread the shards of an aggregation over nodes, to use all their bandwidth."""
     if workload.key.role is not Role.AGGREGATE or workload.nodes == 1:
         return {}
     constraint = {
@@ -233,8 +224,7 @@ def _topology_spread(workload: Workload, labels: Object) -> Object:
 
 
 def _pod_affinity(workload: Workload, labels: Object) -> Object:
-    """The affinity that places all pods of one attempt on nodes with the same value of the label
-    topology.key."""
+    """Place all pods of an attempt on nodes with the same value of the label `topology.key`."""
     topology = workload.trainer.topology if workload.trainer is not None else None
     if topology is None or topology.by != "Scheduler" or workload.nodes == 1:
         return {}
@@ -265,8 +255,8 @@ def remove_pod_group(job: Object) -> None:
 
 
 def strip_large_fields(job: Object) -> None:
-    """Remove the pod template and the annotation OFFER from a listed Job, as they may have
-    megabytes. Keep the fields that `build_pod_group` reads."""
+    """Drop the offer and most of the pod template from a listed Job, as they may take megabytes.
+    The fields that `build_pod_group` reads stay."""
     (job["metadata"].get("annotations") or {}).pop(OFFER_ANNOTATION, None)
     pod = job["spec"]["template"]["spec"]
     kept = {name: pod[name] for name in ("schedulingGroup", "priorityClassName") if name in pod}
@@ -274,9 +264,7 @@ def strip_large_fields(job: Object) -> None:
 
 
 def build_pod_group(job: Object) -> Object | None:
-    """The PodGroup for which the pods of a listed Job wait, or None if the pods have no PodGroup.
-
-    The Job owns the PodGroup, so the operator creates the PodGroup after the Job."""
+    """The PodGroup for which a listed Job's pods wait, if any. The Job owns it."""
     if not has_pod_group(job):
         return None
     pod = job["spec"]["template"]["spec"]
@@ -429,15 +417,13 @@ def _container(workload: Workload, controller_image: str, mounts: list[Object]) 
 
 
 def entrypoint(workload: Workload) -> list[str]:
-    """The module of fedtrain that a participant's pods run, and its arguments before the trainer's
-    command."""
+    """The module that a participant's pods run, with its arguments before the user's command."""
     opens = workload.key.role is Role.OPEN
     return ["fedtrain.sealing"] if opens else ["fedtrain.launch", "--"]
 
 
 def environment(workload: Workload, root: str) -> dict[str, str]:
-    """The environment variables of a workload's processes, the same on a cluster and on a
-    laptop."""
+    """The environment variables of a workload, which are the same on a cluster and locally."""
     variables = {
         "HOME": "/tmp",  # noqa: S108 - /tmp is an emptyDir of the pod
         contract.TASK_ENV: contract.encode_task(workload.task),
@@ -478,8 +464,7 @@ def _field_ref(name: str, path: str) -> Object:
 
 
 def _container_env(workload: Workload) -> list[Object]:
-    # The pod that prepares a training makes the training's folder on the exchange, so this pod
-    # mounts the volume's root.
+    # The prepare pod creates the training's folder, so it mounts the root of the exchange volume.
     below = f"/{workload.folder}" if workload.key.role is Role.PREPARE else ""
     own = environment(workload, contract.MOUNT + below)
     if workload.resident:
@@ -490,8 +475,7 @@ def _container_env(workload: Workload) -> list[Object]:
         service = f"{workload.service}.{training.namespace}.svc"
         own["PET_MASTER_ADDR"] = f"{workload.name}-0.{service}"
         own["PET_MASTER_PORT"] = str(RENDEZVOUS_PORT)
-    # Escape each $, or Kubernetes would expand $(NAME) in a value, also within the user's
-    # parameters.
+    # Escape each $, or Kubernetes would expand $(NAME), even within the user's parameters.
     variables: list[Object] = [
         {"name": name, "value": value.replace("$", "$$")} for name, value in own.items()
     ]

@@ -1,11 +1,10 @@
-"""Makes the NetworkPolicies of a training, which exist before its first pod.
+"""Builds the NetworkPolicies of a training, which exist before its first pod.
 
-Shards of an aggregation need no connections to each other: they exchange only files. The kubelet
-mounts volumes, so NetworkPolicies do not affect volumes."""
+Aggregation shards need no policy, because they exchange only files and the kubelet mounts volumes.
+"""
 
 from collections.abc import Sequence
 from ipaddress import ip_network
-from typing import Any
 
 from fedoperator.api.network import Egress
 from fedoperator.api.training import Training
@@ -15,6 +14,7 @@ from fedoperator.resources.labels import (
     ROLE_LABEL,
     TRAINING_LABEL,
 )
+from fedoperator.resources.metadata import Object
 from fedoperator.rounds.workloads import Workload
 from fedtrain import contract
 from fedtrain.contract import Role
@@ -22,7 +22,6 @@ from fedtrain.contract import Role
 OPERATOR_LABELS = {"fedtrain.dev/component": "operator"}
 """The label that the chart gives to the operator's own pods."""
 
-Object = dict[str, Any]
 
 _DNS_PORTS = (53, 5353)
 """Ports of DNS servers; 5353 is the port of OpenShift's DNS pods."""
@@ -45,8 +44,7 @@ the metadata services of clouds use."""
 def build_policies(
     workload: Workload, operator_namespace: str, name_servers: Sequence[str] = ()
 ) -> list[Object]:
-    """The NetworkPolicies that must exist before a workload's pods; the caller adds the
-    ownerReferences."""
+    """The policies that must exist before a workload's pods, without ownerReferences."""
     training = workload.training
     if training.spec.network.policy == "None":
         return []
@@ -163,8 +161,7 @@ def _policy(
     egress: Sequence[Object] | None = None,
     ingress: Sequence[Object] | None = None,
 ) -> Object:
-    """The NetworkPolicy named `<training>.<name>`. No other training has a policy of this name, as
-    the names of trainings have no dots."""
+    """Build the policy `<training>.<name>`, which is unique as training names have no dots."""
     spec: Object = {"podSelector": pods, "policyTypes": []}
     for kind, rules in (("Ingress", ingress), ("Egress", egress)):
         if rules is not None:

@@ -1,15 +1,14 @@
-"""The status of a remote Job: the gateway writes a site's progress, and the operator reads it.
+"""The status of a remote Job, in which the gateway stores a site's progress for the operator.
 
-The API server refuses a status that Kubernetes' Job controller would not write. So a finished
-remote Job has two conditions for its end, and a start time.
+The API server rejects a status that the Job controller would not write, so a finished Job needs a
+start time and two final conditions.
 """
 
 import re
-from collections.abc import Mapping
 from dataclasses import replace
-from datetime import UTC, datetime
-from typing import Any
+from datetime import datetime
 
+from fedoperator.resources.metadata import Object, View, format_time
 from fedoperator.resources.site_protocol import Progress
 from fedtrain.contract import Message
 
@@ -17,21 +16,21 @@ SUCCEEDED, FAILED = "SuccessCriteriaMet", "FailureTarget"
 """Types of the condition that a Job gets first when it succeeds or fails."""
 
 WAITING = "fedtrain.dev/Waits"
-"""Type of the condition that says why a site does not work on the Job."""
+"""Condition that says why the site is not running the task."""
 
 SITE_REPORT = "fedtrain.dev/Ready"
-"""Type of the condition that keeps the site's last report (`Progress.own`) while the gateway holds
-up the work."""
+"""Condition that keeps the site's last report while the gateway has the task on hold."""
 
 RESULT = "fedtrain.dev/Result"
-"""Type of the condition that names the participants whose updates a key holder refuses."""
+"""Condition that names the participants whose updates a key holder rejects."""
 
-_EXIT = re.compile(r"exit code ([0-9]{1,3}): (.*)", re.DOTALL)
+EXIT_CODE = "fedtrain.dev/ExitCode"
+"""Condition whose message is the exit code of a failed task, or empty if it has none."""
 
 
-def build_status(job: Mapping[str, Any], progress: Progress, now: datetime) -> dict[str, Any]:
+def build_status(job: View, progress: Progress, now: datetime) -> Object:
     """The new status of an unfinished remote Job. Unchanged progress gives an unchanged status."""
-    old, time = job.get("status") or {}, now.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    old, time = job.get("status") or {}, format_time(now)
     started = old.get("startTime") or time
 
     def condition(kind: str, reason: str, message: str, status: str = "True") -> dict[str, str]:
@@ -42,7 +41,7 @@ def build_status(job: Mapping[str, Any], progress: Progress, now: datetime) -> d
                 return dict(known)
         return {**new, "lastTransitionTime": time}
 
-    status: dict[str, Any] = {"startTime": started, "active": 0, "ready": 0, "conditions": []}
+    status: Object = {"startTime": started, "active": 0, "ready": 0, "conditions": []}
     reason, message = progress.reason, progress.message
     if progress.state == "Succeeded":
         result = Message(result=progress.result or {}).encode().decode()
@@ -50,8 +49,10 @@ def build_status(job: Mapping[str, Any], progress: Progress, now: datetime) -> d
         status["conditions"] = [condition(kind, "OutputPublished", text) for kind, text in ends]
         return {**status, "succeeded": 1, "completionTime": max(started, time)}
     if progress.state == "Failed":
-        text = message if progress.exit is None else f"exit code {progress.exit}: {message}"
+        code = "" if progress.exit is None else str(progress.exit)
+        text = _exit_prefix(code) + message
         status["conditions"] = [condition(kind, reason, text) for kind in (FAILED, "Failed")]
+        status["conditions"].append(condition(EXIT_CODE, reason, code))
         if progress.result:
             found = Message(result=progress.result).encode().decode()
             status["conditions"].append(condition(RESULT, reason, found))
@@ -67,29 +68,43 @@ def build_status(job: Mapping[str, Any], progress: Progress, now: datetime) -> d
     return status
 
 
-def read_progress(job: Mapping[str, Any]) -> Progress:
+def read_progress(job: View) -> Progress:
     """The progress in the status of a remote Job."""
     status = job.get("status") or {}
     conditions = {c["type"]: c for c in status.get("conditions") or []}
 
-    def said(kind: str, state: str = "Pending") -> Progress:
+    def read(kind: str, state: str = "Pending") -> Progress:
         known = conditions.get(kind) or {}
         reason, message = known.get("reason") or "", known.get("message") or ""
         return Progress(state=state, reason=reason, message=message)
 
-    def result(kind: str) -> Mapping[str, Any] | None:
-        message = Message.decode(said(kind).message)
+    def result(kind: str) -> View | None:
+        message = Message.decode(read(kind).message)
         return message.result if message else None
 
     if SUCCEEDED in conditions:
         return Progress(state="Succeeded", result=result(SUCCEEDED))
     if FAILED in conditions:
-        failed = replace(said(FAILED, "Failed"), result=result(RESULT))
-        code = _EXIT.fullmatch(failed.message)
-        return replace(failed, exit=int(code[1]), message=code[2]) if code else failed
+        failed = replace(read(FAILED, "Failed"), result=result(RESULT))
+        code = read(EXIT_CODE).message if EXIT_CODE in conditions else _legacy_code(failed.message)
+        if not re.fullmatch("[0-9]{1,3}", code):
+            return failed
+        message = failed.message.removeprefix(_exit_prefix(code))
+        return replace(failed, exit=int(code), message=message)
     if status.get("ready"):
         return Progress(state="Ready")
     if SITE_REPORT in conditions:
         state = "Ready" if conditions[SITE_REPORT]["status"] == "True" else "Pending"
-        return replace(said(WAITING), own=said(SITE_REPORT, state).to_document())
-    return said(WAITING)
+        return replace(read(WAITING), own=read(SITE_REPORT, state).to_document())
+    return read(WAITING)
+
+
+def _exit_prefix(code: str) -> str:
+    """Shows the exit code in `kubectl describe`, and to an older operator during an upgrade."""
+    return f"exit code {code}: " if code else ""
+
+
+def _legacy_code(message: str) -> str:
+    """The exit code in a status from an older gateway, which wrote no EXIT_CODE condition."""
+    match = re.match("exit code ([0-9]{1,3}): ", message)
+    return match[1] if match else ""

@@ -1,8 +1,8 @@
-"""The work of a participant at a site: what the coordinator offers, and what the site reports.
+"""The messages about a task at a site: the coordinator's `Offer` and the site's `Progress`.
 
-The coordinator stores its offer in an annotation of a remote Job, or in a file of `fedtrain run
---listen`. The site's agent trusts nothing in an offer: `Offer.from_document` checks everything that
-becomes a path, a command or a variable at the site.
+An offer is stored in an annotation of a remote Job, or in a file of `fedtrain run --listen`. The
+agent trusts nothing in it: `Offer.from_document` checks everything that becomes a path, a command
+or a variable at the site.
 """
 
 import dataclasses
@@ -24,8 +24,7 @@ from fedtrain import contract
 from fedtrain.contract import Exit, ParticipantTask, Role
 
 VERSION = 1
-"""Version of the format of offers. An agent that does not know an offer's version waits with the
-reason AgentTooOld."""
+"""Format version of offers. An agent that does not know it waits with reason AgentTooOld."""
 
 VERSION_WITH_BASE = 2
 """Version of the offers that name a base model. Older agents would ignore that field, and start the
@@ -58,10 +57,9 @@ _DIGEST = re.compile(r"(sha256|blake3):[0-9a-f]{64}(\+(sha256|blake3):[0-9a-f]{6
 
 
 class InvalidOffer(ValueError):
-    """An offer that a site's agent refuses, because the offer is invalid or has an unknown version.
-    reason: a CamelCase word for the cause; the error's text is one sentence."""
+    """An offer that is invalid, or whose version this agent does not know."""
 
-    def __init__(self, reason: str, message: str) -> None:
+    def __init__(self, message: str, reason: str = "OfferInvalid") -> None:
         super().__init__(message)
         self.reason = reason
 
@@ -104,19 +102,17 @@ class Offer:
 
     @property
     def id(self) -> str:
-        """The name of the work in requests to the gateway, unique among all trainings."""
+        """The task's id in requests to the gateway, unique across all trainings."""
         return f"{self.task.uid}.{self.workload_name}"
 
     @property
     def input_path(self) -> str | None:
-        """The folder on the exchange that the task reads, or None if the task makes the initial
-        model. A key holder's task reads a set of updates, and every other task a global model."""
+        """The folder that the task reads: a global model, a key holder's update set, or none."""
         return input_path(self.task)
 
     @property
     def receipt_name(self) -> str:
-        """Name of the file that the site sends last; the gateway publishes the output when this
-        file arrives."""
+        """The file that the site sends last, upon which the gateway publishes the output."""
         is_model = self.task.role is Role.INIT
         return contract.MANIFEST_FILE if is_model else contract.RECEIPT_FILE
 
@@ -132,13 +128,13 @@ class Offer:
 
     @classmethod
     def from_document(cls, document: Any) -> Self:
-        """Read an offer from a coordinator that the site does not trust. Raises Unfit."""
+        """Read an offer from a coordinator that the site does not trust. Raises InvalidOffer."""
         if not isinstance(document, Mapping):
-            raise InvalidOffer("OfferInvalid", "the offer is not a mapping")
+            raise InvalidOffer("the offer is not a mapping")
         if document.get("version") not in (VERSION, VERSION_WITH_BASE):
             version, newest = str(document.get("version"))[:20], VERSION_WITH_BASE
             message = f"the offer has version {version}, and this agent reads {newest}; update it"
-            raise InvalidOffer("AgentTooOld", message)
+            raise InvalidOffer(message, "AgentTooOld")
         try:
             task = contract.decode_task(str(document["task"]))
             trainer = TrainerFields.model_validate(document["trainer"])
@@ -147,16 +143,14 @@ class Offer:
             text = str(error)
             if isinstance(error, pydantic.ValidationError):
                 text = error.errors()[0]["msg"]
-            raise InvalidOffer("OfferInvalid", f"the offer is invalid: {text[:300]}") from error
+            raise InvalidOffer(f"the offer is invalid: {text[:300]}") from error
         if not isinstance(task, ParticipantTask):
-            raise InvalidOffer("OfferInvalid", "the offer is no task of a participant")
+            raise InvalidOffer("the offer is not a participant's task")
         task = _validate_types(task)
         _check_task(task)
         _check_trainer(trainer)
         if base is not None and task.base != base.digest:
-            raise InvalidOffer(
-                "OfferInvalid", "base: the task has another digest than the base model"
-            )
+            raise InvalidOffer("base: the task has another digest than the base model")
         needs_copy = base is None and (task.base is not None or bool(document.get("needsCopy")))
         return cls(task=task, trainer=trainer, base=base, needs_copy=needs_copy)
 
@@ -169,81 +163,68 @@ def input_path(task: ParticipantTask) -> str | None:
 
 
 def _validate_types(task: ParticipantTask) -> ParticipantTask:
-    """The task with each value checked against the type of its field, because
-    `contract.decode_task` accepts any JSON values. Raises Unfit."""
+    """Check the type of each field, because `contract.decode_task` accepts any JSON values."""
     fields = {field.name: getattr(task, field.name) for field in dataclasses.fields(task)}
     try:
         return ParticipantTask(**vars(_TASK_ADAPTER.validate_python(fields)))
     except pydantic.ValidationError as error:
         first = error.errors()[0]
         where = ".".join(map(str, first["loc"]))
-        raise InvalidOffer("OfferInvalid", f"{where}: {first['msg']}"[:300]) from error
+        raise InvalidOffer(f"{where}: {first['msg']}"[:300]) from error
 
 
 def _check_task(task: ParticipantTask) -> None:
-    """Refuse a task with names, numbers, paths or digests that fedtrain itself never writes. Raises
-    Unfit."""
+    """Reject names, numbers, paths and digests that fedtrain itself would never write."""
     for field, name in (("training", task.training), ("participant", task.participant)):
         if not _matches(name, NAME_PATTERN) or len(name) > NAME_LIMIT:
-            raise InvalidOffer("OfferInvalid", f"{field}: {str(name)[:60]!r} is not a name")
+            raise InvalidOffer(f"{field}: {str(name)[:60]!r} is not a name")
     if not _matches(task.uid, UID_PATTERN):
-        raise InvalidOffer("OfferInvalid", f"uid: {str(task.uid)[:60]!r} is not a uid")
+        raise InvalidOffer(f"uid: {str(task.uid)[:60]!r} is not a uid")
     for field, number in (("round", task.round), ("attempt", task.attempt)):
         if type(number) is not int or not 0 <= number < 10**9:
-            raise InvalidOffer(
-                "OfferInvalid", f"{field}: {str(number)[:60]!r} is not a whole number"
-            )
+            raise InvalidOffer(f"{field}: {str(number)[:60]!r} is not a whole number")
     if task.role not in _OUTPUT_FOLDERS:
-        raise InvalidOffer("OfferInvalid", f"role: no participant has the role {task.role}")
+        raise InvalidOffer(f"role: no participant has the role {task.role}")
     if task.output != (wanted := _OUTPUT_FOLDERS[task.role](task)):
-        raise InvalidOffer("OfferInvalid", f"output: {str(task.output)[:120]!r} is not {wanted}")
+        raise InvalidOffer(f"output: {str(task.output)[:120]!r} is not {wanted}")
     if task.budget is not None:
         _check_budget(task.budget)
     if task.role is Role.OPEN and not _matches(
         (task.sealing or {}).get("gathered"), _UPDATE_SET_PATH
     ):
-        raise InvalidOffer(
-            "OfferInvalid", "sealing.gathered: it is not the folder of a set of updates"
-        )
+        raise InvalidOffer("sealing.gathered: it is not the folder of a set of updates")
     if (task.model is None) != (task.role is Role.INIT):
-        raise InvalidOffer("OfferInvalid", "model: only the task init has no global model")
+        raise InvalidOffer("model: only the task init has no global model")
     if task.model is not None:
         if not _matches(task.model.path, _MODEL_PATH):
-            raise InvalidOffer(
-                "OfferInvalid", f"model: {str(task.model.path)[:120]!r} is not its folder"
-            )
+            raise InvalidOffer(f"model: {str(task.model.path)[:120]!r} is not its folder")
         if not _matches(task.model.digest, _DIGEST):
-            raise InvalidOffer(
-                "OfferInvalid", f"model: {str(task.model.digest)[:80]!r} is no digest"
-            )
+            raise InvalidOffer(f"model: {str(task.model.digest)[:80]!r} is not a digest")
 
 
 def _check_budget(budget: Mapping[str, Any]) -> None:
-    """Refuse a privacy budget that is invalid in spec.privacy, or that has an invalid number of
-    rounds. Raises Unfit."""
+    """Reject a privacy budget that spec.privacy would not accept, or has invalid rounds."""
     rounds = budget.get("rounds")
     try:
         Budget.model_validate({name: v for name, v in budget.items() if name != "rounds"})
     except pydantic.ValidationError as error:
         first = error.errors()[0]
         where = ".".join(["budget", *map(str, first["loc"])])
-        raise InvalidOffer("OfferInvalid", f"{where}: {first['msg']}"[:300]) from error
+        raise InvalidOffer(f"{where}: {first['msg']}"[:300]) from error
     if type(rounds) is not int or not 0 < rounds < 10**9:
         message = f"budget.rounds: {str(rounds)[:60]!r} is not a number of rounds"
-        raise InvalidOffer("OfferInvalid", message)
+        raise InvalidOffer(message)
 
 
 def _check_trainer(trainer: TrainerFields) -> None:
-    """Refuse a trainer with fields that the site decides, not the coordinator. Raises Unfit."""
+    """Reject trainer fields that are for the site to decide, not the coordinator."""
     more = [name for name in trainer.model_fields_set if name not in SENT_TRAINER_FIELDS]
     if more:
-        raise InvalidOffer(
-            "OfferInvalid", f"trainer: {', '.join(sorted(more))}: the site decides this"
-        )
+        raise InvalidOffer(f"trainer: {', '.join(sorted(more))}: the site decides this")
     for variable in trainer.env or []:
         if variable.value_from is not None:
             message = f"env: {variable.name} would read a Secret or ConfigMap of the site"
-            raise InvalidOffer("OfferInvalid", message)
+            raise InvalidOffer(message)
 
 
 def _matches(text: object, pattern: str | re.Pattern[str]) -> bool:
@@ -252,16 +233,15 @@ def _matches(text: object, pattern: str | re.Pattern[str]) -> bool:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Progress:
-    """The progress of a site's work: a report of the site, or of the gateway after it has published
-    the output.
+    """The progress of a task at a site, as reported by the site or the gateway.
 
-    state: the work's state (Pending, Ready, Failed or Succeeded); only the gateway reports
-    Succeeded. reason, message: why the work waits or failed. exit: the exit code of a failed
-    script, or 74 (`Exit.EXCHANGE`) for a failure that costs no retry, such as an eviction. result:
-    the results of work that succeeded, as in a pod's termination message. If a key holder's work
-    failed, `result` is {"unsigned": the participants whose updates it refuses}. own: the site's
-    last report, while reason and message come from the gateway, because the site is silent or the
-    exchange is full.
+    Args:
+        state: Pending, Ready, Failed or Succeeded. Only the gateway reports Succeeded.
+        reason, message: Why the task is waiting or has failed.
+        exit: The script's exit code, or `Exit.EXCHANGE` for a failure that costs no retry.
+        result: As in a termination message. For a failed key holder, only the field `unsigned`.
+        own: The site's last report, while the gateway has the task on hold because the site is
+            silent or the exchange volume is full.
     """
 
     state: str = "Pending"
@@ -273,18 +253,16 @@ class Progress:
 
     @property
     def is_finished(self) -> bool:
-        """Whether the work has succeeded or failed; its progress never changes afterwards."""
+        """Whether the task has succeeded or failed; its progress never changes afterward."""
         return self.state in ("Succeeded", "Failed")
 
     def with_hold(self, reason: str, message: str) -> Self:
-        """The progress of work that the gateway holds up for `reason`; `own` keeps the site's last
-        report."""
+        """Put the task on hold, keeping the site's last report in `own`."""
         own = self.to_document() if self.own is None else self.own
         return type(self)(reason=reason, message=message, own=own)
 
     def without_hold(self) -> Self:
-        """The progress after the gateway no longer holds up the work: the site's last report, or
-        Pending if it is unknown."""
+        """Go back to the site's last report, or to Pending if there is none."""
         return type(self)() if self.own is None else self.from_document(self.own)
 
     def to_document(self) -> dict[str, Any]:
@@ -292,8 +270,7 @@ class Progress:
 
     @classmethod
     def from_document(cls, document: Any, *, from_site: bool = False) -> Self:
-        """Read a report about the progress of a site's work. of_a_site: whether the report comes
-        from a site, which cannot claim that its work has succeeded. Raises ValueError."""
+        """Parse a report; one `from_site` cannot claim success. Raises ValueError."""
         if not isinstance(document, Mapping):
             raise ValueError("the report is not a mapping")
         state = document.get("state")
@@ -317,8 +294,7 @@ class Progress:
 
 
 def extract_unsigned(result: object) -> dict[str, list[str]] | None:
-    """From the result of a failed key holder, only the field `extract_unsigned`, or None if the result has
-    no such list."""
+    """Reduce a failed key holder's result to `unsigned`, the participants that it rejects."""
     names = result.get("unsigned") if isinstance(result, Mapping) else None
     if not isinstance(names, list):
         return None

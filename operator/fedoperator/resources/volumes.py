@@ -1,15 +1,11 @@
-"""Makes the volumes of a workload's pods: the exchange with models and updates, and the
-participant's own volumes."""
-
-from typing import Any
+"""Builds the volumes of a workload's pods: the exchange volume and the participant's own."""
 
 from fedoperator.api.field_types import SCRATCH_PATH
 from fedoperator.api.training import Training
+from fedoperator.resources.metadata import Object
 from fedoperator.rounds.workloads import Workload
 from fedtrain import contract
 from fedtrain.contract import Role
-
-Object = dict[str, Any]
 
 
 def claim_name(training: Training) -> str:
@@ -34,8 +30,7 @@ def _merge_duplicate_claims(
             continue
         kept = first.setdefault(claim["claimName"], volume)
         names[volume["name"]] = kept["name"]
-        # If one of the volumes is writable, the common volume is writable, too. Each mount still
-        # says whether it is read-only itself.
+        # The merged volume is writable if any of them is; each mount keeps its own readOnly.
         if "readOnly" not in claim:
             kept["persistentVolumeClaim"].pop("readOnly", None)
     left = [volume for volume in volumes if names.get(volume["name"]) in (None, volume["name"])]

@@ -3,12 +3,11 @@
 import json
 import signal
 from collections.abc import Sequence
-from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
 
 from fedoperator.common.files import open_regular, write_atomic
-from fedoperator.resources import job_status
+from fedoperator.resources.task_result import TaskResult, reason_for_exit_code
 from fedoperator.rounds import observed
 from fedoperator.rounds.observed import AttemptKey, Problem, WorkloadState, WorkloadStatus
 from fedoperator.runtime.run_directory import RunDir
@@ -29,17 +28,14 @@ def finished_status(
     message = _read_termination_message(path)
     if code == Exit.OK:
         result = message.result if message is not None and message.result else None
-        return replace(child, state=WorkloadState.SUCCEEDED, result=result)
+        return TaskResult(WorkloadState.SUCCEEDED, result=result).apply_to(child)
     termination = message or Message(
         reason=_exit_reason(code), message=error or _describe_exit(code)
     )
     where = "" if code == Exit.VERDICTS else f" ({log})"
-    return replace(
-        child,
-        state=WorkloadState.FAILED,
-        failure=job_status.failure_for_exit_code(code),
-        problem=Problem(reason=termination.reason, message=f"{termination.message}{where}"),
-        result=termination.result,
+    text = f"{termination.message}{where}"
+    return TaskResult.from_exit_code(code, termination.reason, text, termination.result).apply_to(
+        child
     )
 
 
@@ -104,7 +100,7 @@ def _read_termination_message(path: Path) -> Message | None:
 
 
 def _exit_reason(code: int) -> str:
-    return "Killed" if code < 0 else job_status.reason_for_exit_code(code)
+    return "Killed" if code < 0 else reason_for_exit_code(code)
 
 
 def _describe_exit(code: int) -> str:

@@ -5,15 +5,13 @@ The chart's `_allowlist.tpl` derives the same entries when it upgrades a site of
 
 from collections.abc import Iterable
 from datetime import datetime
-from typing import Any
 
 from fedoperator.api import API_VERSION
 from fedoperator.api import consent as consent_api
 from fedoperator.api.allowlist import KIND, NAME, AllowlistSpec, Entry
 from fedoperator.api.consent import ConsentSpec
+from fedoperator.resources.metadata import Object
 from fedoperator.sites import consent
-
-Object = dict[str, Any]
 
 _LISTS = ("readOnlyClaims", "writableClaims", "secrets", "imagePullSecrets")
 

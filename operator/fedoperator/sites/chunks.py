@@ -1,8 +1,7 @@
-"""Says which files travel between a site and the gateway, and divides the files of an output into
-pieces.
+"""Which files travel between a site and the gateway, and how uploads are split into chunks.
 
-A piece is a range of a file's bytes, and travels in one request with the headers `Content-Range`
-and `Fedtrain-CRC32`. Pieces may arrive in any order and more than once.
+A chunk is a byte range of a file, sent in one request with the headers `Content-Range` and
+`Fedtrain-CRC32`. Chunks may arrive in any order and more than once.
 """
 
 import re
@@ -12,10 +11,10 @@ from dataclasses import dataclass
 from typing import Self
 
 MAX_CHUNK_BYTES = 32 * 1024 * 1024
-"""Maximum size of a piece in bytes; a piece is smaller if a proxy accepts less."""
+"""Maximum size of a chunk in bytes; a chunk is smaller if a proxy accepts less."""
 
 CRC_HEADER = "Fedtrain-CRC32"
-"""Header with the CRC-32 of the piece's bytes, as 8 hexadecimal digits."""
+"""Header with the CRC-32 of the chunk's bytes, as 8 hexadecimal digits."""
 
 _MODEL_FILE = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,127}")
 _MODEL_SUFFIXES = (".safetensors", ".json", ".txt", ".jinja")
@@ -42,7 +41,7 @@ class Chunk:
 
     @property
     def content_range(self) -> str:
-        """The value of `Content-Range`; the only piece of an empty file is `bytes */0`."""
+        """The value of `Content-Range`; the only chunk of an empty file is `bytes */0`."""
         return f"bytes {self.start}-{self.stop - 1}/{self.total}" if self.total else _EMPTY
 
     @classmethod
@@ -60,7 +59,7 @@ class Chunk:
 
 
 def crc32(data: bytes | bytearray | memoryview, before: int = 0) -> int:
-    """The CRC-32 of the data. before: the CRC-32 of the file's bytes before `data`."""
+    """The CRC-32 of `data`, continuing from the CRC-32 `before` of the preceding bytes."""
     return zlib.crc32(data, before)
 
 
@@ -72,7 +71,7 @@ def format_crc(crc: int) -> str:
 def missing_chunks(
     total: int, arrived: Iterable[Chunk], size: int = MAX_CHUNK_BYTES
 ) -> Iterator[Chunk]:
-    """The pieces of at most `size` bytes that must still be sent of a file with `total` bytes."""
+    """The chunks of at most `size` bytes that must still be sent of a file with `total` bytes."""
     done = sorted(arrived)
     if total == 0 and not done:
         yield Chunk(0, 0, 0)

@@ -1,7 +1,7 @@
-"""Compares the request of a coordinator with the consent of the owner of the data.
+"""Checks a coordinator's request against the data owner's consent.
 
-Work starts only if the consent covers every field of its offer. A field that this module does not
-know is refused, so a later version of the offer cannot bring anything that no owner has allowed.
+A task starts only if the consent covers every field of its offer. Unknown fields are rejected, so a
+later version of the offer cannot bring in anything that no owner has allowed.
 """
 
 import dataclasses
@@ -47,10 +47,10 @@ UNCHECKED_FIELDS = frozenset(
     | {"task.optimizer_state", "task.codec", "task.unit", "task.sealing"}
     | {"trainer.hang_timeout", "trainer.termination_grace_period_seconds"}
 )
-"""The fields of an offer that may have any value. The fields in ANY_VALUE set the model, algorithm
-and time limits of a round, but neither the command nor the tensors that leave the site. The
-participant itself compares task.sealing with its roster before it trains. If the offer names a base
-model, task.base is its digest, which the consent covers."""
+"""Fields that may have any value. They set the model, algorithm and time limits of a round, but
+neither the command nor the tensors that leave the site. The participant checks task.sealing against
+its roster before it trains, and task.base is the digest of the base model that the consent
+covers."""
 
 UNLIMITED_BY_DEFAULT = frozenset({"cpu", "memory", "ephemeral-storage"})
 """Resources of which a pod without a limit may use any amount, as in Kubernetes."""
@@ -68,8 +68,7 @@ class Consent:
     status: ConsentStatus = field(default_factory=ConsentStatus)
 
     def to_object(self) -> dict[str, Any]:
-        """The FederatedConsent as a dict for a YAML file, with only the fields that the owner or
-        the agent has set."""
+        """The object for a YAML file, with only the fields that the owner or the agent has set."""
         spec, status = (
             part.model_dump(mode="json", by_alias=True, exclude_unset=True, exclude_none=True)
             for part in (self.spec, self.status)
@@ -78,8 +77,7 @@ class Consent:
         return {**about, "spec": spec, "status": status}
 
     def with_request(self, offer: Offer, now: datetime, blockers: Sequence[str]) -> Self:
-        """The consent with a status that describes the offer. found: why the work may not start.
-        Raises Unfit."""
+        """Record the offer, and what blocks it, in the status. Raises InvalidOffer."""
         requested = build_request(offer)
         allow, state = self.spec.allow, "Asked" if blockers else "Allowed"
         if self.spec.refuse == requested.training:
@@ -102,8 +100,7 @@ class Consent:
 
 
 def parse_consent(name: str, document: dict[str, Any]) -> tuple[Consent, list[FieldProblem]]:
-    """The consent in a FederatedConsent, and the mistakes in this object. A consent with a mistake
-    allows nothing."""
+    """Parse a FederatedConsent and list its problems. An invalid consent allows nothing."""
     spec, problems = validate.parse_consent(document)
     if spec is None or problems:
         return Consent(name=name), problems
@@ -128,11 +125,10 @@ def consent_name(offer: Offer) -> str:
 
 
 def build_request(offer: Offer) -> Permissions:
-    """The spec.allow that covers exactly this offer, but in all roles (kinds of tasks), not only
-    the role of the offer.
+    """The spec.allow that covers exactly this offer, in every role. Raises InvalidOffer.
 
-    A training asks a participant for several roles in turn, such as Train and Evaluate. The owner
-    allows all roles with one answer, or removes roles from spec.allow. Raises Unfit.
+    A training needs a participant in several roles, such as Train and Evaluate. The owner allows
+    them all with one answer, and can remove some from spec.allow.
     """
     task, trainer = offer.task, offer.trainer
     patterns = {"include": task.include, "exclude": task.exclude}
@@ -160,17 +156,16 @@ def build_request(offer: Offer) -> Permissions:
         first = error.errors(include_url=False)[0]
         schema = openapi.consent_schema()["properties"]["allow"]
         message = f"{messages.format_path(first['loc'])}: {messages.describe_error(first, schema)}"
-        raise InvalidOffer("OfferInvalid", message[:2000]) from error
+        raise InvalidOffer(message[:2000]) from error
 
 
 def find_violations(consent: Consent, offer: Offer, now: datetime) -> list[str]:
-    """A sentence for each field of the offer that the consent does not cover. If the list of
-    refusals is empty, the work may start."""
+    """A message for each field of the offer that the consent does not cover."""
     allow = consent.spec.allow
     if consent.spec.refuse == offer.task.uid:
-        return ["the owner of the data refuses this training"]
+        return ["the data owner has refused this training"]
     if allow is None:
-        return ["the owner of the data has not answered this request"]
+        return ["the data owner has not answered this request"]
     try:
         requested = build_request(offer)
     except InvalidOffer as invalid:
@@ -204,15 +199,15 @@ def _check_unknown_fields(offer: Offer) -> Iterator[str]:
 def _check_identity(consent: Consent, offer: Offer) -> Iterator[str]:
     requested = consent_name(offer)
     if consent.name != requested:
-        yield f"participant: the request is for {requested}, and the consent for {consent.name}"
+        yield f"participant: the request is for {requested}, not {consent.name}"
     assert consent.spec.allow is not None
     if (allowed := consent.spec.allow.training) != offer.task.uid:
-        yield f"training: the request has the uid {offer.task.uid}, and the consent {allowed}"
+        yield f"training: the request has the uid {offer.task.uid}, not {allowed}"
 
 
 def _check_expiry(allow: Permissions, now: datetime) -> Iterator[str]:
     if _is_expired(allow, now):
-        yield f"until: the consent ended at {allow.until:%Y-%m-%d %H:%M %Z}"
+        yield f"until: the consent expired at {allow.until:%Y-%m-%d %H:%M %Z}"
 
 
 def _is_expired(allow: Permissions, now: datetime) -> bool:
@@ -226,29 +221,30 @@ def _check_command(allow: Permissions, requested: Permissions) -> Iterator[str]:
         yield from _check_equal(f"env.{name}", requested.env.get(name), allow.env.get(name))
 
 
-def _check_base_model(
-    allowed: HubBaseModel | None, requested: HubBaseModel | None
-) -> Iterator[str]:
-    if allowed is None or requested is None:
-        yield from _check_equal("base", requested and requested.hub, allowed and allowed.hub)
+def _check_base_model(allowed: HubBaseModel | None, wanted: HubBaseModel | None) -> Iterator[str]:
+    if allowed is None or wanted is None:
+        yield from _check_equal("base", wanted and wanted.hub, allowed and allowed.hub)
         return
     for name in ("hub", "commit", "digest"):
-        yield from _check_equal(f"base.{name}", getattr(requested, name), getattr(allowed, name))
-    if requested.size > allowed.size:
-        yield f"base.size: the request has {requested.size}, and the consent allows {allowed.size}"
+        yield from _check_equal(f"base.{name}", getattr(wanted, name), getattr(allowed, name))
+    if wanted.size > allowed.size:
+        yield _exceeds("base.size", wanted.size, allowed.size)
 
 
 def _check_equal(name: str, requested: object, allowed: object) -> Iterator[str]:
     if requested != allowed:
-        yield f"{name}: the request has {_format_value(requested)}, and the consent has {_format_value(allowed)}"
+        yield _exceeds(name, _format_value(requested), _format_value(allowed))
+
+
+def _exceeds(name: str, requested: object, allowed: object) -> str:
+    return f"{name}: the request has {requested}, but the consent allows {allowed}"
 
 
 def _check_outputs(allow: Permissions, offer: Offer) -> Iterator[str]:
-    """A sentence for each role, parameter or tensor that the offer asks for and the consent does
-    not allow."""
+    """Check the offer's role, parameters and tensors."""
     role = offer.task.role.capitalize()
     if role not in allow.roles:
-        yield f"roles: the request is for {role}, and the consent for {', '.join(allow.roles)}"
+        yield f"roles: the request is for {role}, not {' or '.join(allow.roles)}"
     elif role == "Alone" and (allow.budget is not None or offer.task.budget is not None):
         yield "roles: Alone sends metrics without noise, which no privacy budget covers"
     if more := sorted(set(offer.task.parameters) - set(allow.parameters)):
@@ -265,32 +261,32 @@ def _check_budget(allowed: Budget | None, requested: Budget | None) -> Iterator[
     if allowed is None:
         return
     if requested is None:
-        yield f"budget: the request has none, and the consent allows {_format_value(allowed.to_dict())}"
+        yield _exceeds("budget", "none", _format_value(allowed.to_dict()))
         return
     for name in Budget.model_fields:
         value, largest = getattr(requested, name), getattr(allowed, name)
         if value > largest:
-            yield f"budget.{name}: the request has {value:g}, and the consent allows {largest:g}"
+            yield _exceeds(f"budget.{name}", f"{value:g}", f"{largest:g}")
 
 
 def _check_resources(allowed: TaskLimits, requested: TaskLimits) -> Iterator[str]:
     if requested.nodes > allowed.nodes:
-        yield f"nodes: the request has {requested.nodes}, and the consent allows {allowed.nodes}"
+        yield _exceeds("nodes", requested.nodes, allowed.nodes)
     ranks, most = (_count_ranks(one) for one in (requested, allowed))
     if ranks > most:
-        yield f"processesPerNode: the request has {ranks}, and the consent allows {most}"
+        yield _exceeds("processesPerNode", ranks, most)
     for name in sorted(requested.resources.keys() | allowed.resources.keys()):
         limit, largest = requested.resources.get(name), allowed.resources.get(name)
         if limit is None and name in UNLIMITED_BY_DEFAULT:
-            yield f"resources.{name}: the request has no limit, and the consent allows {largest}"
+            yield _exceeds(f"resources.{name}", "no limit", largest)
         elif limit is not None and largest is None and name not in UNLIMITED_BY_DEFAULT:
-            yield f"resources.{name}: the request has {limit}, and the consent does not name it"
+            yield f"resources.{name}: the request has {limit}, but the consent does not name it"
         elif (
             limit is not None
             and largest is not None
             and parse_quantity(limit) > parse_quantity(largest)
         ):
-            yield f"resources.{name}: the request has {limit}, and the consent allows {largest}"
+            yield _exceeds(f"resources.{name}", limit, largest)
 
 
 def _count_ranks(most: TaskLimits) -> int:

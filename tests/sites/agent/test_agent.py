@@ -38,8 +38,8 @@ def test_the_agent_makes_trains_and_evaluates_models(agent: Agent) -> None:
     agent.start("--yes")
     assert [over(agent, offer).state for offer in offers] == ["Succeeded"] * 3
     until(lambda: agent.said.count(" sent ") == 3)
-    does = "makes the initial model", "trains", "evaluates the global model"
-    for line in (*does, "fetches the global model"):
+    does = "is creating the initial model", "is training", "is evaluating the global model"
+    for line in (*does, "is downloading the global model"):
         assert agent.said.count(f": north {line}") == 1, agent.said
     agent.stop()
     assert agent.processes == []
@@ -80,7 +80,7 @@ def test_a_model_that_a_disk_has_damaged_is_fetched_again(agent: Agent) -> None:
 def test_a_new_gateway_hears_of_work_that_continued_without_it(agent: Agent) -> None:
     offer = agent.coordinator.offer("north", agent.coordinator.model())
     agent.start("--yes", SLEEP="3")
-    until(lambda: "trains" in agent.said)
+    until(lambda: "is training" in agent.said)
     agent.coordinator.kill()
     child = agent.out / "children" / offer.id / "child.json"
     until(lambda: "Succeeded" in child.read_text())
@@ -119,7 +119,7 @@ def test_withdrawn_work_ends_and_its_files_go(agent: Agent) -> None:
 def test_the_first_start_makes_a_key_and_prints_its_site(agent: Agent) -> None:
     shutil.rmtree(agent.out)
     agent.start()
-    until(lambda: "refuses the site's key" in agent.said)
+    until(lambda: "rejected the site's key" in agent.said)
     key = agent.out / "key"
     assert stat.S_IMODE(key.stat().st_mode) == 0o600
     assert stat.S_IMODE(agent.out.stat().st_mode) == 0o700
@@ -201,7 +201,7 @@ def test_a_second_agent_is_refused_and_ctrl_c_ends_the_first_even_if_the_gateway
     agent.coordinator.offer("north", agent.coordinator.model())
     first.send_signal(signal.SIGINT)
     assert first.wait(timeout=10) == 130
-    assert "run the same command again to go on" in agent.said
+    assert "run the same command again to resume" in agent.said
 
 
 def test_a_full_disk_ends_the_agent_with_a_message(agent: Agent) -> None:
@@ -245,7 +245,7 @@ def test_a_refusal_ends_work_whose_offer_the_coordinator_has_made_unreadable(age
                 connection.settimeout(30)
                 connection.recv(65536)
                 connection.sendall(b"HTTP/1.0 200 OK\r\n\r\n" + answer)
-        return "refuses the work" in agent.said
+        return "rejected the offer" in agent.said
 
     try:
         until(answer_as_a_dishonest_gateway, 30)

@@ -205,7 +205,7 @@ def test_a_damaged_copy_costs_one_download_and_no_attempt(agent: Agent, relay: R
 
     agent.start("--yes")
     assert [train(1), train(2)] == [1, 1]
-    assert "checks the kept" not in agent.said, "rounds must not hash the model again"
+    assert "is verifying the cached" not in agent.said, "rounds must not hash the model again"
     weights.write_bytes(b"cut")
     assert train(3) == 2
     # Damage that leaves size and time as they were is found when the next training starts.

@@ -60,7 +60,7 @@ def test_the_gateway_answers_with_the_work_of_the_site(coordinator: Coordinator)
 
 def test_a_key_that_the_gateway_does_not_know_is_refused(coordinator: Coordinator) -> None:
     client = GatewayClient(coordinator.url, SITE, keys.generate_key())
-    with pytest.raises(KeyRefused, match=r"refuses the site's key: .* add it to"):
+    with pytest.raises(KeyRefused, match=r"rejected the site's key: .* add it to"):
         client.request("GET", "offers")
 
 
@@ -105,9 +105,9 @@ def test_an_absent_gateway_is_named_with_the_time_of_its_last_answer(
 ) -> None:
     with Proxy(port_of(coordinator)) as proxy:
         client = a_client(coordinator, f"http://127.0.0.1:{proxy.port}")
-        with pytest.raises(GatewayRejected, match="not wanted"):
+        with pytest.raises(GatewayRejected, match="not on offer"):
             client.request("POST", "offers", "old", "output")
-    with pytest.raises(GatewayAway, match=r"Connection refused; it was last heard on \d{4}-"):
+    with pytest.raises(GatewayAway, match=r"Connection refused; last seen on \d{4}-"):
         client.request("GET", "offers")
 
 
@@ -116,9 +116,13 @@ def test_an_absent_gateway_is_named_with_the_time_of_its_last_answer(
     [
         (b"HTTP/1.1 502 Bad Gateway", GatewayAway, "answers 502 Bad Gateway"),
         (b"HTTP/1.1 404 Not Found", GatewayAway, "answers 404 Not Found"),
-        (b"HTTP/1.1 200 OK", GatewayAway, "does not answer as a gateway of fedtrain"),
+        (b"HTTP/1.1 200 OK", GatewayAway, "is not a fedtrain gateway"),
         (b"HTTP/1.1 302 Found\r\nLocation: /login", GatewayAway, "answers 302 Found"),
-        (b"HTTP/1.1 403 Forbidden", GatewayRejected, "a proxy before .* answers 403 Forbidden"),
+        (
+            b"HTTP/1.1 403 Forbidden",
+            GatewayRejected,
+            "a proxy in front of .* responded with 403 Forbidden",
+        ),
         (b"\x15\x03\x01", GatewayAway, "does not answer: "),
     ],
 )
@@ -170,7 +174,7 @@ def test_a_key_is_sent_to_other_machines_only_with_tls(url: str) -> None:
     "url", ["", "fed.example.org", "ftp://fed.example.org", "https://", "https://user:word@[::1]"]
 )
 def test_an_odd_address_is_refused(url: str) -> None:
-    with pytest.raises(UsageError, match="use an address like https://fed"):
+    with pytest.raises(UsageError, match="use one like https://fed"):
         GatewayClient(url, SITE, keys.generate_key())
 
 

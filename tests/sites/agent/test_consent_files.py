@@ -45,7 +45,7 @@ def consent(consents: FileConsentStore, *options: str) -> int:
 
 def test_a_first_request_waits_in_a_file(consents: FileConsentStore) -> None:
     answer = consents.check(an_offer(), NOW)
-    assert answer.violations == ["the owner of the data has not answered this request"]
+    assert answer.violations == ["the data owner has not answered this request"]
     document = document_of(consents)
     assert document["metadata"] == {"name": NAME}
     assert document["status"]["state"] == "Asked"
@@ -116,7 +116,7 @@ def test_a_mistake_is_named_with_its_line(
     edit(consents, old, new)
     text = file_of(consents).read_text()
     answer = FileConsentStore(consents.folder).check(an_offer(), NOW)
-    assert answer.violations[0] == "the file with the owner's consent has a mistake"
+    assert answer.violations[0] == "the consent file is invalid"
     assert expected in answer.violations[1]
     assert answer.violations[1].startswith(f"{NAME}.yaml")
     assert file_of(consents).read_text() == text
@@ -154,7 +154,7 @@ def test_a_consent_is_over_after_its_time(consents: FileConsentStore) -> None:
     consents.allow(an_offer())
     consents.check(an_offer(), NOW)
     (sentence,) = consents.check(an_offer(), datetime.now(UTC) + timedelta(days=366)).violations
-    assert sentence.startswith("until: the consent ended at ")
+    assert sentence.startswith("until: the consent expired at ")
     assert document_of(consents)["status"]["state"] == "Over"
 
 
@@ -168,7 +168,7 @@ def test_a_changed_request_is_asked_again_and_says_what_changed(
     answers(monkeypatch, "y\n")
     consents.prompt(changed)
     said = capsys.readouterr().out
-    assert 'args: the request has ["--all"], and the consent has ["--part", "0"]' in said
+    assert 'args: the request has ["--all"], but the consent allows ["--part", "0"]' in said
     assert consents.check(changed, NOW).violations == []
     assert len(consents.check(an_offer(), NOW).violations) == 1
 
@@ -181,7 +181,7 @@ def test_a_refused_training_is_not_asked_for_again(
     consents.prompt(an_offer())
     for offer in (an_offer(), an_offer(args=["--all"])):
         answer = consents.check(offer, NOW)
-        assert answer.violations == ["the owner of the data refuses this training"]
+        assert answer.violations == ["the data owner has refused this training"]
         assert answer.consent is not None
         assert answer.consent.status.state == "Refused"
     answer = consents.check(an_offer({"uid": "5f0c1d2e-0000"}), NOW)
@@ -277,7 +277,7 @@ def test_the_command_refuses_without_a_question(
     assert consent(consents, "--refuse") == 0
     assert capsys.readouterr().out == f"{NAME} is refused\n"
     assert consents.check(an_offer(), NOW).violations == [
-        "the owner of the data refuses this training"
+        "the data owner has refused this training"
     ]
 
 
@@ -343,7 +343,7 @@ def test_a_site_signs_for_the_roster_that_it_has_accepted(tmp_path) -> None:
         (
             "7" * 32,
             signed,
-            f"the training has the roster {'9' * 32}, and the site accepted {'7' * 32}",
+            f"the training has the roster {'9' * 32}, but the site accepted {'7' * 32}",
         ),
         ("9" * 32, signed, None),
         (None, plain, None),

@@ -135,6 +135,6 @@ def test_a_file_with_an_odd_name_is_refused(
     coordinator: Coordinator, tmp_path: Path, name: str
 ) -> None:
     model = a_model(coordinator, tmp_path)
-    with pytest.raises(InvalidOffer, match="no name of a model's file"):
+    with pytest.raises(InvalidOffer, match="not a valid model file name"):
         model.fetch(files={**model.files, name: 1})
     assert not list(tmp_path.iterdir())

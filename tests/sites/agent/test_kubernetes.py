@@ -39,7 +39,7 @@ pytestmark = pytest.mark.apiserver
 async def test_the_owner_allows_a_request_and_the_update_reaches_the_coordinator(agent):
     offer = agent.coordinator.offer("north", agent.coordinator.model(), image=IMAGE)
     missing = await agent.told(offer, "ConsentMissing")
-    assert missing.message == "the owner of the data has not answered this request"
+    assert missing.message == "the data owner has not answered this request"
     await until(lambda: agent.is_in("Asked"))
     made = await agent.consent()
     assert "spec" not in made
@@ -123,7 +123,7 @@ async def test_a_changed_request_needs_new_consent(agent):
     await copy(agent.harness, TRAIN)
     changed = agent.coordinator.offer("north", model, number=2, image=IMAGE, args=["--all"])
     said = await agent.told(changed, "ConsentMissing")
-    assert said.message == 'args: the request has ["--all"], and the consent has []'
+    assert said.message == 'args: the request has ["--all"], but the consent allows []'
     assert (await agent.consent())["status"]["refusals"] == [said.message]
     assert await agent.job(changed.workload_name) is None
     await agent.allow(changed)
@@ -134,7 +134,7 @@ async def test_a_changed_request_needs_new_consent(agent):
 async def test_an_image_needs_a_digest(agent):
     model = agent.coordinator.model()
     without = agent.coordinator.offer("north", model, number=2)
-    said = "image: the request has none, and this site runs containers"
+    said = "image: the request has none, but this site runs containers"
     await agent.allow(without)
 
     async def is_refused(offer: Offer, sentence: str) -> bool:
@@ -167,7 +167,7 @@ async def test_the_message_of_a_failed_pod_stays_at_the_site(agent):
     await agent.harness.fail(TRAIN, 65, "NoSamples", "patient Ada is missing")
     failed = await agent.told(offer, "Failed")
     assert (failed.reason, failed.exit) == ("NoSamples", 65)
-    assert failed.message == "the site's log has the details"
+    assert failed.message == "see the site's log for details"
     assert "patient Ada is missing" in (agent.folder / "agent.log").read_text()
 
 

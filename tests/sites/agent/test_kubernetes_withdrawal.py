@@ -79,7 +79,7 @@ async def test_a_restarted_agent_keeps_a_job_only_while_it_is_allowed(
                     coordinator.listening.close()
 
                 async def has_tried() -> bool:
-                    return "tries again" in (tmp_path / "agent.log").read_text()
+                    return "; retrying" in (tmp_path / "agent.log").read_text()
 
                 await until(has_tried, 90)
                 assert await agent.job() is not None

@@ -70,7 +70,7 @@ def test_an_offer_under_the_id_of_other_work_is_unfit() -> None:
 
 @pytest.mark.parametrize("wrong", [None, [], {"mark": "m"}, {"mark": "m", "work": []}])
 def test_an_answer_without_a_list_of_work_is_an_error(wrong: Any) -> None:
-    with pytest.raises(ValueError, match="does not list the work"):
+    with pytest.raises(ValueError, match="does not list this site's tasks"):
         offer_list.parse(wrong)
 
 

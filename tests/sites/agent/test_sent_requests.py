@@ -76,7 +76,7 @@ def test_nothing_leaves_until_it_can_be_counted(agent: Agent) -> None:
     with Recorder(port_of(agent)) as wire:
         agent.url = f"http://127.0.0.1:{wire.port}"
         agent.start("--yes")
-        until(lambda: "cannot be counted" in agent.said, 60)
+        until(lambda: "cannot be recorded" in agent.said, 60)
         assert b"/output" not in wire.recorded
         obstacle.rmdir()
         assert over(agent, offer).state == "Succeeded"

@@ -12,10 +12,10 @@ from fedoperator.resources.site_protocol import Offer
 from fedoperator.rounds.observed import WorkloadState
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent import storage
+from fedoperator.sites.agent.consent.base import ConsentDecision
 from fedoperator.sites.agent.loop import Agent
 from fedoperator.sites.agent.offer_list import OfferedTask
 from fedoperator.sites.agent.pending_requests import PendingRequests
-from fedoperator.sites.agent.runner.base import ConsentDecision
 from fedoperator.sites.agent.steps import UPLOADED
 from fedtrain import contract
 from fedtrain.contract import SET_FILE, Role
@@ -56,18 +56,18 @@ class Site:
         self.agent = Agent(
             folder=self.folder,
             runner=Mock(
-                look=lambda: False,
-                children=lambda: dict(self.children),
+                poll=lambda: False,
+                statuses=lambda: dict(self.children),
                 start=self.start,
-                end=lambda child: self.children.pop(child.id),
+                stop=lambda child: self.children.pop(child.id),
             ),
-            client=Mock(start=lambda *_, **__: Future()),
+            client=Mock(start_request=lambda *_, **__: Future()),
             consents=Mock(
-                answer=lambda *_, **__: ConsentDecision(consent=Mock()), command=lambda _: ""
+                check=lambda *_, **__: ConsentDecision(consent=Mock()), answer_command=lambda _: ""
             ),
             terminal=Mock(),
             requests=PendingRequests(lambda: None),
-            transfers=Mock(fetch=self.fetch),
+            transfers=Mock(fetch_model=self.fetch),
         )
 
     def set_file(self, offer: Offer) -> Path:

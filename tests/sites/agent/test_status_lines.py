@@ -5,7 +5,7 @@ from fedoperator.sites.agent.offer_list import OfferedTask
 from fedoperator.sites.agent.steps import TaskState, next_step
 from tests.support.sites.offers import an_offer
 
-REFUSALS = ("the owner of the data refuses this training",)
+REFUSALS = ("the data owner has refused this training",)
 
 
 def shown(state: str) -> str:
@@ -15,5 +15,5 @@ def shown(state: str) -> str:
 
 
 def test_only_work_that_is_not_over_waits_for_consent() -> None:
-    assert shown("Pending").partition(" waits for consent: ")[2].startswith(REFUSALS[0])
+    assert shown("Pending").partition(" is waiting for consent: ")[2].startswith(REFUSALS[0])
     assert shown("Succeeded") == ""

@@ -200,7 +200,7 @@ def test_the_text_of_an_exception_stays_at_the_site(failure: Failure, code: Exit
         site.look()
     site.ends(failure)
     site.to_the_end()
-    message = "the site's log has the details"
+    message = "see the site's log for details"
     told = Progress(state="Failed", reason="ValueError", message=message, exit=code)
     assert site.known == told
 

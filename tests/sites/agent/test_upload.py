@@ -201,6 +201,6 @@ def test_an_upload_waits_while_the_exchange_is_full(
 def test_the_update_of_withdrawn_work_is_refused(coordinator: Coordinator, tmp_path: Path) -> None:
     update = Update(coordinator, tmp_path, MIB)
     coordinator.withdraw(update.offer)
-    with pytest.raises(GatewayRejected, match="not wanted") as refusal:
+    with pytest.raises(GatewayRejected, match="not on offer") as refusal:
         update.send(update.client())
     assert refusal.value.status == 410

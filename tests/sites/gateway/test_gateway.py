@@ -241,7 +241,7 @@ async def test_a_silent_site_is_away_until_it_asks_again(tmp_path: Path) -> None
         async with session.put(f"{url}/{offer.id}", json={"state": "Ready"}) as answer:
             assert answer.status == 204
         await seen("", "Ready")
-        assert "north was last heard at" in await seen("SiteAway", "Pending")
+        assert "north was last seen at" in await seen("SiteAway", "Pending")
         async with session.get(url) as answer:
             assert answer.status == 200
         await seen("", "Ready")

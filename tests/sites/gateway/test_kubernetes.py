@@ -113,7 +113,7 @@ async def test_a_silent_site_is_away_until_it_asks_again(harness, gateway, tmp_p
     report = {"headers": {"Fedtrain-Agent": "0.2.0"}, "body": '{"state": "Ready"}'}
     assert gateway.ask("north", "PUT", f"offers/{offer.id}", **report).status == 204
     await until(lambda: says("Pending", "SiteAway"))
-    assert "north was last heard at" in (await progress(harness, NORTH)).message
+    assert "north was last seen at" in (await progress(harness, NORTH)).message
     await until(lambda: is_site("Away"))
     site = await gateway.site("north")
     assert (site["agent"], site["work"]) == ("0.2.0", "digits: train 1")

@@ -155,7 +155,7 @@ def change_of(api: ApiSession, old: Document) -> Judge:
 async def _said(api: ApiSession, method: str, path: str, document: Document) -> str | None:
     try:
         await api.request(method, path, document, STRICT)
-    except errors.Refused as error:
+    except errors.RequestRejected as error:
         # If a value is too large to show, older API servers write its type into the error message;
         # newer API servers omit the type.
         return str(error).replace('value: "object": ', "value: ")

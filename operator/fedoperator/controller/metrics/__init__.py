@@ -1,1 +1,1 @@
-"""The package fedoperator.controller.metrics."""
+"""The operator's Prometheus metrics, about each training and about itself."""

@@ -1,9 +1,8 @@
-"""The metrics that Prometheus reads, of each training and of the operator itself.
+"""The Prometheus registries for trainings and for the operator itself.
 
-At every scrape, `OperatorMetrics` computes a training's metrics from the state at the training's last
-reconciliation. The metrics of a training vanish when it is deleted. After a restart of the
-operator, they come back with the training's first reconciliation. So every value of a training
-comes from its status or its FederatedRounds, and no counter is kept in memory.
+A training's metrics are computed at every scrape from its status and rounds as last reconciled, so
+no counter lives only in memory. They disappear when the training is deleted, and return with its
+first reconciliation after a restart.
 """
 
 import asyncio

@@ -1,20 +1,18 @@
-"""Reads and writes the site's key, and makes the FederatedSite by which the coordinator knows this
-key."""
+"""Reads and writes the site's key, and builds the FederatedSite that registers it."""
 
-import os
 import re
 from pathlib import Path
 
 from fedoperator.api import API_VERSION
 from fedoperator.api.site import KIND
 from fedoperator.common.errors import UsageError
+from fedoperator.common.files import write_atomic
 from fedoperator.common.yaml_text import dump_yaml
 from fedoperator.sites import keys
 
 
 def read(path: Path, remedy: str) -> str | None:
-    """The key in the file, or None if there is no file. remedy: what the user must do if the file
-    holds no key. Raises Refused."""
+    """Read the key; None if the file is missing. Raises UsageError, with `remedy` for a bad key."""
     try:
         key = path.read_text().strip()
     except FileNotFoundError:
@@ -27,12 +25,7 @@ def read(path: Path, remedy: str) -> str | None:
 
 
 def write(path: Path, key: str) -> None:
-    """Write the key to a file that only this user can read."""
-    new = path.with_name(f".{path.name}.tmp")
-    new.unlink(missing_ok=True)
-    with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
-        file.write(f"{key}\n")
-    new.replace(path)
+    write_atomic(path, f"{key}\n", mode=0o600)
 
 
 def site_manifest(name: str, key: str) -> str:

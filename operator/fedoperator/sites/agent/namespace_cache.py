@@ -1,7 +1,7 @@
-"""Lists the Jobs, FederatedConsents and FederatedAllowlist in the namespace of a site's agent.
+"""Caches the Jobs, FederatedConsents and FederatedAllowlist in the agent's namespace.
 
-The agent's main thread is synchronous. Requests to the API server run in the event loop of another
-thread. Events only say that something has changed: the agent then lists all objects again.
+The agent's main thread is synchronous, so requests run in another thread's event loop. A watch
+event only marks the cache as stale, and the agent then lists everything again.
 """
 
 import asyncio
@@ -16,33 +16,25 @@ from fedoperator.api import GROUP, VERSION
 from fedoperator.api import allowlist as allowlist_api
 from fedoperator.api import consent as consent_api
 from fedoperator.kube import errors
-from fedoperator.kube.api_session import ApiSession, Object, load_config
+from fedoperator.kube.api_session import ApiSession, load_config
 from fedoperator.kube.async_client import AsyncKubeClient
 from fedoperator.kube.informer import Informer, WatchSpec
-from fedoperator.resources.labels import (
-    OFFER_ID_ANNOTATION,
-    SITE_LABEL,
-    TRAINING_LABEL,
-    is_user_copy,
-)
+from fedoperator.resources.labels import OFFER_ID_ANNOTATION, SITE_LABEL, is_user_copy
+from fedoperator.resources.metadata import Object
 
 RESYNC_PERIOD = 30.0
-"""Seconds after which the agent lists all objects again, also without an event. Without this
-repetition, the agent would not learn why a pod waits, as no event of the pod's Job reports it."""
+"""Seconds between lists without an event; no Job event tells why a pod is waiting."""
 
 T = TypeVar("T")
 
 
 class NamespaceCache:
-    """The objects in the agent's namespace, as the API server last listed them. jobs: all Jobs of
-    this agent. consents: the FederatedConsents by name. allowlist: the FederatedAllowlist, or None
-    if it does not exist.
+    """The site's own Jobs, its consents by name, and its allowlist if any, as last listed.
 
-    All methods raise ClusterError if a request to the API server fails."""
+    Without `kubeconfig` it uses the pod's service account. Every method may raise ClusterError.
+    """
 
     def __init__(self, name: str, site: str, kubeconfig: Path | None = None) -> None:
-        """site: name of the site. kubeconfig: file with the cluster's address and credentials, or
-        None for the pod's service account."""
         self.name = name
         self.jobs: list[Object] = []
         self.consents: dict[str, Object] = {}
@@ -66,8 +58,7 @@ class NamespaceCache:
         return AsyncKubeClient(ApiSession(config)), informer
 
     def call(self, request: Coroutine[Any, Any, T], *, is_write: bool = False) -> T:
-        """Let another thread make a request of `cluster`, and wait for its answer. changes: whether
-        the request changes an object, so that the next `refresh` lists all objects again."""
+        """Run a request of `cluster` and wait for it. After a write, `refresh` lists again."""
         if is_write:
             self._has_changed.set()
         return asyncio.run_coroutine_threadsafe(request, self._loop).result()
@@ -78,8 +69,7 @@ class NamespaceCache:
             self._watch.cancel()
 
     def refresh(self) -> bool:
-        """List all objects if one may have changed. Returns whether `refresh` has listed the
-        objects."""
+        """List all objects if one may have changed, and return whether it did so."""
         self._check_watch()
         is_due = time.monotonic() - self._listed_at >= RESYNC_PERIOD
         if not self._has_changed.is_set() and not is_due:
@@ -105,8 +95,7 @@ class NamespaceCache:
         self.allowlist = allowlist
 
     def _check_watch(self) -> None:
-        """Raise an error if the watch has ended or is stuck. The error ends the agent, and the
-        restarted agent opens a new watch."""
+        """Raise if the watch has ended or is stuck, so that the agent restarts with a new one."""
         if self._watch is not None and self._watch.done():
             self._watch.result()
         if stuck := self._informer.find_stale_watch():
@@ -117,10 +106,5 @@ class NamespaceCache:
 
 
 def _is_own(job: Object) -> bool:
-    """Whether the agent has made the Job. A user's copy of such a Job does not count; users copy
-    Jobs to search for a fault."""
-    metadata = job["metadata"]
-    training = (metadata.get("labels") or {}).get(TRAINING_LABEL, "")
-    return OFFER_ID_ANNOTATION in (metadata.get("annotations") or {}) and not is_user_copy(
-        job, training
-    )
+    annotations = job["metadata"].get("annotations") or {}
+    return OFFER_ID_ANNOTATION in annotations and not is_user_copy(job)

@@ -1,5 +1,4 @@
-"""Keeps the agent's requests in progress: the main thread begins a request, and handles its result
-later."""
+"""Tracks the agent's requests in flight, so that the main thread can handle their results."""
 
 import time
 from collections.abc import Callable
@@ -12,17 +11,13 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PendingRequest:
-    """A request in progress. then: called with the request's result. failed: called with the
-    request's error."""
-
     future: Future[Any]
     on_success: Callable[[Any], object]
     on_error: Callable[[BaseException], None]
 
 
 class PendingRequests:
-    """The agent's requests in progress; no two of them have the same name. wake: wakes the main
-    thread; any thread may call it."""
+    """At most one request per name. `wake` wakes the main thread, from any thread."""
 
     def __init__(self, wake: Callable[[], None]) -> None:
         self._wake = wake
@@ -50,7 +45,7 @@ class PendingRequests:
         self._not_before[name] = time.monotonic() + seconds
 
     def run_callbacks(self) -> None:
-        """Call `on_success` or `on_error` of each request that has ended."""
+        """Call `on_success` or `on_error` for each request that has finished."""
         for name, pending in list(self._pending.items()):
             if pending.future.done():
                 del self._pending[name]

@@ -54,9 +54,9 @@ def describe(folder: RunDir) -> dict[str, str]:
 def check_start(
     folder: RunDir, offer: Offer, given: SiteSettings, consents: Iterable[Consent] = ()
 ) -> list[str]:
-    """Why the work may not start although the consent covers it; empty if it may.
+    """Why the task may not start although the consent covers it; empty if it may.
 
-    The coordinator sees the first sentence, and the owner also the remedy in the second. consents:
+    The coordinator sees the first message, and the owner also the remedy in the second. consents:
     all consents of a site on a cluster.
     """
     if offer.task.role not in _DATA_ROLES:
@@ -73,13 +73,13 @@ def check_start(
     needs_limit = name != DEFAULT_LEDGER or any(one.owner_limits for one in ledgers.values())
     if known is None or (needs_limit and not known.owner_limits):
         return [
-            "the owner of the data has not chosen a privacy limit for this participant",
+            "the data owner has not chosen a privacy limit for this participant",
             "choose another ledger with `fedtrain consent --ledger`, or run "
             f"`fedtrain privacy limit EPSILON --folder {path}`",
         ]
     if not _has_budget(offer) and not known.allows_unbounded(offer.task.uid):
         return [
-            "the owner of the data has set a privacy limit, and the work has no privacy budget",
+            "the data owner has set a privacy limit, and the work has no privacy budget",
             f"to allow it, run `fedtrain privacy allow {offer.task.uid} --folder {path}`",
         ]
     if uncounted and known.owner_limits:
@@ -122,7 +122,7 @@ def check_upload(folder: RunDir, offer: Offer, given: SiteSettings) -> Problem |
 
 
 def _has_budget(offer: Offer) -> bool:
-    """Whether a privacy budget bounds what the work reveals; it covers no personalization."""
+    """Whether a privacy budget bounds what the task reveals; it covers no personalization."""
     return offer.task.budget is not None and offer.task.role in (Role.TRAIN, Role.EVALUATE)
 
 
@@ -130,7 +130,7 @@ def _uncounted_claims(
     folder: RunDir, offer: Offer, given: SiteSettings, consents: Iterable[Consent]
 ) -> list[str]:
     """The scratch claims on which other trainings have kept a ledger that no pod has copied to the
-    site. The work's own claim is not among them, because its pods are about to copy it."""
+    site. The task's own claim is not among them, because its pods are about to copy it."""
     root, claims = folder.root / participant_path(offer, given).parent, set()
     for consent in consents:
         asked, other = consent.status.asked, consent.spec.give

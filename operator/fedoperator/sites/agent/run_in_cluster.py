@@ -25,12 +25,13 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterOptions:
-    """The settings of a site whose agent runs on a cluster.
+    """The settings of an agent on a cluster.
 
-    url: address of the gateway. name: name of the site. namespace: the namespace of the agent, its
-    consents and its Jobs. folder: where the agent's PersistentVolumeClaim is mounted. secret: the
-    mounted Secret, whose file `key` is the site's key; its file `ca.crt`, if there is one, has the
-    only CAs to trust. security: user and groups of the pods that the agent starts.
+    Args:
+        url, name: The gateway's address and the site's name.
+        folder: Where the agent's PVC is mounted.
+        secret: The mounted Secret, with the site's `key` and optionally the only trusted `ca.crt`.
+        security: The user and groups of the pods that the agent starts.
     """
 
     url: str
@@ -49,17 +50,15 @@ class LogTerminal(Terminal):
 
 
 def run(options: ClusterOptions) -> None:
-    """Do the work of the site until a signal asks to stop. Raises Refused."""
+    """Run the site's tasks until a signal arrives. Raises UsageError."""
     folder = RunDir(options.folder)
     with folder.lock("agent"), Signals() as signals:
         storage.prepare(folder)
         remedy = "write 64 random hexadecimal digits into `key` of the site's Secret"
-        key, authorities = key_file.read(options.secret / "key", remedy), options.secret / "ca.crt"
+        key, ca = key_file.read(options.secret / "key", remedy), options.secret / "ca.crt"
         if key is None:
             raise UsageError(f"{options.secret}/key does not exist; {remedy}")
-        client = GatewayClient(
-            options.url, options.name, key, authorities if authorities.exists() else None
-        )
+        client = GatewayClient(options.url, options.name, key, ca if ca.exists() else None)
         namespace = NamespaceCache(options.namespace, options.name)
         add_command = f"fedtrain site add {options.name} --key {keys.hash_key(key)}"
         agent = Agent(
@@ -70,7 +69,7 @@ def run(options: ClusterOptions) -> None:
             terminal=LogTerminal(),
             requests=PendingRequests(signals.wake),
             transfers=Transfers(client, folder),
-            registration_hint=f"the coordinator's cluster does not know this site; run there: {add_command}",
+            registration_hint=f"to register this site, the coordinator must run: {add_command}",
         )
         try:
             agent.run(signals)

@@ -18,7 +18,7 @@ from fedoperator.sites.agent import key_file, storage
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.agent.loop import Agent
 from fedoperator.sites.agent.pending_requests import PendingRequests
-from fedoperator.sites.agent.runner.base import ProcessRunner
+from fedoperator.sites.agent.runner.processes import ProcessRunner
 from fedoperator.sites.agent.runner.workloads import IDENTITY_SECRET
 from fedoperator.sites.agent.terminal import Terminal
 from fedoperator.sites.agent.transport.client import GatewayClient
@@ -30,12 +30,12 @@ from fedtrain import contract
 class SiteOptions:
     """The options of `fedtrain site run`.
 
-    url: address of the gateway. name: name of the site. scripts: folder in which the trainers'
-    commands run, unless a consent names another folder. ca: file with the only CAs to trust, or
-    None for the system's CAs. jobs: number of ranks that run at the same time, or None for the
-    number of cores. allows_all: whether the owner allows all requests without being asked.
-    identity: folder with the site's secret key and the list of participants' keys, or None if the
-    site signs nothing.
+    Args:
+        url, name: The gateway's address and the site's name.
+        scripts: Where the trainers' commands run, unless a consent names another folder.
+        ca: A file with the only CAs to trust, instead of the system's.
+        jobs: How many ranks run at a time; by default one per core.
+        identity: The folder with the site's signing key and the roster, if it signs its updates.
     """
 
     url: str
@@ -49,30 +49,25 @@ class SiteOptions:
 
 
 def run(options: SiteOptions) -> int:
-    """Do the work of the site until a signal asks to stop; returns the exit code. Raises
-    Refused."""
+    """Run the site's tasks until a signal arrives, and return the exit code. Raises UsageError."""
     folder = RunDir(options.out.resolve())
-    with contextlib.suppress(OSError):  # `folder.held` reports a folder that cannot be made
+    with contextlib.suppress(OSError):  # `lock` reports a folder that cannot be created
         # Logs quote data, so only this user may read a new folder.
         folder.root.mkdir(mode=0o700, parents=True, exist_ok=True)
     with folder.lock("fedtrain site run"):
         if folder.read_training() is not None:
-            raise UsageError(
-                f"--out {folder.root} holds a run of `fedtrain run`; use another folder"
-            )
+            raise UsageError(f"--out {folder.root} belongs to `fedtrain run`; use another folder")
         roster = None if options.identity is None else _roster_fingerprint(options.identity)
         storage.prepare(folder)
         terminal = Terminal()
-        known = key_file.read(folder.root / "key", "remove it, and the next start makes a new one")
+        known = key_file.read(folder.root / "key", "remove it to have a new one generated")
         key = known or keys.generate_key()
         client = GatewayClient(options.url, options.name, key, options.ca)
-        introduction = (
-            f"add this site to the training's file:\n{key_file.site_manifest(options.name, key)}"
-        )
+        hint = f"add this site to the training's file:\n{key_file.site_manifest(options.name, key)}"
         if known is None:
             key_file.write(folder.root / "key", key)
-            terminal.log(introduction)
-            introduction = ""
+            terminal.log(hint)
+            hint = ""
         own = {} if options.identity is None else {IDENTITY_SECRET: options.identity.resolve()}
         machine = Machine(
             folder=folder,
@@ -81,12 +76,12 @@ def run(options: SiteOptions) -> int:
             secrets=own,
             runs_whole_training=False,
         )
-        children = Executor(folder, machine, options.jobs or os.cpu_count() or 1)
-        children.recover()
+        executor = Executor(folder, machine, options.jobs or os.cpu_count() or 1)
+        executor.recover()
         with Signals() as signals:
             agent = Agent(
                 folder=folder,
-                runner=ProcessRunner(machine, children),
+                runner=ProcessRunner(machine, executor),
                 client=client,
                 consents=FileConsentStore(
                     folder.root / "consents",
@@ -97,7 +92,7 @@ def run(options: SiteOptions) -> int:
                 terminal=terminal,
                 requests=PendingRequests(signals.wake),
                 transfers=Transfers(client, folder),
-                registration_hint=introduction,
+                registration_hint=hint,
             )
             try:
                 agent.run(signals)
@@ -108,15 +103,14 @@ def run(options: SiteOptions) -> int:
                 raise UsageError(f"no space is left in {folder.root}; {remedy}") from error
             finally:
                 client.stop()
-                children.stop(should_kill=lambda: len(signals.received) > 1)
+                executor.stop(should_kill=lambda: len(signals.received) > 1)
             name = signal.Signals(signals.received[0]).name
-            terminal.log(f"stopped by {name}; run the same command again to go on")
+            terminal.log(f"stopped by {name}; run the same command again to resume")
             return 128 + signals.received[0]
 
 
 def _roster_fingerprint(identity: Path) -> str:
-    """The fingerprint of the roster, the list of participants' keys, in the folder of the site's
-    identity. Raises Refused."""
+    """The fingerprint of the roster in the site's identity folder. Raises UsageError."""
     command = [sys.executable, "-P", "-m", "fedtrain.identity", "fingerprint", "--"]
     found = subprocess.run([*command, identity / "roster.json"], capture_output=True, text=True)
     if found.returncode != os.EX_OK:

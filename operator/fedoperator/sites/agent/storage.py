@@ -1,8 +1,8 @@
-"""The files of a site's work, in the folder of `fedtrain site run --out`.
+"""The layout and cleanup of a site's files, in the folder of `fedtrain site run --out`.
 
-`exchange/<training>-<uid8>/` has the global models and outputs of a training, as on the
-coordinator's exchange. `sent/<work>` lists the pieces of an output that the gateway has confirmed.
-Scripts can write parts of the exchange, so all access to it goes through `nofollow`.
+`exchange/<training>-<uid8>/` holds a training's models and outputs, as on the coordinator's
+exchange volume, and `sent/<offer id>` the state of an upload. Scripts can write to parts of
+`exchange`, so all access to it goes through `nofollow`.
 """
 
 import json
@@ -23,8 +23,7 @@ UNUSED_RETENTION = 24 * 3600.0
 DAMAGED_MODEL_REASONS = frozenset(
     {"BaseUnreadable", "BaseDigestMismatch", "SetUnreadable", "SetInvalid"}
 )
-"""Failure reasons that mean that the site's copy of a global model or of a set of updates is
-damaged."""
+"""Failure reasons that mean that the site's copy of a model or update set is damaged."""
 
 _STAGING = ".downloads"
 _MANIFEST_LIMIT = 2**25
@@ -40,35 +39,33 @@ def training_folder(folder: RunDir, offer: Offer) -> Path:
 
 
 def output_folder(folder: RunDir, offer: Offer) -> Path:
-    """The folder in which the processes publish the output of the work."""
+    """The folder in which the processes publish the output of the task."""
     return training_folder(folder, offer) / offer.task.output
 
 
 def upload_state_file(folder: RunDir, offer: Offer) -> Path:
-    """The file that lists the pieces of the output that the gateway has confirmed."""
+    """The file that lists the chunks of the output that the gateway has confirmed."""
     return folder.root / "sent" / offer.id
 
 
 def model_folder(folder: RunDir, offer: Offer) -> Path | None:
-    """The folder of the global model or set of updates that the work needs, or None if the work
-    makes the initial model."""
+    """The folder of the global model or update set that the task reads, if it reads one."""
     return None if offer.input_path is None else training_folder(folder, offer) / offer.input_path
 
 
 def model_name(offer: Offer) -> str:
-    """A name for the global model that the work needs. All work that needs the same model gets the
-    same name."""
+    """A name for the task's global model, shared by all tasks that read the same one."""
     task = offer.task
     return f"{contract.training_folder(task.training, task.uid)}/{offer.input_path or ''}"
 
 
 def staging_folder(folder: RunDir, offer: Offer) -> Path:
-    """The folder into which the agent downloads the work's model; no pod mounts it."""
+    """The folder into which the agent downloads the task's model; no pod mounts it."""
     return folder.exchange / _STAGING / model_name(offer).replace("/", ".")
 
 
 def has_model(folder: RunDir, offer: Offer) -> bool:
-    """Whether the global model that the work needs is at the site, or the work needs none."""
+    """Whether the global model that the task needs is at the site, or the task needs none."""
     path = model_folder(folder, offer)
     if path is None or offer.task.model is None:
         return True
@@ -80,13 +77,12 @@ def has_model(folder: RunDir, offer: Offer) -> bool:
         found, _ = contract.split_digest(str(json.loads(text)["digest"]))
     except (OSError, ValueError, KeyError, TypeError, RecursionError):
         return False
-    # Compare only the first part of each digest: the second part covers the server's state, which
-    # few sites get.
+    # Only the first part counts: the second covers the strategy's state, which few sites get.
     return found == wanted
 
 
 def remove_model(folder: RunDir, offer: Offer) -> None:
-    """Delete the global model that the work needs, if it needs one."""
+    """Delete the global model that the task needs, if it needs one."""
     path = model_folder(folder, offer)
     if path is not None:
         nofollow.remove(folder.exchange, path)
@@ -100,7 +96,7 @@ def remove_key_holder_output(folder: RunDir, offer: Offer) -> None:
 
 
 def make_folders(folder: RunDir, offer: Offer) -> None:
-    """Make the folders in which the work's processes expect models and publish updates."""
+    """Make the folders in which the task's processes expect models and publish updates."""
     root = training_folder(folder, offer)
     for path in (root / "global" / "0", root / "updates" / offer.task.participant):
         nofollow.make_folder(folder.exchange, path)
@@ -115,7 +111,7 @@ def remove_unneeded(folder: RunDir, offers: Collection[Offer]) -> None:
     """
     names = {offer.id for offer in offers}
     for path in (folder.root / "sent").iterdir():
-        if path.name.removesuffix(".new") not in names:
+        if path.name.removeprefix(".").removesuffix(".tmp") not in names:
             path.unlink()
     needed = {path.parent for offer in offers for path in _needed_paths(folder, offer)}
     used = {training_folder(folder, offer) for offer in offers}
@@ -142,13 +138,11 @@ def _round_number(path: Path) -> int:
 
 
 def _remove_training(folder: RunDir, training: Path) -> None:
-    """Delete the logs, snapshots, models and outputs of a training.
+    """Delete a training's logs, models, outputs and mid-round checkpoints.
 
-    The folder `scratch` keeps what participants have saved: states, own layers and models, and
-    files of their scripts. Only the snapshots within a round are deleted there, as they are of no
-    use after the training. training: the training's folder on the exchange, whose name ends in the
-    first 8 characters of the uid. The names of a training's logs begin with the first 8 characters
-    of the training's uid.
+    What participants have saved in `scratch` stays: states, local layers and models, and their own
+    files. The name of the folder `training` ends in the first 8 characters of the uid, and the
+    names of its logs start with them.
     """
     for log in folder.logs.glob(f"{training.name[-8:]}*"):
         log.unlink()

@@ -1,5 +1,4 @@
-"""Prints the messages of `fedtrain site run`, but keeps them back while the user answers a
-question."""
+"""Prints the agent's messages, and holds them back while a consent prompt is open."""
 
 import sys
 from collections.abc import Container
@@ -8,8 +7,7 @@ from fedoperator.common import escape
 
 
 class Terminal:
-    """Prints the agent's messages. can_ask: whether a person at the terminal can answer
-    questions."""
+    """The agent's standard output; `is_interactive` if someone there can answer a prompt."""
 
     def __init__(self) -> None:
         self.is_interactive = sys.stdin.isatty() and sys.stdout.isatty()
@@ -17,8 +15,7 @@ class Terminal:
         self._held: list[str] | None = None
 
     def set_status(self, topic: str, text: str) -> None:
-        """Print `text` about a topic in one line, unless the text is empty or the same as last
-        time."""
+        """Print a line about a topic, unless it is empty or the same as the last one."""
         if self._shown.get(topic, "") != text:
             self._shown[topic] = text
             if text:

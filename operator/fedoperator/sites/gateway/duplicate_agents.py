@@ -1,11 +1,10 @@
 """Admits one agent for each site, so that a cloned machine cannot mix its data into a training.
 
-Every start of an agent has a random id. When a new id appears, the gateway cannot tell a restart
-from a second agent, so it challenges the agent that it knows: it answers that agent's open request
-for work with a nonce, which a running agent returns in its next request. If the nonce comes back,
-the newcomer is refused. Otherwise the newcomer takes over, at once if the old agent's connection is
-closed, and else after PATIENCE seconds. Nothing is stored, so a new gateway admits the first agent
-that it hears.
+Each start of an agent has a random id. A new id may be a restart or a second agent, so the gateway
+challenges the agent that it knows: it answers that agent's long poll with a nonce, which a running
+agent returns in its next request. If the nonce comes back, the newcomer is rejected. Otherwise it
+takes over, at once if the old connection is closed, and else after CHALLENGE_TIMEOUT. Nothing is
+stored, so a new gateway admits the first agent that connects.
 """
 
 import asyncio
@@ -26,7 +25,7 @@ class AgentSlot:
         nonce: What the admitted agent must return to show that it runs, or "" without a challenge.
         refused: When a second agent was last refused, or "".
         news: Set when `nonce` or `duplicate_seen_at` has something new for the admitted agent.
-        polls: How many requests for work the site's agents have begun.
+        polls: How many long polls the site's agents have begun.
     """
 
     agent: str = ""
@@ -55,7 +54,7 @@ class AgentSlot:
             self._decided.set()
 
     def release(self, agent: str, poll: int) -> None:
-        """Free the seat, because the connection of an agent's request for work is closed. If the
+        """Free the slot, because the connection of an agent's long poll is closed. If the
         agent has asked again since, only a proxy has cut that request."""
         if (agent, poll) == (self.agent, self.polls):
             self.agent = ""

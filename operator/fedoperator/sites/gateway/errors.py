@@ -1,5 +1,5 @@
-"""The errors that the gateway sends to agents, as JSON with a CamelCase `reason` and one sentence
-as `message`."""
+"""The errors that the gateway sends to agents, as JSON with a CamelCase `reason` and a
+`message`."""
 
 import logging
 from collections.abc import Awaitable, Callable, Sequence
@@ -12,11 +12,7 @@ _log = logging.getLogger(__name__)
 
 
 class RequestError(Exception):
-    """The gateway refuses a request.
-
-    status: HTTP status. reason: a CamelCase word for programs. The error's text is one sentence.
-    missing: names of the files that the site must send again.
-    """
+    """Rejects a request with an HTTP `status`. `missing` names files to be sent again."""
 
     def __init__(
         self, status: int, reason: str, message: str, missing: Sequence[str] | None = None
@@ -35,12 +31,12 @@ class RequestError(Exception):
 
 
 def withdrawn_error(offer_id: str) -> RequestError:
-    """The refusal of a request for work that was withdrawn, or that belongs to another site."""
-    return RequestError(410, "WorkNotWanted", f"{offer_id[:200]!r} is not wanted (any more)")
+    """The error for a task that was withdrawn, or that belongs to another site."""
+    return RequestError(410, "WorkNotWanted", f"task {offer_id[:200]!r} is not on offer")
 
 
 def unknown_folder_error() -> RequestError:
-    message = "the folder of this output does not exist (any more); send everything again"
+    message = "the staging folder of this output does not exist; restart the upload"
     return RequestError(404, "FolderUnknown", message)
 
 
@@ -48,7 +44,7 @@ def shorten_parse_errors(record: logging.LogRecord) -> bool:
     """A filter for aiohttp's log, which shortens the message about a request that is not HTTP."""
     error = record.exc_info[1] if record.exc_info else None
     if isinstance(error, HttpProcessingError):
-        record.msg, record.args = "refused a request: %r", (str(error)[:200],)
+        record.msg, record.args = "rejected a request: %r", (str(error)[:200],)
         record.exc_info = None
     return True
 
@@ -62,16 +58,15 @@ async def error_middleware(
         return await handler(request)
     except RequestError as error:
         if error.status == HTTPStatus.BAD_REQUEST:  # the site reports only the reason
-            _log.warning("refused %r: %r", request.path[:200], str(error)[:300])
+            _log.warning("rejected %r: %r", request.path[:200], str(error)[:300])
         return error.to_response()
     except web.HTTPException as error:  # aiohttp refuses the path, the method or a large body
         reason = HTTPStatus(error.status).phrase.title().replace(" ", "")
-        return RequestError(
-            error.status, reason, f"{request.path[:200]!r}: {error.text}"
-        ).to_response()
+        message = f"{request.path[:200]!r}: {error.text}"
+        return RequestError(error.status, reason, message).to_response()
     except ConnectionError:  # the site is gone, so nobody receives this answer
         return RequestError(408, "ConnectionBroken", "the connection broke").to_response()
     except Exception:
         _log.exception("%s %r failed", request.method, request.path[:200])
-        message = "the gateway's log has the error; try again later"
+        message = "internal error (see the gateway's log); try again later"
         return RequestError(500, "GatewayFailed", message).to_response()

@@ -1,8 +1,8 @@
-"""The work of `fedtrain run --listen`: files in the folder DIR of `fedtrain run --out DIR`.
+"""The task store of `fedtrain run --listen`: files in the run directory.
 
-`fedtrain run` writes the digests of all sites' keys into sites.json, and each task for a site into
-children/<workload>/offer.json. The gateway writes the progress of the task into state.json beside
-offer.json, and wakes `fedtrain run`.
+The run writes the hashes of the sites' keys to sites.json, and each task to
+children/<workload>/offer.json. The gateway writes its progress to state.json beside it, and wakes
+the run.
 """
 
 import asyncio
@@ -20,12 +20,11 @@ from fedoperator.runtime.site_offers import OFFER_FILE, STATE_FILE
 from fedoperator.sites.gateway.task_store import SiteTask, TaskWithdrawn
 
 POLL_INTERVAL = 0.2
-"""Seconds between two looks at the files of `fedtrain run`."""
+"""Seconds between checks for changed files."""
 
 
 class FileTaskStore:
-    """Implements the protocol `Works` with the files in `out`, the folder of a `fedtrain run`.
-    wake: tells `fedtrain run` that a state.json has changed."""
+    """A `TaskStore` in the run directory `out`. `wake` tells the run about new progress."""
 
     def __init__(self, out: Path, wake: Callable[[], None]) -> None:
         self._out = out
@@ -55,14 +54,13 @@ class FileTaskStore:
         self._update(offer, replace(task, progress=progress))
 
     async def run(self) -> None:
-        """Read the changed files of `fedtrain run` every LOOK seconds, until the task is
-        cancelled."""
+        """Refresh periodically, until cancelled."""
         while True:
             await asyncio.sleep(POLL_INTERVAL)
             await self.refresh()
 
     async def refresh(self) -> None:
-        """Read the files that `fedtrain run` has changed since the last look."""
+        """Read the files that have changed since the last refresh."""
         stats = await asyncio.to_thread(_stat_files, self._out)
         before, self._stats = self._stats, stats
         changed = {
@@ -75,7 +73,7 @@ class FileTaskStore:
                 self._update(path, self._read(path))
 
     def _read(self, path: Path) -> SiteTask | None:
-        """The work that an offer.json describes, or None if the file is gone or invalid."""
+        """The task that an offer.json describes, or None if the file is gone or invalid."""
         state = path.with_name(STATE_FILE)
         try:
             document = json.loads(path.read_text())
@@ -100,11 +98,9 @@ class FileTaskStore:
         self._wake()
 
     def _update(self, offer: Path, task: SiteTask | None) -> None:
-        """Store the work that an offer.json describes, or remove it if `task` is None. Wake the
-        site's requests that wait for a change.
+        """Store or remove the task of an offer.json, and wake the site's long polls.
 
-        Never change the dicts in `_listed`, because other threads read them; replace them by new
-        dicts.
+        Other threads read the dicts in `_by_site`, so they are replaced rather than changed.
         """
         old = self._tasks.pop(offer, None)
         if old is not None:

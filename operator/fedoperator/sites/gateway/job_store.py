@@ -1,8 +1,7 @@
-"""The work of all sites on a cluster: the remote Jobs and FederatedSites of one namespace.
+"""The task store on a cluster: the remote Jobs and FederatedSites of one namespace.
 
-The operator creates and deletes remote Jobs. The gateway writes the status of remote Jobs, as
-Kubernetes' Job controller does for other Jobs. Events only say that something has changed: the
-gateway then lists all objects again.
+The operator creates and deletes remote Jobs, and the gateway writes their status, as the Job
+controller does for others. A watch event only triggers a new list of all objects.
 """
 
 import asyncio
@@ -19,24 +18,17 @@ import kopf
 from fedoperator.api import GROUP, VERSION
 from fedoperator.api import site as site_api
 from fedoperator.kube import errors
-from fedoperator.kube.api_session import Object
 from fedoperator.kube.async_client import AsyncKubeClient
 from fedoperator.kube.informer import WatchSpec
-from fedoperator.resources.labels import (
-    OFFER_ANNOTATION,
-    SITE_LABEL,
-    TRAINING_LABEL,
-    is_remote,
-    is_user_copy,
-)
+from fedoperator.resources.labels import OFFER_ANNOTATION, SITE_LABEL, is_remote, is_user_copy
+from fedoperator.resources.metadata import Object, is_deleting
 from fedoperator.resources.remote_job_status import build_status, read_progress
 from fedoperator.resources.site_protocol import InvalidOffer, Offer, Progress
 from fedoperator.sites.gateway.errors import RequestError
 from fedoperator.sites.gateway.task_store import SiteTask, TaskWithdrawn
 
 MIN_LIST_INTERVAL = 0.5
-"""Minimum seconds between two lists of all objects, while the operator makes or deletes many
-Jobs."""
+"""Minimum seconds between lists, for when the operator creates or deletes many Jobs."""
 
 RETRY_DELAY = 3.0
 """Seconds after which the gateway repeats a failed list of all objects."""
@@ -52,22 +44,20 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class RemoteJob:
-    """A remote Job as the API server stores it, and the work that the Job describes for a site."""
+    """A remote Job as the API server stores it, and the task that it describes."""
 
     document: Object
     task: SiteTask
 
     @classmethod
     def from_document(cls, document: Object) -> Self:
-        """Raises Unfit."""
+        """Raises InvalidOffer."""
         metadata = document["metadata"]
         text = (metadata.get("annotations") or {}).get(OFFER_ANNOTATION, "null")
         try:
             offer = Offer.from_document(json.loads(text))
         except json.JSONDecodeError as error:
-            raise InvalidOffer(
-                "OfferInvalid", f"the annotation {OFFER_ANNOTATION} is no JSON: {error}"
-            ) from error
+            raise InvalidOffer(f"the annotation {OFFER_ANNOTATION} is not JSON: {error}") from error
         site, progress = metadata["labels"][SITE_LABEL], read_progress(document)
         return cls(document, SiteTask(site=site, offer=offer, progress=progress))
 
@@ -81,8 +71,7 @@ class RemoteJob:
 
 
 class JobTaskStore:
-    """Implements the protocol `Works` with the remote Jobs of a namespace. sites: the
-    FederatedSites by name. is_known: set after the gateway has first listed all objects."""
+    """A `TaskStore` of remote Jobs. `synced` is set after the first list, which fills `sites`."""
 
     def __init__(self, cluster: AsyncKubeClient, namespace: str) -> None:
         self._cluster = cluster
@@ -97,7 +86,7 @@ class JobTaskStore:
 
     def site_keys(self) -> Mapping[str, list[str]]:
         if not self.synced.is_set():
-            message = "the gateway does not know all work yet; try again"
+            message = "the gateway is still starting; try again"
             raise RequestError(503, "GatewayStarting", message)
         return {name: site["spec"]["keys"] for name, site in self.sites.items()}
 
@@ -120,7 +109,7 @@ class JobTaskStore:
                 await self.refresh()
             except errors.ClusterError as error:
                 raise _not_stored_error(task, error) from error
-        raise _not_stored_error(task, "others change the Job all the time")
+        raise _not_stored_error(task, "the Job keeps changing")
 
     async def write_site_status(self, site: Object, status: Object) -> None:
         """Write the status of a FederatedSite. Raises ClusterError."""
@@ -150,7 +139,7 @@ class JobTaskStore:
                 await self.refresh()
                 await asyncio.sleep(MIN_LIST_INTERVAL)
             except errors.ClusterError as error:
-                _log.warning("not listed", extra={"reason": error.reason, "said": str(error)})
+                _log.warning("failed to list", extra={"reason": error.reason, "error": str(error)})
                 await asyncio.sleep(RETRY_DELAY)
                 continue
             with contextlib.suppress(TimeoutError):
@@ -181,8 +170,7 @@ class JobTaskStore:
             await self._fail_invalid_job(document, reason)
 
     async def _put_status(self, job: RemoteJob, progress: Progress) -> bool:
-        """Write the status of a Job. Returns False if the Job is gone, or somebody else has changed
-        it. Raises ClusterError."""
+        """Write a Job's status; False if the Job is gone or has changed. Raises ClusterError."""
         status = build_status(job.document, progress, datetime.now(UTC))
         try:
             written = await self._cluster.put_status("Job", job.document, status)
@@ -195,16 +183,14 @@ class JobTaskStore:
         return True
 
     async def _fail_invalid_job(self, document: Object, error: InvalidOffer) -> None:
-        """Set a Job to failed because the gateway cannot read its offer, which another version of
-        the operator has written. The operator's next attempt has a new offer."""
+        """Fail a Job whose offer another version wrote; the next attempt gets a new one."""
         if not read_progress(document).is_finished:
             progress = Progress(state="Failed", reason=error.reason, message=str(error))
             status = build_status(document, progress, datetime.now(UTC))
             await self._cluster.put_status("Job", document, status)
 
     def _set_jobs(self, jobs: dict[str, RemoteJob]) -> None:
-        """Store the listed Jobs, and wake the waiting requests of each site whose work has
-        changed."""
+        """Store the Jobs, and wake the long polls of each site whose tasks have changed."""
         before, self._jobs = self._by_site, jobs
         listed: dict[str, dict[str, SiteTask]] = {}
         for name, job in jobs.items():
@@ -217,10 +203,7 @@ class JobTaskStore:
     async def _on_event(
         self, type: str | None, body: Mapping[str, Any], memo: kopf.Memo, **_: Any
     ) -> None:
-        """List all objects again, unless only an object's status has changed, which the gateway
-        itself writes.
-
-        memo: kopf's memory of the object."""
+        """Trigger a new list unless only the status changed, which the gateway writes itself."""
         before, memo["generation"] = memo.get("generation"), body["metadata"].get("generation")
         if type != "MODIFIED" or memo["generation"] != before:
             self._loop.call_soon_threadsafe(self._dirty.set)
@@ -231,16 +214,11 @@ def _resource_version(document: Object) -> int:
 
 
 def _is_wanted(job: Object) -> bool:
-    """Whether the operator has made this remote Job and still wants its work."""
-    training = job["metadata"]["labels"].get(TRAINING_LABEL, "")
-    return (
-        is_remote(job)
-        and "deletionTimestamp" not in job["metadata"]
-        and not is_user_copy(job, training)
-    )
+    """Whether the operator has created this remote Job and still wants its result."""
+    return is_remote(job) and not is_deleting(job) and not is_user_copy(job)
 
 
 def _not_stored_error(task: SiteTask, why: object) -> RequestError:
-    _log.warning("not written", extra={"work": task.offer.id, "said": str(why)})
-    message = "the coordinator cannot store the progress of this work now; try again"
+    _log.warning("failed to write progress", extra={"offer": task.offer.id, "error": str(why)})
+    message = "the coordinator cannot store this task's progress right now; try again"
     return RequestError(503, "ProgressNotStored", message)

@@ -1,5 +1,4 @@
-"""Runs the gateway's HTTP server until SIGTERM, together with tasks that watch for changes of the
-sites' work."""
+"""Runs the gateway's HTTP server and background tasks until SIGTERM, then shuts down gracefully."""
 
 import asyncio
 import logging
@@ -14,7 +13,7 @@ from fedoperator.sites.gateway.errors import shorten_parse_errors
 from fedoperator.sites.gateway.server import Gateway
 
 SHUTDOWN_GRACE = 5.0
-"""Seconds for which open transfers may go on after SIGTERM."""
+"""Seconds for which open transfers may continue after SIGTERM."""
 
 IO_THREADS = 32
 """Number of threads that read and write files, so that a slow disk does not stop other requests."""
@@ -30,11 +29,10 @@ async def serve(
     *background: Coroutine[None, None, None],
     on_shutdown: Callable[[], Awaitable[None]] | None = None,
 ) -> None:
-    """Answer requests until SIGTERM. application: the HTTP application of `gateway`. follow: tasks
-    that run until SIGTERM; an error of one task ends the gateway. last_look: called after SIGTERM
-    to read the work once more, so that sites learn that the training has ended.
+    """Serve `application` until SIGTERM; an error in a `background` task ends the gateway.
 
-    On SIGTERM the gateway answers the sites that wait for work, and lets transfers go on for GRACE.
+    After SIGTERM, `on_shutdown` reads the tasks once more, so that sites learn that the training
+    has ended. Long polls are then answered, and transfers get SHUTDOWN_GRACE to finish.
     """
     loop, stopped = asyncio.get_running_loop(), asyncio.Event()
     loop.set_default_executor(ThreadPoolExecutor(IO_THREADS))

@@ -1,5 +1,5 @@
-"""Notes which sites stop asking for work; the work of such a site waits with the reason SiteAway,
-and does not fail."""
+"""Tracks which sites have stopped polling. Their tasks wait with reason SiteAway, and do not
+fail."""
 
 import asyncio
 from collections import defaultdict
@@ -11,8 +11,7 @@ DEFAULT_TIMEOUT = timedelta(seconds=90)
 
 
 class SiteLiveness:
-    """The time of each site's last request. silence: time without a request after which a site is
-    away."""
+    """The time of each site's last request. After `timeout` without one, a site is away."""
 
     def __init__(self, timeout: timedelta = DEFAULT_TIMEOUT) -> None:
         self._timeout = timeout
@@ -23,8 +22,7 @@ class SiteLiveness:
         self._open_requests: defaultdict[str, set[asyncio.Task[Any]]] = defaultdict(set)
 
     def track_request(self, site: str, agent: str) -> bool:
-        """Count the site as connected until its present request is answered completely. Returns
-        whether the site was away before. agent: version of the site's agent."""
+        """Count the site as connected during the current request; return whether that is new."""
         request = asyncio.current_task()
         assert request is not None
         new = site not in self._last_seen or self.away_message(site) is not None
@@ -49,11 +47,11 @@ class SiteLiveness:
         return True if site in self._last_seen else None
 
     def away_message(self, site: str) -> str | None:
-        """A sentence for the user if the site is away, else None."""
+        """A message for the user if the site is away, else None."""
         last = self._last_seen.get(site, self._started_at)
         if self._open_requests[site] or datetime.now(UTC) - last < self._timeout:
             return None
         time = f"{last:%Y-%m-%d %H:%M} UTC"
         if site in self._last_seen:
-            return f"{site} was last heard at {time}; its pods may still run"
+            return f"{site} was last seen at {time}; its pods may still run"
         return f"{site} has not connected since {time}, when the gateway started; start its agent"

@@ -14,8 +14,7 @@ STATES: tuple[str, ...] = get_args(SiteStatus.model_fields["state"].annotation)
 
 
 class GatewayMetrics:
-    """Counts the requests of sites, and the bytes that sites send and receive. states: returns the
-    state of each FederatedSite."""
+    """Counts requests and bytes; `states` yields the state of each FederatedSite."""
 
     def __init__(self, states: Callable[[], Iterable[str]]) -> None:
         prometheus_client.disable_created_metrics()  # type: ignore[no-untyped-call]
@@ -47,12 +46,11 @@ class GatewayMetrics:
         )
 
     async def on_response(self, request: web.BaseRequest, response: web.StreamResponse) -> None:
-        """Count a request; aiohttp calls `on_response` before it sends the body of the answer."""
+        """Count a request; aiohttp calls `on_response` before it sends the body of the response."""
         self.count(response.status, request.content.total_bytes, response.content_length or 0)
 
     def count(self, code: int, received: int, sent: int) -> None:
-        """Count a request of `received` bytes, and its answer of `sent` bytes with the status
-        `code`."""
+        """Count a request of `received` bytes and its response of `sent` bytes."""
         self._requests.labels(str(code)).inc()
         self._received.inc(received)
         self._sent.inc(sent)

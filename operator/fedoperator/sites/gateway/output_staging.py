@@ -1,16 +1,13 @@
-"""The folders in which outputs of sites arrive: updates, evaluations and initial models.
+"""Stages the outputs that sites upload: updates, evaluations and initial models.
 
-An output arrives in a temporary folder beside its final place. The receipt of an output arrives
-last, and then one rename publishes the folder, as `fedtrain.files.publication` does for pods. The
-aggregator removes temporary folders that are never published. Every method of `StagedOutput` may block
-while it waits for the disk.
+An output arrives in a temporary folder beside its destination. Its receipt comes last, and then one
+rename publishes the folder, as for pods. The aggregator removes folders that are never published.
+Every method may block on the disk.
 """
 
-import errno
 import hashlib
 import os
 import re
-import secrets
 import shutil
 import time
 from collections.abc import Mapping
@@ -18,6 +15,7 @@ from dataclasses import dataclass
 from io import FileIO
 from pathlib import Path
 
+from fedoperator.common.files import sync_directory, write_atomic
 from fedoperator.resources.site_protocol import Offer
 from fedoperator.sites.gateway import upload_validation
 from fedoperator.sites.gateway.errors import RequestError, unknown_folder_error
@@ -28,8 +26,7 @@ MAX_FILES = 40
 """Maximum number of files in an output."""
 
 MAX_FOLDERS = 4
-"""Maximum number of temporary folders for the output of one task. An agent asks for a new one if
-it has not received the name of the last."""
+"""Staging folders per task. An agent asks for another if it missed the name of the last one."""
 
 _LABELS: Mapping[Role, str] = {
     Role.EVALUATE: contract.EVALUATION_LABEL,
@@ -37,13 +34,11 @@ _LABELS: Mapping[Role, str] = {
     Role.ALONE: contract.ALONE_LABEL,
     Role.OPEN: contract.OPENING_LABEL,
 }
-_NO_SYNC = frozenset({errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP})
 
 
 @dataclass(frozen=True, slots=True)
 class StagedOutput:
-    """The output of the task that `offer` describes. root: the training's folder on the
-    exchange."""
+    """The output of one task; `root` is the training's folder on the exchange volume."""
 
     root: Path
     offer: Offer
@@ -66,7 +61,7 @@ class StagedOutput:
         return name
 
     def open_file(self, folder: str, file: str) -> FileIO:
-        """Open a file of the output for writing. Raises RequestRefused."""
+        """Open a file of the output for writing. Raises RequestError."""
         path = self._find_folder(folder) / file
         if len(os.listdir(path.parent)) >= MAX_FILES and not path.exists():
             raise RequestError(400, "TooManyFiles", f"an output has at most {MAX_FILES} files")
@@ -75,27 +70,25 @@ class StagedOutput:
 
     def publish(self, folder: str, text: str) -> str:
         """Publish the output with the receipt `text`, and return the published receipt. If two
-        agents send the same output, the gateway publishes only the output whose receipt arrives
-        first. Raises RequestRefused.
-        """
+        agents send the same output, the first receipt wins. Raises RequestError."""
         if (first := self.read_published_receipt()) is not None:
             return first
         files = upload_validation.expected_files(self.offer, text)
         temporary = self._find_folder(folder)
         missing = [name for name, size in files.items() if not _is_complete(temporary / name, size)]
         if missing:
-            message = f"bytes are missing in {', '.join(missing)[:200]}; send these files again"
+            message = f"incomplete files: {', '.join(missing)[:200]}; send them again"
             raise RequestError(409, "OutputIncomplete", message, missing)
-        _write_durably(temporary / self.offer.receipt_name, text)
+        # Two requests may be publishing the same folder.
+        write_atomic(temporary / self.offer.receipt_name, text, durable=True, concurrent=True)
         try:
-            # The rename fails if the output is published already, because a rename replaces only
-            # empty folders.
+            # This fails if the output is already published: a rename replaces only empty folders.
             temporary.rename(self._destination)
         except OSError:
             if (first := self.read_published_receipt()) is None:
                 raise
             return first
-        _sync(self._destination.parent)
+        sync_directory(self._destination.parent)
         return text
 
     @property
@@ -108,14 +101,14 @@ class StagedOutput:
 
     @property
     def _id_hash(self) -> str:
-        """A hash of the work's id, with which the names of its temporary folders begin."""
+        """A hash of the task's id, with which the names of its temporary folders begin."""
         return hashlib.sha256(self.offer.id.encode()).hexdigest()[:16]
 
     def _staging_path(self, name: str) -> Path:
         return self._destination.parent / f"{self._prefix}{name}"
 
     def _find_folder(self, name: str) -> Path:
-        """The temporary folder `name` of this work. Raises RequestRefused."""
+        """The temporary folder `name` of this work. Raises RequestError."""
         folder = self._staging_path(name)
         if not re.fullmatch(f"{self._id_hash}[0-9a-f]{{16}}", name) or not folder.is_dir():
             raise unknown_folder_error()
@@ -124,27 +117,3 @@ class StagedOutput:
 
 def _is_complete(path: Path, size: int | None) -> bool:
     return path.is_file() and size in (None, path.stat().st_size)
-
-
-def _write_durably(path: Path, text: str) -> None:
-    """Write a file under a temporary name and rename it, because two requests may publish the same
-    folder."""
-    unfinished = path.with_name(f".{path.name}-{secrets.token_hex(8)}")
-    with open(unfinished, "x", encoding="utf-8") as file:
-        file.write(text)
-        file.flush()
-        os.fsync(file.fileno())
-    unfinished.replace(path)
-    _sync(path.parent)
-
-
-def _sync(folder: Path) -> None:
-    """Flush the names in a folder to the disk, if the file system can."""
-    fd = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        os.fsync(fd)
-    except OSError as error:
-        if error.errno not in _NO_SYNC:
-            raise
-    finally:
-        os.close(fd)

@@ -1,5 +1,4 @@
-"""Reads the bodies of sites' requests, and writes the pieces of a file to the disk while they
-arrive."""
+"""Reads request bodies, and writes uploaded chunks to disk as they arrive."""
 
 import asyncio
 import os
@@ -11,15 +10,14 @@ from fedoperator.sites.chunks import Chunk, crc32
 from fedoperator.sites.gateway.errors import RequestError
 
 BATCH_BYTES = 256 * 1024
-"""Bytes of a request's body that the gateway collects in memory before it writes them; a thousand
-sites may send at the same time."""
+"""Bytes buffered per request before writing; 1,000 sites may be uploading at once."""
 
 READ_TIMEOUT = 60.0
 """Seconds without a byte after which the gateway gives a request up."""
 
 
 async def read_text(request: web.Request) -> str:
-    """The whole body of a small request. Raises RequestRefused."""
+    """The whole body of a small request. Raises RequestError."""
     try:
         async with asyncio.timeout(READ_TIMEOUT):
             return (await request.read()).decode()
@@ -30,25 +28,25 @@ async def read_text(request: web.Request) -> str:
 
 
 async def receive_chunk(request: web.Request, file: FileIO, chunk: Chunk) -> int:
-    """Write the body to the piece's place in the file, flush it, and return the body's CRC-32.
+    """Write the body to the chunk's place in the file, flush it, and return the body's CRC-32.
 
-    Raises RequestRefused if the body has another length than the piece, and ConnectionError if the
+    Raises RequestError if the body has another length than the chunk, and ConnectionError if the
     connection breaks.
     """
     offset, crc = chunk.start, 0
     while batch := await _read_batch(request):
         if offset + len(batch) > chunk.stop:
-            raise damaged_chunk_error(f"the piece has more than {chunk.size} bytes")
+            raise damaged_chunk_error(f"the chunk has more than {chunk.size} bytes")
         crc = await asyncio.to_thread(_write, file, batch, offset, crc)
         offset += len(batch)
     if offset != chunk.stop:
-        raise damaged_chunk_error(f"the piece has {offset - chunk.start} bytes, not {chunk.size}")
+        raise damaged_chunk_error(f"the chunk has {offset - chunk.start} bytes, not {chunk.size}")
     await asyncio.to_thread(lambda: os.fdatasync(file.fileno()))
     return crc
 
 
 def damaged_chunk_error(message: str) -> RequestError:
-    return RequestError(400, "DamagedPiece", f"{message}; send the piece again")
+    return RequestError(400, "DamagedPiece", f"{message}; send the chunk again")
 
 
 async def _read_batch(request: web.Request) -> bytearray:
@@ -66,7 +64,7 @@ async def _read_batch(request: web.Request) -> bytearray:
 
 
 def _write(file: FileIO, data: bytearray, offset: int, crc: int) -> int:
-    """Write the data at the offset `offset`. Returns the CRC-32 of the piece so far.
+    """Write the data at the offset `offset`. Returns the CRC-32 of the chunk so far.
 
     Each request has a `FileIO` of its own. If the request is cancelled, its closed `FileIO` refuses
     a late write. A file descriptor could belong to another file by then.

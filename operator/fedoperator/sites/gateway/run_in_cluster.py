@@ -1,4 +1,4 @@
-"""The gateway of a cluster: a pod with the exchange's volume, behind an ingress that ends TLS."""
+"""Runs the gateway on a cluster, in a pod with the exchange volume behind a TLS ingress."""
 
 import asyncio
 from collections.abc import Iterator
@@ -8,8 +8,7 @@ from pathlib import Path
 
 from aiohttp import web
 
-from fedoperator.controller import health
-from fedoperator.kube import api_session
+from fedoperator.kube import api_session, probes
 from fedoperator.kube.async_client import AsyncKubeClient
 from fedoperator.kube.informer import Informer
 from fedoperator.sites.gateway import lifecycle, site_status
@@ -20,12 +19,13 @@ from fedoperator.sites.gateway.server import Gateway
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GatewaySettings:
-    """The settings of a cluster's gateway.
+    """The settings of a gateway on a cluster.
 
-    namespace: the namespace of the trainings and of this pod. exchange: folder at which the
-    exchange, the volume with models and updates, is mounted. host: address on which the gateway
-    listens, or None for all addresses. port: port for the requests of sites. metrics_port: port for
-    Prometheus and the kubelet. silence: time without a request after which a site is away."""
+    Args:
+        host: The address to listen on, or None for all.
+        port, metrics_port: For sites, and for Prometheus and the kubelet.
+        silence: Time without a request after which a site is away.
+    """
 
     namespace: str
     exchange: Path
@@ -37,36 +37,32 @@ class GatewaySettings:
 
 async def serve(settings: GatewaySettings) -> None:
     """Answer the requests of sites until SIGTERM."""
-    configuration = await api_session.load_config()
-    session = api_session.ApiSession(configuration)
+    config = await api_session.load_config()
+    session = api_session.ApiSession(config)
     store = JobTaskStore(AsyncKubeClient(session), settings.namespace)
     gateway = Gateway(store, settings.exchange, settings.silence)
-    informer = Informer(
-        configuration, asyncio.get_running_loop(), settings.namespace, store.watches()
-    )
+    informer = Informer(config, asyncio.get_running_loop(), settings.namespace, store.watches())
     metrics = GatewayMetrics(store.site_states)
 
-    def dead() -> Iterator[str]:
-        stale = informer.find_stale_watch()
-        if stale is not None:
+    def liveness() -> Iterator[str]:
+        if stale := informer.find_stale_watch():
             yield stale
 
-    def unready() -> Iterator[str]:
+    def readiness() -> Iterator[str]:
         if not store.synced.is_set():
             yield "the gateway has not listed the remote Jobs and FederatedSites yet"
 
     async def watch() -> None:
-        # Start kopf after the first list of all objects, because kopf looks for CRDs only at its
-        # start.
+        # kopf discovers CRDs only at startup, so wait until a list has shown that they exist.
         await store.synced.wait()
         await informer.run()
 
     application = gateway.build_app()
     application.on_response_prepare.append(metrics.on_response)
-    probes = web.AppRunner(health.build_app(metrics.render, dead, unready), access_log=None)
-    await probes.setup()
+    admin = web.AppRunner(probes.build_app(metrics.render, liveness, readiness), access_log=None)
+    await admin.setup()
     try:
-        await web.TCPSite(probes, settings.host, settings.metrics_port).start()
+        await web.TCPSite(admin, settings.host, settings.metrics_port).start()
         await lifecycle.serve(
             gateway,
             application,
@@ -77,5 +73,5 @@ async def serve(settings: GatewaySettings) -> None:
             site_status.sync_forever(store, gateway.liveness, gateway.slots),
         )
     finally:
-        await probes.cleanup()
+        await admin.cleanup()
         await session.close()

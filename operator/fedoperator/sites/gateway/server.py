@@ -1,15 +1,15 @@
-"""Answers the requests of sites.
+"""The gateway's HTTP API.
 
-    GET  /v1/offers?after=MARK      returns all work of the site, after a change or 25 s.
-    PUT  /v1/offers/ID              stores the progress of the work that the site reports.
-    GET  /v1/offers/ID/model/FILE   returns a file of the global model that the work needs.
-    GET  /v1/offers/ID/base/FILE    returns a file of the base model that the work's offer names.
-    POST /v1/offers/ID/output       makes a temporary folder for the output of the work.
-    PUT  /v1/offers/ID/output/FILE  stores a piece of the output; a receipt publishes the output.
+    GET  /v1/offers?after=MARK      lists the site's tasks, after a change or 25 s.
+    PUT  /v1/offers/ID              stores the progress that the site reports.
+    GET  /v1/offers/ID/model/FILE   returns a file of the task's global model.
+    GET  /v1/offers/ID/base/FILE    returns a file of the task's base model.
+    POST /v1/offers/ID/output       creates a staging folder for the task's output.
+    PUT  /v1/offers/ID/output/FILE  stores a chunk of the output; the receipt publishes it.
 
-Every request has the site's key in the header `Authorization`; see `fedoperator.sites.keys`. A site
-sees only its own work, and cannot find out whether other sites have work. The header
-`Fedtrain-Agent-Id` tells two agents with one key apart; see `twins`.
+Every request carries the site's key in `Authorization`; see `sites.keys`. A site sees only its own
+tasks, and cannot find out whether others have any. `Fedtrain-Agent-Id` tells two agents with one
+key apart; see `duplicate_agents`.
 """
 
 import asyncio
@@ -27,6 +27,7 @@ from typing import Any
 from aiohttp import web
 
 from fedoperator.common import escape
+from fedoperator.resources.metadata import format_time
 from fedoperator.resources.site_protocol import Offer, Progress
 from fedoperator.rounds.observed import SITE_AWAY
 from fedoperator.sites import keys
@@ -41,8 +42,7 @@ from fedoperator.sites.gateway.transfer_handlers import TransferHandlers
 from fedoperator.sites.gateway.upload_validation import RECEIPT_LIMIT
 
 LONG_POLL_TIMEOUT = 25.0
-"""Seconds for which the gateway keeps a request for work open until the work changes. Load
-balancers close silent connections after 60 s."""
+"""Seconds that a request for offers waits for a change; load balancers cut it off after 60."""
 
 _log = logging.getLogger(__name__)
 
@@ -51,9 +51,11 @@ Handler = Callable[[web.Request, str], Awaitable[web.StreamResponse]]
 
 
 class Gateway:
-    """The gateway's HTTP application. exchange: the folder with the models and updates of all
-    trainings. silence: time without a request after which a site is away. base: the folder with the
-    base model under `fedtrain run`, where it is not on the exchange."""
+    """The gateway's HTTP application.
+
+    `exchange` holds the models and updates of all trainings. `base` is the folder of the base model
+    under `fedtrain run`, which keeps it elsewhere.
+    """
 
     def __init__(
         self,
@@ -88,18 +90,17 @@ class Gateway:
         return application
 
     async def shut_down(self, grace: float) -> None:
-        """Answer all sites that wait for work, and let transfers go on for at most `grace` seconds.
+        """Answer all long polls, and give transfers up to `grace` seconds to finish.
 
-        Each connection closes after its present request. The site's next request waits at the
-        listening socket until the next gateway runs.
+        Each connection closes after its current request, and the site's next request waits at the
+        listening socket for the next gateway.
         """
         self._shutting_down.set()
         if requests := self.liveness.open_requests():
             await asyncio.wait(requests, timeout=grace)
 
     async def monitor_liveness(self) -> None:
-        """Until the task is cancelled, note in the progress of a silent site's work that the site
-        is away."""
+        """Put the tasks of silent sites on hold, until cancelled."""
         while True:
             await asyncio.sleep(self._liveness_timeout.total_seconds() / 20)
             for site, tasks in self._store.tasks_by_site().items():
@@ -107,7 +108,7 @@ class Gateway:
                 for task in tasks.values():
                     if message is not None and task.progress.reason != SITE_AWAY:
                         with contextlib.suppress(RequestError):
-                            # Ignore withdrawn work; `monitor_liveness` soon repeats a failed write.
+                            # Ignore a withdrawn task; the next pass repeats a failed write.
                             await update_progress(
                                 self._store, task, task.progress.with_hold(SITE_AWAY, message)
                             )
@@ -115,8 +116,7 @@ class Gateway:
     def _require_auth(
         self, handler: Handler
     ) -> Callable[[web.Request], Awaitable[web.StreamResponse]]:
-        """Wrap a handler: check the site's key in a request, then call the handler with the name of
-        the site."""
+        """Wrap a handler so that it gets the name of the authenticated site."""
 
         async def answer(request: web.Request) -> web.StreamResponse:
             site = keys.authenticate(
@@ -143,26 +143,24 @@ class Gateway:
         if not agent or await slot.admit(agent):
             return
         if _is_open(request):  # otherwise this is a late request of an agent that has ended
-            slot.record_duplicate(datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ"))
+            slot.record_duplicate(format_time(datetime.now(UTC)))
             _log.warning("%s: refused a second agent with this site's key; ask its owner", site)
         raise RequestError(423, "SecondAgent", f"another agent is connected as {site}")
 
     async def _mark_connected(self, request: web.Request, site: str) -> None:
-        """Note that the site is connected, and restore the progress of its work if the site was
-        away."""
+        """Note that the site is connected, and take its tasks off hold."""
         agent = escape.line(request.headers.get("Fedtrain-Agent", "unknown")[:40])
         is_other_version = self.liveness.agent_versions.get(site) != agent
         if self.liveness.track_request(site, agent) or is_other_version:
-            _log.info("%s has connected; its agent has version %s", site, agent)
+            _log.info("%s has connected with agent version %s", site, agent)
         for task in self._store.tasks_by_site().get(site, {}).values():
             if task.progress.reason == SITE_AWAY:
                 with contextlib.suppress(RequestError):
-                    # Ignore withdrawn work; the site's next request repeats a failed write.
+                    # Ignore a withdrawn task; the site's next request repeats a failed write.
                     await update_progress(self._store, task, task.progress.without_hold())
 
     async def _handle_list(self, request: web.Request, site: str) -> web.StreamResponse:
-        """Answer with all work of the site. If the site knows all its work already, first wait for
-        a change."""
+        """List the site's tasks, first waiting for a change if it already knows them all."""
         agent, slot = _agent_id(request), self.slots[site]
         # An agent returns the mark unread, so the mark can also carry the nonce of a challenge.
         cursor, _, nonce = request.query.get("after", "").partition(".")
@@ -232,7 +230,7 @@ def _add_second_agent(listing: dict[str, Any], slot: AgentSlot) -> dict[str, Any
 def _build_offer_list(
     tasks: Mapping[str, SiteTask], exchange: Path, base_models: BaseModels
 ) -> dict[str, Any]:
-    """The answer to a request for work: all work of the site, and `mark`, a hash of this work."""
+    """The site's tasks, and `mark`, a hash of them that the agent uses as its cursor."""
     offers = {}
     for name, task in sorted(tasks.items()):
         try:
@@ -249,8 +247,7 @@ def _build_offer_list(
 
 
 def _describe_base(offer: Offer, base_models: BaseModels) -> dict[str, Any]:
-    """The sizes of the base model's files, and the offer with their sum, which the consent
-    covers."""
+    """The sizes of the base model's files, and the offer with their sum for the consent."""
     assert offer.base is not None
     sizes = {name: path.stat().st_size for name, path in base_models.find_files(offer).items()}
     base = offer.base.model_copy(update={"size": sum(sizes.values())})

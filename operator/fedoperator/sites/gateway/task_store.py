@@ -1,5 +1,4 @@
-"""The interface to the work of all sites, which is stored in files of `fedtrain run --listen` or in
-remote Jobs of a cluster."""
+"""The interface to the tasks of all sites and their progress."""
 
 import asyncio
 from collections.abc import Collection, Mapping
@@ -11,13 +10,12 @@ from fedoperator.sites.gateway.errors import withdrawn_error
 
 
 class TaskWithdrawn(Exception):
-    """The coordinator has withdrawn the work."""
+    """The coordinator has withdrawn the task."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SiteTask:
-    """One task of a participant at a site. progress: the task's progress, as the coordinator knows
-    it."""
+    """A task at a site, with its progress as the coordinator knows it."""
 
     site: str
     offer: Offer
@@ -25,24 +23,23 @@ class SiteTask:
 
 
 class TaskStore(Protocol):
-    """Reads the work of all sites, and stores its progress. The gateway calls all methods in its
-    event loop."""
+    """Reads tasks and stores their progress. All methods are called in the gateway's event loop."""
 
     def site_keys(self) -> Mapping[str, Collection[str]]:
         """The digests of each site's keys."""
 
     def tasks_by_site(self) -> Mapping[str, Mapping[str, SiteTask]]:
-        """All work of all sites: name of the site → `Offer.id` → work."""
+        """Site → offer id → task."""
 
     def change_event(self, site: str) -> asyncio.Event:
-        """An event that is set at the next change of the site's work."""
+        """An event that is set at the next change of the site's tasks."""
 
     async def write_progress(self, task: SiteTask, progress: Progress) -> None:
-        """Store the progress of the work. Raises WorkWithdrawn."""
+        """Store the progress of the task. Raises TaskWithdrawn."""
 
 
 def get_task(store: TaskStore, site: str, offer_id: str) -> SiteTask:
-    """The site's work whose `Offer.id` is `offer_id`. Raises RequestRefused."""
+    """Look up one of the site's tasks. Raises RequestError."""
     task = store.tasks_by_site().get(site, {}).get(offer_id)
     if task is None:
         raise withdrawn_error(offer_id)
@@ -50,7 +47,7 @@ def get_task(store: TaskStore, site: str, offer_id: str) -> SiteTask:
 
 
 async def update_progress(store: TaskStore, task: SiteTask, progress: Progress) -> None:
-    """Store new progress, unless the work is over. Raises RequestRefused for withdrawn work."""
+    """Store new progress, unless the task is over. Raises RequestError for a withdrawn task."""
     current = get_task(store, task.site, task.offer.id)
     if current.progress.is_finished or progress == current.progress:
         return

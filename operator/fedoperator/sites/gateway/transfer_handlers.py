@@ -22,15 +22,13 @@ from fedtrain import contract
 from fedtrain.contract import MANIFEST_FILE
 
 EXCHANGE_FULL, EXCHANGE_FAILED = "ExchangeFull", "ExchangeFailed"
-"""The reasons with which work waits because its output cannot be written to the exchange's
-volume."""
+"""The reasons for which a task is on hold while its output cannot be written."""
 
 _log = logging.getLogger(__name__)
 
 
 class TransferHandlers:
-    """Answers the requests of sites that fetch or send files. exchange: the folder with the models
-    and updates of all trainings."""
+    """Handles downloads from, and uploads to, the exchange volume."""
 
     def __init__(self, store: TaskStore, exchange: Path, base_models: BaseModels) -> None:
         self._store = store
@@ -38,86 +36,82 @@ class TransferHandlers:
         self._base_models = base_models
 
     async def send_model_file(self, request: web.Request, site: str) -> web.StreamResponse:
-        """Send a file of the global model that the work needs, or only the bytes that the header
-        `Range` names."""
-        work = get_task(self._store, site, request.match_info["id"])
-        model, file = await self._find_model(work), request.match_info["file"]
+        """Send a file of the task's global model, or the bytes in `Range`."""
+        task = get_task(self._store, site, request.match_info["id"])
+        model, file = await self._find_model(task), request.match_info["file"]
         if file not in model.sizes:
-            raise RequestError(404, "FileUnknown", f"{file[:200]!r} is no file of this model")
+            raise RequestError(404, "FileUnknown", f"{file[:200]!r} is not part of this model")
         if file == MANIFEST_FILE:
             return web.Response(body=model.manifest, content_type="application/json")
         if not await asyncio.to_thread((model.folder / file).is_file):
-            raise withdrawn_error(work.offer.id)  # the aggregator deletes the models of old rounds
+            raise withdrawn_error(task.offer.id)  # the aggregator deletes the models of old rounds
         return web.FileResponse(model.folder / file)
 
     async def send_base_file(self, request: web.Request, site: str) -> web.StreamResponse:
-        """Send a file of the base model that the work's offer names, or the bytes in `Range`."""
-        work, file = (
+        """Send a file of the base model that the task's offer names, or the bytes in `Range`."""
+        task, file = (
             get_task(self._store, site, request.match_info["id"]),
             request.match_info["file"],
         )
-        files = await asyncio.to_thread(self._base_models.find_files, work.offer)
+        files = await asyncio.to_thread(self._base_models.find_files, task.offer)
         if file not in files:
             raise RequestError(404, "FileUnknown", f"the base model has no file {file[:200]!r}")
         return web.FileResponse(files[file])
 
     async def start_upload(self, request: web.Request, site: str) -> web.StreamResponse:
-        """Make a temporary folder for the site's output. If the output is published already, answer
-        with its receipt."""
-        work, output = self._find_output(request, site)
-        async with self._handle_storage_errors(work):
+        """Create a staging folder, or return the receipt if the output is already published."""
+        task, output = self._find_output(request, site)
+        async with self._handle_storage_errors(task):
             receipt = await asyncio.to_thread(output.read_published_receipt)
             if receipt is not None:
-                return await self._report_success(work, receipt)
+                return await self._report_success(task, receipt)
             folder = await asyncio.to_thread(output.create_folder)
         return web.json_response({"folder": folder}, status=201)
 
     async def receive_file(self, request: web.Request, site: str) -> web.StreamResponse:
-        """Store a piece of the output, or publish the output when its receipt arrives."""
-        work, output = self._find_output(request, site)
+        """Store a chunk of the output, or publish the output when its receipt arrives."""
+        task, output = self._find_output(request, site)
         folder, file = request.query.get("folder", ""), request.match_info["file"]
-        if file == work.offer.receipt_name:
+        if file == task.offer.receipt_name:
             text = await request_body.read_text(request)
-            async with self._handle_storage_errors(work):
+            async with self._handle_storage_errors(task):
                 receipt = await asyncio.to_thread(output.publish, folder, text)
-                return await self._report_success(work, receipt)
+                return await self._report_success(task, receipt)
         chunk, crc = _parse_chunk_headers(request)
-        model = await self._find_model(work)
-        upload_validation.check_file(work.offer.task.role, file, chunk.total, model.tensor_bytes)
-        async with self._handle_storage_errors(work):
+        model = await self._find_model(task)
+        upload_validation.check_file(task.offer.task.role, file, chunk.total, model.tensor_bytes)
+        async with self._handle_storage_errors(task):
             with await asyncio.to_thread(output.open_file, folder, file) as opened:
                 if format_crc(await request_body.receive_chunk(request, opened, chunk)) != crc:
-                    raise request_body.damaged_chunk_error(f"the CRC-32 of the piece is not {crc}")
+                    raise request_body.damaged_chunk_error(f"the CRC-32 of the chunk is not {crc}")
         return web.Response(status=204)
 
-    async def _find_model(self, work: SiteTask) -> ModelFiles:
+    async def _find_model(self, task: SiteTask) -> ModelFiles:
         try:
-            return await asyncio.to_thread(find_model, work.offer.task, self._exchange)
+            return await asyncio.to_thread(find_model, task.offer.task, self._exchange)
         except FileNotFoundError as error:  # the aggregator deletes models of old rounds
-            raise withdrawn_error(work.offer.id) from error
+            raise withdrawn_error(task.offer.id) from error
 
     def _find_output(self, request: web.Request, site: str) -> tuple[SiteTask, StagedOutput]:
-        work = get_task(self._store, site, request.match_info["id"])
-        if work.progress.state == "Failed":
-            raise withdrawn_error(work.offer.id)
-        task = work.offer.task
-        root = self._exchange / contract.training_folder(task.training, task.uid)
-        return work, StagedOutput(root, work.offer)
+        task = get_task(self._store, site, request.match_info["id"])
+        if task.progress.state == "Failed":
+            raise withdrawn_error(task.offer.id)
+        spec = task.offer.task
+        root = self._exchange / contract.training_folder(spec.training, spec.uid)
+        return task, StagedOutput(root, task.offer)
 
-    async def _report_success(self, work: SiteTask, receipt: str) -> web.Response:
-        """Store the results from a published output's receipt as the work's progress, and answer
-        the site with the receipt."""
-        role = work.offer.task.role
+    async def _report_success(self, task: SiteTask, receipt: str) -> web.Response:
+        """Store the results in a published receipt as the task's progress, and return it."""
+        role = task.offer.task.role
         result = result_parsing.trim_result(role, contract.parse_result(role, receipt))
-        await update_progress(self._store, work, Progress(state="Succeeded", result=result))
+        await update_progress(self._store, task, Progress(state="Succeeded", result=result))
         return web.json_response({"receipt": receipt})
 
     @contextlib.asynccontextmanager
-    async def _handle_storage_errors(self, work: SiteTask) -> AsyncIterator[None]:
-        """While the exchange's volume refuses an output, the work waits with the reason
-        ExchangeFull or ExchangeFailed.
+    async def _handle_storage_errors(self, task: SiteTask) -> AsyncIterator[None]:
+        """Keep the task on hold while the exchange volume rejects its output.
 
-        Raises RequestRefused, also if the work was withdrawn in the meantime.
+        Raises RequestError, also if the task has been withdrawn in the meantime.
         """
         try:
             yield
@@ -126,26 +120,26 @@ class TransferHandlers:
         except FileNotFoundError as error:
             raise unknown_folder_error() from error
         except OSError as error:
-            _log.exception("%s: the exchange refuses the output", work.offer.id)
+            _log.exception("%s: cannot write the output to the exchange volume", task.offer.id)
             reason = EXCHANGE_FULL if contract.is_disk_full(error) else EXCHANGE_FAILED
             message = f"the coordinator's exchange cannot be written: {error.strerror}"
-            current = get_task(self._store, work.site, work.offer.id)
-            await update_progress(self._store, work, current.progress.with_hold(reason, message))
+            current = get_task(self._store, task.site, task.offer.id)
+            await update_progress(self._store, task, current.progress.with_hold(reason, message))
             raise RequestError(507 if reason == EXCHANGE_FULL else 503, reason, message) from error
-        current = get_task(self._store, work.site, work.offer.id)
+        current = get_task(self._store, task.site, task.offer.id)
         if current.progress.reason in (EXCHANGE_FULL, EXCHANGE_FAILED):
             await update_progress(self._store, current, current.progress.without_hold())
 
 
 def _parse_chunk_headers(request: web.Request) -> tuple[Chunk, str]:
-    """The piece that a request carries, and its CRC-32. Raises RequestRefused."""
+    """The chunk that a request carries, and its CRC-32. Raises RequestError."""
     try:
         chunk = Chunk.from_content_range(request.headers.get("Content-Range", ""))
     except ValueError as error:
         raise RequestError(400, "PieceInvalid", str(error)) from error
     crc = request.headers.get(CRC_HEADER, "")
     if not re.fullmatch("[0-9a-f]{8}", crc):
-        raise RequestError(400, "PieceInvalid", f"{CRC_HEADER} has no 8 hexadecimal digits")
+        raise RequestError(400, "PieceInvalid", f"{CRC_HEADER} is not 8 hexadecimal digits")
     if chunk.size > MAX_CHUNK_BYTES:
-        raise RequestError(413, "PieceTooLarge", f"a piece has at most {MAX_CHUNK_BYTES} bytes")
+        raise RequestError(413, "PieceTooLarge", f"a chunk has at most {MAX_CHUNK_BYTES} bytes")
     return chunk, crc

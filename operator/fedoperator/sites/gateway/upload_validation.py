@@ -1,5 +1,5 @@
-"""Checks what a site sends as the output of its task: names and sizes of files, and whether the
-receipt fits the task."""
+"""Validates a site's upload: the names and sizes of its files, and that its receipt fits the
+task."""
 
 import json
 
@@ -28,12 +28,10 @@ TEXT_LIMIT = 64 * 1024 * 1024
 """Maximum size of a text file beside an initial model, in bytes."""
 
 UPDATE_EXTRA = 64 * 1024 * 1024
-"""The limit for an update's size is three times the size of its global model, plus UPDATE_EXTRA
-bytes."""
+"""An update may be three times as large as its global model, plus this many bytes."""
 
 _TENSOR_ROLES = frozenset({Role.TRAIN, Role.OPEN})
-"""Roles (kinds of tasks) whose output has tensors as large as the model's: updates, and key
-holders' sums of masks."""
+"""Roles whose output is as large as the model: updates, and key holders' sums of masks."""
 
 _ROUND_FIELDS = (
     "base",
@@ -48,21 +46,17 @@ _ROUND_FIELDS = (
 
 
 def check_file(role: Role, file: str, size: int, model_bytes: int) -> None:
-    """Check the name and size of a file that a site sends as a part of its task's output. size:
-    size of the file in bytes. model: size of the global model's tensors in bytes. Raises
-    RequestRefused."""
+    """Check a file's name and size against the model's size in bytes. Raises RequestError."""
     limit = _size_limit(role, file, model_bytes)
     if limit is None:
-        raise RequestError(400, "FileNotWanted", f"{file[:200]!r} is no file of this output")
+        raise RequestError(400, "FileNotWanted", f"{file[:200]!r} is not part of this output")
     if size > limit:
         raise RequestError(400, "FileTooLarge", f"{file} has {size} bytes; the limit is {limit}")
 
 
 def expected_files(offer: Offer, text: str) -> dict[str, int | None]:
-    """The files that must lie beside the receipt or manifest `text`, with their sizes if known.
-
-    Raises RequestRefused if the text does not fit the offer's task.
-    """
+    """The files that a receipt or manifest promises, with their sizes if known. Raises RequestError
+    if it does not fit the task."""
     task = offer.task
     try:
         return (
@@ -114,7 +108,7 @@ def _files_from_manifest(task: ParticipantTask, text: str) -> dict[str, int | No
     if not isinstance(texts, dict) or any(
         _size_limit(task.role, name, 0) is None for name in texts
     ):
-        raise ValueError("files has a name that is no name of a text")
+        raise ValueError("files lists a name that is not an allowed text file")
     return {MODEL_FILE: manifest["size"], **dict.fromkeys([SCHEMA_FILE, *texts])}
 
 

@@ -4,7 +4,8 @@ from datetime import UTC, datetime
 
 from fedoperator.api import consent
 from fedoperator.api.allowlist import NAME, PLURAL, Entry
-from fedoperator.client.kube import GROUP_PATH, ApiError, KubeClient
+from fedoperator.client.kube import ApiError, KubeClient
+from fedoperator.kube import rest
 from fedoperator.sites import allowlist
 
 _ATTEMPTS = 5
@@ -51,5 +52,5 @@ def _write_config_map(server: KubeClient, images: dict[str, str]) -> None:
 
 def serves_allowlists(server: KubeClient) -> bool:
     """Ask discovery, because a request for an unknown kind may be answered with 403, not 404."""
-    resources = (server.read(GROUP_PATH) or {}).get("resources", [])
+    resources = (server.read(rest.FEDTRAIN_GROUP) or {}).get("resources", [])
     return any(resource["name"] == PLURAL for resource in resources)

@@ -20,6 +20,7 @@ from fedoperator.client import kube
 from fedoperator.client.source import ClusterSource, TrainingNotFoundError
 from fedoperator.common import logfmt
 from fedoperator.common.errors import UsageError
+from fedoperator.kube import rest
 from fedoperator.tracking import run_data
 from fedoperator.tracking.mlflow import MlflowTracker
 from fedoperator.tracking.retrying import Output, RetryingTracker
@@ -168,7 +169,7 @@ class TrackingService:
     def _list_trainings(self) -> dict[Key, dict[str, Any]]:
         """The metadata of all trainings, without their specs. Raises ApiError."""
         scope = f"/namespaces/{self.namespace}" if self.namespace else ""
-        found = self._server.list_metadata(f"{kube.GROUP_PATH}{scope}/{training_api.PLURAL}")
+        found = self._server.list_metadata(f"{rest.FEDTRAIN_GROUP}{scope}/{training_api.PLURAL}")
         return {
             (meta["namespace"], meta["name"]): {n: meta[n] for n in _METADATA_FIELDS if n in meta}
             for meta in found

@@ -1,1 +1,1 @@
-"""The package fedoperator.sites.agent.consent."""
+"""Stores the data owner's consents, as files or as FederatedConsents, and asks for new ones."""

@@ -1,5 +1,4 @@
-"""Reads the FederatedConsents of a site on a cluster, whose spec only the owner of the data
-writes."""
+"""A site's consents on a cluster: FederatedConsents, whose spec only the data owner writes."""
 
 from collections.abc import Iterator
 from datetime import datetime
@@ -7,21 +6,20 @@ from datetime import datetime
 from fedoperator.api import API_VERSION
 from fedoperator.api.consent import KIND, ConsentSpec, ConsentStatus
 from fedoperator.common.errors import UsageError
-from fedoperator.kube.api_session import Object
+from fedoperator.resources.metadata import Object, is_deleting
 from fedoperator.resources.site_protocol import InvalidOffer, Offer
 from fedoperator.runtime.machine import NO_IMAGE
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites import allowlist
 from fedoperator.sites.agent import privacy_ledgers
+from fedoperator.sites.agent.consent.base import ConsentDecision, check_base_copy
 from fedoperator.sites.agent.namespace_cache import NamespaceCache
-from fedoperator.sites.agent.runner.base import ConsentDecision, check_base_copy
 from fedoperator.sites.consent import consent_name, find_violations, parse_consent
 from fedtrain.contract import Role
 
 
 class ClusterConsentStore:
-    """The FederatedConsents in the agent's namespace. The agent makes a FederatedConsent for each
-    participant, and writes its status."""
+    """Creates a FederatedConsent for each participant, and writes its status."""
 
     def __init__(self, namespace: NamespaceCache, folder: RunDir) -> None:
         self._namespace = namespace
@@ -32,22 +30,15 @@ class ClusterConsentStore:
         document = self._namespace.consents.get(name)
         if document is None:
             self._create(name)
-            return ConsentDecision(None, ["the owner of the data has not answered this request"])
-        if "deletionTimestamp" in document["metadata"]:
-            return ConsentDecision(None, ["the owner of the data has withdrawn the consent"])
+            return ConsentDecision(None, ["the data owner has not answered this request"])
+        if is_deleting(document):
+            return ConsentDecision(None, ["the data owner has withdrawn the consent"])
         consent, errors = parse_consent(name, document)
         if errors:
-            return ConsentDecision(None, ["the owner's consent has a mistake", *map(str, errors)])
+            return ConsentDecision(None, ["the owner's consent is invalid", *map(str, errors)])
         try:
-            images = self._check_image(offer.trainer.image)
-            violations = find_violations(consent, offer, now) or images
-            unmet = [] if violations else list(_unmet_requirements(offer, consent.spec))
-            unmet += [] if violations else self._check_allowlist(document, consent.spec)
-            if not violations:
-                everyone = (parse_consent(*item)[0] for item in self._namespace.consents.items())
-                unmet += privacy_ledgers.check_start(
-                    self._folder, offer, consent.spec.give, everyone
-                )
+            violations = find_violations(consent, offer, now) or _check_image(offer.trainer.image)
+            unmet = [] if violations else list(self._find_unmet(offer, document, consent.spec))
             new = consent.with_request(offer, now, [*violations, *unmet])
             new = new.with_ledgers(privacy_ledgers.describe(self._folder))
         except InvalidOffer as invalid:
@@ -57,8 +48,7 @@ class ClusterConsentStore:
         return ConsentDecision(new, violations, unmet, has_base_copy=new.spec.give.base is not None)
 
     def prompt(self, offer: Offer) -> None:
-        """Do nothing: an agent on a cluster has no terminal, so the owner answers with `fedtrain
-        consent`."""
+        """Do nothing: there is no terminal, so the owner answers with `fedtrain consent`."""
 
     def answer_command(self, offer: Offer) -> str:
         return f"fedtrain consent {consent_name(offer)} -n {self._namespace.name}"
@@ -71,21 +61,17 @@ class ClusterConsentStore:
             raise UsageError(f"the consent {name} was deleted")
         consent, errors = parse_consent(name, document)
         if errors:
-            raise UsageError(f"the consent {name} has a mistake: {errors[0]}")
+            raise UsageError(f"the consent {name} is invalid: {errors[0]}")
         self._write(document, consent.status_after_upload(size, now))
 
-    def _check_image(self, image: str | None) -> list[str]:
-        """Why the site's cluster would refuse a Job with this image."""
-        if image in (None, NO_IMAGE):
-            return ["image: the request has none, and this site runs containers"]
-        return []
-
-    def _check_allowlist(self, document: Object, spec: ConsentSpec) -> list[str]:
-        """Why the API server would refuse the consent's Jobs. This ends no running Job, because the
-        allowlist is written a moment after the consent, or after the upgrade that brings it."""
-        if allowlist.is_listed(self._namespace.allowlist, document["metadata"], spec):
-            return []
-        return ["the site's allowlist does not match the consent; run `fedtrain allowlist`"]
+    def _find_unmet(self, offer: Offer, document: Object, spec: ConsentSpec) -> Iterator[str]:
+        yield from _unmet_requirements(offer, spec)
+        # This is no violation, which would stop running Jobs: the allowlist is written a moment
+        # after the consent, or after the upgrade that introduces it.
+        if not allowlist.is_listed(self._namespace.allowlist, document["metadata"], spec):
+            yield "the site's allowlist does not match the consent; run `fedtrain allowlist`"
+        consents = (parse_consent(*item)[0] for item in self._namespace.consents.items())
+        yield from privacy_ledgers.check_start(self._folder, offer, spec.give, consents)
 
     def _create(self, name: str) -> None:
         metadata = {"name": name, "namespace": self._namespace.name}
@@ -98,6 +84,11 @@ class ClusterConsentStore:
         self._namespace.consents[document["metadata"]["name"]] = written
 
 
+def _check_image(image: str | None) -> list[str]:
+    is_missing = image in (None, NO_IMAGE)
+    return ["image: the request has none, but this site runs containers"] if is_missing else []
+
+
 def _unmet_requirements(offer: Offer, spec: ConsentSpec) -> Iterator[str]:
     """What the owner must still add to a consent that covers the request."""
     task = offer.task
@@ -108,7 +99,7 @@ def _unmet_requirements(offer: Offer, spec: ConsentSpec) -> Iterator[str]:
         )
     if task.roster is None and spec.give.identity is not None:
         yield (
-            "the training has no roster, and the consent names an identity; add "
+            "the training has no roster, but the consent names an identity; add "
             "spec.privacy.roster, or delete the consent and answer again"
         )
     if spec.give.base is None:
@@ -116,4 +107,4 @@ def _unmet_requirements(offer: Offer, spec: ConsentSpec) -> Iterator[str]:
     holders = (task.sealing or {}).get("holders")
     is_holder = isinstance(holders, list) and task.participant in holders
     if (task.budget is not None or is_holder or task.role is Role.OPEN) and not spec.give.scratch:
-        yield "the work needs a scratch volume; name its claim with `fedtrain consent --scratch`"
+        yield "the task needs a scratch volume; name its claim with `fedtrain consent --scratch`"

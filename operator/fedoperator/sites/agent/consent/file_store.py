@@ -1,7 +1,7 @@
-"""The consents of a site without Kubernetes, one for each participant of a training.
+"""A site's consents without Kubernetes: one YAML file for each participant of a training.
 
-The agent writes the coordinator's request into the status of the consent. The owner of the data
-answers on the agent's terminal, by `fedtrain consent`, or with an editor.
+The agent writes the coordinator's request into the status, and the data owner answers at the
+prompt, with `fedtrain consent`, or in an editor.
 """
 
 import contextlib
@@ -19,22 +19,23 @@ from fedoperator.resources.site_protocol import InvalidOffer, Offer
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent import privacy_ledgers
 from fedoperator.sites.agent.consent import prompt, yaml_file
+from fedoperator.sites.agent.consent.base import ConsentDecision, check_base_copy
 from fedoperator.sites.agent.consent.yaml_file import ConsentFile
-from fedoperator.sites.agent.runner.base import ConsentDecision, check_base_copy
 from fedoperator.sites.consent import Consent, consent_name, find_violations
 
 EDIT_GRACE = 2.0
-"""Seconds until the agent treats a consent's file as deleted or broken, because editors write a
-file in several steps."""
+"""Seconds until a file counts as deleted or invalid, because editors save in several steps."""
 
 
 @dataclass(slots=True)
 class FileConsentStore:
-    """The consents of a site, as files in a folder, which is made for the first request. site: name
-    of the site in questions to the owner. allows_all: whether the owner allows all requests without
-    being asked. roster: fingerprint of the list of participants' keys that the site has accepted,
-    or None if the site signs nothing. _declined: name of a consent → the last request that the
-    owner has not allowed; the agent does not ask about this request again."""
+    """The consent files in `folder`, which is created for the first request.
+
+    Args:
+        site: The site's name in prompts.
+        roster: The fingerprint of the roster that the site has accepted, if it signs its updates.
+        _declined: The last declined request of each consent, which is not asked again.
+    """
 
     folder: Path
     site: str = "this site"
@@ -47,7 +48,7 @@ class FileConsentStore:
     def check(self, offer: Offer, now: datetime, *, is_newest: bool = True) -> ConsentDecision:
         decision = self._evaluate(offer, now, is_newest)
         if self.allow_all and decision.violations and not decision.is_final:
-            # `allow` raises Refused if the consent's file has a mistake, which `check` names.
+            # `allow` raises if the file is invalid, which `decision` already says.
             with contextlib.suppress(UsageError):
                 self.allow(offer)
                 return self._evaluate(offer, now, is_newest)
@@ -57,28 +58,24 @@ class FileConsentStore:
         name = consent_name(offer)
         file, site = self._load_stable(name), RunDir(self.folder.parent)
         if file.errors:
-            first = "the file with the owner's consent has a mistake"
-            return ConsentDecision(file.consent, [first, *file.errors])
+            return ConsentDecision(file.consent, ["the consent file is invalid", *file.errors])
         try:
-            refused = find_violations(file.consent, offer, now)
-            unmet = [] if refused else list(self._check_roster(offer))
-            if not refused and file.consent.spec.give.base_folder is None:
-                unmet += check_base_copy(offer)
-            if not refused:
-                unmet += privacy_ledgers.check_start(site, offer, file.consent.spec.give)
-            consent = file.consent.with_request(offer, now, [*refused, *unmet])
+            violations, give = find_violations(file.consent, offer, now), file.consent.spec.give
+            unmet: list[str] = []
+            if not violations:
+                unmet += self._check_roster(offer)
+                unmet += check_base_copy(offer) if give.base_folder is None else ()
+                unmet += privacy_ledgers.check_start(site, offer, give)
+            consent = file.consent.with_request(offer, now, [*violations, *unmet])
             consent = consent.with_ledgers(privacy_ledgers.describe(site))
         except InvalidOffer as invalid:
             return ConsentDecision(file.consent, [str(invalid)])
         has_new_status = is_newest and consent.status != file.consent.status
         if has_new_status and name not in self._broken_since:
-            # If an editor has just broken the file, the agent reports the mistake when it next
-            # reads the file.
+            # If an editor has just broken the file, the next read reports it.
             with contextlib.suppress(UsageError):
                 yaml_file.update(self._path(name), status=consent.status)
-        return ConsentDecision(
-            consent, refused, unmet, has_base_copy=consent.spec.give.base_folder is not None
-        )
+        return ConsentDecision(consent, violations, unmet, give.base_folder is not None)
 
     def prompt(self, offer: Offer) -> None:
         name = consent_name(offer)
@@ -103,15 +100,14 @@ class FileConsentStore:
             return
         except EOFError:  # the terminal was closed; the owner can still run `fedtrain consent`
             agreed = False
-        except UsageError as refused:  # the owner has just broken the consent's file
-            print(escape.lines(str(refused)))
+        except UsageError as error:  # the owner has just broken the consent's file
+            print(escape.lines(str(error)))
             return
         if not agreed:
             self._declined[name] = asked
 
     def _check_roster(self, offer: Offer) -> Iterator[str]:
-        """Why the agent cannot start work that the owner allows: the training and the site do not
-        have the same roster."""
+        """Explain why the training's roster is not the one that the site has accepted."""
         wanted = offer.task.roster
         if wanted == self.roster:
             return
@@ -119,11 +115,11 @@ class FileConsentStore:
             yield "the training needs signed updates; start the agent with --identity"
         elif wanted is None:
             yield (
-                "the training has no roster, and this site has an identity; add the roster, or "
+                "the training has no roster, but this site has an identity; add the roster, or "
                 "start the agent without --identity"
             )
         else:
-            message = f"the training has the roster {wanted}, and the site accepted {self.roster}"
+            message = f"the training has the roster {wanted}, but the site accepted {self.roster}"
             yield f"{message}; correct the training, or run `fedtrain keys accept` and start again"
 
     def answer_command(self, offer: Offer) -> str:
@@ -133,28 +129,25 @@ class FileConsentStore:
 
     def allow(self, offer: Offer) -> None:
         """Change the consent for the offer, so that it allows the coordinator's last request."""
-        name = consent_name(offer)
-        self.save(
-            name, prompt.allow_spec(self.read(name), datetime.now(UTC) + prompt.DEFAULT_VALIDITY)
-        )
+        name, until = consent_name(offer), datetime.now(UTC) + prompt.DEFAULT_VALIDITY
+        self.save(name, prompt.allow_spec(self.read(name), until))
 
     def count_upload(self, offer: Offer, size: int, now: datetime) -> None:
         name = consent_name(offer)
         yaml_file.update(self._path(name), status=self.read(name).status_after_upload(size, now))
 
     def read(self, name: str) -> Consent:
-        """The consent named `name`. Raises Refused if the file is missing or has a mistake."""
+        """Read a consent. Raises UsageError if its file is missing or invalid."""
         found = yaml_file.load(self._path(name))
         if found.version is None:
-            cached = ", ".join(sorted(path.stem for path in self.folder.glob("*.yaml"))) or "none"
-            raise UsageError(f"{self.folder} has no request {name[:90]!r}; its requests: {cached}")
+            names = ", ".join(sorted(path.stem for path in self.folder.glob("*.yaml"))) or "none"
+            raise UsageError(f"{self.folder} has no request {name[:90]!r}; its requests: {names}")
         if found.errors:
             raise UsageError("\n".join(found.errors))
         return found.consent
 
     def save(self, name: str, spec: ConsentSpec) -> None:
-        """Write the owner's answer into the file of the consent. Raises Refused if the file has a
-        mistake."""
+        """Write the owner's answer. Raises UsageError if the file is invalid."""
         yaml_file.update(self._path(name), spec=spec)
 
     def _path(self, name: str) -> Path:

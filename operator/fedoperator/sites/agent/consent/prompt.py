@@ -1,4 +1,4 @@
-"""Asks the owner of the data on a terminal, and makes the spec of a consent from the answer."""
+"""Prompts the data owner for consent on a terminal, and turns the response into a spec."""
 
 import json
 import select
@@ -14,23 +14,20 @@ from fedoperator.common.formatting import format_bytes
 from fedoperator.sites.consent import Consent
 
 DEFAULT_VALIDITY = timedelta(days=365)
-"""Time until a consent ends, unless the owner chooses another time."""
+"""How long a consent lasts unless the owner chooses otherwise."""
 
 _PROMPT = "Allow? [y/N] "
-_POLL_INTERVAL = 0.2
-"""Seconds between two checks whether an open question was answered elsewhere."""
+_POLL_INTERVAL = 0.2  # seconds between checks for an answer given elsewhere
 
-_ALONE_NOTE = (
-    "Alone: the site may repeat all rounds on its own data, and send that model's metrics."
-)
+_ALONE_NOTE = "Alone: the site may repeat all rounds on its own data and send the metrics."
 
 _IF_ABSENT = {
     "tensors": "all tensors of the model may leave the site",
     "budget": "no privacy budget protects the patients",
     "roster": "the updates are neither signed nor sealed",
-    "until": "no end",
+    "until": "never expires",
 }
-"""For each field that a request may leave out: what its absence means for the owner of the data."""
+"""What it means for the data owner if a request leaves out one of these fields."""
 
 
 class AnsweredElsewhere(Exception):
@@ -40,9 +37,8 @@ class AnsweredElsewhere(Exception):
 def ask(
     consent: Consent, spec: ConsentSpec, site: str, has_changed: Callable[[], bool] | None = None
 ) -> bool:
-    """Ask the owner of the data whether `spec`, which allows the last request, may replace the
-    consent's spec. Raises EOFError if the terminal is closed, and AnsweredElsewhere if
-    `has_changed` returns True before the owner answers."""
+    """Ask whether `spec` may replace the consent's spec. Raises EOFError if the terminal is closed,
+    and AnsweredElsewhere if `has_changed` returns True first."""
     try:
         _discard_input()
         print("\n".join(format_request(consent, spec, site)), flush=True)
@@ -70,9 +66,9 @@ def _discard_input() -> None:
 
 
 def format_request(consent: Consent, spec: ConsentSpec, site: str) -> list[str]:
-    """The question to the owner of the data, as lines without control characters. Each field is one
-    line of JSON, so no text of the coordinator can look like another field."""
-    lines = [f"The coordinator asks {site} for the consent {consent.name}:", ""]
+    """Format the prompt without control characters. Each field is one line of JSON, so that the
+    coordinator's text cannot pass for another field."""
+    lines = [f"The coordinator asks {site} to consent to {consent.name}:", ""]
     assert spec.allow is not None
     values = spec.allow.to_dict()
     names = [field.alias or name for name, field in Permissions.model_fields.items()]
@@ -86,49 +82,41 @@ def format_request(consent: Consent, spec: ConsentSpec, site: str) -> list[str]:
         lines += ["", _ALONE_NOTE]
     if spec.allow.base is not None and not (spec.give.base or spec.give.base_folder):
         size = format_bytes(spec.allow.base.size)
-        lines += ["", f"The site downloads the base model ({size}) once, and keeps it."]
+        lines += ["", f"The site will download the base model ({size}) once and keep it."]
     if spec.allow.roster is not None:
         lines += ["", "Updates are signed. They are sealed only if this roster names key holders."]
     if consent.status.ledgers:
         ledger = spec.give.ledger or DEFAULT_LEDGER
-        spent = consent.status.ledgers.get(
-            ledger, "The ledger does not exist until it has a limit."
-        )
-        lines += ["", f'This training counts in the privacy ledger "{ledger}".', spent]
+        spent = consent.status.ledgers.get(ledger, "It does not exist until it has a limit.")
+        lines += ["", f'This training counts toward the privacy ledger "{ledger}".', spent]
     if consent.spec.allow is not None and not consent.status.refusals:
-        lines += ["", "The present consent covers this request."]
+        lines += ["", "The current consent covers this request."]
     elif consent.spec.allow is not None:
-        lines += ["", "The work cannot start with the present consent:"]
-        lines += [f"  {sentence}" for sentence in consent.status.refusals]
+        lines += ["", "Under the current consent, the task is blocked by:"]
+        lines += [f"  {message}" for message in consent.status.refusals]
     return [escape.line(line) for line in [*lines, ""]]
 
 
 def allow_spec(consent: Consent, until: datetime) -> ConsentSpec:
-    """The consent's spec, changed so that it allows exactly the coordinator's last request. The
-    fields that only the site decides, such as spec.give, keep their values."""
+    """A spec that allows exactly the last request, and keeps the site's own fields like `give`."""
     allow = _last_request(consent).model_copy(update={"until": until.replace(microsecond=0)})
     return consent.spec.model_copy(update={"allow": allow, "refuse": None})
 
 
 def refuse_spec(consent: Consent) -> ConsentSpec:
-    """The consent's spec, changed so that it refuses the whole training of the coordinator's last
-    request."""
+    """A spec that refuses the whole training of the last request."""
     refuse = _last_request(consent).training
     return consent.spec.model_copy(update={"allow": None, "refuse": refuse})
 
 
 def decline_spec(consent: Consent) -> ConsentSpec:
-    """The consent's spec after the owner of the data has answered "no" to the last request. If the
-    spec allows an earlier request of the training, it stays unchanged; else it refuses the
-    training."""
+    """The spec after a "no", which refuses the training unless an earlier request is allowed."""
     allow = consent.spec.allow
     stays = allow is not None and allow.training == _last_request(consent).training
     return consent.spec if stays else refuse_spec(consent)
 
 
 def _last_request(consent: Consent) -> Permissions:
-    """The coordinator's last request, from the consent's status. Raises Refused if the status has
-    no request."""
     if consent.status.asked is None:
         raise UsageError(f"{consent.name} has no request yet; wait until the coordinator asks")
     return consent.status.asked

@@ -1,7 +1,6 @@
-"""Reads and writes the YAML file of a consent, which the owner of the data may edit at any time."""
+"""Reads and writes the YAML file of a consent, which the data owner may edit at any time."""
 
 import contextlib
-import errno
 import fcntl
 import os
 import shlex
@@ -12,13 +11,12 @@ from pathlib import Path
 from fedoperator.api.consent import ConsentSpec, ConsentStatus
 from fedoperator.common import yaml_text
 from fedoperator.common.errors import UsageError
-from fedoperator.common.files import open_regular
-from fedoperator.common.yaml_text import dump_yaml
+from fedoperator.common.files import open_regular, write_atomic
+from fedoperator.common.yaml_text import UnreadableError, dump_yaml
 from fedoperator.sites.consent import Consent, parse_consent
 
 SIZE_LIMIT = 2**22
-"""Largest size of a consent's file in bytes. The file repeats the request in the coordinator's
-offer, which has at most some hundred KiB."""
+"""Size limit of a consent file in bytes. It repeats the offer, which has a few hundred KiB."""
 
 _HEADER = """\
 # To answer the request, run:
@@ -31,9 +29,8 @@ Version = tuple[int, int, int]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ConsentFile:
-    """The content of a consent's file, as it was last read. consent: empty if the file is missing
-    or has mistakes. version: a value that changes with each write of the file, or None if the file
-    is missing. mistakes: why the file cannot be used."""
+    """A consent file as last read. `consent` is empty if the file is missing or has `errors`, and
+    `version` changes with every write, or is None if it is missing."""
 
     consent: Consent
     version: Version | None = None
@@ -60,27 +57,22 @@ def load(path: Path, cached: ConsentFile | None = None) -> ConsentFile:
         return ConsentFile(consent=empty, version=(0, 0, 0), errors=(f"{path.name}: {error}",))
     try:
         consent, errors = _parse(path, data)
-    except yaml_text.UnreadableError as error:
+    except UnreadableError as error:
         consent, errors = empty, (f"{path.name} {error}",)
     return ConsentFile(consent=consent, version=version, errors=errors)
 
 
 def _parse(path: Path, data: bytes) -> tuple[Consent, tuple[str, ...]]:
-    """The consent in a file, and for each mistake a sentence that names its line. Raises
-    Unreadable."""
+    """Return the consent, and its errors with their line numbers. Raises UnreadableError."""
     if len(data) > SIZE_LIMIT:
-        raise yaml_text.UnreadableError(
-            f"has more than {SIZE_LIMIT} bytes; remove what is not needed"
-        )
+        raise UnreadableError(f"has more than {SIZE_LIMIT} bytes; remove what is not needed")
     try:
         text = data.decode("utf-8-sig")
     except UnicodeDecodeError as error:
-        raise yaml_text.UnreadableError("is not UTF-8 text; save it as UTF-8") from error
+        raise UnreadableError("is not UTF-8 text; save it as UTF-8") from error
     documents = yaml_text.read(text)
     if len(documents) != 1 or not isinstance(documents[0], dict):
-        raise yaml_text.UnreadableError(
-            "is not one FederatedConsent; delete it to get the request again"
-        )
+        raise UnreadableError("is not one FederatedConsent; delete it to get the request again")
     (document,) = documents
     consent, problems = parse_consent(path.stem, document)
     return consent, tuple(
@@ -92,9 +84,8 @@ def _parse(path: Path, data: bytes) -> tuple[Consent, tuple[str, ...]]:
 def update(
     path: Path, *, spec: ConsentSpec | None = None, status: ConsentStatus | None = None
 ) -> None:
-    """Replace the spec or the status in the file of a consent, or make the file. The file's
-    comments stay, except those within the replaced field. Raises Refused if the file has mistakes,
-    and OSError if it cannot be written."""
+    """Replace the spec or the status, keeping comments elsewhere, or create the file. Raises
+    UsageError if the file is invalid, and OSError."""
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     with _lock(path.parent):
         found = load(path)
@@ -107,29 +98,10 @@ def update(
             out = shlex.quote(str(path.parent.parent))
             text = _HEADER.format(name=path.stem, out=out) + dump_yaml(document)
         else:
-            field = "status" if spec is None else "spec"
-            text = yaml_text.replace_field(
-                path.read_text(encoding="utf-8-sig"), field, document[field]
-            )
-        _write_durably(path, text)
-
-
-def _write_durably(path: Path, text: str) -> None:
-    """Replace a file so that a power cut undoes neither a refusal nor a count in status.sent."""
-    unfinished = path.with_name(f".{path.name}.tmp")
-    with unfinished.open("w", encoding="utf-8") as file:
-        file.write(text)
-        file.flush()
-        os.fsync(file.fileno())
-    unfinished.replace(path)
-    folder = os.open(path.parent, os.O_RDONLY)
-    try:
-        os.fsync(folder)
-    except OSError as error:
-        if error.errno not in (errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP):
-            raise
-    finally:
-        os.close(folder)
+            field, text = "status" if spec is None else "spec", path.read_text("utf-8-sig")
+            text = yaml_text.replace_field(text, field, document[field])
+        # A power cut must undo neither a refusal nor a count in status.sent.
+        write_atomic(path, text, durable=True)
 
 
 @contextlib.contextmanager

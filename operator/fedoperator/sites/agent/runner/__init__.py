@@ -1,1 +1,1 @@
-"""The package fedoperator.sites.agent.runner."""
+"""Runs a site's tasks, as local processes or as Kubernetes Jobs."""

@@ -1,7 +1,6 @@
-"""Runs the work of a site as Jobs on a cluster; the participant's FederatedConsent owns each Job.
+"""Runs a site's tasks as Kubernetes Jobs.
 
-If the owner of the data deletes the consent, Kubernetes deletes its Jobs, even if the agent does
-not run.
+Each Job is owned by its FederatedConsent, so deleting the consent stops it even without the agent.
 """
 
 import json
@@ -12,25 +11,18 @@ from datetime import UTC, datetime
 from fedoperator.api import API_VERSION
 from fedoperator.api.consent import KIND
 from fedoperator.api.training import Security
-from fedoperator.kube.api_session import Object
-from fedoperator.resources import job_status, jobs
-from fedoperator.resources.labels import (
-    OFFER_ANNOTATION,
-    OFFER_ID_ANNOTATION,
-    SITE_LABEL,
-    TRAINING_LABEL,
-)
+from fedoperator.resources import job_status, jobs, labels
+from fedoperator.resources.metadata import Object, is_deleting
 from fedoperator.resources.site_protocol import InvalidOffer, Offer
-from fedoperator.rounds.observed import WorkloadState, WorkloadStatus
+from fedoperator.rounds.observed import WorkloadStatus
+from fedoperator.sites.agent.consent.base import ConsentStore
 from fedoperator.sites.agent.namespace_cache import NamespaceCache
-from fedoperator.sites.agent.runner.base import ConsentStore
 from fedoperator.sites.agent.runner.workloads import build_pod_workload
 from fedoperator.sites.consent import Consent, parse_consent
 
 
 class JobRunner:
-    """Starts and ends the Jobs of a site on a cluster. site: the site's name. security: user and
-    groups of the Jobs' pods."""
+    """Starts and stops the Jobs of the site `site`; `security` sets their user and groups."""
 
     def __init__(self, namespace: NamespaceCache, site: str, security: Security) -> None:
         self._namespace = namespace
@@ -43,7 +35,7 @@ class JobRunner:
         self._namespace.refresh()
         if self._listed is not self._namespace.jobs:
             found = ((_offer_id(job), self._read_status(job)) for job in self._namespace.jobs)
-            self._statuses = {id: replace(child, name=id) for id, child in found if child}
+            self._statuses = {name: replace(status, name=name) for name, status in found if status}
             self._listed = self._namespace.jobs
         return False
 
@@ -58,25 +50,20 @@ class JobRunner:
         job = jobs.build_job(workload, "")
         reference = {"apiVersion": API_VERSION, "kind": KIND, "name": consent.name, "uid": owner}
         job["metadata"]["ownerReferences"] = [{**reference, "controller": True}]
-        job["metadata"]["annotations"][OFFER_ID_ANNOTATION] = offer.id
-        job["metadata"]["annotations"][OFFER_ANNOTATION] = json.dumps(offer.to_document())
-        for labelled in (job, job["spec"]["template"]):
-            labelled["metadata"]["labels"][SITE_LABEL] = self._site
+        job["metadata"]["annotations"][labels.OFFER_ID_ANNOTATION] = offer.id
+        job["metadata"]["annotations"][labels.OFFER_ANNOTATION] = json.dumps(offer.to_document())
+        for labeled in (job, job["spec"]["template"]):
+            labeled["metadata"]["labels"][labels.SITE_LABEL] = self._site
         create = self._namespace.cluster.create(job, owner)
         self._namespace.call(create, is_write=True)
 
-    def is_allowed(self, child: WorkloadStatus, consents: ConsentStore, now: datetime) -> bool:
-        job = next(job for job in self._namespace.jobs if job["metadata"]["uid"] == child.uid)
+    def is_allowed(self, workload: WorkloadStatus, consents: ConsentStore, now: datetime) -> bool:
+        job = next(job for job in self._namespace.jobs if job["metadata"]["uid"] == workload.uid)
         try:
-            offer = Offer.from_document(
-                json.loads(job["metadata"]["annotations"][OFFER_ANNOTATION])
-            )
-        except (
-            KeyError,
-            json.JSONDecodeError,
-            InvalidOffer,
-        ):  # another version has started the Job
-            return self._is_training_allowed(job, now)
+            text = job["metadata"]["annotations"][labels.OFFER_ANNOTATION]
+            offer = Offer.from_document(json.loads(text))
+        except (KeyError, json.JSONDecodeError, InvalidOffer):
+            return self._is_training_allowed(job, now)  # another version started the Job
         return not consents.check(offer, now, is_newest=False).violations
 
     def _is_training_allowed(self, job: Object, now: datetime) -> bool:
@@ -85,48 +72,34 @@ class JobRunner:
         training = _offer_id(job).partition(".")[0]
         for owner in job["metadata"].get("ownerReferences") or []:
             document = self._namespace.consents.get(owner["name"])
-            if document is not None and "deletionTimestamp" not in document["metadata"]:
+            if document is not None and not is_deleting(document):
                 allow = parse_consent(owner["name"], document)[0].spec.allow
                 if allow is not None and allow.training == training:
                     return allow.until is None or now < allow.until
         return False
 
-    def stop(self, child: WorkloadStatus) -> None:
-        for job in self._namespace.jobs:
-            metadata = job["metadata"]
-            if metadata["uid"] == child.uid and not child.deleting:
-                request = self._namespace.cluster.delete_job(
-                    self._namespace.name, metadata["name"], child.uid
-                )
-                self._namespace.call(request, is_write=True)
+    def stop(self, workload: WorkloadStatus) -> None:
+        cache = self._namespace
+        for meta in (job["metadata"] for job in cache.jobs):
+            if meta["uid"] == workload.uid and not workload.deleting:
+                request = cache.cluster.delete("Job", cache.name, meta["name"], workload.uid)
+                cache.call(request, is_write=True)
 
     def _read_status(self, job: Object) -> WorkloadStatus | None:
-        """The state of a Job, with facts from its pods and their events where the Job's own status
-        is not enough."""
-        cluster, namespace = self._namespace.cluster, self._namespace.name
-        metadata, now = job["metadata"], datetime.now(UTC)
+        cache, now, uid = self._namespace, datetime.now(UTC), job["metadata"]["uid"]
         known = self._statuses.get(_offer_id(job))
-        if known is not None and known.finished and known.uid == metadata["uid"]:
-            return known  # do not read the pods again: those of a finished Job may be gone
+        if known is not None and known.finished and known.uid == uid:
+            return known  # the pods of a finished Job may be gone by now
         if not job_status.needs_pods(job, now):
             return job_status.read_job(job)
-        training, uid = metadata["labels"][TRAINING_LABEL], metadata["uid"]
-        pods = self._namespace.call(cluster.list_pods(namespace, training, [uid]))
-        child = job_status.read_job(job, pods)
-        if child is None:
-            return None
-        child = job_status.detect_lost_node(child, pods, now)
-        child = job_status.detect_stuck_sidecar(child, pods, now)
-        if child.state is WorkloadState.PENDING and child.problem is None:
-            events = []
-            for document in (job, *pods[:1]):
-                about = cluster.list_events(namespace, document["metadata"]["uid"])
-                events += self._namespace.call(about)
-            child = job_status.read_job(job, pods, events) or child
-        return child
+        training = job["metadata"]["labels"][labels.TRAINING_LABEL]
+        pods = cache.call(cache.cluster.list_pods(cache.name, training, [uid]))
+        workload = job_status.observe(job, pods, now)
+        if workload is not None and job_status.needs_events(workload):
+            events = cache.call(cache.cluster.list_job_events(job, pods))
+            return job_status.apply_events(workload, pods, events)
+        return workload
 
 
 def _offer_id(job: Object) -> str:
-    """The `Offer.id` of the work that the Job does."""
-    id: str = job["metadata"]["annotations"][OFFER_ID_ANNOTATION]
-    return id
+    return str(job["metadata"]["annotations"][labels.OFFER_ID_ANNOTATION])

@@ -1,5 +1,4 @@
-"""Makes a `Workload`, which describes a task and its processes or pods, from the coordinator's
-offer and the owner's consent."""
+"""Builds the `Workload` for a task from the coordinator's offer and the consent's spec.give."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -20,16 +19,13 @@ CLAIM = "fedtrain-site"
 """Name of the PersistentVolumeClaim with the agent's folder; the Helm chart makes the claim."""
 
 SERVICE = "fedtrain-site-pods"
-"""Name of the Service that gives a site's pods their DNS names; the Helm chart makes the
-Service."""
+"""The Service, created by the chart, that gives a site's pods their DNS names."""
 
 _BASE_CLAIM = "base"
-"""Name of a claim that does not exist: on a machine without Kubernetes, it stands for the folder of
-the base model."""
+"""Without Kubernetes, this made-up claim stands for the folder of the base model."""
 
 IDENTITY_SECRET = "identity"  # noqa: S105 (the name of a Secret)
-"""Name of a Secret that does not exist: on a machine without Kubernetes, it stands for the folder
-with the site's identity."""
+"""Without Kubernetes, this made-up Secret stands for the folder with the site's identity."""
 
 
 class ProcessWorkload(Workload):
@@ -44,8 +40,7 @@ class ProcessWorkload(Workload):
 
 
 class PodWorkload(Workload):
-    """A task that runs as a Job in the site's cluster. Its models and updates are in a folder of
-    the agent's PersistentVolumeClaim."""
+    """A task that runs as a Job, with its models and updates on the agent's PVC."""
 
     __slots__ = ()
 
@@ -64,8 +59,6 @@ class PodWorkload(Workload):
 
 
 def build_process_workload(offer: Offer, given: SiteSettings) -> ProcessWorkload:
-    """The workload that does the offer's task on this machine. given: spec.give of the consent,
-    with the settings that the site adds to the offer."""
     workload = ProcessWorkload(
         training=_stand_in_training(offer, NAMESPACE, Security()),
         key=offer.key,
@@ -81,8 +74,6 @@ def build_process_workload(offer: Offer, given: SiteSettings) -> ProcessWorkload
 def build_pod_workload(
     offer: Offer, given: SiteSettings, namespace: str, security: Security
 ) -> PodWorkload:
-    """The workload that does the offer's task as a Job in the namespace. given: spec.give of the
-    consent, with the settings that the site adds to the offer."""
     workload = PodWorkload(
         training=_stand_in_training(offer, namespace, security),
         key=offer.key,
@@ -98,8 +89,7 @@ def build_pod_workload(
 
 
 def machine_for(offer: Offer, given: SiteSettings, machine: Machine) -> Machine:
-    """A copy of `machine` with the folders that the owner of the data chose for a participant, and
-    with the base model that the offer names."""
+    """A copy of `machine` with the owner's folders for a participant, and the base model."""
     claims = {} if given.base_folder is None else {_BASE_CLAIM: Path(given.base_folder)}
     scripts = machine.scripts if given.folder is None else Path(given.folder)
     base = claims.get(_BASE_CLAIM)
@@ -109,8 +99,7 @@ def machine_for(offer: Offer, given: SiteSettings, machine: Machine) -> Machine:
 
 
 def _stand_in_training(offer: Offer, namespace: str, security: Security) -> Training:
-    """A training whose only participant is the offer's, because every `Workload` needs a
-    training."""
+    """A training with just the offer's participant, because every `Workload` needs one."""
     task = offer.task
     spec = {
         "rounds": 1,

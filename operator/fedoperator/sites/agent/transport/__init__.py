@@ -1,1 +1,1 @@
-"""The package fedoperator.sites.agent.transport."""
+"""The agent's HTTP client for the gateway: retries, downloads and resumable uploads."""

@@ -1,6 +1,6 @@
 """Downloads base models from the gateway, and keeps them for later trainings.
 
-A model is in `base/<hex of its digest>/` of the agent's folder, where only the owner of the data
+A model is in `base/<hex of its digest>/` of the agent's folder, where only the data owner
 removes it. It arrives in `base/.tmp-<hex>/`, which is renamed once its files have the digest.
 """
 
@@ -27,7 +27,7 @@ FileStats = Mapping[str, tuple[int, int, int]]
 
 _FOLDER = "base"
 _SOURCE_FILE = ".source.json"
-"""Says under which name a kept model arrived. The digest leaves out hidden files."""
+"""Says under which name a cached model arrived. The digest leaves out hidden files."""
 _INDEX_LIMIT = 32 * 1024 * 1024
 
 
@@ -44,17 +44,17 @@ class CachedModel:
 
 
 def subpath(digest: str) -> str:
-    """The folder of a kept model, relative to the agent's folder."""
+    """The folder of a cached model, relative to the agent's folder."""
     return f"{_FOLDER}/{digest.removeprefix('sha256:')}"
 
 
 def fetch(
     client: GatewayClient, offer: Offer, files: Mapping[str, int], folder: RunDir
 ) -> FileStats:
-    """Download the offer's base model, or the bytes that an earlier download has left missing.
+    """Download the offer's base model, resuming if possible; `offer_list` has checked `files`.
 
-    files: name → size, as `offered` has checked them. Raises BaseModelDamaged, Unfit if the model's
-    index leads to other files than its safetensors, OSError, GatewayRefuses and AgentStops.
+    Raises BaseModelDamaged, InvalidOffer if the model's index points beyond its own safetensors,
+    OSError, GatewayRejected and RequestCancelled.
     """
     base = offer.base
     assert base is not None
@@ -80,7 +80,7 @@ def fetch(
 
 
 def verify(base: HubBaseModel, folder: RunDir) -> FileStats | None:
-    """Hash the kept model, and return the stamps of its files. If it is damaged, remove it and
+    """Hash the cached model, and return the stats of its files. If it is damaged, remove it and
     return None. Raises OSError if it cannot be removed."""
     cached = folder.root / subpath(base.digest)
     try:
@@ -96,7 +96,7 @@ def verify(base: HubBaseModel, folder: RunDir) -> FileStats | None:
 
 
 def stat_files(path: Path) -> FileStats:
-    """The stamps of the files below `path`, which change when somebody writes to one."""
+    """The stats of the files below `path`, which change when somebody writes to one."""
     found = ((name, file.stat()) for name, file in base_model_files.find_files(path).items())
     return {name: (one.st_size, one.st_mtime_ns, one.st_ino) for name, one in found}
 
@@ -145,7 +145,7 @@ def _compute_digest(path: Path) -> str:
 
 
 def _check_index(path: Path) -> None:
-    """Raise Unfit unless a sharded model's index names only its own safetensors.
+    """Raise InvalidOffer unless a sharded model's index names only its own safetensors.
 
     Transformers opens whatever path the index names, and unpickles it if it has another ending. The
     coordinator could thus pass off a pickle as vocab.txt.
@@ -157,11 +157,9 @@ def _check_index(path: Path) -> None:
         with index.open("rb") as file:
             shards = set(json.loads(file.read(_INDEX_LIMIT))["weight_map"].values())
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
-        raise InvalidOffer(
-            "OfferInvalid", f"base: {index.name} is not an index of shards"
-        ) from error
+        raise InvalidOffer(f"base: {index.name} is not an index of shards") from error
     # Some models have all weights in one file beside an index whose shards are not there.
     for shard in map(str, shards):
         if not (base_model_files.is_base_file(shard) and shard.endswith(".safetensors")):
             message = f"base: {index.name} names {shard[:120]!r}, which is not a shard"
-            raise InvalidOffer("OfferInvalid", message)
+            raise InvalidOffer(message)

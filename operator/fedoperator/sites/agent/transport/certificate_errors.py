@@ -1,7 +1,7 @@
-"""Says why the agent does not accept the gateway's certificate: who issued it, or when it expired.
+"""Explains why the gateway's certificate was rejected: who issued it, or when it expired.
 
-Python decodes only a certificate that it has checked. So the agent connects twice, without sending
-a request: first to get the certificate, then to let Python check exactly this certificate.
+Python decodes only certificates that it has verified, so the agent connects twice without sending a
+request: first to get the certificate, and then to verify exactly that one.
 """
 
 import ssl
@@ -25,8 +25,7 @@ _NO_CHECK_TIME = 0x200000  # X509_V_FLAG_NO_CHECK_TIME
 
 
 def explain(error: ssl.SSLCertVerificationError, address: Url) -> GatewayUnavailable:
-    """Explain why the gateway's certificate is refused, in a sentence for the person who must
-    act."""
+    """Turn a verification error into a message that says what to do."""
     certificate = _fetch_certificate(address)
     if error.verify_code == _EXPIRED:
         when = certificate.get("notAfter")
@@ -44,16 +43,14 @@ def explain(error: ssl.SSLCertVerificationError, address: Url) -> GatewayUnavail
 
 
 def _format_issuer(issuer: Any) -> str:
-    """The common name and organization in `issuer`, a certificate's issuer as `getpeercert` returns
-    it."""
+    """The common name and organization of an issuer from `getpeercert`."""
     fields = {name: value for part in issuer for name, value in part}
     names = [fields[name] for name in ("commonName", "organizationName") if name in fields]
     return ", ".join(map(repr, names)) or "an unknown CA"
 
 
 def _fetch_certificate(address: Url) -> dict[str, Any]:
-    """The certificate that the gateway presents, as `getpeercert` returns it, or {} if the
-    connection fails."""
+    """The gateway's decoded certificate, or {} if the connection fails."""
     try:
         first = _probe(address, None)
         return _probe(address, first.binary).decoded if first else {}
@@ -78,8 +75,7 @@ class _ProbeContext(ssl.SSLContext):
 
 
 def _probe(address: Url, trusted: bytes | None) -> _PeerCertificate:
-    """Connect to the gateway without sending a request. trusted: the only certificate to accept, or
-    None for all."""
+    """Connect without sending a request, and accept only `trusted`, or anything for None."""
     context = _ProbeContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     if trusted is not None:

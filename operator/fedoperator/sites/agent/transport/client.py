@@ -17,6 +17,7 @@ from typing import Any, Self, TypeVar
 
 import urllib3
 
+from fedoperator.common import backoff
 from fedoperator.sites import keys
 from fedoperator.sites.agent.transport import certificate_errors, connection
 from fedoperator.sites.agent.transport.errors import (
@@ -36,15 +37,12 @@ _AGENT_ID = secrets.token_hex(16)
 
 
 class GatewayClient:
-    """Makes the requests of one site's agent to the gateway. Any number of threads may share a
-    client.
+    """A thread-safe client for the gateway at `url`, trusting only the file `ca` if given.
 
-    Each request runs in a thread of its own, so that `stop` ends every wait at once.
+    Each request runs in its own thread, so that `stop` ends every wait at once.
     """
 
     def __init__(self, url: str, site: str, key: str, ca: Path | None = None) -> None:
-        """url: the gateway's address. ca: file with the CA's certificate, or None for the system's
-        CAs. Raises Refused."""
         self.site = site
         self._address = connection.parse_address(url)
         self._name = str(self._address.netloc)
@@ -62,15 +60,12 @@ class GatewayClient:
         self._stopped = False
 
     def request(self, method: str, *path: str, **options: Any) -> Any:
-        """Make one request, as `start_request` does, and return its answer."""
+        """Make a request like `start_request`, and wait for its result."""
         return self.start_request(method, *path, **options).result()
 
     def retry(self, action: Callable[[], T]) -> T:
-        """Repeat `action`, which makes a request, until the gateway has done what the request asks.
-
-        Raises GatewayRefuses if a repetition does not help.
-        """
-        pause = 1.0
+        """Repeat a request until it succeeds. Raises GatewayRejected if retrying cannot help."""
+        failures = 0
         while True:
             try:
                 return action()
@@ -79,8 +74,8 @@ class GatewayClient:
             except GatewayRejected as error:
                 if not error.retryable:
                     raise
-            self.sleep(pause)
-            pause = min(2 * pause, MAX_DELAY)
+            failures += 1
+            self.sleep(backoff.delay(failures, 1.0, MAX_DELAY))
 
     def start_request(
         self,
@@ -91,13 +86,12 @@ class GatewayClient:
         body: bytes | Iterable[memoryview] | None = None,
         read: Callable[[Response], T] = read_json,
     ) -> Future[T]:
-        """Begin one request to the gateway's URL /v1/PATH, and return a future. The future has the
-        result of `read`, which reads the answer.
+        """Start a request to /v1/PATH, and return a future for the result of `read`.
 
-        body: bytes; or blocks of bytes, with their sum as `Content-Length` in `headers`. The future
-        raises Unanswered if nothing was done, and GatewayRefuses. After Unanswered, the client
-        delays its next request by 1 to 60 s. `read` may raise ValueError if the gateway would never
-        give such an answer.
+        A `body` given in blocks needs a `Content-Length` header. `read` may raise ValueError for a
+        response that no gateway would send. The future raises GatewayRejected, or
+        GatewayUnavailable if nothing was done, after which the next request is delayed by 1 to 60
+        s.
         """
         parts = "/".join(urllib.parse.quote(part, safe="") for part in path)
         fields = f"?{urllib.parse.urlencode(query)}" if query else ""
@@ -126,8 +120,7 @@ class GatewayClient:
         return self.run_in_thread(paced)
 
     def run_in_thread(self, function: Callable[[], T]) -> Future[T]:
-        """Run a function in a thread of its own. `stop` makes the future raise AgentStops, although
-        the thread may go on."""
+        """Run a function in a thread. `stop` cancels the future, but not the thread."""
         future: Future[T] = Future()
 
         def run() -> None:
@@ -148,24 +141,22 @@ class GatewayClient:
         return future
 
     def sleep(self, seconds: float) -> None:
-        """Sleep. Raises AgentStops as soon as `stop` or `cancel` is called."""
+        """Sleep. Raises RequestCancelled as soon as `stop` or `cancel` is called."""
         self.run_in_thread(lambda: time.sleep(seconds)).result()
 
     def fork(self) -> Self:
-        """A client that shares this client's connections and pauses, but whose `cancel` ends only
-        its own requests."""
-        branch = copy.copy(self)
-        branch._lock, branch._running, branch._stopped = threading.Lock(), set(), False
-        return branch
+        """A client that shares connections and pacing, but can be cancelled on its own."""
+        fork = copy.copy(self)
+        fork._lock, fork._running, fork._stopped = threading.Lock(), set(), False
+        return fork
 
     def stop(self) -> None:
-        """End every request and every wait of this client with AgentStops, and let no request begin
-        any more."""
+        """Like `cancel`, but also for requests of forks that are waiting for their turn."""
         self.pacer.stop()
         self.cancel()
 
     def cancel(self) -> None:
-        """End every request of this client with AgentStops, and let none begin any more."""
+        """End this client's requests with RequestCancelled, and allow no new ones."""
         with self._lock:
             self._stopped = True
             running = list(self._running)
@@ -174,8 +165,7 @@ class GatewayClient:
                 future.set_exception(RequestCancelled())
 
     def _until_cancelled(self, body: Iterable[memoryview]) -> Iterator[memoryview]:
-        """The blocks of a request's body. Raises AgentStops after `cancel`, so that the client
-        sends no more blocks."""
+        """Yield the blocks of a body, and stop sending as soon as the client is cancelled."""
         for block in body:
             if self._stopped:
                 raise RequestCancelled
@@ -196,13 +186,10 @@ class GatewayClient:
             cause = connection.root_cause(error)
             if isinstance(cause, ssl.SSLCertVerificationError):
                 raise certificate_errors.explain(cause, self._address) from error
-            raise self._unreachable_error(
-                f"does not answer: {connection.describe_failure(cause)}"
-            ) from error
+            detail = connection.describe_failure(cause)
+            raise self._unreachable_error(f"is not responding: {detail}") from error
         except ValueError as error:
-            raise self._unreachable_error(
-                f"does not answer as a gateway of fedtrain: {error}"
-            ) from error
+            raise self._unreachable_error(f"is not a fedtrain gateway: {error}") from error
 
     def _unreachable_error(self, what: str) -> GatewayAway:
         return GatewayAway(self._name, what, self.pacer.last_response_at)

@@ -1,5 +1,4 @@
-"""Connects a site to its gateway: checks the address, finds the proxy, and sets how the gateway's
-certificate is checked."""
+"""Sets up connections to the gateway: address validation, proxy and TLS."""
 
 import ipaddress
 import ssl
@@ -21,14 +20,15 @@ POOL_SIZE = 8
 
 
 def parse_address(url: str) -> Url:
-    """The gateway's address, parsed from `url`. Raises Refused for an invalid URL, and for http to
-    another machine."""
+    """Parse the gateway's URL. Raises UsageError if it is invalid, or http to another machine."""
     try:
         address = parse_url(url)
     except urllib3.exceptions.LocationParseError:
         address = Url()
     if address.scheme not in ("http", "https") or not address.host or address.auth or address.query:
-        raise UsageError(f"{url!r} is no gateway; use an address like https://fed.example.org")
+        raise UsageError(
+            f"{url!r} is not a valid gateway URL; use one like https://fed.example.org"
+        )
     if address.scheme == "http" and not is_loopback(address.host):
         raise UsageError(f"{url} would send the key without encryption; use https")
     return address
@@ -43,8 +43,7 @@ def is_loopback(host: str) -> bool:
 
 
 def create_tls_context(ca: Path | None) -> ssl.SSLContext:
-    """The TLS settings with which the agent checks the gateway's certificate. ca: file with the
-    only CAs to trust, or None for the system's CAs. Raises Refused."""
+    """Trust only the CAs in the file `ca`, or else the system's. Raises UsageError."""
     try:
         return ssl.create_default_context(cafile=ca)
     except OSError as error:
@@ -53,8 +52,7 @@ def create_tls_context(ca: Path | None) -> ssl.SSLContext:
 
 
 def find_proxy(address: Url) -> str | None:
-    """The proxy for requests to the address, from HTTPS_PROXY and NO_PROXY; None for an address on
-    this machine."""
+    """The proxy according to HTTPS_PROXY and NO_PROXY; never one for a loopback address."""
     host = str(address.host)
     if is_loopback(host) or urllib.request.proxy_bypass(str(address.netloc)):
         return None
@@ -89,5 +87,5 @@ def root_cause(error: BaseException) -> BaseException:
 def describe_failure(cause: BaseException) -> str:
     """Why a connection failed, in a few words."""
     if isinstance(cause, TimeoutError | urllib3.exceptions.TimeoutError):
-        return f"silent for {TIMEOUT:.0f} s"
+        return f"timed out after {TIMEOUT:.0f} s"
     return str(getattr(cause, "strerror", None) or cause)

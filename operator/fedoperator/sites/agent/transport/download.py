@@ -1,5 +1,4 @@
-"""Fetches a global model from the gateway. After a broken connection, the agent requests only the
-missing bytes."""
+"""Downloads a global model from the gateway, resuming after a broken connection."""
 
 import errno
 import functools
@@ -28,18 +27,14 @@ class ModelDamaged(GatewayError):
 def fetch_model(
     client: GatewayClient, offer_id: str, files: Mapping[str, int], folder: Path, digest: str | None
 ) -> None:
-    """Fetch the global model for the work `offer_id` into `folder`, unless the folder exists.
+    """Download a task's global model into `folder`, unless that exists, resuming if possible.
 
-    files: name → size of each file of the model. digest: the model's digest, which the files must
-    have, or None for files without a digest. A restarted agent fetches only the missing bytes.
-    Raises Unfit for a file name that no model has, OSError if the disk is full, ModelDamaged,
-    GatewayRefuses and AgentStops.
+    `files` gives each file's size, and `digest` is verified if given. Raises InvalidOffer for a bad
+    file name, OSError if the disk is full, ModelDamaged, GatewayRejected and RequestCancelled.
     """
     invalid = [name for name in files if not is_model_file(name)]
     if invalid:
-        raise InvalidOffer(
-            "OfferInvalid", f"files: {invalid[0][:120]!r} is no name of a model's file"
-        )
+        raise InvalidOffer(f"files: {invalid[0][:120]!r} is not a valid model file name")
     if folder.exists():
         return
     if digest is not None and not any(name.startswith(SERVER_FILE) for name in files):
@@ -88,12 +83,11 @@ def _fetch_remainder(client: GatewayClient, route: Sequence[str], path: Path, si
 
 
 def _write_response(path: Path, rest: Chunk, response: Response) -> None:
-    """Write the missing bytes of a file from the gateway's answer. Raises ValueError if the answer
-    has other bytes than the missing ones."""
+    """Write the rest of a file. Raises ValueError if the response has a different range."""
     if response.status == 200:  # a proxy may ignore `Range`, and send the whole file
         rest = Chunk(0, rest.total, rest.total)
     elif response.headers.get("Content-Range") != rest.content_range:
-        raise ValueError(f"the answer has other bytes of {path.name} than the agent asked for")
+        raise ValueError(f"the response has the wrong range of {path.name}")
     left = rest.size
     if response.length_remaining not in (left, None):
         raise ValueError(f"{path.name} has another size")
@@ -110,11 +104,7 @@ def _write_response(path: Path, rest: Chunk, response: Response) -> None:
 
 
 def _verify_digest(client: GatewayClient, folder: Path, digest: str) -> str:
-    """Compute the digest of the model's files. Returns an empty text if it is `digest`, else a
-    sentence about the difference.
-
-    A separate process computes the digest, because the agent must use little memory.
-    """
+    """Describe a digest mismatch, or return "". A subprocess keeps the agent's memory small."""
     command = [sys.executable, "-P", "-m", "fedtrain.verify", str(folder), "--digest", digest]
     check = subprocess.Popen(
         command,

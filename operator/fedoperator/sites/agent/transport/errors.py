@@ -1,5 +1,4 @@
-"""Errors of a site's requests to the gateway. An error's `reason` is a CamelCase word, and the
-error's text is one sentence for the person who must act."""
+"""Errors of requests to the gateway, each with a CamelCase `reason`."""
 
 from datetime import datetime
 
@@ -7,11 +6,7 @@ from fedoperator.common import escape
 
 
 class GatewayError(Exception):
-    """The gateway did not do what the agent asked.
-
-    The error's text may quote the gateway or a proxy, so `escape` makes the text safe for a
-    terminal.
-    """
+    """A request failed. The message may quote the gateway or a proxy, so it is escaped."""
 
     reason: str
 
@@ -23,23 +18,16 @@ class GatewayError(Exception):
 
 
 class GatewayUnavailable(GatewayError):
-    """The gateway carries out no request of the site at present: it is silent, or its certificate
-    or the site's key is refused. The client delays the next request by 1 to 60 s, so the caller can
-    repeat its request at once."""
+    """No request can succeed right now: the gateway is silent, or a certificate or key is rejected.
+    The client delays the next request, so the caller may retry at once."""
 
 
 class GatewayAway(GatewayUnavailable):
-    """The gateway does not answer, or the connection broke."""
+    """The gateway does not respond, or the connection broke."""
 
-    def __init__(self, address: str, what: str, last_response_at: datetime | None) -> None:
-        """what: the rest of the error's text after the gateway's address, such as "does not
-        answer". heard: time of the gateway's last answer, or None."""
-        last = (
-            f"; it was last heard on {last_response_at:%Y-%m-%d at %H:%M}"
-            if last_response_at
-            else ""
-        )
-        super().__init__(f"{address} {what}{last}")
+    def __init__(self, address: str, what: str, last_seen: datetime | None) -> None:
+        suffix = f"; last seen on {last_seen:%Y-%m-%d at %H:%M}" if last_seen else ""
+        super().__init__(f"{address} {what}{suffix}")
 
 
 class GatewayUntrusted(GatewayUnavailable):
@@ -59,10 +47,7 @@ class SecondAgent(GatewayError):
 
 
 class GatewayRejected(GatewayError):
-    """The gateway, or a proxy before it, refuses one request, but may accept others.
-
-    status: the answer's HTTP status. passes: whether the same request may succeed later.
-    """
+    """The gateway or a proxy rejected one request with an HTTP `status`; others may succeed."""
 
     def __init__(self, status: int, reason: str, message: str) -> None:
         super().__init__(message)
@@ -72,4 +57,4 @@ class GatewayRejected(GatewayError):
 
 
 class RequestCancelled(Exception):
-    """`Client.stop` or `GatewayClient.cancel` has ended the request."""
+    """`GatewayClient.stop` or `cancel` has ended the request."""

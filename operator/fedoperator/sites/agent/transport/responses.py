@@ -1,5 +1,4 @@
-"""Reads the gateway's answers, and distinguishes the gateway's refusals from the error pages of
-proxies."""
+"""Parses the gateway's responses, and tells its errors from the error pages of proxies."""
 
 import json
 import re
@@ -26,8 +25,7 @@ _PROXY_STATUSES = frozenset({404, 408, 429})
 
 
 def read_json(response: Response) -> Any:
-    """The JSON document in the gateway's answer, or None if the answer is empty. Raises
-    ValueError."""
+    """Parse a response; None if it is empty. Raises ValueError."""
     text = response.read(MAX_JSON_BYTES + 1)
     if len(text) > MAX_JSON_BYTES:
         raise ValueError(f"it has more than {MAX_JSON_BYTES} bytes")
@@ -37,15 +35,10 @@ def read_json(response: Response) -> Any:
         raise ValueError("it is nested too deeply") from None
 
 
-def parse_error(
-    response: Response, address: str, last_response_at: datetime | None
-) -> GatewayError:
-    """The error that describes an answer with an HTTP status of 300 or more.
-
-    address: the gateway's address. heard: time of the gateway's last answer, or None.
-    """
+def parse_error(response: Response, address: str, last_seen: datetime | None) -> GatewayError:
+    """Build the error for a response with a status of 300 or more from the gateway `address`."""
     status = response.status
-    summary = f"answers {status} {response.reason or ''}".rstrip()
+    summary = f"responded with {status} {response.reason or ''}".rstrip()
     try:
         document = read_json(response)
         reason, message = str(document["reason"]), str(document["message"])
@@ -54,12 +47,12 @@ def parse_error(
             raise ValueError(reason)
     except (ValueError, TypeError, KeyError):
         if not 400 <= status < 500 or status in _PROXY_STATUSES:
-            return GatewayAway(address, summary, last_response_at)
-        reason, message = "ProxyRefuses", f"a proxy before {address} {summary}"
+            return GatewayAway(address, summary, last_seen)
+        reason, message = "ProxyRefuses", f"a proxy in front of {address} {summary}"
     if status == 401:
-        return KeyRefused(f"{address} refuses the site's key: {message}")
+        return KeyRefused(f"{address} rejected the site's key: {message}")
     if reason == SecondAgent.reason:
-        return SecondAgent(f"{address} refuses this agent: {message}")
+        return SecondAgent(f"{address} rejected this agent: {message}")
     if status == 503:
-        return GatewayAway(address, f"is not ready: {message}", last_response_at)
+        return GatewayAway(address, f"is not ready: {message}", last_seen)
     return GatewayRejected(status, reason, message)

@@ -1,4 +1,4 @@
-"""Moves the files of a piece of work between the site's folder and the gateway."""
+"""Runs the downloads and uploads of a site's tasks, a few at a time."""
 
 import threading
 from collections.abc import Mapping
@@ -29,7 +29,7 @@ class Transfers:
         self._uploads: dict[str, GatewayClient] = {}
 
     def fetch_model(self, offer: Offer, files: Mapping[str, int]) -> Future[None]:
-        """Fetch the global model that the work needs. files: name → size of each file."""
+        """Fetch the global model that the task needs. files: name → size of each file."""
         path, model = storage.model_folder(self._folder, offer), offer.task.model
         assert path is not None
         assert model is not None
@@ -55,11 +55,11 @@ class Transfers:
         return self._client.run_in_thread(fetch)
 
     def verify_base(self, base: HubBaseModel) -> Future[base_models.FileStats | None]:
-        """Hash the kept copy of a base model, and remove it if it is damaged."""
+        """Hash the cached copy of a base model, and remove it if it is damaged."""
         return self._client.run_in_thread(lambda: base_models.verify(base, self._folder))
 
     def upload(self, offer: Offer, output: Output) -> Future[None]:
-        """Send the output of the work to the gateway."""
+        """Send the output of the task to the gateway."""
         client = self._uploads[offer.id] = self._client.fork()
 
         def send() -> None:
@@ -71,14 +71,13 @@ class Transfers:
         return self._client.run_in_thread(send)
 
     def cancel_upload(self, offer_id: str) -> None:
-        """Stop sending the output of a piece of work."""
         client = self._uploads.pop(offer_id, None)
         if client is not None:
             client.cancel()
 
 
 def classify_error(error: BaseException) -> Problem:
-    """Why a transfer failed. The message is for the owner of the data; only the reason leaves the
+    """Why a transfer failed. The message is for the data owner; only the reason leaves the
     site. Raises `error` if a transfer cannot cause such an error."""
     if isinstance(error, GatewayError | InvalidOffer):
         return Problem(reason=error.reason, message=str(error))

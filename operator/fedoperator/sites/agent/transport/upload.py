@@ -1,8 +1,7 @@
-"""Sends an output to the gateway: its files in pieces, then the receipt, which publishes them.
+"""Uploads an output: its files in chunks, and then the receipt, which publishes them.
 
-The agent repeats each piece that the gateway has not confirmed. While pieces arrive, the agent
-sends larger pieces. After a failed piece, the next piece has half its size. So an output also
-passes a proxy that limits requests, or a connection that breaks every minute.
+Unconfirmed chunks are sent again. Chunks grow while they arrive and shrink after a failure, so an
+upload also gets through a proxy that limits request sizes or a connection that breaks every minute.
 """
 
 from collections.abc import Iterator, Sequence
@@ -10,6 +9,7 @@ from concurrent.futures import FIRST_COMPLETED, Future, wait
 from dataclasses import dataclass
 from pathlib import Path
 
+from fedoperator.common import backoff
 from fedoperator.sites import chunks
 from fedoperator.sites.agent.output import Output
 from fedoperator.sites.agent.transport.client import GatewayClient
@@ -19,19 +19,17 @@ from fedoperator.sites.agent.transport.upload_state import UploadState
 from fedoperator.sites.chunks import Chunk
 
 MAX_CONCURRENT_CHUNKS = 2
-"""Number of pieces that the agent sends at the same time: one travels while the gateway writes the
-other to its disk."""
+"""One chunk is in transit while the gateway writes the other to disk."""
 
 BLOCK_SIZE = 256 * 1024
-"""Maximum number of a piece's bytes that the agent holds in memory at a time."""
+"""Maximum number of a chunk's bytes that the agent holds in memory at a time."""
 
 
 def upload_output(client: GatewayClient, offer_id: str, output: Output, state_file: Path) -> str:
-    """Publish the output of the work `offer_id` at the gateway, and return the published receipt.
+    """Upload a task's output, resuming from `state_file`, and return the published receipt.
 
-    memory: file that lists the pieces that the gateway has confirmed, so that a restarted agent
-    does not send them again. Raises GatewayRefuses, AgentStops, and OSError or ValueError if a file
-    cannot be read any more or has changed.
+    Raises GatewayRejected, RequestCancelled, and OSError or ValueError if a file has become
+    unreadable or has changed.
     """
     upload = _Upload(client, offer_id, output)
     was_incomplete = False
@@ -66,13 +64,12 @@ class _Upload:
     output: Output
 
     def send_chunks(self, state: UploadState, state_file: Path) -> None:
-        """Send all pieces that are not confirmed, `MAX_CONCURRENT_CHUNKS` at a time."""
+        """Send all chunks that are not confirmed, `MAX_CONCURRENT_CHUNKS` at a time."""
         in_flight: dict[Future[None], tuple[str, Chunk]] = {}
-        pacer, pause = self.client.pacer, 1.0
+        pacer, failures = self.client.pacer, 0
         while True:
-            for name, chunk in self._missing_chunks(
-                state, list(in_flight.values()), pacer.chunk_size
-            ):
+            sending = list(in_flight.values())
+            for name, chunk in self._missing_chunks(state, sending, pacer.chunk_size):
                 if len(in_flight) == MAX_CONCURRENT_CHUNKS:
                     break
                 in_flight[self._start_chunk(state.folder, name, chunk)] = name, chunk
@@ -88,19 +85,18 @@ class _Upload:
                     too_large = error.status == 413 and chunk.size > MIN_CHUNK_BYTES
                     pacer.shrink_chunk(chunk.size, too_large=too_large)
                     if error.retryable or error.reason == "DamagedPiece":
-                        self.client.sleep(pause)
-                        pause = min(2 * pause, MAX_DELAY)
+                        failures += 1
+                        self.client.sleep(backoff.delay(failures, 1.0, MAX_DELAY))
                     elif not too_large:
                         raise
                 else:
                     state.add(name, chunk)
                     state.write(state_file)
                     pacer.grow_chunk(chunk.size)
-                    pause = 1.0
+                    failures = 0
 
     def publish(self, folder: str, name: str, text: str) -> str:
-        """Send the receipt of the output, and return the published receipt. place: name of the
-        gateway's temporary folder for the output."""
+        """Send the receipt to the gateway's staging `folder`, and return the published one."""
         path = "PUT", "offers", self.offer_id, "output", name
         response = self.client.retry(
             lambda: self.client.request(*path, query={"folder": folder}, body=text.encode())
@@ -110,15 +106,13 @@ class _Upload:
     def _missing_chunks(
         self, state: UploadState, in_flight: Sequence[tuple[str, Chunk]], size: int
     ) -> Iterator[tuple[str, Chunk]]:
-        """(file name, piece) for each part of the output that the gateway has not confirmed and
-        that is not being sent."""
+        """Yield each chunk that is neither confirmed nor in flight, with its file's name."""
         for name, total in self.output.sizes.items():
             others = [chunk for other, chunk in in_flight if other == name]
             for chunk in chunks.missing_chunks(total, [*state.chunks.get(name, ()), *others], size):
                 yield name, chunk
 
     def _start_chunk(self, folder: str, name: str, chunk: Chunk) -> Future[None]:
-        """Begin to send a piece."""
         crc = 0
         for block in _read_blocks(self.output, name, chunk):
             crc = chunks.crc32(block, crc)
@@ -135,7 +129,7 @@ class _Upload:
 
 
 def _read_blocks(output: Output, name: str, chunk: Chunk) -> Iterator[memoryview]:
-    """The bytes of a piece in blocks, which share one buffer. Raises OSError and ValueError."""
+    """The bytes of a chunk in blocks, which share one buffer. Raises OSError and ValueError."""
     buffer = memoryview(bytearray(min(BLOCK_SIZE, chunk.size)))
     left = chunk.size
     with output.open(name) as file:

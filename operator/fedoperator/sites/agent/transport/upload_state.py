@@ -1,30 +1,25 @@
-"""Stores which pieces of an output the gateway has, so that a restarted agent can continue."""
+"""Remembers which chunks the gateway has confirmed, so that a restarted agent can resume."""
 
 import json
-import os
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Self
 
+from fedoperator.common.files import write_atomic
 from fedoperator.sites.chunks import Chunk
 
 
 @dataclass(slots=True, kw_only=True)
 class UploadState:
-    """The pieces of an output that the gateway has confirmed, because they are on its disk.
-
-    folder: name of the gateway's temporary folder with the pieces. pieces: name of each file → its
-    pieces.
-    """
+    """The chunks of each file that are on the gateway's disk, in its staging `folder`."""
 
     folder: str
     chunks: dict[str, list[Chunk]] = field(default_factory=dict)
 
     @classmethod
     def read(cls, path: Path) -> Self | None:
-        """The confirmed pieces in the file, or None if the file is missing or a crash has damaged
-        it."""
+        """Read the state; None if the file is missing or a crash has damaged it."""
         try:
             document = json.loads(path.read_bytes())
             chunks = {
@@ -40,17 +35,14 @@ class UploadState:
             name: [(chunk.start, chunk.stop, chunk.total) for chunk in chunks]
             for name, chunks in self.chunks.items()
         }
-        document = {"folder": self.folder, "pieces": chunks}
-        new = path.with_name(f"{path.name}.new")
-        new.write_text(json.dumps(document))
-        os.replace(new, path)
+        write_atomic(path, json.dumps({"folder": self.folder, "pieces": chunks}))
 
     def add(self, name: str, chunk: Chunk) -> None:
         self.chunks[name] = merge_adjacent([*self.chunks.get(name, ()), chunk])
 
 
 def merge_adjacent(chunks: Iterable[Chunk]) -> list[Chunk]:
-    """The pieces of one file in order, with neighbours joined into one piece."""
+    """Sort the chunks of one file, and merge those that touch."""
     found: list[Chunk] = []
     for chunk in sorted(chunks):
         if found and chunk.start <= found[-1].stop:

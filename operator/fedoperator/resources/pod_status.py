@@ -1,0 +1,211 @@
+"""Reads from a Job's pods what its task reported, why it failed, or why it has not started.
+
+A failed Job's condition outlives its pods (KEP-3329), but only their termination messages have the
+full reason.
+"""
+
+import re
+from collections.abc import Iterable, Sequence
+from datetime import datetime
+
+from fedoperator.resources.labels import INDEX_ANNOTATION
+from fedoperator.resources.metadata import View
+from fedoperator.resources.task_result import TaskResult, reason_for_exit_code
+from fedoperator.rounds.observed import SIDECAR_RUNS, STARTUP_GRACE, Failure, Problem, WorkloadState
+from fedtrain.contract import Exit, Message, Role
+
+_SCRIPT_ROLES = frozenset({Role.INIT, Role.TRAIN, Role.EVALUATE, Role.PERSONALIZE, Role.ALONE})
+_IMAGE_PULL_REASONS = {"ErrImagePull", "ImagePullBackOff", "InvalidImageName", "ErrImageNeverPull"}
+
+_NODE_RESTART_REASONS = frozenset({"Unknown", "ContainerStatusUnknown"})
+"""Reasons that containerd and the kubelet give for containers whose node went down."""
+
+_FORBIDDEN_PREFIX = re.compile('^.*?Error creating: pods "[^"]*" is forbidden: ')
+"""Removed from the event about a rejected pod, because the pod's name changes with every try."""
+
+
+def count_succeeded(pods: Iterable[View], role: Role) -> int:
+    """How many of fedtrain's own containers have succeeded."""
+    own = (c for pod in pods for c in _containers(pod) if c.get("name") == str(role))
+    return sum(_state(c, "terminated").get("exitCode") == 0 for c in own)
+
+
+def read_success(pods: Sequence[View]) -> TaskResult:
+    """The result in the first termination message that has one."""
+    messages = map(_decode, _terminated(sorted(pods, key=_completion_index)))
+    result = next((m.result for m in messages if m is not None and m.result), None)
+    problem = _detect_truncated_result(pods) if result is None else None
+    return TaskResult(WorkloadState.SUCCEEDED, problem, result)
+
+
+def read_failure(condition: View, pods: Sequence[View], role: Role) -> TaskResult:
+    """Explain the condition of a failed Job."""
+    reason, text = condition.get("reason") or "Failed", condition.get("message") or ""
+    # The Job controller gives the exit code that matched a failure rule only in its message.
+    match = re.search(r"exit code (\d+)", text)
+    code = int(match[1]) if match else None
+    if reason == "PodFailurePolicy" and code is None:
+        return TaskResult.from_failure(Failure.FREE, "Disrupted", text)
+    if reason == "DeadlineExceeded":  # it ran for activeDeadlineSeconds after starting or resuming
+        return TaskResult.from_failure(Failure.FREE, reason, text)
+    if code in (None, Exit.TRY_AGAIN) and (outcome := _read_kubelet_failure(pods, role)):
+        return outcome
+    culprit = _first_failure(pods, code)
+    if culprit and (last := _decode(culprit)):
+        return TaskResult.from_exit_code(
+            culprit["exitCode"], last.reason, last.message, last.result
+        )
+    if code is not None:
+        return TaskResult.from_exit_code(code, reason_for_exit_code(code), text)
+    if culprit:
+        reason = culprit.get("reason") or "Error"
+        text = f"a container ended with exit code {culprit['exitCode']} ({reason})"
+        if reason == "OOMKilled":
+            text += f"; raise {_resources_field(role)}.resources.limits.memory"
+    return TaskResult.from_failure(Failure.COUNTED, reason, text)
+
+
+def explain_pending(pods: Sequence[View], events: Sequence[View]) -> Problem | None:
+    """Why a Job is not ready, according to its pods or else its last warning event."""
+    for pod in pods:
+        if problem := _explain_waiting_container(pod) or _explain_unschedulable(pod):
+            return problem
+    if warnings := [e for e in events if e.get("type") == "Warning"]:
+        last = max(warnings, key=lambda e: e.get("lastTimestamp") or e.get("eventTime") or "")
+        text = _FORBIDDEN_PREFIX.sub("", last.get("message") or "")
+        return Problem(reason=last.get("reason") or "Waiting", message=text)
+    for pod in pods:
+        name, scheduler = pod["metadata"].get("name"), (pod.get("spec") or {}).get("schedulerName")
+        if scheduler and not _scheduling_conditions(pod):
+            message = f"no scheduler has picked up pod {name}; is there one named {scheduler!r}?"
+            return Problem(reason="NoScheduler", message=message)
+    return None
+
+
+def detect_stuck_sidecar(pods: Iterable[View], role: Role, now: datetime) -> Problem | None:
+    """Report an injected sidecar that keeps running after fedtrain's container has ended."""
+    for pod in pods:
+        states = {str(c["name"]): c.get("state") or {} for c in _containers(pod)}
+        ended = (states.get(str(role), {}).get("terminated") or {}).get("finishedAt")
+        running = next((name for name, state in states.items() if "running" in state), None)
+        if running is None or ended is None or now - datetime.fromisoformat(ended) < STARTUP_GRACE:
+            continue
+        message = (
+            f"container {running!r} keeps running, so its pod never finishes; inject it as a "
+            "native sidecar (an init container that restarts), or not at all"
+        )
+        return Problem(reason=SIDECAR_RUNS, message=message)
+    return None
+
+
+def _explain_waiting_container(pod: View) -> Problem | None:
+    for container in _containers(pod):
+        waiting = _state(container, "waiting")
+        reason = waiting.get("reason", "")
+        if reason in _IMAGE_PULL_REASONS:
+            # The kubelet's message changes with every pull, and our status would change with it.
+            image, remedy = container.get("image", ""), "check its name, its registry and"
+            message = f"image {image!r} cannot be pulled; {remedy} imagePullSecrets"
+            return Problem(reason="ImagePullFailed", message=message)
+        if reason and reason not in ("ContainerCreating", "PodInitializing"):
+            return Problem(reason=reason, message=waiting.get("message") or reason)
+    return None
+
+
+def _explain_unschedulable(pod: View) -> Problem | None:
+    for condition in _scheduling_conditions(pod):
+        if condition["status"] == "False":
+            text = condition.get("message") or ""
+            if claim := re.search(r'persistentvolumeclaim "([^"]+)" not found', text):
+                message = f"PersistentVolumeClaim {claim[1]!r} does not exist; create it"
+                return Problem(reason="ClaimMissing", message=message)
+            return Problem(reason=condition.get("reason") or "Unschedulable", message=text)
+    return None
+
+
+def _detect_truncated_result(pods: Iterable[View]) -> Problem | None:
+    """The kubelet keeps only 12 KiB of termination messages for all containers of a pod."""
+    for pod in pods:
+        undecodable = (state for state in _terminated([pod]) if _decode(state) is None)
+        if any((state.get("message") or "").startswith('{"') for state in undecodable):
+            kinds = ("containers", "initContainers", "ephemeralContainers")
+            count = sum(len((pod.get("spec") or {}).get(kind) or []) for kind in kinds)
+            message = f"the kubelet truncated the result because the pod has {count} containers"
+            return Problem(reason="ResultCut", message=f"{message}; inject fewer")
+    return None
+
+
+def _first_failure(pods: Iterable[View], code: int | None) -> View | None:
+    """The container that failed first, with `code` if given; later ones ended after SIGTERM.
+
+    Times are in whole seconds, so within a second the reason Terminated sorts last.
+    """
+
+    def order(state: View) -> tuple[str, bool]:
+        message = _decode(state)
+        return state.get("finishedAt") or "", message is not None and message.reason == "Terminated"
+
+    failed = (s for s in _terminated(pods) if s.get("exitCode") and code in (None, s["exitCode"]))
+    return min(failed, key=order, default=None)
+
+
+def _read_kubelet_failure(pods: Sequence[View], role: Role) -> TaskResult | None:
+    """Why a kubelet rejected or lost a pod, or evicted it for exceeding its storage limit."""
+    for pod in pods:
+        status, ended = pod.get("status") or {}, _terminated([pod])
+        if status.get("phase") != "Failed":
+            continue
+        evicted = status.get("reason") == "Evicted"  # an evicted pod may have no ended containers
+        if not evicted and any(state.get("reason") in _NODE_RESTART_REASONS for state in ended):
+            node = (pod.get("spec") or {}).get("nodeName", "")
+            text = f"node {node} has restarted, or lost a container that ran there"
+            return TaskResult.from_failure(Failure.FREE, "NodeLost", text)
+        for container in () if ended else status.get("initContainerStatuses") or ():
+            if code := _state(container, "terminated").get("exitCode"):
+                text = f"injected init container {container['name']!r} ended with exit code {code}"
+                return TaskResult.from_failure(
+                    Failure.FREE, "InitContainerFailed", f"{text}; see its log"
+                )
+        detail = (status.get("message") or "").strip()
+        if evicted:
+            remedy = f"write less, or raise that limit of {_resources_field(role)}"
+            return TaskResult.from_failure(
+                Failure.COUNTED, "Evicted", f"{detail.rstrip('.')}; {remedy}"
+            )
+        # A kubelet rejects a pod with a reason such as OutOfcpu or UnexpectedAdmissionError.
+        if status.get("reason") and not _containers(pod):
+            text = f"{status['reason']}: {detail}"
+            return TaskResult.from_failure(Failure.FREE, "PodRejected", text)
+    return None
+
+
+def _containers(pod: View) -> list[View]:
+    return (pod.get("status") or {}).get("containerStatuses") or []
+
+
+def _state(container: View, name: str) -> View:
+    return (container.get("state") or {}).get(name) or {}
+
+
+def _terminated(pods: Iterable[View]) -> list[View]:
+    return [state for pod in pods for c in _containers(pod) if (state := _state(c, "terminated"))]
+
+
+def _decode(terminated: View) -> Message | None:
+    return Message.decode(terminated.get("message") or "")
+
+
+def _scheduling_conditions(pod: View) -> list[View]:
+    conditions = (pod.get("status") or {}).get("conditions") or []
+    return [c for c in conditions if c["type"] == "PodScheduled"]
+
+
+def _completion_index(pod: View) -> int:
+    text = str((pod.get("metadata", {}).get("annotations") or {}).get(INDEX_ANNOTATION, ""))
+    # Anyone who may edit pods can put any text into the annotation.
+    return int(text) if re.fullmatch("[0-9]{1,9}", text) else 0
+
+
+def _resources_field(role: Role) -> str:
+    """The field of the training's spec that sets the resources of pods with this role."""
+    return "trainer" if role in _SCRIPT_ROLES else "aggregation"

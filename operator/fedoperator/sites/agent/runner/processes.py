@@ -1,0 +1,43 @@
+"""Runs a site's tasks as processes on this machine."""
+
+from collections.abc import Mapping
+from dataclasses import replace
+from datetime import datetime
+
+from fedoperator.resources.site_protocol import Offer
+from fedoperator.rounds.observed import WorkloadState, WorkloadStatus
+from fedoperator.runtime.executor import Executor
+from fedoperator.runtime.machine import Machine
+from fedoperator.sites.agent.consent.base import ConsentStore
+from fedoperator.sites.agent.runner import workloads
+from fedoperator.sites.consent import Consent
+
+
+class ProcessRunner:
+    def __init__(self, machine: Machine, executor: Executor) -> None:
+        self._machine = machine
+        self._executor = executor
+        self._offers: dict[str, Offer] = {}
+
+    def poll(self) -> bool:
+        return self._executor.poll()
+
+    def statuses(self) -> Mapping[str, WorkloadStatus]:
+        return {
+            workload.name: replace(workload, queued=workload.state is WorkloadState.PENDING)
+            for workload in self._executor.observe().workloads
+        }
+
+    def start(self, offer: Offer, consent: Consent) -> None:
+        given = consent.spec.give
+        machine = workloads.machine_for(offer, given, self._machine)
+        self._executor.create(workloads.build_process_workload(offer, given), machine)
+        self._offers[offer.id] = offer
+
+    def is_allowed(self, workload: WorkloadStatus, consents: ConsentStore, now: datetime) -> bool:
+        # A new agent kills the processes of the last one, so it knows every unfinished offer.
+        return not consents.check(self._offers[workload.name], now, is_newest=False).violations
+
+    def stop(self, workload: WorkloadStatus) -> None:
+        self._offers.pop(workload.name, None)
+        self._executor.delete(workload)
