@@ -115,7 +115,8 @@ class AsyncKubeClient:
 
     async def list_job_events(self, job: Object, pods: Sequence[Object]) -> list[Object]:
         """List the events of a Job and of its first pod, such as a failure to mount a volume."""
-        path, events = _path("Event", job["metadata"]["namespace"]), []
+        events: list[Object] = []
+        path = _path("Event", job["metadata"]["namespace"])
         for document in (job, *pods[:1]):
             selector = f"involvedObject.uid={document['metadata']['uid']}"
             query = {"fieldSelector": selector, "limit": str(MAX_EVENTS)}

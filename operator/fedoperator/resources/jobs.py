@@ -133,16 +133,16 @@ def set_hub_token(job: Object, token: str) -> None:
 def build_job(workload: Workload, controller_image: str) -> Object:
     """Build a workload's Job. A participant at a site gets a remote Job, which starts no pods: the
     gateway offers its task to the site and writes its status."""
-    training, identity = workload.training, workload.key
+    training, key = workload.training, workload.key
     labels = {
         "app.kubernetes.io/managed-by": "fedtrain",
         TRAINING_LABEL: training.name,
-        ROLE_LABEL: str(identity.role),
-        ROUND_LABEL: str(identity.round),
-        ATTEMPT_LABEL: str(identity.attempt),
+        ROLE_LABEL: str(key.role),
+        ROUND_LABEL: str(key.round),
+        ATTEMPT_LABEL: str(key.attempt),
     }
-    if identity.participant:
-        labels[PARTICIPANT_LABEL] = identity.participant
+    if key.participant:
+        labels[PARTICIPANT_LABEL] = key.participant
     if workload.resident:
         labels[RESIDENT_LABEL] = "true"
     document: Object = {
@@ -152,7 +152,7 @@ def build_job(workload: Workload, controller_image: str) -> Object:
             "name": workload.name,
             "namespace": training.namespace,
             "labels": dict(labels),
-            "annotations": {SPEC_HASH_ANNOTATION: resident_pods.hash_spec(training.spec, identity)},
+            "annotations": {SPEC_HASH_ANNOTATION: resident_pods.hash_spec(training.spec, key)},
             "ownerReferences": [owner_reference(training)],
         },
     }
@@ -176,7 +176,7 @@ def build_job(workload: Workload, controller_image: str) -> Object:
             "backoffLimit": 0,
             "podReplacementPolicy": "Failed",
             "activeDeadlineSeconds": int(JOB_TIME_LIMIT.total_seconds()),
-            "podFailurePolicy": {"rules": _failure_rules(identity.role)},
+            "podFailurePolicy": {"rules": _failure_rules(key.role)},
             "template": {
                 "metadata": {"labels": labels} | _kueue_topology_annotation(workload),
                 "spec": {

@@ -1,9 +1,7 @@
-"""A Prometheus collector, which computes the metrics of all trainings from their state at the last
-reconciliation.
+"""A Prometheus collector that computes each training's metrics from its last reconciled state.
 
-Progress and results come from the training's status, and participants' values from the
-FederatedRounds that the operator has read. The time series of a participant keeps its newest known
-value, so that it does not vanish between rounds.
+Progress and results come from the status, and participants' values from the rounds that were read.
+A participant's series keeps its newest known value, so that it does not vanish between rounds.
 """
 
 from collections import Counter
@@ -27,17 +25,13 @@ script can report any number of different reasons."""
 NOT_OVERHEAD = frozenset({"Suspended", "Evaluating"})
 
 Sample = tuple[str, tuple[str, ...], float]
-"""A sample of a metric: name without the prefix, values of the labels beyond families.OWN,
-value."""
+"""A metric's name without the prefix, its labels besides TRAINING_LABELS, and its value."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TrainingSnapshot:
-    """The state of a training at its last reconciliation. rounds: spec.rounds, None if the spec is
-    invalid.
-
-    records: the few FederatedRounds that the reconciliation has read, in order of round.
-    """
+    """A training as last reconciled: its status, spec.rounds unless the spec is invalid, and the
+    few FederatedRounds that were read, in order."""
 
     status: TrainingStatus
     rounds: int | None = None
@@ -45,8 +39,7 @@ class TrainingSnapshot:
 
 
 class TrainingCollector(Collector):
-    """Renders the metrics of all trainings in `seen`, a mapping that `Telemetry` keeps up to
-    date."""
+    """Renders the metrics of the snapshots that `OperatorMetrics` keeps up to date."""
 
     def __init__(self, snapshots: Mapping[Key, TrainingSnapshot]) -> None:
         self._snapshots = snapshots
@@ -96,8 +89,8 @@ def _training_samples(snapshot: TrainingSnapshot) -> Iterator[Sample]:
         yield from _aggregation_samples(snapshot.records)
 
 
-def _newest_round_samples(record: FederatedRound) -> Iterator[Sample]:
-    participants, status = record.status.participants, record.status
+def _newest_round_samples(rnd: FederatedRound) -> Iterator[Sample]:
+    participants, status = rnd.status.participants, rnd.status
     if not status.is_over and status.started_at is not None:
         yield "round_started_timestamp_seconds", (), status.started_at.timestamp()
     yield "round_invited_participants", (), len(participants)
@@ -107,13 +100,13 @@ def _newest_round_samples(record: FederatedRound) -> Iterator[Sample]:
     for reason, count in _count_by_reason(p for p in participants if p.is_lost):
         yield "round_lost_participants", (reason,), count
     yield "round_retries", (), sum(p.attempt - 1 for p in participants)
-    out = quarantine.list_excluded(record)
+    out = quarantine.list_excluded(rnd)
     yield "round_quarantined", (), len(out)
     for name, until in out.items():
         yield "participant_quarantined_until_round", (name,), until
-    for name, lost in record.spec.losing.items():
+    for name, lost in rnd.spec.losing.items():
         yield "participant_rounds_lost", (name,), lost
-    for name, epsilon in record.epsilons.items():
+    for name, epsilon in rnd.epsilons.items():
         yield "training_epsilon", (name,), epsilon
     yield "round_quorum_misses", (), status.misses
     for p in participants:
@@ -130,8 +123,8 @@ def _count_by_reason(lost: Iterable[TaskStatus]) -> Iterator[tuple[str, int]]:
         yield "Other", others
 
 
-def _published_round_samples(records: Sequence[FederatedRound]) -> Iterator[Sample]:
-    published = [r.status for r in records if r.status.phase == "Published"]
+def _published_round_samples(rounds: Sequence[FederatedRound]) -> Iterator[Sample]:
+    published = [r.status for r in rounds if r.status.phase == "Published"]
     if not published:
         return
     last = published[-1]
@@ -151,15 +144,15 @@ def _published_round_samples(records: Sequence[FederatedRound]) -> Iterator[Samp
         yield "round_accelerator_seconds", ("used",), last.accelerators.used
 
 
-def _participant_samples(records: Iterable[FederatedRound]) -> Iterator[Sample]:
+def _participant_samples(rounds: Iterable[FederatedRound]) -> Iterator[Sample]:
     found: dict[tuple[str, tuple[str, ...]], float] = {}
-    for record in records:
-        for p in record.status.participants:
+    for rnd in rounds:
+        for p in rnd.status.participants:
             found |= dict(_update_samples(p))
             found |= {("metric", (p.name, "train", m)): v for m, v in p.metrics.items()}
-        for e in record.status.evaluation:
+        for e in rnd.status.evaluation:
             found |= {("metric", (e.name, "evaluate", m)): v for m, v in e.metrics.items()}
-        for t in record.status.personalization:
+        for t in rnd.status.personalization:
             found |= {("metric", (t.name, "personalize", m)): v for m, v in t.metrics.items()}
     for (name, labels), value in found.items():
         yield f"participant_{name}", labels, value
@@ -172,15 +165,15 @@ def _update_samples(p: TaskStatus) -> Iterator[tuple[tuple[str, tuple[str, ...]]
             yield (name, (p.name,)), float(value)
 
 
-def _aggregation_samples(records: Iterable[FederatedRound]) -> Iterator[Sample]:
-    states = [Counter(p.state for p in r.status.participants) for r in records]
+def _aggregation_samples(rounds: Iterable[FederatedRound]) -> Iterator[Sample]:
+    states = [Counter(p.state for p in r.status.participants) for r in rounds]
     decided = [count for count in states if count["Accepted"] + count["Rejected"]]
     if decided:
         yield "aggregation_updates", ("accepted",), decided[-1]["Accepted"]
         yield "aggregation_updates", ("rejected",), decided[-1]["Rejected"]
     measured = [
         (r.status.measured, count["Accepted"])
-        for r, count in zip(records, states, strict=True)
+        for r, count in zip(rounds, states, strict=True)
         if r.status.measured is not None
     ]
     if measured:

@@ -11,8 +11,7 @@ TRAINING_LABELS = ("namespace", "training")
 
 
 class MetricDefinition(NamedTuple):
-    """A metric. source: where the value comes from; says: the help text; labels: the metric's
-    labels besides namespace and training."""
+    """Where a metric's value comes from, its help text, and its labels besides TRAINING_LABELS."""
 
     source: str
     help: str
@@ -20,10 +19,10 @@ class MetricDefinition(NamedTuple):
 
 
 _TRAINING = "status of the training"
-_CURRENT = "record of the newest round"
-_NEWEST = "newest record that has a value"
-_PUBLISHED = "record of the last published round"
-_AGGREGATOR = "the aggregator's message, in the record"
+_CURRENT = "FederatedRound of the newest round"
+_NEWEST = "newest FederatedRound that has a value"
+_PUBLISHED = "FederatedRound of the last published round"
+_AGGREGATOR = "the aggregator's message, in the FederatedRound"
 
 TRAINING_METRICS: dict[str, MetricDefinition] = {
     "training_phase": MetricDefinition(

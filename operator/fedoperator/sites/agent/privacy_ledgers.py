@@ -1,4 +1,4 @@
-"""The privacy ledgers of a site, and what the agent does to keep work within the owner's limit.
+"""The privacy ledgers of a site, and what the agent does to keep tasks within the owner's limit.
 
 `scratch/` in the agent's folder is the site's ledger, with a subfolder for each participant. An
 owner with separate groups of patients keeps further ledgers in `ledgers/NAME/`, and chooses one in
@@ -47,7 +47,7 @@ def describe(folder: RunDir) -> dict[str, str]:
         else:
             found[name] = ("The ledger is new. " if known.is_new else "") + known.summary()
             if known.owner_limits:
-                found[name] += " Work without a budget also needs `fedtrain privacy allow`."
+                found[name] += " A task without a budget also needs `fedtrain privacy allow`."
     return found
 
 
@@ -79,7 +79,7 @@ def check_start(
         ]
     if not _has_budget(offer) and not known.allows_unbounded(offer.task.uid):
         return [
-            "the data owner has set a privacy limit, and the work has no privacy budget",
+            "the data owner has set a privacy limit, and the task has no privacy budget",
             f"to allow it, run `fedtrain privacy allow {offer.task.uid} --folder {path}`",
         ]
     if uncounted and known.owner_limits:
@@ -92,7 +92,7 @@ def check_start(
 
 
 def check_upload(folder: RunDir, offer: Offer, given: SiteSettings) -> Problem | None:
-    """Why the finished work's result must stay at the site, or None if it may leave."""
+    """Why a finished task's result must stay at the site, or None if it may leave."""
     task = offer.task
     if task.role not in _DATA_ROLES:
         return None
@@ -103,7 +103,7 @@ def check_upload(folder: RunDir, offer: Offer, given: SiteSettings) -> Problem |
     if not _has_budget(offer):
         if known.allows_unbounded(task.uid):
             return None
-        message = "the work has no privacy budget, and a limit is set; nothing was sent"
+        message = "the task has no privacy budget, and a limit is set; nothing was sent"
         return Problem(reason="BudgetRequired", message=message)
     if task.role is Role.EVALUATE:
         return None  # it spends nothing, because `Output` sends its receipt without numbers

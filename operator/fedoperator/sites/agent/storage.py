@@ -18,7 +18,7 @@ from fedtrain import contract
 from fedtrain.contract import Role
 
 UNUSED_RETENTION = 24 * 3600.0
-"""Seconds without work after which the agent deletes the files of a training."""
+"""Seconds without a task after which the agent deletes the files of a training."""
 
 DAMAGED_MODEL_REASONS = frozenset(
     {"BaseUnreadable", "BaseDigestMismatch", "SetUnreadable", "SetInvalid"}
@@ -89,8 +89,8 @@ def remove_model(folder: RunDir, offer: Offer) -> None:
 
 
 def remove_key_holder_output(folder: RunDir, offer: Offer) -> None:
-    """Delete what a key holder has published for earlier work of the same name, which it would
-    otherwise report again, although a restored coordinator asks about another set."""
+    """Delete what a key holder published for an earlier task of the same name. It would otherwise
+    report that again, although a restored coordinator is asking about another set."""
     if offer.task.role is Role.OPEN:
         nofollow.remove(folder.exchange, output_folder(folder, offer))
 
@@ -103,11 +103,10 @@ def make_folders(folder: RunDir, offer: Offer) -> None:
 
 
 def remove_unneeded(folder: RunDir, offers: Collection[Offer]) -> None:
-    """Delete the models and outputs of all rounds for which the gateway names no work.
+    """Delete the models and outputs of all rounds in which the site has no task.
 
-    The latest global model of a training stays, because the next work may need it. After a day
-    without work, the agent deletes all files of a training, except what its participants have saved
-    for later.
+    A training's latest global model stays, because the next task may need it. After a day without a
+    task, all its files go, except what its participants have saved for later.
     """
     names = {offer.id for offer in offers}
     for path in (folder.root / "sent").iterdir():

@@ -10,11 +10,8 @@ from fedtrain.contract import BASE_FOLDER, training_folder
 
 @dataclass(frozen=True, slots=True)
 class BaseModels:
-    """The fetched base models of all trainings.
-
-    exchange: the folder of all trainings, each of which has its base model in `base/hub`. only: the
-    folder with the base model under `fedtrain run`, which has a single training.
-    """
+    """The fetched base models: in `base/hub` of each training's folder on the `exchange`, or in
+    `local_folder` for the single training of `fedtrain run`."""
 
     exchange: Path
     local_folder: Path | None = None

@@ -18,14 +18,14 @@ CHALLENGE_TIMEOUT = 5.0
 
 @dataclass(slots=True)
 class AgentSlot:
-    """The place of a site's one agent.
+    """The slot for a site's one agent.
 
     Args:
-        agent: The id of the admitted agent, or "" if there is none.
-        nonce: What the admitted agent must return to show that it runs, or "" without a challenge.
-        refused: When a second agent was last refused, or "".
-        news: Set when `nonce` or `duplicate_seen_at` has something new for the admitted agent.
-        polls: How many long polls the site's agents have begun.
+        agent: The id of the admitted agent, if any.
+        nonce: What that agent must return during a challenge, to show that it is running.
+        duplicate_seen_at: When a second agent was last rejected, if ever.
+        changed: Set when there is a new `nonce` or `duplicate_seen_at` for the admitted agent.
+        polls: How many long polls the site's agents have started.
     """
 
     agent: str = ""

@@ -41,7 +41,7 @@ class SiteLiveness:
         self._last_seen[site] = datetime.now(UTC)
 
     def is_connected(self, site: str) -> bool | None:
-        """Whether the site asks for work, or None if the gateway has just started."""
+        """Whether the site is polling, or None if the gateway has just started."""
         if self.away_message(site) is not None:
             return False
         return True if site in self._last_seen else None

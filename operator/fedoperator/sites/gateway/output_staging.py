@@ -108,7 +108,7 @@ class StagedOutput:
         return self._destination.parent / f"{self._prefix}{name}"
 
     def _find_folder(self, name: str) -> Path:
-        """The temporary folder `name` of this work. Raises RequestError."""
+        """The temporary folder `name` of this task. Raises RequestError."""
         folder = self._staging_path(name)
         if not re.fullmatch(f"{self._id_hash}[0-9a-f]{{16}}", name) or not folder.is_dir():
             raise unknown_folder_error()

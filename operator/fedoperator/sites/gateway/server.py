@@ -74,16 +74,16 @@ class Gateway:
 
     def build_app(self) -> web.Application:
         transfer = TransferHandlers(self._store, self._exchange, self._base_models)
-        work = "/v1/offers/{id}"
+        offer = "/v1/offers/{id}"
         application = web.Application(middlewares=[error_middleware], client_max_size=RECEIPT_LIMIT)
         application.add_routes(
             [
                 web.get("/v1/offers", self._require_auth(self._handle_list)),
-                web.put(work, self._require_auth(self._handle_progress)),
-                web.get(f"{work}/model/{{file}}", self._require_auth(transfer.send_model_file)),
-                web.get(f"{work}/base/{{file:.+}}", self._require_auth(transfer.send_base_file)),
-                web.post(f"{work}/output", self._require_auth(transfer.start_upload)),
-                web.put(f"{work}/output/{{file}}", self._require_auth(transfer.receive_file)),
+                web.put(offer, self._require_auth(self._handle_progress)),
+                web.get(f"{offer}/model/{{file}}", self._require_auth(transfer.send_model_file)),
+                web.get(f"{offer}/base/{{file:.+}}", self._require_auth(transfer.send_base_file)),
+                web.post(f"{offer}/output", self._require_auth(transfer.start_upload)),
+                web.put(f"{offer}/output/{{file}}", self._require_auth(transfer.receive_file)),
             ]
         )
         application.on_response_prepare.append(self._close_on_shutdown)
