@@ -103,7 +103,7 @@ class GatheredTensor:
             return
         # Allocate the memory with numpy: the heap would not reuse torch's aligned blocks.
         room = np.empty(tensor.numel() * tensor.element_size(), np.uint8)
-        whole = torch.fromto_numpy(room).view(tensor.dtype).view(tensor.shape)
+        whole = torch.from_numpy(room).view(tensor.dtype).view(tensor.shape)
         _fill(whole, 0, tiles)
         tensor.to_local().copy_(_local_shard(whole, tensor))
 
@@ -204,7 +204,7 @@ def read_local_values(tensor: Any, positions: Array) -> Array:
     index = np.stack(np.unravel_index(positions, shape), axis=1) - begins
     here = ((index >= 0) & (index < lengths)).all(axis=1)
     if here.any():
-        local = torch.fromto_numpy(index[here]).to(tensor.device)
+        local = torch.from_numpy(index[here]).to(tensor.device)
         values[here] = to_numpy(tensor.reshape(lengths)[local.unbind(dim=1)].float())
     return values
 
@@ -256,7 +256,7 @@ def _fill(tensor: Tensor, offset: int, tiles: Tiles) -> None:
     flat = tensor.view(-1) if tensor.is_contiguous() else torch.empty_like(tensor).reshape(-1)
     for start, tile in tiles:
         at = start - offset
-        flat[at : at + tile.size].copy_(torch.fromto_numpy(tile))
+        flat[at : at + tile.size].copy_(torch.from_numpy(tile))
     if not tensor.is_contiguous():
         tensor.copy_(flat.view(tensor.shape))
 
@@ -274,7 +274,7 @@ def _deltas(
     wide = torch.promote_types(flat.dtype, torch.float32)
     for at, tile in slice_tiles(base, start, stop) if start < stop else ():
         local = flat[at - offset : at - offset + tile.size]
-        loaded = torch.fromto_numpy(tile).to(flat.device).to(flat.dtype)
+        loaded = torch.from_numpy(tile).to(flat.device).to(flat.dtype)
         yield at, to_numpy((local.to(wide) - loaded.to(wide)).to(torch.float32))
 
 
