@@ -1,1 +1,1 @@
-"""The package fedtrain.common."""
+"""Small utilities that several packages share. They import only the standard library."""

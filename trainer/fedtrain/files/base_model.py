@@ -15,6 +15,7 @@ import os
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
+from fedtrain.common import atomic
 from fedtrain.contract import BASE_ENV, SCRATCH_ENV, base_digest
 from fedtrain.errors import ContractError, DataError
 from fedtrain.files import git_lfs
@@ -121,10 +122,8 @@ def _read_cache(scratch: Path) -> Mapping[str, tuple[list[int], str]]:
 
 
 def _write_cache(scratch: Path, hashes: Mapping[str, tuple[list[int], str]]) -> None:
-    unfinished = scratch / f".{CACHE_FILE}-{os.getpid()}"
     with contextlib.suppress(
         OSError
     ):  # without the cache the next `check_digest` only takes longer
         scratch.mkdir(parents=True, exist_ok=True)
-        unfinished.write_text(json.dumps(hashes), encoding="utf-8")
-        unfinished.replace(scratch / CACHE_FILE)
+        atomic.replace_file(scratch / CACHE_FILE, json.dumps(hashes))

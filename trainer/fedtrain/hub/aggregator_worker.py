@@ -1,24 +1,22 @@
-"""Does the aggregator's tasks in the hub, one at a time, each in a forked child process.
+"""Runs the aggregator's tasks in the hub, one at a time, each in a forked child process.
 
-If a child process crashes, only one aggregation is lost. When a child process ends, the kernel
-frees all memory that its aggregation has used.
+That way a crash loses only one aggregation, and all of its memory is freed when it ends.
 """
 
 import asyncio
-import contextlib
 import json
 import os
-import signal
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from fedtrain.common import fork
 from fedtrain.contract import Exit, Message
 
 RunTask = Callable[[str], tuple[Exit, Message]]
-"""A function that does a task, given as text, and returns an exit code and a message."""
+"""Runs an encoded task and returns its exit code and termination message."""
 
 OnReport = Callable[[str, Mapping[str, Any]], None]
-"""A function that takes a task's id and the report about the task."""
+"""Receives a task's id and its report."""
 
 
 def build_report(code: Exit, message: Message) -> dict[str, Any]:
@@ -38,68 +36,40 @@ class AggregatorWorker:
         self._on_report = on_report
         self._waiting: dict[str, str] = {}
         self._running = ""
-        """Id of the task that the child process does; "" if there is none."""
-        self._child = 0
+        self._child: fork.Child | None = None
 
     def set_tasks(self, tasks: Mapping[str, str]) -> None:
-        """Replace the waiting tasks; the running task continues. tasks: the hub's tasks, by id."""
+        """Replace the queue with `tasks`, by id, without interrupting the running task."""
         self._waiting = {name: task for name, task in tasks.items() if name != self._running}
         self._start_next()
 
     def kill(self) -> None:
-        """Kill the child process, if there is one: the child must not outlive the hub."""
-        if self._child:
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(self._child, signal.SIGKILL)
-            os.waitpid(self._child, 0)
+        """Kill the child process, if there is one, so that it does not outlive the hub."""
+        if self._child is not None:
+            self._child.kill()
 
     def _start_next(self) -> None:
-        if self._child or not self._waiting:
+        if self._child is not None or not self._waiting:
             return
         self._running = next(iter(self._waiting))
         task = self._waiting.pop(self._running)
         self._on_report(self._running, {"state": "Ready", "result": None})
-        ours, theirs = os.pipe()
-        pid = os.fork()
-        if pid == 0:
-            self._run_child(task, theirs)
-        os.close(theirs)
-        self._child = pid
-        os.set_blocking(ours, False)
-        asyncio.get_running_loop().add_reader(ours, self._collect, ours, bytearray())
+        self._child = child = fork.Child(
+            lambda: json.dumps(build_report(*self._run_task(task))).encode(), close_fds=True
+        )
+        os.set_blocking(child.pipe, False)
+        asyncio.get_running_loop().add_reader(child.pipe, self._collect, child)
 
-    def _run_child(self, task: str, pipe: int) -> None:
-        """In the forked child process, do `task`, write a report to `pipe`, and exit.
-
-        The child first closes all inherited files except the standard streams and the pipe.
-        """
-        code = 1
-        try:
-            signal.set_wakeup_fd(-1)
-            signal.signal(signal.SIGTERM, signal.SIG_DFL)
-            os.dup2(pipe, 3)
-            os.closerange(4, 65536)
-            answer = json.dumps(build_report(*self._run_task(task))).encode()
-            with open(3, "wb") as stream:
-                stream.write(answer)
-            code = 0
-        finally:
-            os._exit(code)
-
-    def _collect(self, pipe: int, answer: bytearray) -> None:
-        chunk = os.read(pipe, 1 << 16)
-        if chunk:
-            answer += chunk
+    def _collect(self, child: fork.Child) -> None:
+        if child.read():
             return
-        asyncio.get_running_loop().remove_reader(pipe)
-        os.close(pipe)
-        _, status = os.waitpid(self._child, 0)
-        name, self._running, self._child = self._running, "", 0
+        asyncio.get_running_loop().remove_reader(child.pipe)
+        code = child.wait()
+        name, self._running, self._child = self._running, "", None
         try:
-            report = json.loads(answer)
+            report = json.loads(child.output)
         except ValueError:
-            code = os.waitstatus_to_exitcode(status)
-            message = f"the aggregator's process ended with {code} and without a result"
+            message = f"the aggregator's process exited with code {code} and left no result"
             report = build_report(Exit.TRY_AGAIN, Message(reason="AggregatorDied", message=message))
         self._on_report(name, report)
         self._start_next()

@@ -26,6 +26,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from typing import Any, BinaryIO
 
+from fedtrain.common import backoff
 from fedtrain.contract import HUB_BEAT, HUB_LINE_LIMIT, HUB_SILENCE
 
 Message = Mapping[str, Any]
@@ -138,7 +139,7 @@ class HubClient(ABC):
             self._changed.notify_all()
 
     def _stay_connected(self) -> None:
-        pause = MIN_DELAY
+        delays = backoff.delays(MIN_DELAY, MAX_DELAY)
         while not self._closed:
             try:
                 with socket.create_connection(self.address, timeout=HUB_SILENCE) as connection:
@@ -149,13 +150,12 @@ class HubClient(ABC):
                     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                     with connection.makefile("rb") as stream:
                         auth = self._handshake(connection, stream)
-                        pause = MIN_DELAY
+                        delays = backoff.delays(MIN_DELAY, MAX_DELAY)
                         self._receive_loop(connection, stream, auth)
             except (OSError, ValueError, RuntimeError) as error:
                 # Python raises RuntimeError if it cannot start a new thread.
                 self.on_disconnect(str(error))
-            time.sleep(pause)
-            pause = min(2 * pause, MAX_DELAY)
+            time.sleep(next(delays))
 
     def _handshake(self, connection: socket.socket, stream: BinaryIO) -> Authenticator:
         """Exchange greetings with the hub. Raises ValueError if the other end is not the hub."""

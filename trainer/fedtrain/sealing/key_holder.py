@@ -12,13 +12,13 @@ another schema, only repeats the sum of the same keystreams.
 
 import contextlib
 import os
-import uuid
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import numpy as np
 
+from fedtrain.common import atomic
 from fedtrain.contract import (
     OPENING_LABEL,
     SCHEMA_FILE,
@@ -164,17 +164,14 @@ def _record_opened(file: Path, digest: str) -> None:
 
     Raises ContractError (SetChanged) if the key holder has opened another set in this round.
     """
-    unfinished = file.with_name(f".{file.name}-{uuid.uuid4().hex}")
     try:
         publication.make_folder(file.parent)
         if not file.exists():
-            with open(unfinished, "x") as new:
-                new.write(digest)
-                new.flush()
-                publication.sync(new)
-            with contextlib.suppress(FileExistsError):  # another pod wrote the digest first
-                os.link(unfinished, file)
-            unfinished.unlink()
+            with (
+                atomic.stage_file(file, digest, fsync=True) as staged,
+                contextlib.suppress(FileExistsError),  # another pod wrote the digest first
+            ):
+                os.link(staged, file)
         # Flush even if the record exists, because its writer may have been killed before it could.
         publication.sync_folder(file.parent)
         publication.sync_folder(file.parent.parent)

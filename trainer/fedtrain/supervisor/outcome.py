@@ -17,6 +17,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from types import TracebackType
 
+from fedtrain.common import atomic
 from fedtrain.contract import OUTCOME_ENV, Exit, Message, Role
 from fedtrain.errors import FedtrainError
 
@@ -71,10 +72,8 @@ class Outcome:
         path = Path(f"{prefix}.{self.rank}")
         if not overwrite and path.exists():
             return
-        unfinished = path.with_name(f".{path.name}")
         with contextlib.suppress(OSError):
-            unfinished.write_text(json.dumps(asdict(self)))
-            unfinished.rename(path)
+            atomic.replace_file(path, json.dumps(asdict(self)))
 
 
 def mark_published() -> None:

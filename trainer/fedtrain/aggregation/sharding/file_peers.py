@@ -17,7 +17,6 @@ import hashlib
 import os
 import threading
 import time
-import uuid
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Self
@@ -25,6 +24,7 @@ from typing import Self
 from fedtrain.aggregation.pass_report import PassReport
 from fedtrain.aggregation.sharding.merge import MergedPublication
 from fedtrain.aggregation.sharding.peers import AlreadyPublished, UnpublishedFolder
+from fedtrain.common import atomic, backoff
 from fedtrain.common.job_log import log
 from fedtrain.contract import (
     MANIFEST_FILE,
@@ -159,29 +159,22 @@ class FilePeers:
         path = self._report_path(number, self.index)
         if (first := _read_report(path)) is not None:
             return first
-        whole = path.with_name(f".{path.name}-{uuid.uuid4().hex}")
         text = report.to_json()
-        with open(whole, "x", encoding="utf-8") as file:
-            file.write(f"{_checksum(text)}\n{text}")
-            file.flush()
-            os.fsync(file.fileno())
-        try:
-            os.link(whole, path)
-        except FileExistsError:
-            if (first := _read_report(path)) is not None:
-                whole.unlink()
-                return first
-            # The existing report is damaged, so no shard has used it: replace it
-            os.replace(whole, path)
-        except OSError:
-            rename_without_replacing(whole, path)  # some file systems have no hard links
-        whole.unlink(missing_ok=True)
+        with atomic.stage_file(path, f"{_checksum(text)}\n{text}", fsync=True) as staged:
+            try:
+                os.link(staged, path)
+            except FileExistsError:
+                if (first := _read_report(path)) is not None:
+                    return first
+                os.replace(staged, path)  # the existing report is damaged, so no shard has used it
+            except OSError:
+                rename_without_replacing(staged, path)  # some file systems have no hard links
         return PassReport.from_json(text)
 
     def _wait_for_reports(self, number: int, own: PassReport) -> list[PassReport]:
         reports = {self.index: own}
-        began = time.monotonic()
-        pause, logged = _MIN_DELAY, began
+        began = logged = time.monotonic()
+        delays = backoff.delays(_MIN_DELAY, _MAX_DELAY)
         while True:
             self._read_reports(number, reports)
             missing = [index for index in range(self.count) if index not in reports]
@@ -196,8 +189,7 @@ class FilePeers:
                 logged = now
                 names = ", ".join(str(index) for index in missing[:8])
                 log(f"pass {number}: waiting for shards {names} for {now - began:.0f} s")
-            time.sleep(pause)
-            pause = min(2 * pause, _MAX_DELAY)
+            time.sleep(next(delays))
 
     def _read_reports(self, number: int, reports: dict[int, PassReport]) -> None:
         """Read the reports of the other shards into `reports`.

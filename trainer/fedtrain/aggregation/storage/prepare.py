@@ -12,8 +12,9 @@ import stat
 import uuid
 from pathlib import Path
 
+from fedtrain.common import atomic
 from fedtrain.common.job_log import log
-from fedtrain.contract import BASE_FOLDER, HUB_FILE, TEMPORARY_PREFIX, Message, PrepareTask
+from fedtrain.contract import BASE_FOLDER, HUB_FILE, Message, PrepareTask
 from fedtrain.errors import ExchangeError, is_disk_full
 from fedtrain.files.publication import make_folder, rename_without_replacing
 
@@ -50,23 +51,18 @@ def prepare(task: PrepareTask, root: Path) -> Message:
 
 
 def write_hub_token(folder: Path) -> None:
-    """Write a participant's token for the hub of resident pods into its folder, if none is there.
+    """Write a participant's hub token into its folder, unless there is one.
 
-    `write_hub_token` writes the token to a temporary file, then renames the file. If an interrupted
-    write left an empty token, the participant could never connect to the hub of resident pods.
+    The write is atomic, because an empty token would lock the participant out of the hub for good.
     """
     path = folder / HUB_FILE
     if os.path.lexists(path):
         return
-    new = path.with_name(f"{TEMPORARY_PREFIX}token-{secrets.token_hex(8)}")
-    flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
-    try:
-        with open(os.open(new, flags, 0o660), "w", encoding="ascii") as file:
-            file.write(secrets.token_hex(16))
-        with contextlib.suppress(FileExistsError):
-            rename_without_replacing(new, path)
-    finally:
-        new.unlink(missing_ok=True)
+    with (
+        atomic.stage_file(path, secrets.token_hex(16), mode=0o660) as staged,
+        contextlib.suppress(FileExistsError),
+    ):
+        rename_without_replacing(staged, path)
 
 
 def is_locked(error: OSError, folder: Path) -> bool:

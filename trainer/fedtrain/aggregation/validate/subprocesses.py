@@ -1,36 +1,29 @@
-"""Runs functions on untrusted data in child processes, so that a crash loses only one answer.
+"""Runs functions on untrusted data in child processes, so that a crash loses only one result.
 
-The parent process forks its children, because starting a thousand Python interpreters for a
-thousand updates would take too long. The parent process has one thread while it forks. Each child
-process has a limit for its address space, and answers through a pipe.
+The children are forked, because starting an interpreter for each of a thousand updates would take
+too long. Each child has a limit on its address space.
 """
 
 import contextlib
-import os
 import resource
 import selectors
 import signal
-import traceback
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
+from functools import partial
+from itertools import islice
 from pathlib import Path
+
+from fedtrain.common import fork
 
 _SIGNALS = (signal.SIGTERM, signal.SIGINT)
 
 
 @dataclass(frozen=True, slots=True)
 class Crashed:
-    """A child process that ended without an answer; `message` says how the process ended."""
+    """Stands in for the result of a child process that died."""
 
     message: str
-
-
-@dataclass(slots=True)
-class _Child:
-    number: int
-    pid: int
-    pipe: int
-    output: bytearray = field(default_factory=bytearray)
 
 
 def run_in_subprocesses(
@@ -40,74 +33,45 @@ def run_in_subprocesses(
 
     memory: bytes of address space that a child process may use in addition to its parent's.
     """
-    waiting = iter(enumerate(jobs))
-    running: dict[int, _Child] = {}
+    waiting = enumerate(jobs)
+    running: dict[int, fork.Child] = {}
     with selectors.DefaultSelector() as selector:
         try:
             while True:
-                while len(running) < parallelism and (job := next(waiting, None)) is not None:
+                for number, job in islice(waiting, max(0, parallelism - len(running))):
                     with _block_signals():
-                        child = _start_child(*job, memory)
-                        running[child.pid] = child
-                    selector.register(child.pipe, selectors.EVENT_READ, child)
+                        running[number] = fork.Child(partial(_run_limited, job, memory))
+                    selector.register(running[number].pipe, selectors.EVENT_READ, number)
                 if not running:
                     return
                 for key, _ in selector.select():
-                    child = key.data
-                    data = os.read(child.pipe, 1 << 20)
-                    child.output += data
-                    if not data:
-                        selector.unregister(child.pipe)
-                        yield child.number, _reap_child(running.pop(child.pid))
+                    if not running[key.data].read():
+                        selector.unregister(key.fd)
+                        yield key.data, _reap(running.pop(key.data))
         finally:
             for child in running.values():
-                os.kill(child.pid, signal.SIGKILL)
-                os.waitpid(child.pid, 0)
-                os.close(child.pipe)
+                child.kill()
 
 
-def _start_child(number: int, job: Callable[[], bytes], memory: int) -> _Child:
-    reader, writing = os.pipe()
-    pid = os.fork()
-    if pid:
-        os.close(writing)
-        return _Child(number, pid, reader)
-    code = 1
-    try:
-        os.close(reader)
-        for one in _SIGNALS:
-            signal.signal(one, signal.SIG_DFL)
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, _SIGNALS)
-        _limit_memory(memory)
-        answer = memoryview(job())
-        while answer:
-            answer = answer[os.write(writing, answer) :]
-        code = 0
-    except MemoryError:
-        code = 3
-    except BaseException:
-        traceback.print_exc()
-    finally:
-        os._exit(code)
-
-
-def _limit_memory(memory: int) -> None:
+def _run_limited(job: Callable[[], bytes], memory: int) -> bytes:
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, _SIGNALS)
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     with contextlib.suppress(OSError, ValueError):
         pages = int(Path("/proc/self/statm").read_text(encoding="ascii").split()[0])
         size = pages * resource.getpagesize() + memory
         resource.setrlimit(resource.RLIMIT_AS, (size, size))
+    return job()
 
 
-def _reap_child(child: _Child) -> bytes | Crashed:
-    os.close(child.pipe)
-    _, status = os.waitpid(child.pid, 0)
-    code = os.waitstatus_to_exitcode(status)
+def _reap(child: fork.Child) -> bytes | Crashed:
+    code = child.wait()
     if code == 0:
         return bytes(child.output)
     if code < 0:
         return Crashed(f"the inspection was killed by {signal.Signals(-code).name}")
-    return Crashed("the inspection ran out of memory" if code == 3 else "the inspection crashed")
+    cause = "ran out of memory" if code == fork.OUT_OF_MEMORY else "crashed"
+    return Crashed(f"the inspection {cause}")
 
 
 @contextlib.contextmanager

@@ -1,0 +1,31 @@
+"""Writes small files so that a reader never sees them half written."""
+
+import contextlib
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+
+@contextlib.contextmanager
+def stage_file(path: Path, text: str, *, fsync: bool = False, mode: int = 0o666) -> Iterator[Path]:
+    """Write `text` to a new hidden file next to `path`, for the block to rename or link into place.
+
+    The hidden file is removed afterwards. `mode` is its mode before the umask.
+    """
+    staged = path.with_name(f".tmp-{path.name}-{os.urandom(16).hex()}")
+    flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
+    try:
+        with open(os.open(staged, flags, mode), "w", encoding="utf-8") as file:
+            file.write(text)
+            if fsync:
+                file.flush()
+                os.fsync(file.fileno())
+        yield staged
+    finally:
+        staged.unlink(missing_ok=True)
+
+
+def replace_file(path: Path, text: str) -> None:
+    """Create or replace `path` in one step, without waiting for the disk."""
+    with stage_file(path, text) as staged:
+        staged.replace(path)
