@@ -62,7 +62,7 @@ def test_an_unexpected_exception_is_temporary_and_logs_its_traceback(federation:
 from fedtrain.aggregation import engine
 def broken(*_):
     raise ZeroDivisionError("a planted error")
-engine.compute_weights = broken
+engine.check_quorum = broken
 """)
     assert (ended.code, ended.message.reason) == (75, "ZeroDivisionError")
     assert ended.message.message == "a planted error"

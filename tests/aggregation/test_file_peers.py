@@ -14,7 +14,8 @@ from hypothesis import strategies as st
 
 from fedtrain.aggregation.pass_report import Claim, PassReport
 from fedtrain.aggregation.sharding import file_peers
-from fedtrain.aggregation.sharding.file_peers import FilePeers, assign_tensors
+from fedtrain.aggregation.sharding.file_peers import FilePeers
+from fedtrain.aggregation.sharding.partition import assign_tensors
 from fedtrain.aggregation.sharding.peers import AlreadyPublished
 from fedtrain.contract import AggregateTask, ModelRef
 from fedtrain.errors import ContractError, TryAgain

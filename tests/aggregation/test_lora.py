@@ -8,7 +8,8 @@ import numpy as np
 import pytest
 
 from fedtrain.aggregation import engine
-from fedtrain.aggregation.sharding.file_peers import FilePeers, assign_tensors
+from fedtrain.aggregation.sharding.file_peers import FilePeers
+from fedtrain.aggregation.sharding.partition import assign_tensors
 from fedtrain.contract import MODEL_INDEX_FILE, global_folder
 from fedtrain.errors import ContractError
 from fedtrain.files import text_files

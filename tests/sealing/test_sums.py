@@ -122,7 +122,7 @@ def test_a_key_holder_opens_no_set_of_two(federation):
     one, given = federation(NAMES[:4], SHAPES), updates(NAMES[:4], SHAPES)
     for name in NAMES[:2]:
         one.train(name, given[name])
-    with pytest.raises(VerdictsError, match="2 updates were accepted, 3 are needed"):
+    with pytest.raises(VerdictsError, match="2 of the 3"):
         one.gather(NAMES[:2])
     one.gather(NAMES[:2], minimum=2)
     with pytest.raises(ContractError, match="has 2 updates, and the roster asks for 3"):

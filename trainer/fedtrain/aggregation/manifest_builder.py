@@ -1,14 +1,45 @@
-"""Writes the manifest of the next global model."""
+"""Builds the manifest of the next global model from the result of a round."""
 
 import hashlib
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import Self
 
-from fedtrain.aggregation.round import RoundResult
 from fedtrain.aggregation.storage.reader import GlobalModel
-from fedtrain.aggregation.validate.acceptance import list_accepted, list_rejected
+from fedtrain.aggregation.validate.acceptance import Candidates, list_accepted, list_rejected
 from fedtrain.contract import AggregateTask, join_digest
 from fedtrain.files.manifest import Manifest
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RoundResult:
+    """The accepted updates of a round, and the files that were written.
+
+    Attributes:
+        squares: The sum of squares of each update's parameters.
+        cosines: The cosine between each update and the combined update.
+        residual: The relative error of the new model's LoRA adapters, if it was measured.
+        mean_norm: The L2 norm of the unmasked mean, if the updates are sealed.
+    """
+
+    candidates: Candidates
+    weights: Sequence[float] = ()
+    squares: Sequence[float] = ()
+    cosines: Sequence[float | None] = ()
+    model_digest: str
+    state_digest: str | None = None
+    size: int
+    residual: float | None = None
+    mean_norm: float | None = None
+
+    def with_sealed(self, candidates: Candidates) -> Self:
+        """List sealed updates, which have equal weights and no measurements of their own."""
+        count = len(candidates.claims)
+        weights, zeros = [1 / count for _ in range(count)], [0.0] * count
+        return replace(
+            self, candidates=candidates, weights=weights, squares=zeros, cosines=[None] * count
+        )
 
 
 def build_manifest(task: AggregateTask, base: GlobalModel, result: RoundResult) -> Manifest:
@@ -28,7 +59,7 @@ def build_manifest(task: AggregateTask, base: GlobalModel, result: RoundResult) 
         accepted=entries,
         rejected=list_rejected(result.candidates),
         counters={
-            "bytes": sum(claim.size for claim in result.candidates.claims.values()),
+            "bytes": result.candidates.size,
             "elements": sum(info.count for info in base.schema.layout()),
             "samples": sum(entry.samples for entry in entries),
             "tensors": len(base.schema.tensors),

@@ -1,7 +1,6 @@
-"""Adds up a round's sealed (masked) updates, and publishes the sum with a list of these updates.
+"""Secure aggregation, step 1: adds up the masked updates and publishes the sum with their list.
 
-The sum of sealed updates is useless until the key holders compute the sum of all masks, which the
-aggregator then subtracts.
+The sum reveals nothing until the key holders provide the sum of all masks; see `unmasking`.
 """
 
 from collections.abc import Sequence
@@ -10,19 +9,20 @@ from pathlib import Path
 
 import numpy as np
 
-from fedtrain.aggregation.engine import load_strategy, validate_updates
-from fedtrain.aggregation.manifest_builder import build_manifest
+from fedtrain.aggregation.manifest_builder import RoundResult, build_manifest
+from fedtrain.aggregation.pass_report import Rejection
 from fedtrain.aggregation.reduce.passes import UnitPass
 from fedtrain.aggregation.reduce.report_builder import ReportBuilder
 from fedtrain.aggregation.reduce.update_reader import BufferPool, UnitReader, Update
-from fedtrain.aggregation.round import PIECE, AggregationRound, RoundResult
+from fedtrain.aggregation.round import PIECE
 from fedtrain.aggregation.sharding.peers import SingleShard
 from fedtrain.aggregation.storage import prune
 from fedtrain.aggregation.storage.reader import GlobalModel, open_global_model
-from fedtrain.aggregation.storage.strategy_state import StrategyState
-from fedtrain.aggregation.validate.acceptance import Candidates, compute_weights
+from fedtrain.aggregation.task_options import load_strategy
+from fedtrain.aggregation.update_loader import load_updates
+from fedtrain.aggregation.validate import acceptance, verdicts
+from fedtrain.aggregation.validate.acceptance import Candidates
 from fedtrain.aggregation.validate.headers import Requirements
-from fedtrain.aggregation.validate.verdicts import Verdicts
 from fedtrain.aggregation.work_units import EncodedTensor, Unit, plan_encoding, split_pieces
 from fedtrain.common.job_log import Stopwatch, log
 from fedtrain.contract import (
@@ -37,6 +37,7 @@ from fedtrain.contract import (
 from fedtrain.files.digest import algorithm_of
 from fedtrain.files.manifest import Manifest
 from fedtrain.files.publication import Publication, read_receipt
+from fedtrain.files.schema import describe_tensors
 from fedtrain.files.tensorfile import TensorWriter
 from fedtrain.sealing import fixed_point
 from fedtrain.sealing.update_set import Member, UpdateSet
@@ -73,24 +74,13 @@ class MaskedSumPass(UnitPass):
 
 
 def sum_masked_updates(task: AggregateTask, root: Path, threads: int) -> Message:
-    """Publish the sum of the sealed updates of `task`, and report which updates are in the sum.
-
-    Raises VerdictsError if too few updates are valid, OSError if the exchange volume fails, and
-    another FedtrainError for other faults.
-    """
+    """Publish the sum and report which updates it holds. Raises like `engine.aggregate`."""
     stopwatch = Stopwatch()
     text = read_receipt(root / task.output, MANIFEST_FILE) or _publish(task, root, threads)
     manifest = Manifest.from_json(text)
-    verdicts = Verdicts(
-        candidates=task.candidates, accepted=manifest.accepted, rejected=manifest.rejected
-    )
-    measured = {
-        "digest": manifest.digest,
-        "bytes": manifest.counters["bytes"],
-        "seconds": round(stopwatch.seconds, 3),
-    }
-    message = f"{len(manifest.accepted)} of {len(task.candidates)} sealed updates were added up"
-    return Message(message=message, result=verdicts.to_result(measured, task.missing))
+    result = verdicts.summarize(task, manifest, {"seconds": round(stopwatch.seconds, 3)})
+    message = f"summed {len(manifest.accepted)} of {len(task.candidates)} sealed updates"
+    return Message(message=message, result=result)
 
 
 def _publish(task: AggregateTask, root: Path, threads: int) -> str:
@@ -99,79 +89,44 @@ def _publish(task: AggregateTask, root: Path, threads: int) -> str:
     with ExitStack() as opened:
         base = open_global_model(task, root, opened)
         schema = fixed_point.sealed_schema(base.schema)
-        tensors = plan_encoding(schema, None)
+        tensors, bound = plan_encoding(schema, None), float(task.sealing["bound"])
         required = Requirements(
-            root=root,
-            training=task.uid,
-            round=task.round,
-            base=task.model.digest,
-            tensors=tensors,
-            roster=task.roster,
-            bound=task.sealing["bound"],
-            has_budget=task.budget is not None,
+            task=task, root=root, base=task.model.digest, tensors=tensors, bound=bound
         )
-        candidates, updates = validate_updates(task, required, threads, peers, opened)
-        aggregation = AggregationRound(
-            task=task,
-            strategy=strategy,
-            schema=schema,
-            tensors=tensors,
-            base=base.file,
-            base_digest=task.model.digest,
-            state=opened.enter_context(StrategyState(root / task.model.path, {}, None)),
-            updates=updates,
-            threads=threads,
-            peers=peers,
-        )
+        candidates, updates = load_updates(required, task.candidates, threads, peers, opened)
         prune.remove_unfinished((root / task.output).parent, GATHERED_LABEL)
         with Publication(root / task.output, MANIFEST_FILE, GATHERED_LABEL) as new:
-            layout, algorithm = schema.layout(), algorithm_of(task.model.digest)
-            with TensorWriter(new.path / SUM_FILE, layout, algorithm=algorithm) as file:
-                candidates = _sum_updates(aggregation, candidates, file)
-                total, size = file.digest(), file.size
-            result = _build_result(candidates, total, size)
-            files = {
-                SCHEMA_FILE: schema.to_json(),
-                SET_FILE: _build_update_set(task, base, candidates, total).to_json(),
-            }
-            return new.commit(build_manifest(task, base, result).to_json(), files)
+            path = new.path / SUM_FILE
+            with TensorWriter(path, schema.layout(), algorithm=base.algorithm) as file:
+                while True:
+                    acceptance.check_quorum(task, strategy, candidates)
+                    files = [updates[claim.candidate] for claim in candidates.accepted]
+                    if not (invalid := _sum_once(required, candidates, files, file, threads)):
+                        break
+                    candidates = acceptance.reject_and_log(candidates, invalid)
+                total = file.digest()
+            result = RoundResult(candidates=candidates, model_digest=total, size=file.size)
+            manifest = build_manifest(task, base, result.with_sealed(candidates))
+            update_set = _build_update_set(task, base, candidates, total)
+            texts = {SCHEMA_FILE: schema.to_json(), SET_FILE: update_set.to_json()}
+            return new.commit(manifest.to_json(), texts)
 
 
-def _sum_updates(
-    aggregation: AggregationRound, candidates: Candidates, file: TensorWriter
-) -> Candidates:
-    """Add up the sealed updates; if some prove to be invalid, add up the other updates again."""
-    while True:
-        candidates, _ = compute_weights(aggregation.task, candidates)
-        aggregation.check_quorum(candidates)
-        stopwatch, members = (
-            Stopwatch(),
-            [aggregation.updates[number] for number in candidates.accepted_numbers],
-        )
-        findings = ReportBuilder(algorithm_of(aggregation.task.model.digest))
-        report = MaskedSumPass(aggregation.tensors, members, findings, file).run(
-            aggregation.threads
-        )
-        if out := aggregation.find_invalid(report, candidates):
-            candidates = aggregation.reject(candidates, out)
-            continue
-        read = sum(candidates.claims[number].size for number in candidates.accepted_numbers)
-        log(f"added {len(members)} sealed updates: {stopwatch.format_rate(read)}")
-        return candidates
-
-
-def _build_result(candidates: Candidates, total: str, size: int) -> RoundResult:
-    count = len(candidates.accepted_numbers)
-    return RoundResult(
-        candidates=candidates,
-        weights=[1 / count] * count,
-        squares=[0.0] * count,
-        cosines=[None] * count,
-        model_digest=total,
-        state_digest=None,
-        size=size,
-        indexes={},
-    )
+def _sum_once(
+    required: Requirements,
+    candidates: Candidates,
+    updates: Sequence[Update],
+    file: TensorWriter,
+    threads: int,
+) -> list[Rejection]:
+    """Write the sum to `file`, and return the invalid updates. If there are any, it is useless."""
+    stopwatch, algorithm = Stopwatch(), algorithm_of(required.base)
+    report = MaskedSumPass(required.tensors, updates, ReportBuilder(algorithm), file).run(threads)
+    tensors = describe_tensors(tensor.spec for tensor in required.tensors)
+    invalid = acceptance.find_invalid(candidates, report, algorithm, lambda _: tensors)
+    if not invalid:
+        log(f"summed {len(updates)} sealed updates: {stopwatch.format_rate(candidates.size)}")
+    return invalid
 
 
 def _build_update_set(
@@ -179,13 +134,13 @@ def _build_update_set(
 ) -> UpdateSet:
     assert task.roster is not None, "sealed updates are signed"
     assert task.sealing is not None, "a task to gather has sealed updates"
-    claims = [(candidates.attempts[n], candidates.claims[n]) for n in candidates.accepted_numbers]
+    claims = [(candidates.attempts[claim.candidate], claim) for claim in candidates.accepted]
     return UpdateSet(
         training=task.uid,
         round=task.round,
         base=base.manifest.digest,
         roster=task.roster,
-        bound=task.sealing["bound"],
+        bound=float(task.sealing["bound"]),
         total=total,
         members=tuple(
             Member(

@@ -1,335 +1,152 @@
-"""Sums the updates of one round, and starts again without the updates that prove to be invalid."""
+"""Combines the updates of one round, and starts over whenever some of them prove invalid."""
 
 import dataclasses
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from contextlib import ExitStack
 from pathlib import Path
 
+from fedtrain.aggregation import task_options
 from fedtrain.aggregation.lora import svd
 from fedtrain.aggregation.lora.factors import Factors, ProductPass, ResidualPass
+from fedtrain.aggregation.manifest_builder import RoundResult, build_manifest
 from fedtrain.aggregation.pass_report import PassReport, Rejection, merge_reports
+from fedtrain.aggregation.reduce import weighting
 from fedtrain.aggregation.reduce.frozen import copy_frozen
 from fedtrain.aggregation.reduce.norms import MeasurePass
 from fedtrain.aggregation.reduce.report_builder import ReportBuilder
-from fedtrain.aggregation.reduce.stream import OpenModel, ReducePass, ServerStep, Weighting
+from fedtrain.aggregation.reduce.stream import ReducePass, ServerStep
 from fedtrain.aggregation.reduce.update_reader import Update
-from fedtrain.aggregation.reduce.weighting import (
-    WeightingInputs,
-    compute_cosines,
-    compute_weighting,
-    needs_measuring,
-    total_squares,
-)
-from fedtrain.aggregation.sharding.peers import Peers
+from fedtrain.aggregation.reduce.weighting import WeightingInputs
+from fedtrain.aggregation.sharding import partition
+from fedtrain.aggregation.sharding.peers import Peers, UnpublishedFolder
+from fedtrain.aggregation.storage.reader import open_global_model
 from fedtrain.aggregation.storage.strategy_state import StrategyState, describe_state
 from fedtrain.aggregation.storage.tile_hashes import digest_from_tiles
 from fedtrain.aggregation.storage.writer import ModelWriter
+from fedtrain.aggregation.update_loader import load_updates
+from fedtrain.aggregation.validate import acceptance
 from fedtrain.aggregation.validate.acceptance import (
     Candidates,
-    compute_weights,
-    list_accepted,
-    list_rejected,
 )
-from fedtrain.aggregation.validate.verdicts import Verdicts, VerdictsError
-from fedtrain.aggregation.work_units import EncodedTensor, plan_encoding
+from fedtrain.aggregation.validate.headers import Requirements
+from fedtrain.aggregation.work_units import plan_encoding
 from fedtrain.common.job_log import Stopwatch, log
-from fedtrain.contract import MODEL_FILE, SERVER_FILE, AggregateTask
+from fedtrain.contract import SCHEMA_FILE, AggregateTask, split_digest
 from fedtrain.errors import ContractError, TryAgain
-from fedtrain.files.codecs import Codec
-from fedtrain.files.digest import algorithm_of
-from fedtrain.files.layout import TensorInfo, plan
-from fedtrain.files.lora_pairs import Pair, find_pairs, narrow_schema
-from fedtrain.files.modelfiles import INDEX_SUFFIX, index_text, shard_name
-from fedtrain.files.schema import Schema, TensorSpec
-from fedtrain.strategies import Needs, Strategy
+from fedtrain.files.layout import TensorType
+from fedtrain.files.lora_pairs import find_pairs, narrow_schema
+from fedtrain.files.schema import describe_tensors
+from fedtrain.strategies import Needs
 
 PIECE = 256 * 1024
-"""Number of a tensor's elements that a thread reads, checks and sums at a time: a piece.
+"""The number of elements that a thread reads, checks and sums at a time.
 
-Pieces are large enough that threads seldom wait for the GIL. Pieces are small enough to stay in the
-processor's caches while they are hashed, checked and summed.
+It is large enough that threads seldom wait for the GIL, and small enough to stay in the CPU cache.
 """
 
 STACK_BYTES = 32 * 1024 * 1024
 """Memory limit for all threads together if a strategy, like Median, needs all updates at once."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class RoundResult:
-    """The result of a completed round: the accepted updates, and the written files.
-
-    squares: the sum of squares of each update's parameters. cosines: the cosine between each update
-    and the combined update, see `weighting.compute_cosines`. residual: the relative error of the new
-    model's LoRA adapters, see `svd.relative_error`, or None if it was not measured. mean_norm: the L2
-    norm of the opened mean, or None if the updates are not sealed.
-    """
-
-    candidates: Candidates
-    weights: Sequence[float]
-    squares: Sequence[float]
-    cosines: Sequence[float | None]
-    model_digest: str
-    state_digest: str | None
-    size: int
-    indexes: Mapping[str, str]
-    residual: float | None = None
-    mean_norm: float | None = None
-
-
-@dataclass(slots=True, kw_only=True)
 class AggregationRound:
-    """The aggregation of one round, from open updates to new files. base_digest: digest of the
-    current model.
+    """One shard's work in a round, from the update files to the files of the next model.
+
+    The files that it reads stay open until `opened` is closed. Raises ContractError if this
+    version cannot run the task, and TryAgain if the current global model cannot be read.
     """
 
-    task: AggregateTask
-    strategy: Strategy
-    codec: Codec | None = None
-    schema: Schema
-    tensors: tuple[EncodedTensor, ...]
-    base: OpenModel
-    base_digest: str
-    state: StrategyState
-    updates: Mapping[int, Update]
-    threads: int
-    peers: Peers
-    passes: int = 1
+    def __init__(
+        self, task: AggregateTask, root: Path, threads: int, peers: Peers, opened: ExitStack
+    ) -> None:
+        self.task, self.root, self.threads, self.peers = task, root, threads, peers
+        self.opened = opened
+        self.strategy, self.codec = task_options.load_strategy(task), task_options.load_codec(task)
+        self._lora_mode, self._ranks = task_options.load_adapters(task)
+        self.base = open_global_model(task, root, opened)
+        self.schema, self.algorithm = self.base.schema, self.base.algorithm
+        _, state_digest = split_digest(task.model.digest)
+        self.state = StrategyState(root / task.model.path, self.strategy.slots, state_digest)
+        self.state.open(self.schema.tensors, opened)
+        self.tensors = plan_encoding(self.schema, self.codec)
+        self._specs = partition.assign_tensors(self.schema, peers.count, peers.index)
+        names = {spec.name for spec in self._specs}
+        self._own_tensors = [tensor for tensor in self.tensors if tensor.spec.name in names]
+        self._own_pairs = [pair for pair in find_pairs(self.schema) if pair.a.name in names]
+        self._updates: dict[int, Update] = {}
+        self._passes = 0
 
-    def check_quorum(self, candidates: Candidates) -> None:
-        """Raise VerdictsError (TooFewAccepted) if too few updates are left."""
-        needed = max(self.task.minimum, self.strategy.minimum, 1)
-        count = len(candidates.accepted_numbers)
-        if count < needed:
-            verdicts = Verdicts(
-                candidates=self.task.candidates,
-                accepted=list_accepted(candidates, [0.0] * count, [0.0] * count, [None] * count),
-                rejected=list_rejected(candidates),
-            )
-            message = f"{count} updates were accepted, {needed} are needed"
-            if self.strategy.minimum > self.task.minimum:
-                message += f" by {self.strategy.name}"
-            raise VerdictsError(
-                "TooFewAccepted", message, verdicts.to_result({}, self.task.missing)
-            )
+    def validate_updates(self) -> Candidates:
+        """Check the updates' receipts and headers, and open the files of those that pass."""
+        task, codec = self.task, self.codec
+        required = Requirements(
+            task=task,
+            root=self.root,
+            base=task.model.digest,
+            tensors=self.tensors,
+            codecs=(task.codec,) if codec is None else (task.codec, codec.document),
+            ranks=self._ranks,
+            counts_steps=self.strategy.counts_steps,
+        )
+        candidates, self._updates = load_updates(
+            required, task.candidates, self.threads, self.peers, self.opened
+        )
+        return candidates
 
-    def run(self, candidates: Candidates, folder: Path) -> RoundResult:
-        """Sum the valid updates into new files in `folder`.
-
-        Raises VerdictsError if too few updates are left.
-        """
-        index, count = self.peers.index, self.peers.count
-        specs = self._shard_specs(index)
-        names = {spec.name for spec in specs}
-        owned = tuple(tensor for tensor in self.tensors if tensor.spec.name in names)
-        with ModelWriter(
-            folder, specs, self.strategy.slots, index, count, self._algorithm
-        ) as parts:
+    def combine_updates(self, candidates: Candidates, folder: Path) -> RoundResult:
+        """Write the next model to `folder`. Raises VerdictsError if too few updates are valid."""
+        with ExitStack() as files:
+            writer = ModelWriter(files, folder, self._specs, self.strategy.slots, self.algorithm)
             while True:
-                candidates, weights = compute_weights(self.task, candidates)
-                self.check_quorum(candidates)
-                measured: PassReport | None = None
-                if needs_measuring(self.task, self.strategy):
-                    measured = self._measure(owned, candidates)
-                    if out := self.find_invalid(measured, candidates):
-                        candidates = self.reject(candidates, out)
+                acceptance.check_quorum(self.task, self.strategy, candidates)
+                factors = self._collect_factors(candidates, writer)
+                measured = None
+                if weighting.needs_measuring(self.task, self.strategy):
+                    measured = self._measure(candidates, factors.updates)
+                    if invalid := self._find_invalid(candidates, measured):
+                        candidates = acceptance.reject_and_log(candidates, invalid)
                         continue
-                plan = self._compute_weighting(candidates, weights, measured)
-                factors = self._collect_factors(candidates, weights, parts)
-                report = self._reduce(owned, candidates, plan, parts, factors)
-                if out := self.find_invalid(report, candidates):
-                    candidates = self.reject(candidates, out)
+                report = self._reduce(candidates, factors, measured, writer)
+                if invalid := self._find_invalid(candidates, report):
+                    candidates = acceptance.reject_and_log(candidates, invalid)
                     continue
                 self.check_base(report)
                 residuals = self._measure_residuals(factors)
-                own = PassReport(residuals=residuals, written=parts.finish())
-                written = merge_reports(self._all_gather(own))
-                return self.build_result(candidates, weights, report, written)
+                sizes = writer.finish(self.peers.index, self.peers.count)
+                written = self._all_gather(PassReport(residuals=residuals, written=sizes))
+                return self.build_result(candidates, factors.weights, report, written)
 
-    def _measure(self, owned: Sequence[EncodedTensor], candidates: Candidates) -> PassReport:
-        stopwatch = Stopwatch()
-        measuring = MeasurePass(
-            owned,
-            [self.updates[number] for number in candidates.accepted_numbers],
-            ReportBuilder(self._algorithm, per_tensor=self.peers.count > 1),
-            piece=PIECE,
-            products=Needs.PRODUCTS in self.strategy.needs,
-            state=self.state,
-            center=self.strategy.center,
-        )
-        report = merge_reports(self._all_gather(measuring.run(self.threads)))
-        log(
-            f"measured {len(candidates.accepted_numbers)} updates: {stopwatch.format_rate(_total_bytes(candidates))}"
-        )
-        return report
+    def publish(self, result: RoundResult, output: UnpublishedFolder) -> str:
+        """Add the manifest and the text files to the model, publish it, and return the manifest."""
+        indexes = partition.build_indexes(self.schema, self.strategy.slots, self.peers.count)
+        files = {SCHEMA_FILE: self.base.schema_text, **indexes, **self.base.files}
+        return output.commit(build_manifest(self.task, self.base, result).to_json(), files)
 
-    def _reduce(
-        self,
-        owned: Sequence[EncodedTensor],
-        candidates: Candidates,
-        plan: Weighting,
-        parts: ModelWriter,
-        factors: Factors,
-    ) -> PassReport:
-        stopwatch = Stopwatch()
-        paired = self._own_pairs() if self._aggregation == "Product" else ()
-        apart = {spec.name for pair in paired for spec in (pair.a, pair.b)}
-        server = ServerStep(
+    def make_server_step(self, writer: ModelWriter) -> ServerStep:
+        return ServerStep(
             strategy=self.strategy,
             precision=self.task.precision,
             base=self.base,
             state=self.state,
-            model_file=parts.model,
-            state_file=parts.state,
-        )
-        updates = [self.updates[number] for number in candidates.accepted_numbers]
-        fold = ReducePass(
-            [tensor for tensor in owned if tensor.spec.name not in apart],
-            updates,
-            ReportBuilder(self._algorithm),
-            piece=self._piece_size(len(updates)),
-            weighting=plan,
-            server=server,
-        )
-        reports = [fold.run(self.threads)]
-        if paired:
-            findings = ReportBuilder(self._algorithm)
-            reports.append(ProductPass(paired, factors, findings).run(self.threads))
-        if frozen := [s for s in self._shard_specs(self.peers.index) if s.kind == "frozen"]:
-            reports.append(copy_frozen(frozen, self.base, parts.model, self._algorithm))
-        report = merge_reports(reports) if len(reports) > 1 else reports[0]
-        if report.complete:
-            hashes = {**report.hashes, **parts.hashes()}
-            report = dataclasses.replace(report, hashes=hashes)
-            name = self.strategy.name
-            log(
-                f"folded {len(updates)} updates with {name}: {stopwatch.format_rate(_total_bytes(candidates))}"
-            )
-        return merge_reports(self._all_gather(report))
-
-    def _collect_factors(
-        self, candidates: Candidates, weights: Sequence[float], parts: ModelWriter
-    ) -> Factors:
-        return Factors(
-            schema=self.schema,
-            codec=self.codec,
-            base=self.base,
-            updates=[self.updates[number] for number in candidates.accepted_numbers],
-            ranks=[
-                self._rank(candidates.attempts[number][0]) for number in candidates.accepted_numbers
-            ],
-            weights=weights,
-            model_file=parts.model,
+            model_file=writer.model,
+            state_file=writer.state,
         )
 
-    def _measure_residuals(self, factors: Factors) -> Mapping[str, tuple[float, float]]:
-        """Measure the errors of the new model's LoRA adapters that this process works on."""
-        if self.task.adapters is None:
-            return {}
-        findings = ReportBuilder(self._algorithm)
-        return ResidualPass(self._own_pairs(), factors, findings).run(self.threads).residuals
-
-    def _total_residual(self, written: PassReport) -> float | None:
-        """The relative error over all LoRA adapters, or None if an adapter was not measured."""
-        found = find_pairs(self.schema)
-        if not found or any(pair.a.name not in written.residuals for pair in found):
-            return None
-        residual = svd.relative_error([written.residuals[pair.a.name] for pair in found])
-        name = f"{self._aggregation} of {len(found)} adapter pairs"
-        log(f"{name}: relative error {residual:.3g}, compared with the exact weighted sum")
-        return residual
-
-    def _own_pairs(self) -> tuple[Pair, ...]:
-        """The pairs of LoRA factors that this process works on."""
-        names = {spec.name for spec in self._shard_specs(self.peers.index)}
-        return tuple(pair for pair in find_pairs(self.schema) if pair.a.name in names)
-
-    @property
-    def _algorithm(self) -> str:
-        """The hash algorithm for this round's digests, as in the current model's digest."""
-        return algorithm_of(self.base_digest)
-
-    @property
-    def _aggregation(self) -> str:
-        return "Factors" if self.task.adapters is None else self.task.adapters["aggregation"]
-
-    def _rank(self, participant: str) -> int | None:
-        ranks = self.task.adapters.get("ranks", {}) if self.task.adapters else {}
-        return ranks.get(participant)
-
-    def _all_gather(self, report: PassReport) -> list[PassReport]:
-        reports = self.peers.all_gather(self.passes, report)
-        self.passes += 1
-        return reports
-
-    def _piece_size(self, count: int) -> int:
-        if not self.strategy.coordinatewise:
-            return PIECE
-        return min(PIECE, STACK_BYTES // (4 * count * self.threads))
-
-    def _compute_weighting(
-        self, candidates: Candidates, weights: Sequence[float], measured: PassReport | None
-    ) -> Weighting:
-        lengths = [candidates.claims[number].length for number in candidates.accepted_numbers]
-        known = WeightingInputs(weights=weights, lengths=lengths, measured=measured)
-        try:
-            return compute_weighting(self.task, self.strategy, self.schema, known)
-        except ValueError as error:
-            raise ContractError("BadTask", str(error)) from error
-
-    def find_invalid(self, report: PassReport, candidates: Candidates) -> list[Rejection]:
-        """The refusals of updates with invalid values or a digest other than the receipt's."""
-        refused = {rejection.candidate for rejection in report.refusals}
-        found = {
-            number: digest_from_tiles(
-                self._algorithm,
-                self._update_tensors(self._rank(candidates.attempts[number][0])),
-                report.hashes[str(number)],
-            )
-            for number in candidates.accepted_numbers
-            if number not in refused
-        }
-        mismatches = [
-            Rejection(
-                candidate=number,
-                reason="DigestMismatch",
-                sentence=f"the file's digest is {digest}, but the receipt says {claimed:.80}",
-            )
-            for number, digest in found.items()
-            if digest != (claimed := candidates.claims[number].digest)
-        ]
-        return [*report.refusals, *mismatches]
-
-    def _update_tensors(self, rank: int | None) -> list[tuple[str, str, tuple[int, ...]]]:
-        """The tensors of an update file: (name, dtype, shape)."""
-        tensors = self.tensors
-        if rank is not None:
-            tensors = plan_encoding(narrow_schema(self.schema, rank), self.codec)
-        return [(c.name, c.dtype, c.shape) for tensor in tensors for c in tensor.parts]
-
-    def reject(self, candidates: Candidates, rejections: Sequence[Rejection]) -> Candidates:
-        for rejection in rejections:
-            participant, attempt = candidates.attempts[rejection.candidate]
-            log(
-                f"refused {participant}, attempt {attempt}: {rejection.reason}: {rejection.sentence}"
-            )
-        return candidates.reject(rejections)
+    def complete_model(self, reports: Sequence[PassReport], writer: ModelWriter) -> PassReport:
+        """Copy the frozen tensors, and merge `reports` with the hashes of the written files."""
+        frozen = [spec for spec in self._specs if spec.kind == "frozen"]
+        report = merge_reports([*reports, copy_frozen(frozen, self.base, writer.model)])
+        if not report.complete:
+            return report
+        return dataclasses.replace(report, hashes={**report.hashes, **writer.hashes()})
 
     def check_base(self, report: PassReport) -> None:
-        """Raise TryAgain (BaseCorrupt) if the current model's digest is not the one in the task."""
-        model = digest_from_tiles(
-            self._algorithm, _describe_tensors(self.schema.tensors), report.hashes["base"]
-        )
-        if model != self.base_digest:
-            message = f"{self.task.model.path} has the digest {model}, not {self.base_digest}"
-            raise TryAgain("BaseCorrupt", message)
-        if self.state.digest is not None:
-            wanted = describe_state(self.strategy.slots, self.schema.tensors)
-            state = digest_from_tiles(self._algorithm, wanted, report.hashes["state"])
-            if state != self.state.digest:
-                message = f"{state}, not {self.state.digest}"
-                raise TryAgain(
-                    "BaseCorrupt", f"{self.task.model.path}: the state's digest is {message}"
-                )
+        """Raise TryAgain (BaseCorrupt) unless what was read has the digests in the task."""
+        path = self.task.model.path
+        if (model := self._digest_model(report.hashes["base"])) != self.base.digest:
+            raise TryAgain("BaseCorrupt", f"{path} has the digest {model}, not {self.base.digest}")
+        expected = self.state.digest
+        if expected and (state := self._digest_state(report.hashes["state"])) != expected:
+            raise TryAgain("BaseCorrupt", f"{path}: the state's digest is {state}, not {expected}")
 
     def build_result(
         self,
@@ -338,58 +155,116 @@ class AggregationRound:
         report: PassReport,
         written: PassReport,
     ) -> RoundResult:
-        model = digest_from_tiles(
-            self._algorithm, _describe_tensors(self.schema.tensors), report.hashes["model"]
-        )
-        state = None
+        model, state = self._digest_model(report.hashes["model"]), None
         if self.strategy.slots:
-            wanted = describe_state(self.strategy.slots, self.schema.tensors)
-            state = digest_from_tiles(self._algorithm, wanted, report.hashes["server"])
+            state = self._digest_state(report.hashes["server"])
             assert state is not None, "some shard wrote each tensor of the state"
         assert model is not None, "some shard wrote each tensor of the model"
         return RoundResult(
             candidates=candidates,
             weights=weights,
-            squares=total_squares(report, self.schema, len(weights)),
-            cosines=compute_cosines(report, self.schema, len(weights)),
+            squares=weighting.total_squares(report, self.schema, len(weights)),
+            cosines=weighting.compute_cosines(report, self.schema, len(weights)),
             model_digest=model,
             state_digest=state,
             size=written.written["model"],
-            indexes=self._build_indexes(),
             residual=self._total_residual(written),
         )
 
-    def _shard_specs(self, index: int) -> tuple[TensorSpec, ...]:
-        """The tensors that shard `index` works on; shards never divide a tensor."""
-        if self.peers.count == 1:
-            return self.schema.tensors
-        from fedtrain.aggregation.sharding import file_peers
+    def _measure(self, candidates: Candidates, updates: Sequence[Update]) -> PassReport:
+        stopwatch = Stopwatch()
+        measuring = MeasurePass(
+            self._own_tensors,
+            updates,
+            ReportBuilder(self.algorithm, per_tensor=self.peers.count > 1),
+            piece=PIECE,
+            products=Needs.PRODUCTS in self.strategy.needs,
+            state=self.state,
+            center=self.strategy.center,
+        )
+        report = self._all_gather(measuring.run(self.threads))
+        log(f"measured {len(updates)} updates: {stopwatch.format_rate(candidates.size)}")
+        return report
 
-        return file_peers.assign_tensors(self.schema, self.peers.count, index)
+    def _reduce(
+        self,
+        candidates: Candidates,
+        factors: Factors,
+        measured: PassReport | None,
+        writer: ModelWriter,
+    ) -> PassReport:
+        lengths = [claim.length for claim in candidates.accepted]
+        inputs = WeightingInputs(weights=factors.weights, lengths=lengths, measured=measured)
+        try:
+            plan = weighting.compute_weighting(self.task, self.strategy, self.schema, inputs)
+        except ValueError as error:
+            raise ContractError("BadTask", str(error)) from error
+        stopwatch, count, piece = Stopwatch(), len(factors.updates), PIECE
+        if self.strategy.coordinatewise:
+            piece = min(PIECE, STACK_BYTES // (4 * count * self.threads))
+        pairs = self._own_pairs if self._lora_mode == "Product" else []
+        paired = {spec.name for pair in pairs for spec in (pair.a, pair.b)}
+        reducing = ReducePass(
+            [tensor for tensor in self._own_tensors if tensor.spec.name not in paired],
+            factors.updates,
+            ReportBuilder(self.algorithm),
+            piece=piece,
+            weighting=plan,
+            server=self.make_server_step(writer),
+        )
+        reports = [reducing.run(self.threads)]
+        if pairs:
+            products = ProductPass(pairs, factors, ReportBuilder(self.algorithm))
+            reports.append(products.run(self.threads))
+        report = self.complete_model(reports, writer)
+        if report.complete:
+            rate = stopwatch.format_rate(candidates.size)
+            log(f"aggregated {count} updates with {self.strategy.name}: {rate}")
+        return self._all_gather(report)
 
-    def _build_indexes(self) -> dict[str, str]:
-        """The index files, name → text, of a model with several files, as in Hugging Face."""
-        count = self.peers.count
-        if count == 1:
+    def _collect_factors(self, candidates: Candidates, writer: ModelWriter) -> Factors:
+        return Factors(
+            codec=self.codec,
+            base=self.base,
+            updates=[self._updates[claim.candidate] for claim in candidates.accepted],
+            ranks=[self._ranks.get(candidates.participant(one)) for one in candidates.accepted],
+            weights=acceptance.compute_weights(self.task, candidates),
+            model_file=writer.model,
+        )
+
+    def _measure_residuals(self, factors: Factors) -> Mapping[str, tuple[float, float]]:
+        if self.task.adapters is None:
             return {}
-        parts: dict[str, dict[str, Sequence[TensorInfo]]] = {MODEL_FILE: {}, SERVER_FILE: {}}
-        for index in range(count):
-            specs = self._shard_specs(index)
-            tensors = {
-                MODEL_FILE: _describe_tensors(specs),
-                SERVER_FILE: describe_state(self.strategy.slots, specs),
-            }
-            for file, known in parts.items():
-                if tensors[file]:
-                    known[shard_name(index, count, file)] = plan(tensors[file])
-        return {
-            f"{file}{INDEX_SUFFIX}": index_text(known) for file, known in parts.items() if known
-        }
+        findings = ReportBuilder(self.algorithm)
+        return ResidualPass(self._own_pairs, factors, findings).run(self.threads).residuals
 
+    def _total_residual(self, written: PassReport) -> float | None:
+        """The relative error over all LoRA adapters, or None if one of them was not measured."""
+        pairs = find_pairs(self.schema)
+        if not pairs or any(pair.a.name not in written.residuals for pair in pairs):
+            return None
+        residual = svd.relative_error([written.residuals[pair.a.name] for pair in pairs])
+        name = f"{self._lora_mode} of {len(pairs)} adapter pairs"
+        log(f"{name}: relative error {residual:.3g}, compared with the exact weighted sum")
+        return residual
 
-def _describe_tensors(specs: Sequence[TensorSpec]) -> tuple[tuple[str, str, tuple[int, ...]], ...]:
-    return tuple((spec.name, spec.dtype, spec.shape) for spec in specs)
+    def _all_gather(self, report: PassReport) -> PassReport:
+        self._passes += 1
+        return merge_reports(self.peers.all_gather(self._passes, report))
 
+    def _find_invalid(self, candidates: Candidates, report: PassReport) -> list[Rejection]:
+        return acceptance.find_invalid(candidates, report, self.algorithm, self._list_tensors)
 
-def _total_bytes(candidates: Candidates) -> int:
-    return sum(claim.size for claim in candidates.claims.values())
+    def _list_tensors(self, participant: str) -> list[TensorType]:
+        """List the tensors in a participant's update file."""
+        tensors = self.tensors
+        if (rank := self._ranks.get(participant)) is not None:
+            tensors = plan_encoding(narrow_schema(self.schema, rank), self.codec)
+        return [(part.name, part.dtype, part.shape) for tensor in tensors for part in tensor.parts]
+
+    def _digest_model(self, tiles: Mapping[str, str]) -> str | None:
+        return digest_from_tiles(self.algorithm, describe_tensors(self.schema.tensors), tiles)
+
+    def _digest_state(self, tiles: Mapping[str, str]) -> str | None:
+        tensors = describe_state(self.strategy.slots, self.schema.tensors)
+        return digest_from_tiles(self.algorithm, tensors, tiles)

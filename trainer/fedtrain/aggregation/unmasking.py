@@ -1,34 +1,30 @@
-"""Removes the masks from the sum of sealed updates, and makes the next global model from the mean.
+"""Secure aggregation, step 2: unmasks the sum of the updates and computes the next global model.
 
-The fold reads the sum of sealed updates and the key holders' openings (their parts of the sum of
-all masks) once, in pieces. The strategy gets the mean of the sealed updates as if it were the only
-update of the round.
+One pass reads the masked sum and subtracts the key holders' openings, which are their shares of the
+sum of all masks. The strategy then sees the mean as if it were the round's only update.
 """
 
 import dataclasses
 import math
 import os
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
 import numpy as np
 
-from fedtrain.aggregation.engine import load_strategy, validate_updates
-from fedtrain.aggregation.manifest_builder import build_manifest
-from fedtrain.aggregation.pass_report import Claim, PassReport, Rejection, merge_reports
-from fedtrain.aggregation.reduce.frozen import copy_frozen
+from fedtrain.aggregation.manifest_builder import RoundResult
+from fedtrain.aggregation.pass_report import Claim, PassReport, Rejection
 from fedtrain.aggregation.reduce.report_builder import ReportBuilder
-from fedtrain.aggregation.reduce.stream import ReducePass, ServerStep
+from fedtrain.aggregation.reduce.stream import ReducePass
 from fedtrain.aggregation.reduce.update_reader import BufferPool, UnitReader, Update
 from fedtrain.aggregation.reduce.weighting import WeightingInputs, compute_weighting
-from fedtrain.aggregation.round import PIECE, AggregationRound, RoundResult
+from fedtrain.aggregation.round import PIECE, AggregationRound
 from fedtrain.aggregation.sharding.peers import SingleShard
-from fedtrain.aggregation.storage.reader import open_global_model
-from fedtrain.aggregation.storage.strategy_state import StrategyState
 from fedtrain.aggregation.storage.tile_hashes import TileHasher, digest_from_tiles
 from fedtrain.aggregation.storage.writer import ModelWriter
+from fedtrain.aggregation.update_loader import load_updates
 from fedtrain.aggregation.validate.acceptance import Candidates, list_rejected
 from fedtrain.aggregation.validate.headers import Requirements
 from fedtrain.aggregation.validate.verdicts import Verdicts, VerdictsError
@@ -36,21 +32,17 @@ from fedtrain.aggregation.work_units import Unit, plan_encoding
 from fedtrain.common.job_log import Stopwatch, log
 from fedtrain.contract import (
     OPENING_LABEL,
-    SCHEMA_FILE,
     SET_FILE,
     SUM_FILE,
     AggregateTask,
-    split_digest,
 )
 from fedtrain.errors import TryAgain
-from fedtrain.files.digest import algorithm_of
 from fedtrain.files.layout import Array
-from fedtrain.files.schema import Schema
+from fedtrain.files.schema import Schema, describe_tensors
 from fedtrain.files.tensorfile import TensorFile, bytes_of, open_regular, read_text
 from fedtrain.identity.statements import seeds_digest
 from fedtrain.sealing import fixed_point
-from fedtrain.sealing.update_set import UpdateSet
-from fedtrain.sealing.update_set import digest_update_set as set_digest
+from fedtrain.sealing.update_set import UpdateSet, digest_update_set
 
 TOLERANCE = 1.001
 """Factor by which rounding may lengthen the mean update beyond the norm bound."""
@@ -74,12 +66,12 @@ class UnmaskingReader(UnitReader):
     def read_values(
         self, start: int, stop: int, stack: Array | None = None
     ) -> Iterator[tuple[int, Array]]:
-        (carrier,), count = self.unit.tensor.parts, stop - start
+        (stored,), count = self.unit.tensor.parts, stop - start
         total = self.buffers.array("total", count, np.uint32)
         for position, source in enumerate(self.sources):
             part = self.buffers.array("opening", count, np.uint32) if position else total
-            source.read(carrier, start, part)
-            source.prefetch(carrier, stop, min(self.unit.stop, stop + count))
+            source.read(stored, start, part)
+            source.prefetch(stored, stop, min(self.unit.stop, stop + count))
             self._hashers[position][0].update(bytes_of(part))
             if position:
                 np.subtract(total, part, out=total)
@@ -98,8 +90,8 @@ class UnmaskingReader(UnitReader):
 
     def evict(self) -> None:
         for source in self.sources:
-            for carrier in self.unit.tensor.parts:
-                source.evict(carrier, self.unit.start, self.unit.stop)
+            for stored in self.unit.tensor.parts:
+                source.evict(stored, self.unit.start, self.unit.stop)
 
 
 class UnmaskingPass(ReducePass):
@@ -116,167 +108,114 @@ class UnmaskingPass(ReducePass):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sources:
-    """The files that unsealing reads: first the sealed sum, then the file of each key holder.
+    """The masked sum followed by the opening of each of `holders`, with their expected digests."""
 
-    holders: the key holder and the attempt that wrote each file after the first.
-    """
-
+    schema: Schema
     files: Sequence[Update]
     digests: Sequence[str]
-    holders: Sequence[tuple[str, int]]
+    holders: Candidates
 
 
-def publish(task: AggregateTask, root: Path, threads: int) -> str:
-    """Publish the next global model, and return its manifest.
+def publish_next_model(task: AggregateTask, root: Path, threads: int) -> str:
+    """Publish the next global model and return its manifest.
 
-    If the mean update is longer than the norm bound, a participant did not shorten its update. The
-    aggregator cannot tell which sealed update is too long, so it refuses all updates, and gives the
-    strategy a mean of zero. Raises VerdictsError if an opening is invalid, OSError if the exchange
-    volume fails, and another FedtrainError for other faults.
+    If the mean exceeds the norm bound, some participant did not clip its update. Since we cannot
+    tell which one, all updates are rejected and the strategy gets a mean of zero. Raises
+    VerdictsError if an opening is invalid.
     """
     assert task.sealing is not None, "asked only for sealed updates"
-    bound, parties = task.sealing["bound"], task.sealing["parties"]
-    strategy = load_strategy(task)
+    bound, parties = float(task.sealing["bound"]), int(task.sealing["parties"])
+    # The participants have already applied whichever of these settings concern their updates.
+    task = dataclasses.replace(task, norm_bound=None, codec=None, adapters=None)
     with ExitStack() as opened:
-        base = open_global_model(task, root, opened)
-        text, found = _read_update_set(task, root)
-        schema = fixed_point.sealed_schema(base.schema)
-        sources = _open_sources(
-            task, root, threads, schema, set_digest(text, task.model.digest), opened
-        )
-        sources = dataclasses.replace(sources, digests=[found.total, *sources.digests])
-        model_digest, state_digest = split_digest(task.model.digest)
-        folder = root / task.model.path
-        state = opened.enter_context(StrategyState(folder, strategy.slots, state_digest))
-        state.check(base.schema.tensors)
-        aggregation = AggregationRound(
-            task=dataclasses.replace(task, norm_bound=None),
-            strategy=strategy,
-            schema=base.schema,
-            tensors=plan_encoding(base.schema, None),
-            base=base.file,
-            base_digest=model_digest,
-            state=state,
-            updates={0: sources.files[0]},
-            threads=threads,
-            peers=SingleShard(task, root),
-        )
-        scale, problem = bound * parties / (fixed_point.ONE * len(found.members)), ""
-        with aggregation.peers.publication() as new:
-            result = _unmask_and_reduce(aggregation, sources, schema, scale, new.path)
-            norm = math.sqrt(result.squares[0])
-            log(f"the opened mean has norm {norm:.3g}, and strategy.normBound is {bound:g}")
+        aggregation = AggregationRound(task, root, threads, SingleShard(task, root), opened)
+        found, sources = _open_sources(aggregation)
+        scale = bound * parties / (fixed_point.ONE * len(found.members))
+        with aggregation.peers.publication() as output:
+            result = _unmask_and_reduce(aggregation, sources, scale, output.path)
+            candidates, norm = _list_members(found), math.sqrt(result.squares[0])
+            log(f"the unmasked mean has norm {norm:.3g} (strategy.normBound is {bound:g})")
             if norm > TOLERANCE * bound:
                 problem = (
-                    f"the mean has norm {norm:.3g}, the bound is {bound:.3g}: a participant did "
-                    "not shorten its update"
+                    f"the mean has norm {norm:.3g}, above the bound of {bound:.3g}, so a "
+                    "participant did not clip its update"
                 )
                 log(f"SumOutOfBound: {problem}")
-                result = _unmask_and_reduce(aggregation, sources, schema, 0.0, new.path)
-            result = dataclasses.replace(_add_members(result, found, problem), mean_norm=norm)
-            files = {SCHEMA_FILE: base.schema_text, **base.files}
-            return new.commit(build_manifest(task, base, result).to_json(), files)
+                candidates = candidates.reject_all("SumOutOfBound", problem)
+                result = _unmask_and_reduce(aggregation, sources, 0.0, output.path)
+            result = dataclasses.replace(result.with_sealed(candidates), mean_norm=norm)
+            return aggregation.publish(result, output)
 
 
-def _read_update_set(task: AggregateTask, root: Path) -> tuple[str, UpdateSet]:
+def _open_sources(aggregation: AggregationRound) -> tuple[UpdateSet, Sources]:
+    """Read the list of summed updates, and open the masked sum and the openings."""
+    task, root, opened = aggregation.task, aggregation.root, aggregation.opened
     assert task.sealing is not None, "asked only for sealed updates"
     folder = task.sealing["gathered"]
     try:
         text = read_text(root / folder / SET_FILE)
-        return text, UpdateSet.from_json(text)
+        found = UpdateSet.from_json(text)
     except ValueError as error:
         raise TryAgain("SetUnreadable", f"{folder}: {error}") from error
-
-
-def _open_sources(
-    task: AggregateTask, root: Path, threads: int, schema: Schema, digest: str, opened: ExitStack
-) -> Sources:
-    """Open the files of the sealed sum and of the key holders' openings.
-
-    digest: digest of set.json, the list of the updates whose sum the key holders opened. Raises
-    VerdictsError if the opening of a key holder cannot be used.
-    """
-    assert task.sealing is not None, "asked only for sealed updates"
-    holders = tuple(sorted((name, n) for name, n in task.sealing["openings"]))
+    schema = fixed_point.sealed_schema(aggregation.schema)
     required = Requirements(
+        task=task,
         root=root,
-        training=task.uid,
-        round=task.round,
-        base=digest,
+        base=digest_update_set(text, task.model.digest),
         tensors=plan_encoding(schema, None),
-        roster=task.roster,
         label=OPENING_LABEL,
     )
-    asked = dataclasses.replace(task, candidates=holders)
-    candidates, openings = validate_updates(
-        asked, required, threads, SingleShard(task, root), opened
-    )
-    if candidates.rejections:
-        raise _invalid_openings_error(holders, candidates.rejections.values())
-    path = root / task.sealing["gathered"] / SUM_FILE
-    with TensorFile.open(path) as file:
-        begin = file.data_begin
-        offsets = tuple(begin + file.tensors[spec.name].begin for spec in schema.tensors)
-    total = open_regular(path)
+    attempts = [(str(name), int(n)) for name, n in task.sealing["openings"]]
+    threads, peers = aggregation.threads, aggregation.peers
+    holders, files = load_updates(required, attempts, threads, peers, opened)
+    _check_openings(holders)
+    with TensorFile.open(root / folder / SUM_FILE) as file:
+        offsets = tuple(file.data_begin + file.tensors[spec.name].begin for spec in schema.tensors)
+    total = open_regular(root / folder / SUM_FILE)
     opened.callback(os.close, total)
-    return Sources(
-        files=[Update(0, total, offsets), *(openings[n] for n in candidates.accepted_numbers)],
-        digests=[candidates.claims[n].digest for n in candidates.accepted_numbers],
+    return found, Sources(
+        schema=schema,
+        files=[Update(0, total, offsets), *(files[one.candidate] for one in holders.accepted)],
+        digests=[found.total, *(one.digest for one in holders.accepted)],
         holders=holders,
     )
 
 
 def _unmask_and_reduce(
-    aggregation: AggregationRound, sources: Sources, schema: Schema, scale: float, folder: Path
+    aggregation: AggregationRound, sources: Sources, scale: float, folder: Path
 ) -> RoundResult:
-    """Make the next model from the mean update. Raises VerdictsError if an opening is corrupt."""
-    specs, algorithm = aggregation.schema.tensors, algorithm_of(aggregation.base_digest)
-    with ModelWriter(folder, specs, aggregation.strategy.slots, 0, 1, algorithm) as parts:
-        server = ServerStep(
-            strategy=aggregation.strategy,
-            precision=aggregation.task.precision,
-            base=aggregation.base,
-            state=aggregation.state,
-            model_file=parts.model,
-            state_file=parts.state,
-        )
-        known = WeightingInputs(weights=[1.0], lengths=[0.0], measured=None)
-        fold = UnmaskingPass(
+    """Write the next model to `folder`. Raises VerdictsError if an opening is corrupt."""
+    schema, strategy, algorithm = aggregation.schema, aggregation.strategy, aggregation.algorithm
+    with ExitStack() as files:
+        writer = ModelWriter(files, folder, schema.tensors, strategy.slots, algorithm)
+        inputs = WeightingInputs(weights=[1.0], lengths=[0.0], measured=None)
+        reducing = UnmaskingPass(
             aggregation.tensors,
-            list(aggregation.updates.values()),
+            sources.files[:1],
             ReportBuilder(algorithm),
             piece=PIECE,
-            weighting=compute_weighting(
-                aggregation.task, aggregation.strategy, aggregation.schema, known
-            ),
-            server=server,
+            weighting=compute_weighting(aggregation.task, strategy, schema, inputs),
+            server=aggregation.make_server_step(writer),
         )
-        fold.sources, fold.scale = sources.files, scale
+        reducing.sources, reducing.scale = sources.files, scale
         stopwatch = Stopwatch()
-        reports = [fold.run(aggregation.threads)]
-        if frozen := [spec for spec in specs if spec.kind == "frozen"]:
-            reports.append(copy_frozen(frozen, aggregation.base, parts.model, algorithm))
-        report = merge_reports(reports)
-        _check_digests(sources, schema, algorithm, report)
-        hashes = {**report.hashes, **parts.hashes()}
-        report = dataclasses.replace(report, hashes=hashes)
+        report = aggregation.complete_model([reducing.run(aggregation.threads)], writer)
+        _check_digests(sources, algorithm, report)
         aggregation.check_base(report)
-        log(f"opened the sum with {aggregation.strategy.name}: {stopwatch.seconds:.1f} s")
-        written = PassReport(written=parts.finish())
-        return aggregation.build_result(
-            Candidates(attempts=(), claims={}, rejections={}), [1.0], report, written
-        )
+        log(f"unmasked the sum and applied {strategy.name}: {stopwatch.seconds:.1f} s")
+        written = PassReport(written=writer.finish(0, 1))
+        return aggregation.build_result(Candidates(attempts=()), [1.0], report, written)
 
 
-def _check_digests(sources: Sources, schema: Schema, algorithm: str, report: PassReport) -> None:
-    """Raise TryAgain if the sealed sum's digest is wrong, VerdictsError if an opening's is."""
-    tensors = [(spec.name, spec.dtype, spec.shape) for spec in schema.tensors]
+def _check_digests(sources: Sources, algorithm: str, report: PassReport) -> None:
+    """Raise TryAgain if the masked sum's digest is wrong, and VerdictsError if an opening's is."""
+    tensors = describe_tensors(sources.schema.tensors)
     found = [
         digest_from_tiles(algorithm, tensors, report.hashes[str(n)])
         for n in range(len(sources.files))
     ]
     if found[0] != sources.digests[0]:
-        message = f"the sum has the digest {found[0]}, and its set names {sources.digests[0]}"
+        message = f"the sum has the digest {found[0]}, but set.json says {sources.digests[0]}"
         raise TryAgain("SumCorrupt", message)
     wrong = [
         Rejection(
@@ -287,24 +226,19 @@ def _check_digests(sources: Sources, schema: Schema, algorithm: str, report: Pas
         for number, digest in enumerate(found[1:])
         if digest != sources.digests[number + 1]
     ]
-    if wrong:
-        raise _invalid_openings_error(sources.holders, wrong)
+    _check_openings(sources.holders.reject(wrong))
 
 
-def _invalid_openings_error(
-    holders: Sequence[tuple[str, int]], rejections: Iterable[Rejection]
-) -> VerdictsError:
-    """The error for openings that cannot be used; the operator then asks for new openings."""
-    out = {rejection.candidate: rejection for rejection in rejections}
-    candidates = Candidates(attempts=tuple(holders), claims={}, rejections=out)
-    verdicts = Verdicts(candidates=holders, accepted=(), rejected=list_rejected(candidates))
-    names = ", ".join(holders[number][0] for number in sorted(out))
-    message = f"the openings of {names} cannot be used; the operator asks for new ones"
-    return VerdictsError("OpeningInvalid", message, verdicts.to_result({}, ()))
+def _check_openings(holders: Candidates) -> None:
+    """Raise VerdictsError (OpeningInvalid) if an opening was rejected."""
+    if rejected := list_rejected(holders):
+        verdicts = Verdicts(candidates=holders.attempts, accepted=(), rejected=rejected)
+        names = ", ".join(entry.participant for entry in rejected)
+        message = f"the openings of {names} are invalid; the operator will request new ones"
+        raise VerdictsError("OpeningInvalid", message, verdicts.to_result({}, ()))
 
 
-def _add_members(result: RoundResult, found: UpdateSet, problem: str) -> RoundResult:
-    """List the summed updates in the result: refused if `problem` gives a reason, else accepted."""
+def _list_members(found: UpdateSet) -> Candidates:
     attempts = tuple((member.participant, member.attempt) for member in found.members)
     claims = {
         number: Claim(
@@ -322,15 +256,4 @@ def _add_members(result: RoundResult, found: UpdateSet, problem: str) -> RoundRe
         )
         for number, member in enumerate(found.members)
     }
-    candidates = Candidates(attempts=attempts, claims=claims, rejections={})
-    if problem:
-        out = [Rejection(candidate=n, reason="SumOutOfBound", sentence=problem) for n in claims]
-        candidates = candidates.reject(out)
-    count = len(candidates.accepted_numbers)
-    return dataclasses.replace(
-        result,
-        candidates=candidates,
-        weights=[1 / count] * count if count else [],
-        squares=[0.0] * count,
-        cosines=[None] * count,
-    )
+    return Candidates(attempts=attempts, claims=claims)

@@ -16,6 +16,8 @@ from typing import Any
 import numpy as np
 
 Array = np.ndarray[Any, Any]
+TensorType = tuple[str, str, tuple[int, ...]]
+"""A tensor's name, dtype and shape."""
 Tiles = Iterable[tuple[int, Array]]
 """Parts of a flattened tensor: (position of the first element, values)."""
 
@@ -88,7 +90,7 @@ def item_size(dtype: str) -> int:
     return numpy_dtype(dtype).itemsize
 
 
-def plan(tensors: Iterable[tuple[str, str, tuple[int, ...]]]) -> tuple[TensorInfo, ...]:
+def plan(tensors: Iterable[TensorType]) -> tuple[TensorInfo, ...]:
     """Assign each tensor (name, dtype, shape) its place in a file; the result is sorted by name.
 
     Tensors with wider items come first (then by name), so that every tensor is aligned for readers

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any, Literal, Self, get_args
 
-from fedtrain.files.layout import FLOATING, TensorInfo, numpy_dtype, plan
+from fedtrain.files.layout import FLOATING, TensorInfo, TensorType, numpy_dtype, plan
 
 VERSION = 1
 Kind = Literal["parameter", "buffer", "integer", "frozen"]
@@ -46,7 +46,7 @@ class Schema:
 
     def layout(self) -> tuple[TensorInfo, ...]:
         """The position of each tensor in a safetensors file that fedtrain writes."""
-        return plan((tensor.name, tensor.dtype, tensor.shape) for tensor in self.tensors)
+        return plan(describe_tensors(self.tensors))
 
     def find_difference(self, tensors: Iterable[TensorInfo]) -> str | None:
         """The first difference between a file's tensors and this schema, as a sentence, or None."""
@@ -91,6 +91,10 @@ class Schema:
             return cls.from_specs(_parse_spec(entry) for entry in document["tensors"])
         except (ValueError, TypeError, KeyError, RecursionError) as error:
             raise ValueError(f"not a schema: {error}") from error
+
+
+def describe_tensors(specs: Iterable[TensorSpec]) -> list[TensorType]:
+    return [(spec.name, spec.dtype, spec.shape) for spec in specs]
 
 
 def _parse_spec(entry: dict[str, Any]) -> TensorSpec:

@@ -15,15 +15,15 @@ import numpy as np
 from fedtrain.aggregation.lora import svd
 from fedtrain.aggregation.reduce.passes import Pass
 from fedtrain.aggregation.reduce.report_builder import ReportBuilder
-from fedtrain.aggregation.reduce.stream import OpenModel, check_finite
+from fedtrain.aggregation.reduce.stream import check_finite
 from fedtrain.aggregation.reduce.update_reader import BufferPool, UnitReader, Update
+from fedtrain.aggregation.storage.reader import GlobalModel
 from fedtrain.aggregation.storage.tile_hashes import TileHasher
 from fedtrain.aggregation.work_units import EncodedTensor, Unit, plan_encoding, split_pieces
-from fedtrain.errors import TryAgain
 from fedtrain.files.codecs import Codec
-from fedtrain.files.layout import Array, TensorFileError
+from fedtrain.files.layout import Array
 from fedtrain.files.lora_pairs import Pair, narrow_schema
-from fedtrain.files.schema import Schema, TensorSpec
+from fedtrain.files.schema import TensorSpec
 from fedtrain.files.tensorfile import TensorWriter, bytes_of
 
 PIECE = 128 * 1024
@@ -38,16 +38,15 @@ acceptable.
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Factors:
-    """The open model and updates that hold the LoRA factors, and the file of the next global model.
+    """The inputs and the output file of a pass over LoRA factors.
 
-    schema: the tensors of the global model. ranks: the rank of each update's adapter, None for the
-    global model's rank. weights: the updates' weights n_k / n, which sum to 1. model_file: file of
-    the next global model.
+    Attributes:
+        ranks: The rank of each update's adapter, or None for the global model's rank.
+        weights: The updates' weights n_k / n, which sum to 1.
     """
 
-    schema: Schema
     codec: Codec | None
-    base: OpenModel
+    base: GlobalModel
     updates: Sequence[Update]
     ranks: Sequence[int | None]
     weights: Sequence[float]
@@ -56,24 +55,16 @@ class Factors:
     def read_base(self, spec: TensorSpec) -> Array:
         """Read a tensor of the current global model, in fp32 and in its shape."""
         out = np.empty(math.prod(spec.shape), np.float32)
-        try:
-            self.base.read_into(spec.name, 0, out)
-        except TensorFileError as error:
-            raise TryAgain(
-                "BaseUnreadable", f"tensor {spec.name[:80]!a} of the base: {error}"
-            ) from error
+        self.base.read_into(spec.name, 0, out)
         return out.reshape(spec.shape)
 
     def update_layouts(self) -> list[Mapping[str, EncodedTensor]]:
         """For each update: tensor of the model → the update file's tensors that encode it."""
-        kinds = {
-            rank: {
-                one.spec.name: one
-                for one in plan_encoding(narrow_schema(self.schema, rank), self.codec)
-            }
-            for rank in set(self.ranks)
-        }
-        return [kinds[rank] for rank in self.ranks]
+        layouts = {}
+        for rank in set(self.ranks):
+            tensors = plan_encoding(narrow_schema(self.base.schema, rank), self.codec)
+            layouts[rank] = {tensor.spec.name: tensor for tensor in tensors}
+        return [layouts[rank] for rank in self.ranks]
 
 
 class PairPass(Pass[Pair]):
@@ -153,7 +144,7 @@ class ProductPass(PairPass):
 
     def _schema_index(self, pair: Pair) -> int:
         """The position of an adapter pair's factor A among the schema's tensors."""
-        return self.factors.schema.tensors.index(pair.a)
+        return self.factors.base.schema.tensors.index(pair.a)
 
 
 class ResidualPass(PairPass):

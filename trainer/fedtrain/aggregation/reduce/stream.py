@@ -9,7 +9,6 @@ update.
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Protocol
 
 import numpy as np
 
@@ -17,11 +16,12 @@ from fedtrain.aggregation.reduce.passes import UnitPass
 from fedtrain.aggregation.reduce.report_builder import ReportBuilder
 from fedtrain.aggregation.reduce.sums import Sum
 from fedtrain.aggregation.reduce.update_reader import BufferPool, UnitReader, Update
+from fedtrain.aggregation.storage.reader import GlobalModel
 from fedtrain.aggregation.storage.strategy_state import StrategyState, tensor_name
 from fedtrain.aggregation.storage.tile_hashes import TileHasher
 from fedtrain.aggregation.work_units import EncodedTensor, Unit, split_pieces
-from fedtrain.errors import DataError, TryAgain
-from fedtrain.files.layout import Array, TensorFileError, TensorInfo, numpy_dtype
+from fedtrain.errors import DataError
+from fedtrain.files.layout import Array, numpy_dtype
 from fedtrain.files.schema import TensorSpec
 from fedtrain.files.tensorfile import TensorWriter, bytes_of
 from fedtrain.strategies import Strategy
@@ -36,15 +36,6 @@ after their check.
 
 COSINE_SAMPLE = 1024
 """`ReducePass` computes the updates' cosines from the first `COSINE_SAMPLE` values of each `Unit` only."""
-
-
-class OpenModel(Protocol):
-    """The methods that the aggregator calls on an open global model of one or more files."""
-
-    @property
-    def tensors(self) -> Mapping[str, TensorInfo]: ...
-
-    def read_into(self, name: str, start: int, out: Array) -> None: ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -76,7 +67,7 @@ class ServerStep:
 
     strategy: Strategy
     precision: str
-    base: OpenModel
+    base: GlobalModel
     state: StrategyState
     model_file: TensorWriter
     state_file: TensorWriter | None
@@ -117,7 +108,7 @@ class ReducePass(UnitPass):
                     pass
                 continue
             base = buffers.array("base", stop - start, numpy_dtype(spec.dtype))
-            self._read_base(spec.name, start, base)
+            server.base.read_into(spec.name, start, base)
             base_tiles.update(bytes_of(base))
             state = {slot: buffers.array(f"slot {slot}", stop - start) for slot in slots}
             for slot, values in state.items():
@@ -164,14 +155,6 @@ class ReducePass(UnitPass):
         products, squares = np.einsum("ij,j->i", wide, whole), np.einsum("ij,ij->i", wide, wide)
         sums = [*products.tolist(), *squares.tolist(), float(np.einsum("i,i->", whole, whole))]
         self.findings.add_alignment(name, start, sums)
-
-    def _read_base(self, name: str, start: int, out: Array) -> None:
-        try:
-            self._server.base.read_into(name, start, out)
-        except TensorFileError as error:
-            raise TryAgain(
-                "BaseUnreadable", f"tensor {name[:80]!a} of the base: {error}"
-            ) from error
 
     def _combine(
         self,

@@ -6,25 +6,20 @@ other updates to the end. The speed of the threads therefore does not change whi
 refused.
 """
 
-import os
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import ExitStack
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
 import numpy as np
 
-from fedtrain.aggregation.pass_report import Rejection
 from fedtrain.aggregation.reduce.report_builder import ReportBuilder
 from fedtrain.aggregation.reduce.sums import Sum, create_sum, to_fp32
 from fedtrain.aggregation.storage.tile_hashes import TileHasher
-from fedtrain.aggregation.validate.headers import Inspection, Requirements, open_folder
 from fedtrain.aggregation.validate.values import InvalidUpdate, abs_max, check_and_sum_squares
 from fedtrain.aggregation.work_units import TensorPart, Unit
-from fedtrain.contract import UPDATE_FILE
 from fedtrain.files import page_cache
 from fedtrain.files.layout import FLOATING, Array, TensorFileError, numpy_dtype
-from fedtrain.files.tensorfile import bytes_of, open_regular, read_exactly
+from fedtrain.files.tensorfile import bytes_of, read_exactly
 
 
 class BufferPool:
@@ -82,27 +77,6 @@ class Update:
 
     def _offset(self, carrier: TensorPart, start: int) -> int:
         return self.offsets[carrier.number] + start * numpy_dtype(carrier.dtype).itemsize
-
-
-def open_updates(
-    opened: ExitStack, required: Requirements, inspected: Mapping[int, Inspection]
-) -> tuple[dict[int, Update], list[Rejection]]:
-    """Open all update files, which `opened` closes later; refuse updates whose files are gone."""
-    updates, rejections = {}, []
-    for number, one in inspected.items():
-        try:
-            folder = open_folder(required.root, required.folder(one.participant, one.attempt))
-            try:
-                fd = open_regular(UPDATE_FILE, folder)
-            finally:
-                os.close(folder)
-        except (InvalidUpdate, TensorFileError) as error:
-            message = str(error)
-            rejections.append(Rejection(candidate=number, reason=error.reason, sentence=message))
-            continue
-        opened.callback(os.close, fd)
-        updates[number] = Update(number, fd, one.offsets)
-    return updates, rejections
 
 
 @dataclass(slots=True)

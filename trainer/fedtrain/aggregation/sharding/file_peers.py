@@ -34,9 +34,7 @@ from fedtrain.contract import (
     encode_task,
 )
 from fedtrain.errors import ContractError, TryAgain
-from fedtrain.files.lora_pairs import find_pairs
 from fedtrain.files.publication import make_folder, read_receipt, rename_without_replacing
-from fedtrain.files.schema import Schema, TensorSpec
 
 PEER_TIMEOUT = 600.0
 """Seconds after which a shard that does not touch its mark counts as failed. `PEER_TIMEOUT` is long
@@ -54,29 +52,6 @@ before it exits.
 """
 
 _GONE = frozenset({errno.ENOENT, errno.ESTALE})
-
-
-def assign_tensors(schema: Schema, shards: int, index: int) -> tuple[TensorSpec, ...]:
-    """The tensors that shard `index` works on; all shards get about the same number of bytes.
-
-    The largest remaining tensor goes to the shard with the fewest bytes (Graham 1969, "LPT": at
-    most 4/3 of the best balance). Among shards with equally few bytes, the shard with the fewest
-    tensors, then with the lowest index, gets the tensor. If there are more shards than tensors, the
-    last shards get no tensor. The same shard gets both factors, A and B, of a LoRA adapter.
-    """
-    first = {pair.b.name: pair.a.name for pair in find_pairs(schema)}
-    sizes: dict[str, int] = {}
-    for info in schema.layout():
-        name = first.get(info.name, info.name)
-        sizes[name] = sizes.get(name, 0) + info.nbytes
-    loads = [(0, 0, number) for number in range(shards)]
-    mine: set[str] = set()
-    for name in sorted(sizes, key=lambda name: (-sizes[name], name)):
-        nbytes, count, number = min(loads)
-        loads[number] = nbytes + sizes[name], count + 1, number
-        if number == index:
-            mine.add(name)
-    return tuple(s for s in schema.tensors if first.get(s.name, s.name) in mine)
 
 
 class FilePeers:

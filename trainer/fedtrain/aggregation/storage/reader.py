@@ -5,13 +5,13 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
-from fedtrain.aggregation.reduce.stream import OpenModel
-from fedtrain.contract import MANIFEST_FILE, SCHEMA_FILE, AggregateTask
+from fedtrain.contract import MANIFEST_FILE, SCHEMA_FILE, AggregateTask, split_digest
 from fedtrain.errors import TryAgain
 from fedtrain.files import text_files
-from fedtrain.files.layout import FLOATING
+from fedtrain.files.digest import algorithm_of
+from fedtrain.files.layout import FLOATING, Array, TensorFileError
 from fedtrain.files.manifest import Manifest
-from fedtrain.files.modelfiles import open_model
+from fedtrain.files.modelfiles import ModelFiles, open_model
 from fedtrain.files.schema import Schema
 from fedtrain.files.tensorfile import read_text
 
@@ -20,12 +20,26 @@ from fedtrain.files.tensorfile import read_text
 class GlobalModel:
     """The global model that the round starts from, with its schema, manifest and text files."""
 
-    file: OpenModel
+    file: ModelFiles
+    digest: str
     schema_text: str
     schema: Schema
     manifest: Manifest
     manifest_text: str
     files: Mapping[str, str]
+
+    @property
+    def algorithm(self) -> str:
+        """The hash algorithm of this model's digest, and so of all digests in the round."""
+        return algorithm_of(self.digest)
+
+    def read_into(self, name: str, start: int, out: Array) -> None:
+        """Fill `out` from element `start` of a tensor. Raises TryAgain if the file is damaged."""
+        try:
+            self.file.read_into(name, start, out)
+        except TensorFileError as error:
+            message = f"tensor {name[:80]!a} of the global model: {error}"
+            raise TryAgain("BaseUnreadable", message) from error
 
 
 def open_global_model(task: AggregateTask, root: Path, opened: ExitStack) -> GlobalModel:
@@ -47,6 +61,7 @@ def open_global_model(task: AggregateTask, root: Path, opened: ExitStack) -> Glo
         raise TryAgain("BaseUnreadable", f"{task.model.path} is invalid: {difference}")
     return GlobalModel(
         file=file,
+        digest=split_digest(task.model.digest)[0],
         schema_text=text,
         schema=schema,
         manifest=manifest,

@@ -1,21 +1,17 @@
-"""Reads the state that a strategy keeps between rounds, such as momentum.
+"""Reads the state that a strategy keeps between rounds, such as server momentum.
 
-The state lies beside the global model, as fp32 tensors "<slot>/<parameter>", for example
-"momentum/weight".
-
-The digest of a global model with a strategy's state is "blake3:<model>+blake3:<state>", or with
-sha256 in both places. Participants read and check only the model; with SCAFFOLD, participants also
-read the strategy's state.
+The state is stored next to the global model as fp32 tensors named "<slot>/<parameter>", for example
+"momentum/weight". A model with state has the digest "blake3:<model>+blake3:<state>", or the same
+with sha256. Participants read and check only the model, except under SCAFFOLD.
 """
 
 from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
 from pathlib import Path
-from types import TracebackType
-from typing import Self
 
 from fedtrain.contract import SERVER_FILE
 from fedtrain.errors import TryAgain
-from fedtrain.files.layout import Array, TensorFileError
+from fedtrain.files.layout import Array, TensorFileError, TensorType
 from fedtrain.files.modelfiles import INDEX_SUFFIX, ModelFiles, open_model
 from fedtrain.files.schema import TensorSpec
 
@@ -24,26 +20,21 @@ def tensor_name(slot: str, parameter: str) -> str:
     return f"{slot}/{parameter}"
 
 
-def describe_state(
-    slots: Mapping[str, float], specs: Sequence[TensorSpec]
-) -> tuple[tuple[str, str, tuple[int, ...]], ...]:
-    """(name, dtype, shape) of each tensor in the strategy's state; specs: the model's tensors."""
-    return tuple(
+def describe_state(slots: Mapping[str, float], specs: Sequence[TensorSpec]) -> list[TensorType]:
+    """List the tensors of the strategy's state for the model tensors `specs`."""
+    return [
         (tensor_name(slot, spec.name), "F32", spec.shape)
         for slot in sorted(slots)
         for spec in specs
         if spec.kind == "parameter"
-    )
+    ]
 
 
 class StrategyState:
-    """The strategy's state, read from the files beside the global model.
+    """The strategy's state at the start of a round.
 
-    slots: name of each part of the state, such as "momentum" → its first value. If `digest` is
-    None, there are no files yet, and the state consists of first values.
-
-    As a context manager, `StrategyState` raises TryAgain (BaseUnreadable) if the files cannot be
-    read.
+    `slots` maps each part of the state, such as "momentum", to its initial value, which applies as
+    long as there is no `digest`. Raises TryAgain (BaseUnreadable) if the files cannot be read.
     """
 
     def __init__(self, folder: Path, slots: Mapping[str, float], digest: str | None) -> None:
@@ -52,34 +43,20 @@ class StrategyState:
         self._files: ModelFiles | None = None
         self.digest = digest if slots else None
 
-    def __enter__(self) -> Self:
-        if self.digest is not None:
-            whole = self._folder / SERVER_FILE
-            index = whole.with_name(SERVER_FILE + INDEX_SUFFIX)
-            try:
-                self._files = open_model(index if index.exists() else whole)
-            except (TensorFileError, OSError) as error:
-                raise TryAgain("BaseUnreadable", f"{self._folder.name}: {error}") from error
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, _: BaseException | None, __: TracebackType | None
-    ) -> None:
-        if self._files is not None:
-            self._files.close()
-
-    def check(self, specs: Sequence[TensorSpec]) -> None:
-        """Raise TryAgain (BaseUnreadable) if the files do not hold the state of this strategy."""
-        if self._files is None:
+    def open(self, specs: Sequence[TensorSpec], opened: ExitStack) -> None:
+        """Open the files, if any, and check that they fit the strategy and the model's tensors."""
+        if self.digest is None:
             return
+        index = self._folder / (SERVER_FILE + INDEX_SUFFIX)
+        try:
+            path = index if index.exists() else self._folder / SERVER_FILE
+            self._files = opened.enter_context(open_model(path))
+        except (TensorFileError, OSError) as error:
+            raise TryAgain("BaseUnreadable", f"{self._folder.name}: {error}") from error
         found = {(info.name, info.dtype, info.shape) for info in self._files.tensors.values()}
-        wanted = set(describe_state(self._slots, specs))
-        if found != wanted:
-            odd = min(name for name, _, _ in found ^ wanted)
-            message = (
-                f"{self._folder.name}/{SERVER_FILE}: tensor {odd[:80]!a} does not fit the strategy"
-            )
-            raise TryAgain("BaseUnreadable", message)
+        if different := found ^ set(describe_state(self._slots, specs)):
+            problem = f"tensor {min(different)[0][:80]!a} does not fit the strategy"
+            raise TryAgain("BaseUnreadable", f"{self._folder.name}/{SERVER_FILE}: {problem}")
 
     def read(self, slot: str, spec: TensorSpec, start: int, out: Array) -> None:
         """Fill `out` with the state `slot` of the parameter `spec`, from element `start` on."""

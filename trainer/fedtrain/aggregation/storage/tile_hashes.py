@@ -4,6 +4,7 @@ from collections.abc import Iterable, Mapping
 
 from fedtrain.contract import TILE_BYTES
 from fedtrain.files.digest import Digest, new_hash, tile_count
+from fedtrain.files.layout import TensorType
 
 
 class TileHasher:
@@ -41,12 +42,11 @@ class TileHasher:
 
 
 def digest_from_tiles(
-    algorithm: str, tensors: Iterable[tuple[str, str, tuple[int, ...]]], tiles: Mapping[str, str]
+    algorithm: str, tensors: Iterable[TensorType], tiles: Mapping[str, str]
 ) -> str | None:
-    """Compute the digest of a model or an update from the hashes of its tensors' tiles.
+    """Compute the digest of a model or an update, or return None if a tile's hash is missing.
 
-    tensors: (name, dtype, shape) of each tensor. tiles: tensor name → the hex hashes of its tiles,
-    joined. Returns None if a tile's hash is missing.
+    `tiles` maps each tensor's name to the concatenated hex hashes of its tiles.
     """
     whole = Digest(algorithm)
     for name, dtype, shape in tensors:

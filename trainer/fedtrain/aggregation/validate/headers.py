@@ -20,11 +20,19 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Self
 
+from fedtrain.aggregation.pass_report import Claim
 from fedtrain.aggregation.validate.subprocesses import Crashed, run_in_subprocesses
 from fedtrain.aggregation.validate.values import InvalidUpdate
 from fedtrain.aggregation.work_units import EncodedTensor
 from fedtrain.common.job_log import Stopwatch, log
-from fedtrain.contract import RECEIPT_FILE, STEP_LENGTH_RANGE, UPDATE_FILE, Receipt, update_folder
+from fedtrain.contract import (
+    RECEIPT_FILE,
+    STEP_LENGTH_RANGE,
+    UPDATE_FILE,
+    AggregateTask,
+    Receipt,
+    update_folder,
+)
 from fedtrain.files.codecs import update_schema
 from fedtrain.files.digest import algorithm_of
 from fedtrain.files.layout import TensorFileError, encode_header
@@ -45,29 +53,24 @@ MAX_NORM_PER_STEP = 1000.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Requirements:
-    """The values that each update's receipt and file must match in one round.
+    """What every update's receipt and file must match in this round.
 
-    base: digest of the global model that the updates must start from. For key holders' openings,
-    `base` is the digest of set.json, the list of the summed updates. tensors: the tensors that each
-    update must hold. codecs: the settings of the codec that a receipt may name; all of them mean
-    the same. ranks: participant → the rank of its LoRA adapter, if it is lower than the global
-    model's rank. counts_steps: whether receipts must state the optimizer steps, the learning rate
-    and the norm ‖a‖₁. roster: fingerprint of the roster (the list of all participants' public keys)
-    that receipts must name, or None for unsigned updates. bound: the norm bound that the receipts
-    of sealed updates must name, or None. label: prefix of the names of the inspected folders: ""
-    for updates, "opening-" for openings. has_budget: whether the training has a privacy budget.
+    Attributes:
+        base: Digest of the model that the updates must start from, or of set.json for openings.
+        codecs: The codec settings that a receipt may name, which all mean the same.
+        ranks: The LoRA rank of each participant whose adapter is smaller than the global model's.
+        counts_steps: Whether receipts must state the steps, the learning rate and the norm ‖a‖₁.
+        bound: The norm bound that the receipts of sealed updates must name.
+        label: Prefix of the folders' names: "" for updates, "opening-" for openings.
     """
 
+    task: AggregateTask
     root: Path
-    training: str
-    round: int
     base: str
     tensors: tuple[EncodedTensor, ...]
     codecs: tuple[Mapping[str, Any] | None, ...] = (None,)
     ranks: Mapping[str, int] = field(default_factory=dict)
     counts_steps: bool = False
-    has_budget: bool = False
-    roster: str | None = None
     bound: float | None = None
     label: str = ""
 
@@ -79,7 +82,7 @@ class Requirements:
 
     def folder(self, participant: str, attempt: int) -> str:
         """The folder, relative to `root`, that the participant publishes in this attempt."""
-        folder = update_folder(participant, self.round, attempt)
+        folder = update_folder(participant, self.task.round, attempt)
         return f"{Path(folder).parent}/{self.label}{attempt}"
 
     @property
@@ -90,14 +93,10 @@ class Requirements:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Inspection:
-    """The result of checking one update; `reason` is None if its receipt and file header are valid.
+    """The result of checking one update's receipt and header; `reason` is None if both are valid.
 
-    samples, digest and size: the values in the receipt. offsets: the position in bytes of each
-    tensor in the update file, in order, so that the file need not be parsed again. length: the
-    receipt's learning rate times its norm, see `fedtrain.optim.round_length`, if the strategy needs the
-    length. signed: from a signed receipt, the signature, the norm bound, and the digests of the
-    task and of the masks' seeds. boxes: for each key holder, the encrypted seeds of a sealed
-    update's masks. epsilon: the spent privacy budget in the receipt, if the training has one.
+    `offsets` holds the position of each tensor in the file, so that the parent process never has to
+    parse it. `Claim` describes the other fields.
     """
 
     participant: str
@@ -112,6 +111,18 @@ class Inspection:
     signed: Mapping[str, Any] = field(default_factory=dict)
     encrypted_seeds: Mapping[str, str] = field(default_factory=dict)
     offsets: tuple[int, ...] = ()
+
+    def to_claim(self, number: int) -> Claim:
+        return Claim(
+            candidate=number,
+            samples=self.samples,
+            digest=self.digest,
+            size=self.size,
+            length=self.length,
+            epsilon=self.epsilon,
+            signed=self.signed,
+            boxes=self.encrypted_seeds,
+        )
 
     def encode(self) -> bytes:
         """Encode the inspection's result as bytes for the parent process, which calls `decode`."""
@@ -250,8 +261,8 @@ def _check_receipt(
     receipt: Receipt, required: Requirements, participant: str, attempt: int
 ) -> None:
     expected = {
-        "training": required.training,
-        "round": required.round,
+        "training": required.task.uid,
+        "round": required.task.round,
         "participant": participant,
         "attempt": attempt,
     }
@@ -264,10 +275,9 @@ def _check_receipt(
     if receipt.base != required.base:
         message = f"the update is based on {receipt.base!r:.80}, but this round's model is {required.base}"
         raise InvalidUpdate("BaseMismatch", message)
-    if required.roster is not None and (receipt.roster != required.roster or not receipt.signature):
-        message = (
-            f"the update is signed for the roster {receipt.roster!r:.40}, not for {required.roster}"
-        )
+    roster = required.task.roster
+    if roster is not None and (receipt.roster != roster or not receipt.signature):
+        message = f"the update is signed for the roster {receipt.roster!r:.40}, not for {roster}"
         raise InvalidUpdate("RosterMismatch" if receipt.signature else "NotSigned", message)
     if receipt.bound != required.bound:
         message = f"the update was sealed for the bound {receipt.bound}, not for {required.bound}"
@@ -342,9 +352,9 @@ def _check_file(file: TensorFile, receipt: Receipt, required: Requirements) -> I
         samples=receipt.samples,
         digest=receipt.digest,
         size=file.size,
-        epsilon=receipt.epsilon if required.has_budget else None,
+        epsilon=None if required.task.budget is None else receipt.epsilon,
         length=_step_length(receipt) if required.counts_steps else 0.0,
-        signed=_signed_fields(receipt) if required.roster is not None else {},
+        signed=_signed_fields(receipt) if required.task.roster is not None else {},
         encrypted_seeds=receipt.seeds or {} if required.bound is not None else {},
         offsets=tuple(
             begin + file.tensors[carrier.name].begin

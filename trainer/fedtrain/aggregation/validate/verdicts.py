@@ -10,9 +10,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from fedtrain.contract import MESSAGE_LIMIT, Exit, Message
+from fedtrain.contract import MESSAGE_LIMIT, AggregateTask, Exit, Message
 from fedtrain.errors import FedtrainError
-from fedtrain.files.manifest import Accepted, Rejected
+from fedtrain.files.manifest import Accepted, Manifest, Rejected
 
 _KEYS = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"
 _MAX_DETAILS = 8
@@ -90,6 +90,15 @@ class Verdicts:
             for key, values in known.items()
             if values
         }
+
+
+def summarize(task: AggregateTask, manifest: Manifest, measured: dict[str, Any]) -> dict[str, Any]:
+    """Build the termination message's result for a published manifest."""
+    verdicts = Verdicts(
+        candidates=task.candidates, accepted=manifest.accepted, rejected=manifest.rejected
+    )
+    published = {"digest": manifest.digest, "bytes": manifest.counters.get("bytes", 0)}
+    return verdicts.to_result({**published, **measured}, task.missing)
 
 
 def _free_bytes(result: Mapping[str, Any]) -> int:
