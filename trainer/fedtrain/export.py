@@ -103,14 +103,9 @@ def _write_tensors(model: ModelFiles, sources: Mapping[str, str], path: Path, na
 
 def _set_dtype(text: str, dtype: str) -> str:
     """Set the dtype in config.json, which Transformers uses, to the exported tensors' dtype."""
-    try:
-        config = json.loads(text)
-    except ValueError:
-        return text  # this config.json is not a config of Transformers
-    if not isinstance(config, dict) or not {"dtype", "torch_dtype"} & config.keys():
-        return text
+    config = text_files.parse_object(text)
     changed = {name: dtype for name in ("dtype", "torch_dtype") if name in config}
-    return json.dumps({**config, **changed}, indent=2, sort_keys=True) + "\n"
+    return json.dumps({**config, **changed}, indent=2, sort_keys=True) + "\n" if changed else text
 
 
 def parse_arguments(arguments: Sequence[str] | None) -> argparse.Namespace:

@@ -1,6 +1,5 @@
 """Builds the manifest of the next global model from the result of a round."""
 
-import hashlib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -9,6 +8,7 @@ from typing import Self
 from fedtrain.aggregation.storage.reader import GlobalModel
 from fedtrain.aggregation.validate.acceptance import Candidates, list_accepted, list_rejected
 from fedtrain.contract import AggregateTask, join_digest
+from fedtrain.files.digest import digest_bytes
 from fedtrain.files.manifest import Manifest
 
 
@@ -69,12 +69,8 @@ def build_manifest(task: AggregateTask, base: GlobalModel, result: RoundResult) 
         base_model=base.manifest.base_model,
         measured=_round_measurements(result),
         roster=task.roster,
-        previous=None if task.roster is None else _digest(base.manifest_text),
+        previous=None if task.roster is None else digest_bytes(base.manifest_text.encode()),
     )
-
-
-def _digest(text: str) -> str:
-    return f"sha256:{hashlib.sha256(text.encode()).hexdigest()}"
 
 
 def _round_measurements(result: RoundResult) -> dict[str, float]:

@@ -168,10 +168,7 @@ def merge_reports(reports: Sequence[PassReport]) -> PassReport:
 
 
 def _merge_dicts(parts: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
-    whole: dict[str, Any] = {}
-    for part in parts:
-        whole.update(part)
-    return whole
+    return {name: value for part in parts for name, value in part.items()}
 
 
 def _encode_array(array: Array) -> list[Any]:

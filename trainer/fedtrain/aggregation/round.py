@@ -144,8 +144,9 @@ class AggregationRound:
         path = self.task.model.path
         if (model := self._digest_model(report.hashes["base"])) != self.base.digest:
             raise TryAgain("BaseCorrupt", f"{path} has the digest {model}, not {self.base.digest}")
-        expected = self.state.digest
-        if expected and (state := self._digest_state(report.hashes["state"])) != expected:
+        if (expected := self.state.digest) is None:
+            return
+        if (state := self._digest_state(report.hashes["state"])) != expected:
             raise TryAgain("BaseCorrupt", f"{path}: the state's digest is {state}, not {expected}")
 
     def build_result(

@@ -7,6 +7,7 @@ consists of whole tiles, the unit is the whole tensor. Units never depend on the
 or shards.
 """
 
+import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
@@ -82,7 +83,7 @@ def plan_encoding(schema: Schema, codec: Codec | None) -> tuple[EncodedTensor, .
         carriers = tuple(_list_parts(spec, own, reached))
         reached += len(carriers)
         unit = _unit_size(spec, own, carriers)
-        tensors.append(EncodedTensor(number, spec, _count(spec.shape), unit, carriers, own))
+        tensors.append(EncodedTensor(number, spec, math.prod(spec.shape), unit, carriers, own))
     return tuple(tensors)
 
 
@@ -111,7 +112,7 @@ def _list_parts(spec: TensorSpec, codec: Codec | None, number: int) -> Iterator[
 
 
 def _unit_size(spec: TensorSpec, codec: Codec | None, carriers: tuple[TensorPart, ...]) -> int:
-    count, unit = _count(spec.shape), TILE_BYTES // item_size(spec.dtype)
+    count, unit = math.prod(spec.shape), TILE_BYTES // item_size(spec.dtype)
     while unit < count and not _is_tile_aligned(unit, codec, carriers):
         unit *= 2
     return max(1, min(unit, count)) if unit >= count else unit
@@ -127,10 +128,3 @@ def _is_tile_aligned(unit: int, codec: Codec | None, carriers: tuple[TensorPart,
         stop * item_size(stored.dtype) % TILE_BYTES == 0
         for stop, stored in zip(stops, carriers, strict=True)
     )
-
-
-def _count(shape: tuple[int, ...]) -> int:
-    count = 1
-    for length in shape:
-        count *= length
-    return count

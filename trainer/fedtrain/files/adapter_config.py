@@ -3,9 +3,9 @@
 import json
 import os
 from pathlib import Path
-from typing import Any
 
 from fedtrain.contract import BASE_ENV, BASE_NAME_ENV, BASE_REVISION_ENV
+from fedtrain.files.text_files import parse_object
 
 BASE_CONFIG_FILE = "base_config.json"
 """The base model's config.json beside an adapter, under a name that Transformers ignores."""
@@ -15,13 +15,13 @@ _KEY = "base_model_name_or_path"
 
 def get_base(config: str) -> str | None:
     """The base model's name or folder in the text of an adapter_config.json, if it has one."""
-    name = _load(config).get(_KEY)
+    name = parse_object(config).get(_KEY)
     return name if isinstance(name, str) and name else None
 
 
 def set_base(config: str, name: str | None, revision: str | None = None) -> str:
     """Return the config with another base model. Raises ValueError if it is not a config."""
-    document = _load(config)
+    document = parse_object(config)
     if not document:
         raise ValueError("adapter_config.json is not the configuration of an adapter")
     if revision is None and name == document.get(_KEY):
@@ -55,11 +55,3 @@ def make_portable(config: str) -> str:
     if name and folder == root:
         return set_base(config, name, os.environ.get(BASE_REVISION_ENV) or None)
     return set_base(config, None)
-
-
-def _load(config: str) -> dict[str, Any]:
-    try:
-        document = json.loads(config)
-    except ValueError:
-        return {}  # A script may publish any text under this name.
-    return document if isinstance(document, dict) else {}

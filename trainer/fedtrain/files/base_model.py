@@ -85,7 +85,8 @@ def compute_digest(folder: Path, scratch: Path | None = None) -> str:
     """
     known = {} if scratch is None else _read_cache(scratch)
     hashes: dict[str, tuple[list[int], str]] = {}
-    for name, path in _list_files(folder):
+    for name in sorted(walk_files(folder)):
+        path = folder / name
         status = path.stat()
         key = [status.st_size, status.st_mtime_ns, status.st_ino]
         before = known.get(name)
@@ -99,13 +100,12 @@ def compute_digest(folder: Path, scratch: Path | None = None) -> str:
     return base_digest({name: sha256 for name, (_, sha256) in hashes.items()})
 
 
-def _list_files(folder: Path) -> Iterator[tuple[str, Path]]:
-    """(path below the folder, path) of each file, sorted; nothing if `folder` is not a folder."""
-    found = []
+def walk_files(folder: Path) -> Iterator[str]:
+    """Yield the relative path of every file below `folder` that is not hidden."""
     for at, folders, files in os.walk(folder):
         folders[:] = [name for name in folders if not name.startswith(".")]
-        found += [Path(at, name) for name in files if not name.startswith(".")]
-    yield from sorted((path.relative_to(folder).as_posix(), path) for path in found)
+        below = Path(at).relative_to(folder)
+        yield from ((below / name).as_posix() for name in files if not name.startswith("."))
 
 
 def _sha256(path: Path) -> str:

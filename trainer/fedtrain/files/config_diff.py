@@ -4,11 +4,10 @@ Only the initial model brings texts along, so a script's own are lost if the tra
 checkpoint. Texts are compared by meaning, because Transformers rewrites every file that it loads.
 """
 
-import json
 from collections.abc import Mapping
 from typing import Any
 
-from fedtrain.files import sbert_layout
+from fedtrain.files import sbert_layout, text_files
 
 Texts = Mapping[str, str]
 
@@ -99,8 +98,4 @@ def _get_tokens(texts: Texts) -> dict[str, int]:
 
 
 def _load(texts: Texts, name: str) -> dict[str, Any]:
-    try:
-        document = json.loads(texts.get(name, "{}"))
-    except ValueError:
-        return {}  # A script may publish any text under this name.
-    return document if isinstance(document, dict) else {}
+    return text_files.parse_object(texts.get(name, "{}"))

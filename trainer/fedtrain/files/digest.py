@@ -12,6 +12,7 @@ update and every later model has the hash algorithm of the model that it was mad
 
 import hashlib
 import json
+import math
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Protocol
@@ -36,6 +37,10 @@ _HASHES: Mapping[str, Callable[[Any], Hash]] = {"sha256": hashlib.sha256, "blake
 def new_hash(algorithm: str, data: memoryview | bytes = b"") -> Hash:
     """A new `Hash`, which has already hashed `data`."""
     return _HASHES[algorithm](data)
+
+
+def digest_bytes(data: bytes, algorithm: str = "sha256") -> str:
+    return f"{algorithm}:{new_hash(algorithm, data).hexdigest()}"
 
 
 def algorithm_of(digest: str) -> str:
@@ -95,10 +100,7 @@ class Digest:
 
 def tile_count(dtype: str, shape: tuple[int, ...]) -> int:
     """Number of tiles of a tensor; an empty tensor has one tile, so that the digest covers it."""
-    nbytes = item_size(dtype)
-    for length in shape:
-        nbytes *= length
-    return max(1, -(-nbytes // TILE_BYTES))
+    return max(1, -(-item_size(dtype) * math.prod(shape) // TILE_BYTES))
 
 
 def tensor_tiles(info: TensorInfo) -> Iterator[tuple[int, int, int]]:

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from fedtrain import contract
+from fedtrain.files.base_model import walk_files
 
 GATED, NOT_FOUND, FAILED = "ModelGated", "ModelNotFound", "FetchFailed"
 """Reasons whose remedy depends on where the download runs, so the caller adds it."""
@@ -71,12 +72,7 @@ def has_other_files(folder: Path) -> bool:
 
 
 def _walk(folder: Path) -> Iterator[str]:
-    for at, folders, files in os.walk(folder):
-        folders[:] = [name for name in folders if not name.startswith(".")]
-        below = Path(at).relative_to(folder)
-        for name in files:
-            if not name.startswith(".") and os.path.isfile(Path(at, name)):
-                yield (below / name).as_posix()
+    return (name for name in walk_files(folder) if os.path.isfile(folder / name))
 
 
 def link_files(source: Path, target: Path) -> list[str]:

@@ -134,7 +134,7 @@ def parse_header(text: bytes, data_size: int) -> tuple[dict[str, TensorInfo], di
     try:
         # Decode the header as UTF-8 first: json would accept UTF-16 and UTF-32, which other readers
         # of safetensors files refuse.
-        document = json.loads(text.decode(), object_pairs_hook=_reject_duplicates)
+        document = json.loads(text.decode(), object_pairs_hook=reject_duplicates)
     except TensorFileError:
         raise
     except (ValueError, RecursionError) as error:
@@ -148,10 +148,11 @@ def parse_header(text: bytes, data_size: int) -> tuple[dict[str, TensorInfo], di
     return tensors, metadata
 
 
-def _reject_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+def reject_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    """An `object_pairs_hook` for JSON that raises TensorFileError if a key is repeated."""
     document = dict(pairs)
     if len(document) != len(pairs):
-        raise TensorFileError("DuplicateName", "the header has the same name twice")
+        raise TensorFileError("DuplicateName", "the same name appears twice")
     return document
 
 

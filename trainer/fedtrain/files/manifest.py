@@ -6,13 +6,12 @@ The manifest names each participant's last accepted update (`last_accepted`). Th
 name these updates in a task, because it only keeps the records of the last `spec.history` rounds.
 """
 
-import hashlib
 import json
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from typing import Any, Self
 
-from fedtrain.files.digest import algorithm_of
+from fedtrain.files.digest import algorithm_of, digest_bytes
 
 VERSIONS: Mapping[str, int] = {"sha256": 1, "blake3": 2}
 """Hash algorithm of the model's digest → version of the manifest's format.
@@ -148,5 +147,4 @@ def _omit_none(document: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _checksum(document: Mapping[str, Any]) -> str:
-    text = json.dumps(document, separators=(",", ":"), sort_keys=True)
-    return f"sha256:{hashlib.sha256(text.encode()).hexdigest()}"
+    return digest_bytes(json.dumps(document, separators=(",", ":"), sort_keys=True).encode())

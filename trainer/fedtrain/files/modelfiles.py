@@ -14,11 +14,11 @@ from collections.abc import Iterable, Mapping
 from contextlib import ExitStack
 from pathlib import Path
 from types import MappingProxyType
-from typing import Any, Self
+from typing import Self
 
 from fedtrain.contract import MODEL_FILE, MODEL_INDEX_FILE
 from fedtrain.files import git_lfs
-from fedtrain.files.layout import Array, TensorFileError, TensorInfo
+from fedtrain.files.layout import Array, TensorFileError, TensorInfo, reject_duplicates
 from fedtrain.files.tensorfile import TensorFile, read_text
 
 SUFFIX = ".safetensors"
@@ -137,7 +137,7 @@ def _read_weight_map(path: Path, links: bool) -> dict[str, str]:
     """Read the file name of each tensor from an index. Raises TensorFileError."""
     try:
         text = read_text(_resolve(path, links), INDEX_LIMIT)
-        document = json.loads(text, object_pairs_hook=_reject_duplicates)
+        document = json.loads(text, object_pairs_hook=reject_duplicates)
     except TensorFileError:
         raise
     except (ValueError, RecursionError) as error:
@@ -165,13 +165,6 @@ def _is_plain_name(name: str) -> bool:
         and len(os.fsencode(name)) <= 255
         and not set(name) & {"/", "\\"}
     )
-
-
-def _reject_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    document = dict(pairs)
-    if len(document) != len(pairs):
-        raise TensorFileError("DuplicateName", "the index has the same name twice")
-    return document
 
 
 def _check_index(weight_map: Mapping[str, str], files: Mapping[str, TensorFile]) -> None:

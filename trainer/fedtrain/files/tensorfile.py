@@ -94,18 +94,20 @@ def open_regular(
     return fd
 
 
-def read_text(name: str | os.PathLike[str], limit: int = 64 * 1024 * 1024) -> str:
+def read_text(
+    name: str | os.PathLike[str], limit: int = 64 * 1024 * 1024, dir_fd: int | None = None
+) -> str:
     """Read a small text file that is no link, no pipe, and has at most `limit` bytes.
 
     Raises TensorFileError if the file is missing or of another kind, UnicodeDecodeError (a
     ValueError) if it is not UTF-8, and OSError if the volume fails.
     """
-    fd = open_regular(name)
+    fd = open_regular(name, dir_fd)
     try:
         size = os.fstat(fd).st_size
         if size > limit:
             shown = os.path.basename(os.fspath(name))
-            raise TensorFileError("SizeMismatch", f"{shown} has {size} bytes, over {limit}")
+            raise TensorFileError("SizeMismatch", f"{shown} has {size} bytes; the limit is {limit}")
         text = bytearray(size)
         read_exactly(fd, 0, memoryview(text))
         return text.decode()

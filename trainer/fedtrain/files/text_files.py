@@ -5,9 +5,11 @@ Transformers and PEFT look for them. The manifest holds the sha256 of each text 
 """
 
 import hashlib
+import json
 import re
 from collections.abc import Mapping
 from pathlib import Path
+from typing import Any
 
 from fedtrain.contract import MANIFEST_FILE, RECEIPT_FILE, SCHEMA_FILE
 from fedtrain.files import git_lfs
@@ -106,3 +108,12 @@ def read_from_checkpoint(checkpoint: Path) -> dict[str, str]:
             continue
         files[name] = text
     return files
+
+
+def parse_object(text: str) -> dict[str, Any]:
+    """Parse a JSON object, or return {}, since a script may publish any text under any name."""
+    try:
+        document = json.loads(text)
+    except ValueError:
+        return {}
+    return document if isinstance(document, dict) else {}

@@ -7,7 +7,12 @@ import termios
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from fedtrain.identity.credentials import ParticipantIdentity, format_fingerprint, write_identity
+from fedtrain.identity.credentials import (
+    ParticipantIdentity,
+    format_fingerprint,
+    write_identity,
+    write_private,
+)
 from fedtrain.identity.keys import KeyInvalid, PublicKey, SecretKey
 from fedtrain.identity.roster import Roster, RosterInvalid
 
@@ -74,8 +79,7 @@ def _make_key(name: str) -> None:
         raise KeysError(
             f"{secret} or {public} exists; a new key needs a new roster, so move it away"
         )
-    with open(os.open(secret, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
-        file.write(key.line + "\n")
+    write_private(secret, key.line + "\n")
     public.write_text(key.public.line + "\n")
     print(f"{secret}  keep this file secret")
     print(f"{public}  send this file to the person who makes the roster")

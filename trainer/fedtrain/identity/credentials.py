@@ -123,7 +123,11 @@ def write_identity(identity: ParticipantIdentity, folder: Path) -> None:
     folder.chmod(0o700)
     texts = {KEY_FILE: identity.key.line + "\n", ROSTER_FILE: identity.roster.to_json()}
     for name, text in texts.items():
-        path = folder / name
-        path.unlink(missing_ok=True)
-        with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
-            file.write(text)
+        (folder / name).unlink(missing_ok=True)
+        write_private(folder / name, text)
+
+
+def write_private(path: Path, text: str) -> None:
+    """Create a file that only its owner can read."""
+    with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
+        file.write(text)

@@ -7,13 +7,13 @@ updates of the next round, and the last model by nobody. The signatures prove wh
 which model, not that the aggregator combined these updates correctly.
 """
 
-import hashlib
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from fedtrain.contract import LINEAGE_FOLDER, MANIFEST_FILE
+from fedtrain.files.digest import digest_bytes
 from fedtrain.files.manifest import Manifest
 from fedtrain.files.tensorfile import read_text
 from fedtrain.identity.roster import Roster
@@ -110,7 +110,7 @@ def _find_previous(
     number = step.manifest.round
     rounds = sorted((earlier for earlier in files if earlier < number), reverse=True)
     for file in (file for earlier in rounds for file in files[earlier]):
-        if f"sha256:{hashlib.sha256(file.read_bytes()).hexdigest()}" == step.manifest.previous:
+        if digest_bytes(file.read_bytes()) == step.manifest.previous:
             return _read(file)
     if not rounds:
         raise LineageError(

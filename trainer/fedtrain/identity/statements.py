@@ -3,13 +3,13 @@
 Receipts and manifests hold the values of a statement, so that anybody can rebuild the signed text.
 """
 
-import hashlib
 import json
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 from typing import Self
 
 from fedtrain.contract import ParticipantTask, Receipt, encode_task
+from fedtrain.files.digest import digest_bytes
 from fedtrain.files.manifest import Accepted, Manifest
 from fedtrain.files.schema import Schema
 
@@ -89,16 +89,12 @@ def digest_task(task: ParticipantTask, schema: Schema | None = None) -> str:
         del document[name]
     if document["adapters"] is not None:
         document["adapters"].pop("rank", None)
-    return _digest([document, None if schema is None else schema.to_json()])
+    return digest_bytes(_encode([document, None if schema is None else schema.to_json()]))
 
 
 def seeds_digest(seeds: Mapping[str, str] | None) -> str | None:
     """The digest of an update's encrypted seeds, or None if the update is not sealed."""
-    return None if seeds is None else _digest(dict(seeds))
-
-
-def _digest(document: object) -> str:
-    return f"sha256:{hashlib.sha256(_encode(document)).hexdigest()}"
+    return None if seeds is None else digest_bytes(_encode(dict(seeds)))
 
 
 def _encode(document: object) -> bytes:

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 from typing import Any, Self
 
-from fedtrain.files.digest import algorithm_of, new_hash
+from fedtrain.files.digest import algorithm_of, digest_bytes
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -67,5 +67,4 @@ class UpdateSet:
 
 def digest_update_set(text: str, base: str) -> str:
     """The digest of set.json's text, by the algorithm of `base`, the global model's digest."""
-    algorithm = algorithm_of(base)
-    return f"{algorithm}:{new_hash(algorithm, text.encode()).hexdigest()}"
+    return digest_bytes(text.encode(), algorithm_of(base))

@@ -5,12 +5,15 @@ The order in which threads add their findings does not change the report.
 
 import threading
 from collections.abc import Sequence
+from typing import TypeVar
 
 import numpy as np
 
 from fedtrain.aggregation.pass_report import PassReport, Rejection
 from fedtrain.aggregation.work_units import Unit
 from fedtrain.files.layout import Array
+
+T = TypeVar("T")
 
 
 class ReportBuilder:
@@ -111,13 +114,13 @@ class ReportBuilder:
             complete=not self.has_rejections,
             refusals=tuple(self._rejections[candidate] for candidate in sorted(self._rejections)),
             hashes={
-                source: {name: _join_hashes(runs).hex() for name, runs in tensors.items()}
+                source: {name: b"".join(_in_order(runs)).hex() for name, runs in tensors.items()}
                 for source, tensors in self._hashes.items()
             },
             squares=_sum_units(self._squares),
             alignment=_sum_units(self._alignment),
             largest={
-                name: tuple(max(column) for column in zip(*_sort_units(units), strict=True))
+                name: tuple(max(column) for column in zip(*_in_order(units), strict=True))
                 for name, units in self._largest.items()
             },
             products=self._products,
@@ -143,14 +146,10 @@ class ReportBuilder:
 
 def _sum_units(tensors: dict[str, dict[int, Sequence[float]]]) -> dict[str, tuple[float, ...]]:
     return {
-        name: tuple(float(sum(column)) for column in zip(*_sort_units(units), strict=True))
+        name: tuple(float(sum(column)) for column in zip(*_in_order(units), strict=True))
         for name, units in tensors.items()
     }
 
 
-def _sort_units(units: dict[int, Sequence[float]]) -> list[Sequence[float]]:
+def _in_order(units: dict[int, T]) -> list[T]:
     return [units[start] for start in sorted(units)]
-
-
-def _join_hashes(runs: dict[int, bytes]) -> bytes:
-    return b"".join(runs[start] for start in sorted(runs))

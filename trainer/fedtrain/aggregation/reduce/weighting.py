@@ -9,6 +9,7 @@ from fedtrain.aggregation.pass_report import PassReport
 from fedtrain.aggregation.reduce.stream import Weighting
 from fedtrain.aggregation.reduce.sums import fixed_point_exponent
 from fedtrain.contract import AggregateTask
+from fedtrain.files.layout import Array
 from fedtrain.files.schema import Schema
 from fedtrain.strategies import Needs, Strategy, UpdateStats, norm_bound
 
@@ -112,18 +113,14 @@ def _check_options(task: AggregateTask, strategy: Strategy) -> None:
         )
 
 
-def _total_products(
-    measured: PassReport,
-    schema: Schema,
-    scales: "np.ndarray[tuple[int], np.dtype[np.float32]] | None",
-) -> "np.ndarray[tuple[int, int], np.dtype[np.float64]]":
+def _total_products(measured: PassReport, schema: Schema, scales: Array | None) -> Array:
     """The updates' inner products over all parameters, after updates are cut to the norm bound."""
     parts = [
         measured.products[name]
         for name in ("", *(spec.name for spec in schema.tensors))
         if name in measured.products
     ]
-    total = np.zeros_like(parts[0])
+    total: Array = np.zeros_like(parts[0])
     for part in parts:
         total += part
     if scales is not None:
@@ -134,9 +131,7 @@ def _total_products(
 
 
 def _compute_exponents(
-    measured: PassReport,
-    schema: Schema,
-    scales: "np.ndarray[tuple[int], np.dtype[np.float32]] | None",
+    measured: PassReport, schema: Schema, scales: Array | None
 ) -> dict[str, int]:
     """For each floating tensor, the exponent of its fixed-point scale in the precision "Exact".
 

@@ -15,7 +15,7 @@ import os
 import re
 import struct
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import KW_ONLY, dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Any, Self
@@ -38,7 +38,7 @@ from fedtrain.files.digest import algorithm_of
 from fedtrain.files.layout import TensorFileError, encode_header
 from fedtrain.files.lora_pairs import narrow_schema
 from fedtrain.files.schema import Schema
-from fedtrain.files.tensorfile import TensorFile, open_regular, read_exactly
+from fedtrain.files.tensorfile import TensorFile, read_text
 from fedtrain.identity.statements import seeds_digest
 
 RECEIPT_LIMIT = 256 * 1024
@@ -91,7 +91,7 @@ class Requirements:
         return 2 * len(encode_header(self.schema().layout(), None)) + 64 * 1024
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True)
 class Inspection:
     """The result of checking one update's receipt and header; `reason` is None if both are valid.
 
@@ -103,6 +103,7 @@ class Inspection:
     attempt: int
     reason: str | None = None
     message: str = ""
+    _: KW_ONLY
     samples: int = 0
     digest: str = ""
     size: int = 0
@@ -175,12 +176,7 @@ def _inspect_in_child(required: Requirements, participant: str, attempt: int) ->
 
 def _decode_result(participant: str, attempt: int, answer: bytes | Crashed) -> Inspection:
     if isinstance(answer, Crashed):
-        return Inspection(
-            participant=participant,
-            attempt=attempt,
-            reason="InspectionCrashed",
-            message=answer.message,
-        )
+        return Inspection(participant, attempt, "InspectionCrashed", answer.message)
     if answer.startswith(b"E"):
         code, text = json.loads(answer[1:])
         raise OSError(code, f"{text} while the update of {participant} was read")
@@ -195,12 +191,7 @@ def inspect(required: Requirements, participant: str, attempt: int) -> Inspectio
     try:
         return _inspect(required, participant, attempt)
     except (InvalidUpdate, TensorFileError) as rejection:
-        return Inspection(
-            participant=participant,
-            attempt=attempt,
-            reason=rejection.reason,
-            message=str(rejection)[:300],
-        )
+        return Inspection(participant, attempt, rejection.reason, str(rejection)[:300])
 
 
 def open_folder(root: Path, relative: str) -> int:
@@ -238,23 +229,10 @@ def _inspect(required: Requirements, participant: str, attempt: int) -> Inspecti
 
 def _read_receipt(folder: int) -> Receipt:
     try:
-        fd = open_regular(RECEIPT_FILE, folder)
-    except TensorFileError as error:
-        missing = error.reason == "FileMissing"
-        raise InvalidUpdate("ReceiptMissing" if missing else "ReceiptInvalid", str(error)) from None
-    try:
-        size = os.fstat(fd).st_size
-        if size > RECEIPT_LIMIT:
-            raise InvalidUpdate(
-                "ReceiptInvalid", f"{RECEIPT_FILE} has {size} bytes; the limit is {RECEIPT_LIMIT}"
-            )
-        text = bytearray(size)
-        read_exactly(fd, 0, memoryview(text))
-        return Receipt.from_json(text.decode())
+        return Receipt.from_json(read_text(RECEIPT_FILE, RECEIPT_LIMIT, folder))
     except ValueError as error:
-        raise InvalidUpdate("ReceiptInvalid", str(error)) from None
-    finally:
-        os.close(fd)
+        missing = isinstance(error, TensorFileError) and error.reason == "FileMissing"
+        raise InvalidUpdate("ReceiptMissing" if missing else "ReceiptInvalid", str(error)) from None
 
 
 def _check_receipt(
