@@ -51,7 +51,7 @@ def export(folder: Path, out: Path, dtype: str = "fp32", base: str | None = None
     is_adapter, narrow = CONFIG_FILE in texts, dtype == "bf16"
     if base is not None:
         if not is_adapter:
-            raise ValueError(f"--base is for adapters, and this model has no {CONFIG_FILE}")
+            raise ValueError(f"--base is for adapters, but this model has no {CONFIG_FILE}")
         texts[CONFIG_FILE] = adapter_config.set_base(
             texts[CONFIG_FILE], *adapter_config.parse_base(base)
         )
@@ -123,7 +123,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     try:
         path = export(options.folder, options.out, options.dtype, options.base)
     except FileExistsError as error:
-        print(f"{error.filename} exists already; remove it, or use another OUT", file=sys.stderr)
+        print(f"{error.filename} already exists; remove it or choose another OUT", file=sys.stderr)
         return 1
     except (ValueError, OSError) as error:
         print(f"cannot export {options.folder}: {error}", file=sys.stderr)

@@ -22,10 +22,9 @@ from fedtrain.files.tensorfile import bytes_of, read_text
 
 
 def verify_model(folder: Path, expected: str | None = None) -> str:
-    """Return the digest of the files in `folder`, which must match the manifest.
+    """Return the digest of the files in `folder`, which must match the manifest and `expected`.
 
-    expected: a digest that the files must match in addition to the manifest's. Raises ValueError,
-    with a message of one sentence, if a digest differs, and OSError if a file cannot be read.
+    Raises ValueError if a digest differs, and OSError if a file cannot be read.
     """
     manifest = Manifest.from_json(read_text(folder / MANIFEST_FILE))
     text_files.read(folder, manifest.files)  # `read` raises ValueError if a text was changed
@@ -56,7 +55,7 @@ def _digest_with_state(folder: Path, manifest: Manifest, algorithm: str) -> str:
         with state:
             return join_digest(found, digest_model(state, algorithm))
     if split_digest(manifest.digest)[1] is not None:
-        raise ValueError(f"{SERVER_FILE} is missing, and the manifest has its digest")
+        raise ValueError(f"{SERVER_FILE} is missing, but the manifest lists its digest")
     return found
 
 
@@ -81,14 +80,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if options.roster is not None:
             _print_lineage(options.folder, options.roster)
     except (ValueError, OSError) as error:
-        print(f"{options.folder} cannot be followed back: {error}", file=sys.stderr)
+        print(f"cannot verify the lineage of {options.folder}: {error}", file=sys.stderr)
         return 1
     try:
         digest = verify_model(options.folder, options.digest)
         expected = " and the expected digest" if options.digest else ""
         print(f"{options.folder}: {digest} matches the manifest{expected}")
     except (ValueError, OSError) as error:
-        print(f"{options.folder} is not as it was published: {error}", file=sys.stderr)
+        print(f"{options.folder} failed verification: {error}", file=sys.stderr)
         return 1
     return os.EX_OK
 
@@ -119,10 +118,10 @@ def _print_lineage(folder: Path, file: Path) -> None:
         has_updates |= is_signed
     if is_trained and not has_updates:
         raise ValueError(
-            "no round has a signed update, so nothing ties this model to the roster; anybody can "
-            "write manifests that call every sum refused"
+            "no round has a signed update, so nothing ties this model to the roster; anyone can "
+            "write manifests that say every sum was rejected"
         )
-    print(f"Nobody has signed the model of {' or '.join(unsigned)}.")
+    print(f"No signature covers the model of {' or '.join(unsigned)}.")
     print("Signatures prove who took part, not that the updates were aggregated correctly.")
 
 
@@ -130,7 +129,7 @@ def _describe_origin(manifest: Manifest) -> str:
     if manifest.base is None:
         return f"the initial model {manifest.digest}"
     if not manifest.accepted:
-        return "no signed updates; the manifest says that their sum was refused (SumOutOfBound)"
+        return "no signed updates; the manifest says that their sum was rejected (SumOutOfBound)"
     return f"updates signed by {', '.join(entry.participant for entry in manifest.accepted)}"
 
 

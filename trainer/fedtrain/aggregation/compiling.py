@@ -1,11 +1,8 @@
-"""Compiles kernel.c, which sums updates, into a library.
+"""Compiles kernel.c, which sums updates, into a shared library.
 
-compiling.py needs the standard library only.
+    python3 compiling.py        # write libkernel.so next to this file, with $CC or cc
 
-    python3 compiling.py        # write libkernel.so beside this file, with $CC or cc
-
-hatch_build.py and the Dockerfile run compiling.py where numpy is not installed.
-`fedtrain.aggregation.kernel` also tests the library that it compiles.
+It needs only the standard library, because hatch_build.py and the Dockerfile run it without numpy.
 """
 
 import os
@@ -30,7 +27,7 @@ def compile_library(library: Path = LIBRARY, check: Callable[[Path], object] | N
     """
     compiler = shlex.split(os.environ.get("CC", "")) or ["cc"]
     command = [*compiler, *FLAGS, "-o", LIBRARY.name, str(SOURCE)]
-    # Replace the library by a rename, so that running aggregators can go on using the old file
+    # Replace the library by a rename, so that running aggregators can keep using the old file
     with tempfile.TemporaryDirectory(prefix=f"{LIBRARY.name}.", dir=library.parent) as folder:
         subprocess.run(command, cwd=folder, check=True, stdin=subprocess.DEVNULL)
         made = Path(folder, LIBRARY.name)

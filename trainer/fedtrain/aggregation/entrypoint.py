@@ -1,4 +1,4 @@
-"""Does the task in FEDTRAIN_TASK, writes a termination message, and returns an exit code."""
+"""Runs the task in FEDTRAIN_TASK, writes a termination message, and returns an exit code."""
 
 import contextlib
 import errno
@@ -43,18 +43,11 @@ MAX_THREADS = 8
 
 
 class Terminated(BaseException):
-    """The process received SIGTERM.
-
-    `Terminated` is no Exception, so that `except Exception` does not treat SIGTERM as a failure.
-    """
+    """Raised on SIGTERM. It derives from BaseException so that `except Exception` lets it pass."""
 
 
 def main() -> int:
-    """Do the task in FEDTRAIN_TASK; return the exit code that `fedtrain.contract` defines.
-
-    If the environment holds the address of a hub of resident pods, the process keeps running as
-    that hub.
-    """
+    """Run the task, then stay on as the hub if FEDTRAIN_HUB is set. Return the exit code."""
     signal.signal(signal.SIGTERM, _terminate)
     # A thousand open updates or connections may exceed the soft limit for open files, so raise it
     # to the hard limit.
@@ -72,7 +65,7 @@ def main() -> int:
 
 
 def try_task(environment: Mapping[str, str]) -> tuple[Exit, Message]:
-    """Do the task in FEDTRAIN_TASK; turn every failure into an exit code and a message."""
+    """Run the task, turning every failure into an exit code and a message."""
     return _catch_errors(lambda: run_task(environment))
 
 
@@ -94,17 +87,12 @@ def _catch_errors(act: Callable[[], Message]) -> tuple[Exit, Message]:
 
 
 def run_task(environment: Mapping[str, str]) -> Message:
-    """Do the task in FEDTRAIN_TASK, and return its termination message.
-
-    Raises OSError if a volume fails, and for other faults a FedtrainError, which holds the
-    process's exit code.
-    """
+    """Run the task in FEDTRAIN_TASK. Raises FedtrainError, or OSError if a volume fails."""
     try:
         task = decode_task(environment[TASK_ENV])
     except KeyError as error:
-        raise ContractError(
-            "BadTask", f"cannot read the task: {error.args[0]} is missing"
-        ) from None
+        message = f"cannot read the task: {error.args[0]} is missing"
+        raise ContractError("BadTask", message) from None
     except ValueError as error:
         raise ContractError("BadTask", str(error)) from error
     root = Path(environment.get(ROOT_ENV, MOUNT))
@@ -127,7 +115,7 @@ def run_task(environment: Mapping[str, str]) -> Message:
 
 
 def _connect_peers(task: AggregateTask, root: Path, environment: Mapping[str, str]) -> Peers:
-    """Link this process to the aggregation's other shards; `environment` holds this pod's index."""
+    """Connect to the other shards, as the shard whose index is in `environment`."""
     if task.shards == 1:
         return SingleShard(task, root)
     from fedtrain.aggregation.sharding.file_peers import FilePeers
@@ -151,12 +139,12 @@ def _terminate(_signal: int, _frame: FrameType | None) -> NoReturn:
 
 
 def _classify_oserror(error: OSError) -> tuple[Exit, Message]:
-    """Exit.EXCHANGE and a message if the exchange is full or read-only, else Exit.TRY_AGAIN."""
+    """Exit.EXCHANGE if the volume is full or read-only, and otherwise Exit.TRY_AGAIN."""
     if is_disk_full(error):
-        message = f"the exchange is full: {error}; enlarge its claim or keep fewer rounds"
+        message = f"the exchange volume is full: {error}; enlarge its claim or keep fewer rounds"
         return Exit.EXCHANGE, Message(reason="ExchangeFull", message=message)
     if error.errno in (errno.EACCES, errno.EPERM, errno.EROFS):
-        message = f"uid {os.getuid()} has no permission to write to the exchange: {error}"
+        message = f"uid {os.getuid()} cannot write to the exchange volume: {error}"
         return Exit.EXCHANGE, Message(reason="ExchangeNotWritable", message=message)
     return Exit.TRY_AGAIN, Message(reason=type(error).__name__, message=str(error))
 

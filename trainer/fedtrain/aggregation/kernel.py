@@ -50,11 +50,9 @@ class Kernel:
     def add(
         self, partial: Array, values: Sequence[Array], weights: Sequence[float], first: bool
     ) -> None:
-        """Compute `partial += weight * value` for each value.
+        """Compute `partial += weight * value` for each value; `first` discards the old sum.
 
-        If `first`, the first product replaces `partial`, whose old values do not matter.
-
-        partial: fp32. values: all in fp32, or all in the uint16 bits of bf16.
+        `partial` is fp32. The values are either all fp32 or all bf16, held as uint16.
         """
         dtype = values[0].dtype
         assert partial.dtype == np.float32
@@ -73,9 +71,7 @@ class Kernel:
         function(partial.ctypes.data, addresses, factors, number, partial.size, first)
 
     def _self_test(self) -> None:
-        """Compare the kernel's sums with numpy's: a fused multiply-add, or subnormals flushed to
-        zero, would change bits.
-        """
+        """Compare with numpy, since fused multiply-add or flushed subnormals would change bits."""
         bits = np.random.default_rng(7).integers(0, 0x7F00, 203).astype(np.uint16)
         bits[:3] = 0x8000, 1, 0x8001
         narrow = (bits.astype(np.uint32) << 16).view(np.float32)
@@ -102,7 +98,7 @@ def load_kernel() -> Kernel | None:
     try:
         return Kernel(path)
     except (OSError, ValueError) as error:
-        log(f"cannot use the compiled kernel {path}, numpy sums instead: {error}")
+        log(f"cannot use the compiled kernel {path}, falling back to numpy: {error}")
         return None
 
 
@@ -119,7 +115,7 @@ def main() -> None:
     try:
         build()
     except (OSError, ValueError, subprocess.CalledProcessError) as error:
-        sys.exit(f"cannot build the kernel, numpy sums instead: {error}")
+        sys.exit(f"cannot build the kernel, so numpy will be used: {error}")
     print(f"wrote {LIBRARY}")
 
 

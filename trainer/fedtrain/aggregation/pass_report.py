@@ -1,12 +1,8 @@
-"""Defines the report in which a process of the aggregator says what it found in the updates.
+"""The report that a shard produces from one pass over the updates, and how reports are merged.
 
-If several processes (shards) share an aggregation, each sends its report to all others, so that all
-make the same decisions.
-
-Each shard reads its own part of the tensors from every update, and writes its findings into a
-`PassReport`. The merged reports of all shards equal the report of a single process to the last bit,
-in whatever order they are merged. The aggregator adds up a report's numbers of single tensors in
-the schema's order, so that the sums have the same bits.
+Each shard reads its own tensors from every update and sends its report to all the others, so they
+all make the same decisions. Merged in any order, the reports equal a single process's report bit
+for bit, because numbers are kept per tensor and later added in schema order.
 """
 
 import base64
@@ -25,11 +21,10 @@ _PLAIN_FIELDS = ("complete", "hashes", "squares", "largest", "alignment", "resid
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rejection:
-    """Why an update is refused: a CamelCase reason, and one sentence for the participant.
+    """Why an update was rejected: a CamelCase reason and a message (`sentence`) for its sender.
 
-    candidate: the update's number in the sorted list of candidates. at: the place of the fault, as
-    (number of the tensor in the schema, element). If an update has several faults, the refusal
-    names the first one in the schema's order.
+    `candidate` is the update's number. `at` locates the fault as (tensor number, element), so that
+    of several faults the first in schema order is reported.
     """
 
     candidate: int
@@ -40,13 +35,14 @@ class Rejection:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Claim:
-    """The values that a valid receipt states about its update.
+    """What a valid receipt states about its update.
 
-    size: bytes of the update's file. length: the receipt's learning rate times its norm, see
-    `fedtrain.optim.round_length`, or 0 if the strategy does not need the length. signed: the values of a
-    signed receipt that the manifest keeps. boxes: for each key holder, the encrypted seeds of a
-    sealed update's masks. epsilon: the privacy budget that the participant's patients have spent,
-    or None without a budget.
+    Attributes:
+        size: Size of the update's file in bytes.
+        length: Learning rate times norm (see `fedtrain.optim.round_length`), if needed.
+        epsilon: The privacy budget that the participant's patients have spent, if there is one.
+        signed: The fields of a signed receipt that the manifest keeps.
+        boxes: The seeds of a sealed update's masks, encrypted for each key holder.
     """
 
     candidate: int
@@ -61,32 +57,20 @@ class Claim:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PassReport:
-    """The findings of one process after it has read its part of all updates once (a pass).
+    """What one shard found in one pass. The first report has only `claims` and `refusals`.
 
-    The first report of an aggregation is about receipts and headers, and has `claims` and
-    `refusals` only.
-
-    complete: whether the process refused no update. A process reads every update to the end, even
-    after a refusal.
-
-    hashes: file → tensor → the hex hashes of its tiles, joined. In `hashes`, "base" and "state" are
-    the current model and strategy state, "model" and "server" the next ones. An update's number
-    names its file.
-
-    squares: tensor → the sum of squares of its values in each update, or 0 if the tensor is no
-    parameter. largest: tensor → the largest magnitude of its values in each update, then in the
-    strategy's own tensor `center`, if there is one.
-
-    alignment: tensor → sums over some of its values, from which the updates' cosines are computed.
-    For each tensor, `alignment` holds each update's inner product with the combined update, each
-    update's sum of squares, and the combined update's sum of squares.
-
-    products: tensor → inner products of the K updates, fp64 (K, K). If a single process does the
-    aggregation, `products` holds only the sum over all tensors, under the name "".
-
-    residuals: name of a LoRA adapter's factor A → the result of `svd.residual_norms` for the adapter.
-
-    written: bytes that this process wrote into the files "model" and "server".
+    Attributes:
+        complete: Whether no update was rejected. The others are read to the end either way.
+        hashes: File → tensor → concatenated hex hashes of its tiles. The files are "base" and
+            "state" (current), "model" and "server" (next), and each update's number.
+        squares: Tensor → its sum of squares in each update, or 0 if it is not a parameter.
+        largest: Tensor → its largest magnitude in each update, then in the strategy's `center`.
+        alignment: Tensor → sums over sampled values for the cosines: each update's inner product
+            with the combined update, each update's sum of squares, and that of the combined one.
+        products: Tensor → inner products of the K updates, fp64 (K, K). Without sharding there is
+            only their total, under the name "".
+        residuals: A LoRA adapter's factor A → the result of `svd.residual_norms`.
+        written: Bytes that this shard wrote to the files "model" and "server".
     """
 
     complete: bool = True
@@ -110,10 +94,7 @@ class PassReport:
 
     @classmethod
     def from_json(cls, text: str) -> Self:
-        """Read a report from JSON.
-
-        Raises ValueError with a one-sentence message if `text` is not a report.
-        """
+        """Parse a report. Raises ValueError if `text` is not one."""
         try:
             document: dict[str, Any] = json.loads(text)
             document["refusals"] = tuple(
@@ -131,10 +112,9 @@ class PassReport:
 
 
 def merge_reports(reports: Sequence[PassReport]) -> PassReport:
-    """Merge the reports of all shards; keep only the first fault of each update, in schema order.
+    """Merge the reports of all shards, keeping each update's first fault in schema order.
 
-    If two shards read different receipts for the same update, `merge_reports` refuses the update
-    (ReceiptMismatch).
+    An update is rejected (ReceiptMismatch) if two shards read different receipts for it.
     """
     rejections = [rejection for report in reports for rejection in report.refusals]
     claims: dict[int, Claim] = {}

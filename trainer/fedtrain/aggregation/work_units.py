@@ -1,10 +1,8 @@
 """Divides tensors into units, which threads read and hash independently of each other.
 
-The aggregator computes a model's digest from the hashes of tiles, which are parts of a tensor with
-`contract.TILE_BYTES` bytes each. A unit is the smallest range of a tensor that consists of whole
-tiles in the update file, 16 MiB for fp32. If a codec has encoded the tensor and no smaller range
-consists of whole tiles, the unit is the whole tensor. Units never depend on the number of threads
-or shards.
+Digests are computed from the hashes of tiles (`contract.TILE_BYTES`), so a unit is the smallest
+range of a tensor that covers whole tiles in the update file: 16 MiB for fp32, and up to the whole
+tensor with a codec. Units never depend on the number of threads or shards.
 """
 
 import math
@@ -22,10 +20,9 @@ ROW = 1024
 
 @dataclass(frozen=True, slots=True)
 class TensorPart:
-    """A tensor of an update file, which holds a tensor of the model or a part of its encoding.
+    """A tensor in an update file: a model tensor, or one part of its encoding.
 
-    number: the tensor's position among all tensors of an update. part: the number of this tensor
-    among those into which a codec has encoded one parameter, or None without a codec.
+    `number` is its position in the update, and `part` its position in the codec's output, if any.
     """
 
     number: int
@@ -37,10 +34,9 @@ class TensorPart:
 
 @dataclass(frozen=True, slots=True)
 class EncodedTensor:
-    """A tensor of the model, and the tensors of an update file that hold it.
+    """A model tensor and the `parts` that hold it in an update file.
 
-    number: the tensor's position in the schema. unit: the number of elements that a thread reads as
-    one unit.
+    `number` is its position in the schema, and `unit_size` the number of elements in a unit.
     """
 
     number: int
@@ -51,9 +47,7 @@ class EncodedTensor:
     codec: Codec | None
 
     def part_range(self, stored: TensorPart, start: int, stop: int) -> tuple[int, int]:
-        """The range of the update's tensor `stored` that holds elements [start, stop) of the
-        model's tensor.
-        """
+        """The range of `stored` that holds elements [start, stop) of the model's tensor."""
         if self.codec is None or stored.part is None:
             return start, stop
         first, last = self.codec.part_range(stored.part, start, stop)
@@ -70,20 +64,17 @@ class Unit:
 
 
 def plan_encoding(schema: Schema, codec: Codec | None) -> tuple[EncodedTensor, ...]:
-    """The tensors of an update: parameters encoded by the codec, all other tensors unchanged.
-
-    Updates do not hold frozen tensors.
-    """
+    """List the tensors of an update: all but the frozen ones, with parameters encoded."""
     tensors: list[EncodedTensor] = []
     reached = 0
     for number, spec in enumerate(schema.tensors):
         if spec.kind == "frozen":
             continue
         own = codec if spec.kind == "parameter" else None
-        carriers = tuple(_list_parts(spec, own, reached))
-        reached += len(carriers)
-        unit = _unit_size(spec, own, carriers)
-        tensors.append(EncodedTensor(number, spec, math.prod(spec.shape), unit, carriers, own))
+        parts = tuple(_list_parts(spec, own, reached))
+        reached += len(parts)
+        unit = _unit_size(spec, own, parts)
+        tensors.append(EncodedTensor(number, spec, math.prod(spec.shape), unit, parts, own))
     return tuple(tensors)
 
 
@@ -111,20 +102,20 @@ def _list_parts(spec: TensorSpec, codec: Codec | None, number: int) -> Iterator[
         yield TensorPart(number + part, part, spec.name + one.suffix, one.dtype, one.shape)
 
 
-def _unit_size(spec: TensorSpec, codec: Codec | None, carriers: tuple[TensorPart, ...]) -> int:
+def _unit_size(spec: TensorSpec, codec: Codec | None, parts: tuple[TensorPart, ...]) -> int:
     count, unit = math.prod(spec.shape), TILE_BYTES // item_size(spec.dtype)
-    while unit < count and not _is_tile_aligned(unit, codec, carriers):
+    while unit < count and not _is_tile_aligned(unit, codec, parts):
         unit *= 2
     return max(1, min(unit, count)) if unit >= count else unit
 
 
-def _is_tile_aligned(unit: int, codec: Codec | None, carriers: tuple[TensorPart, ...]) -> bool:
+def _is_tile_aligned(unit: int, codec: Codec | None, parts: tuple[TensorPart, ...]) -> bool:
     if codec is None:
         return True
     if codec.unit is not None and unit % codec.unit:
         return False
-    stops = (codec.part_range(part, 0, unit)[1] for part in range(len(carriers)))
+    stops = (codec.part_range(part, 0, unit)[1] for part in range(len(parts)))
     return all(
         stop * item_size(stored.dtype) % TILE_BYTES == 0
-        for stop, stored in zip(stops, carriers, strict=True)
+        for stop, stored in zip(stops, parts, strict=True)
     )

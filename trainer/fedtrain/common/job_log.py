@@ -1,4 +1,4 @@
-"""Prints the aggregator's log, and measures time and memory for it."""
+"""The log of the aggregator and the hub, with the time and memory measurements that it shows."""
 
 import contextlib
 import resource
@@ -8,17 +8,14 @@ from pathlib import Path
 
 
 def log(line: str) -> None:
-    """Print one line of the aggregator's log.
-
-    Text from participants can neither add lines to the log nor make `log` fail.
-    """
+    """Print one line, escaped so that text from a participant cannot forge lines or raise."""
     shown = "".join(c if c.isprintable() else ascii(c)[1:-1] for c in line)
     print(shown.encode("ascii", "backslashreplace").decode(), flush=True)
 
 
 @dataclass(slots=True)
 class Stopwatch:
-    """A clock that starts when it is created; `format_rate` returns a text with bytes, time and speed."""
+    """A clock that starts when it is created."""
 
     started: float = field(default_factory=time.monotonic)
 
@@ -32,10 +29,9 @@ class Stopwatch:
 
 
 def peak_memory() -> int:
-    """The largest resident memory, in bytes, of this process or of any of its children.
+    """The peak resident memory of this process or any of its children, in bytes.
 
-    `peak_memory` reads VmHWM for this process, since ru_maxrss survives an exec and could be the
-    parent's peak.
+    We prefer VmHWM because ru_maxrss survives an exec, so it could be the parent's peak.
     """
     children = resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss * 1024
     with contextlib.suppress(OSError):

@@ -6,7 +6,7 @@ items in data streams"): up to 1,024 weights at fixed positions are added, with 
 32 sums. The distance between two sketches estimates the distance between the sampled weights.
 
 The fingerprint is stored under a key of its own in schema.json, because every release copies that
-file from round to round and ignores unknown keys in it, whereas it refuses them in a manifest.
+file from round to round and ignores unknown keys in it, whereas it rejects them in a manifest.
 """
 
 import base64

@@ -1,11 +1,9 @@
 """Finds and checks the frozen base model of LoRA adapters, which all participants must share.
 
-If `spec.model.base` is set, participants' pods mount the base model's folder read-only. The base
-model's digest is the sha256 over one line per file, sorted by name. For the base model's digest, a
-file's line is the compact JSON list [path below the folder, sha256 of the file]. `compute_digest` leaves
-out hidden files and folders. `compute_digest` follows symbolic links to files, because the cache of Hugging
-Face consists of such links. The participant keeps each file's hash in its scratch folder, and
-reuses the hash while the file's size, time and inode stay the same.
+With `spec.model.base`, pods mount its folder read-only. Its digest is the sha256 of one line per
+file, sorted by name: the compact JSON list [relative path, sha256 of the file]. Hidden files are
+skipped, and links to files are followed, since the Hugging Face cache consists of them. Hashes are
+cached on the scratch volume for as long as a file's size, time and inode stay the same.
 """
 
 import contextlib
@@ -46,17 +44,16 @@ def base_model(default: str | os.PathLike[str] | None = None) -> Path:
 
 
 def check_digest(from_spec: str | None, from_manifest: str | None) -> str | None:
-    """Check this participant's base model; return its digest, or None if there is no base model.
+    """Check this participant's base model against both digests, and return its own, if it has one.
 
-    said: the base model's digest in the spec. learned: the base model's digest in the global
-    model's manifest. Raises DataError if the digests differ (BaseModelMismatch) or the base model
-    is missing or unreadable (BaseModelMissing). Such an error ends only this participant's
-    training, not the whole round.
+    Raises DataError (BaseModelMismatch, BaseModelMissing), which fails only this participant.
     """
     folder = os.environ.get(BASE_ENV)
     if folder is None:
         if from_spec or from_manifest:
-            message = f"the federation uses the base model {from_spec or from_manifest}, and none was given"
+            message = (
+                f"the federation uses the base model {from_spec or from_manifest}, but none is set"
+            )
             raise DataError("BaseModelMissing", f"{message}; name your copy in the site's consent")
         return None
     scratch = os.environ.get(SCRATCH_ENV)

@@ -35,9 +35,9 @@ class Part:
 
 
 class Codec(Protocol):
-    """A codec for the parameters of an update. A codec works on ranges of elements [start, stop) of
-    a flattened parameter. Each range that a codec encodes begins and ends at a multiple of `unit`,
-    or at the parameter's end.
+    """Encodes the parameters of an update, in ranges [start, stop) of a flattened parameter.
+
+    Each range begins and ends at a multiple of `unit`, or at the end of the parameter.
     """
 
     @property
@@ -148,7 +148,7 @@ class Int8:
         if count and int(whole.min()) < -127:
             raise ValueError("-128 is not a value of Int8, which is symmetrical")
         rows = _to_blocks(whole.astype(np.float32), self.block)
-        with np.errstate(over="ignore"):  # the aggregator refuses infinite values
+        with np.errstate(over="ignore"):  # the aggregator rejects infinite values
             rows *= scales[:, None]
         return rows.reshape(-1)[:count]
 
@@ -158,12 +158,11 @@ class Int8:
 
 @dataclass(frozen=True, slots=True)
 class TopK:
-    """A codec that keeps the ceil(fraction * length) values of largest magnitude in each block.
+    """Keeps the ceil(fraction * length) values of largest magnitude in each block, in fp32.
 
-    TopK keeps the chosen values in fp32. TopK chooses the lowest index among equal magnitudes. TopK
-    sorts the indices of the chosen values, which count from the start of the block. TopK stores
-    unsigned 16-bit indices as I16 with the same bits, because some readers of safetensors do not
-    know U16. TopK uses the error feedback of "Sparsified SGD with Memory" (Stich and others 2018).
+    Ties go to the lowest index. Indices are sorted, relative to the block, and stored as I16
+    because some safetensors readers lack U16. Error feedback follows "Sparsified SGD with Memory"
+    (Stich et al. 2018).
     """
 
     fraction: float = 0.01
@@ -267,8 +266,7 @@ def create_codec(document: Mapping[str, Any] | None) -> Codec | None:
 
 
 def update_schema(schema: Schema, codec: Codec | None) -> Schema:
-    """The schema of an update file: the parts of encoded parameters, unchanged buffers and
-    integers, and no frozen tensors."""
+    """The schema of an update file: encoded parameters, plain buffers, no frozen tensors."""
     moving = (spec for spec in schema.tensors if spec.kind != "frozen")
     return Schema.from_specs(one for spec in moving for one in _encoded_specs(spec, codec))
 

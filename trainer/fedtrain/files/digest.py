@@ -44,11 +44,9 @@ def digest_bytes(data: bytes, algorithm: str = "sha256") -> str:
 
 
 def algorithm_of(digest: str) -> str:
-    """The hash algorithm in a digest's prefix, or sha256 if this version does not know the name.
+    """The hash algorithm named by a digest's prefix, or by `contract.DIGESTS_ENV`.
 
-    digest: a digest, or the value of `contract.DIGESTS_ENV`. A newer operator may name a hash
-    algorithm that this version of fedtrain lacks. fedtrain then computes sha256 digests, which
-    never equal a digest with the unknown prefix.
+    A newer operator may name one that we lack. We then use sha256, whose digests never match it.
     """
     prefix = digest.partition(":")[0]
     return prefix if prefix in _HASHES else "sha256"

@@ -1,4 +1,4 @@
-"""Recognises the pointers that Git leaves in place of large files if Git LFS is not installed."""
+"""Recognizes the pointers that Git leaves in place of large files if Git LFS is not installed."""
 
 import json
 import os

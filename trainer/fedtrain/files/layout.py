@@ -41,9 +41,7 @@ FLOATING = frozenset({"F64", "F32", "F16", "BF16"})
 
 
 class TensorFileError(ValueError):
-    """A safetensors file cannot be used. reason: a CamelCase word that names the fault, for
-    programs.
-    """
+    """A safetensors file is unusable; `reason` names the fault in one CamelCase word."""
 
     def __init__(self, reason: str, message: str) -> None:
         super().__init__(message[:300])
@@ -133,7 +131,7 @@ def parse_header(text: bytes, data_size: int) -> tuple[dict[str, TensorInfo], di
         raise TensorFileError("HeaderInvalid", "the header does not begin with '{'")
     try:
         # Decode the header as UTF-8 first: json would accept UTF-16 and UTF-32, which other readers
-        # of safetensors files refuse.
+        # of safetensors files reject.
         document = json.loads(text.decode(), object_pairs_hook=reject_duplicates)
     except TensorFileError:
         raise
@@ -189,5 +187,5 @@ def _check_coverage(tensors: Mapping[str, TensorInfo], data_size: int) -> None:
             raise TensorFileError("LayoutInvalid", f"{shown} overlaps another or leaves a hole")
         reached = info.end
     if reached != data_size:
-        message = f"the header promises {reached} bytes of tensors, the file holds {data_size}"
+        message = f"the header declares {reached} bytes of tensors, but the file has {data_size}"
         raise TensorFileError("SizeMismatch", message)

@@ -17,7 +17,6 @@ from fedtrain.files.schema import Schema, TensorSpec
 
 AGGREGATIONS = ("Factors", "Product", "FrozenA")
 
-
 _FACTOR_A = re.compile(r"(?P<layer>.*\.)?lora_(?P<kind>embedding_)?A(?P<end>\.weight)?")
 
 

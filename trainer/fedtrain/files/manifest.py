@@ -1,9 +1,7 @@
-"""`manifest.json` describes a published global model, and the updates in the model.
+"""`manifest.json` describes a published global model and the updates that went into it.
 
-A manifest holds no time and no host name, so the same updates always give the same bytes.
-
-The manifest names each participant's last accepted update (`last_accepted`). The operator cannot
-name these updates in a task, because it only keeps the records of the last `spec.history` rounds.
+It holds no time or host name, so the same updates always give the same bytes. It remembers each
+participant's last accepted update, because the operator keeps only `spec.history` rounds.
 """
 
 import json
@@ -16,7 +14,7 @@ from fedtrain.files.digest import algorithm_of, digest_bytes
 VERSIONS: Mapping[str, int] = {"sha256": 1, "blake3": 2}
 """Hash algorithm of the model's digest → version of the manifest's format.
 
-A release of fedtrain that knows only sha256 refuses a manifest of version 2, and names the version
+A release of fedtrain that knows only sha256 rejects a manifest of version 2, and names the version
 in its error.
 """
 
@@ -53,9 +51,7 @@ class Accepted:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rejected:
-    """A rejected update in a global model's manifest. sentence: the reason, in a sentence for the
-    participant.
-    """
+    """A rejected update in a manifest; `sentence` is the message for its participant."""
 
     participant: str
     attempt: int
@@ -67,15 +63,18 @@ class Rejected:
 class Manifest:
     """A global model's manifest.
 
-    training: the training's UID. n: the aggregation's number within the round. base: digest of the
-    global model before this model, or None for an initial model. size: bytes of the model's files.
-    strategy: the strategy's name and parameters. counters: the number of samples and bytes in the
-    accepted updates, and of tensors and elements in the model. last_accepted: participant → (round,
-    attempt) of the participant's last accepted update, in this or an earlier round. files: name of
-    each text file beside the model → sha256. base_model: digest of the frozen base model of an
-    adapter, or None. measured: name → value of each measurement of the new model, such as
-    "residual". roster: fingerprint of the roster whose participants signed the updates, or None.
-    previous: sha256 of the previous model's manifest, if the updates are signed.
+    Attributes:
+        training: The training's UID.
+        n: The aggregation's number within the round.
+        base: Digest of the previous global model, or None for an initial model.
+        size: Total size of the model's files in bytes.
+        counters: Samples and bytes of the accepted updates; tensors and elements of the model.
+        last_accepted: The (round, attempt) of each participant's latest accepted update.
+        files: The sha256 of each text file next to the model.
+        base_model: Digest of an adapter's frozen base model.
+        measured: Measurements of the new model, such as "residual".
+        roster: Fingerprint of the roster whose participants signed the updates.
+        previous: The sha256 of the previous manifest, if the updates are signed.
     """
 
     training: str
@@ -108,10 +107,7 @@ class Manifest:
 
     @classmethod
     def from_json(cls, text: str) -> Self:
-        """Read the text of manifest.json.
-
-        Raises ValueError with a one-sentence message if `text` is not a manifest.
-        """
+        """Parse manifest.json. Raises ValueError if `text` is not a manifest."""
         malformed = ValueError, TypeError, KeyError, AttributeError, RecursionError, OverflowError
         try:
             document: dict[str, Any] = json.loads(text)
@@ -137,9 +133,7 @@ class Manifest:
 _OMITTED_IF_NONE = frozenset(
     {"epsilon", "seeds", "bound", "signature", "task", "roster", "previous"}
 )
-"""Fields of a manifest that the first release does not know and would refuse; `to_json` leaves them
-out if they are None.
-"""
+"""Fields that the first release would reject, so they are written only when set."""
 
 
 def _omit_none(document: Mapping[str, Any]) -> dict[str, Any]:

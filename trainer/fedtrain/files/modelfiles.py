@@ -69,11 +69,9 @@ class ModelFiles:
 def open_model(path: str | os.PathLike[str], *, links: bool = False) -> ModelFiles:
     """Open the model at `path`: a file, an index, or a folder with model.safetensors or an index.
 
-    If a folder holds both model.safetensors and an index, `open_model` opens model.safetensors, as
-    Hugging Face does. links: whether to accept symbolic and hard links, of which the cache of
-    Hugging Face consists. If the index is a link, `open_model` looks for the shards beside the
-    link, not beside the link's target. Raises TensorFileError if the model is missing, or if its
-    index or one of its files is invalid. Raises OSError if the volume fails.
+    As in Transformers, model.safetensors takes precedence over an index. `links` allows symbolic
+    and hard links, as in the Hugging Face cache; shards are then looked up next to the link, not
+    its target. Raises TensorFileError if the model is missing or invalid.
     """
     place = Path(path)
     if place.is_dir():
@@ -112,7 +110,7 @@ def index_text(files: Mapping[str, Iterable[TensorInfo]]) -> str:
     for file, tensors in files.items():
         for info in tensors:
             if weight_map.setdefault(info.name, file) != file:
-                raise ValueError(f"{info.name!r} lies in {weight_map[info.name]} and in {file}")
+                raise ValueError(f"{info.name!r} is in both {weight_map[info.name]} and {file}")
             total += info.nbytes
     document = {"metadata": {"total_size": total}, "weight_map": weight_map}
     return json.dumps(document, indent=2, sort_keys=True) + "\n"

@@ -1,16 +1,12 @@
-"""Publish a folder at most once: the folder appears complete, with its receipt, or not at all.
+"""Publishes a folder atomically and at most once: it appears with its receipt, or not at all.
 
-`Publication` writes all files to a temporary folder `.tmp-<unique>` beside the target, the receipt
-last. `Publication` flushes the files and the folder to the disk, then moves the folder to its place
-by one rename, which never replaces another folder. If the receipt were written after the rename, a
-pod that dies in between would leave a folder that nobody may use or replace. With one rename,
-folder and receipt always appear together, also on NFS, where the server does a rename in one
-operation.
+Files are written to a temporary sibling `.tmp-<unique>`, the receipt last, then flushed and moved
+into place by a rename that never replaces a folder. If the receipt came after the rename, a pod
+that died in between would leave a folder that nobody may use or replace.
 
-NFS does not support RENAME_NOREPLACE (EINVAL). A plain rename is safe on NFS, too, because POSIX
-refuses to replace a folder with content, and a published folder has content. An NFS client that
-repeats a request after a lost reply may report an error although the rename succeeded. So after an
-error in the rename, `commit` reads the folder's receipt to see whether the folder was published.
+NFS lacks RENAME_NOREPLACE (EINVAL), but a plain rename is safe too, because POSIX never replaces a
+folder that has content. An NFS client that retries after a lost reply may report an error although
+the rename succeeded, so after an error `commit` checks for the receipt.
 """
 
 import contextlib
@@ -59,7 +55,7 @@ def read_receipt_checked(folder: Path, receipt: str = RECEIPT_FILE) -> str | Non
 class Publication:
     """A folder to publish: write to `path`, then `commit`; without `commit` the folder is removed.
 
-    label: prefix of the temporary folder's name, to recognise the folder after a crash.
+    label: prefix of the temporary folder's name, to recognize the folder after a crash.
     """
 
     def __init__(self, folder: Path, receipt: str = RECEIPT_FILE, label: str = "") -> None:

@@ -1,10 +1,9 @@
-"""The schema of a model: each tensor's name, dtype, shape, kind and tied names.
+"""The schema of a model: each tensor's name, dtype, shape, kind and tied names (aliases).
 
-`schema.json` lies beside every global model. A tensor's kind says how the aggregator combines the
-participants' values. The strategy decides how to combine parameters; floating-point buffers take
-the weighted mean, integers and bools the maximum. Frozen tensors are never in an update, and stay
-the same in every round. An alias is another name of a tied tensor, which a file stores once.
-For an adapter, the file also holds a `fedtrain.files.base_fingerprint`, which is not part of `Schema`.
+Every global model has a `schema.json`. A tensor's kind says how it is aggregated: parameters by the
+strategy, floating-point buffers by the weighted mean, integers and bools by the maximum. Frozen
+tensors never change and are not part of updates. For an adapter, the file also holds a
+`fedtrain.files.base_fingerprint`, which is not part of `Schema`.
 """
 
 import json
@@ -31,7 +30,7 @@ class TensorSpec:
     def __post_init__(self) -> None:
         numpy_dtype(self.dtype)
         if self.kind not in get_args(Kind) or (self.kind != "integer") != (self.dtype in FLOATING):
-            raise ValueError(f"{self.name}: a {self.dtype} tensor is no {self.kind}")
+            raise ValueError(f"{self.name}: a {self.dtype} tensor cannot be of kind {self.kind}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +48,7 @@ class Schema:
         return plan(describe_tensors(self.tensors))
 
     def find_difference(self, tensors: Iterable[TensorInfo]) -> str | None:
-        """The first difference between a file's tensors and this schema, as a sentence, or None."""
+        """Describe the first difference between `tensors` and this schema, if there is one."""
         found = {info.name: info for info in tensors}
         for spec in self.tensors:
             info = found.pop(spec.name, None)
@@ -80,10 +79,7 @@ class Schema:
 
     @classmethod
     def from_json(cls, text: str) -> Self:
-        """Read the text of schema.json.
-
-        Raises ValueError with a one-sentence message if `text` is not a schema.
-        """
+        """Parse schema.json. Raises ValueError if `text` is not a schema."""
         try:
             document = json.loads(text)
             if document["version"] != VERSION:

@@ -60,7 +60,7 @@ def open_regular(
 ) -> int:
     """Open a regular file that is not a symbolic link.
 
-    one_name: refuse a file with other hard links. Raises TensorFileError if the file is missing,
+    one_name: reject a file with other hard links. Raises TensorFileError if the file is missing,
     unreadable, not regular, or hard-linked (FileMissing, FileForbidden, NotARegularFile,
     HardLinked). Raises OSError for errors of the file system (EIO, ESTALE), which are not the
     participant's fault.
@@ -75,8 +75,8 @@ def open_regular(
             errno.ENOTDIR: ("FileMissing", "does not exist"),
             errno.ELOOP: ("NotARegularFile", "is a symbolic link"),
             errno.ENXIO: ("NotARegularFile", "is not a regular file"),
-            errno.EACCES: ("FileForbidden", "may not be read by the user of this process"),
-            errno.EPERM: ("FileForbidden", "may not be read by the user of this process"),
+            errno.EACCES: ("FileForbidden", "is not readable by this user"),
+            errno.EPERM: ("FileForbidden", "is not readable by this user"),
             # A file's owner can lock the file with a lease, see fcntl(2).
             errno.EAGAIN: ("FileForbidden", "is locked by its owner"),
         }
@@ -90,7 +90,7 @@ def open_regular(
         raise TensorFileError("NotARegularFile", f"{shown} is not a regular file")
     if one_name and status.st_nlink > 1:
         os.close(fd)
-        raise TensorFileError("HardLinked", f"{shown} has {status.st_nlink} names, not one")
+        raise TensorFileError("HardLinked", f"{shown} has {status.st_nlink} hard links, not one")
     return fd
 
 
@@ -121,7 +121,7 @@ def read_exactly(fd: int, offset: int, out: memoryview) -> None:
     while done < len(out):
         count = os.preadv(fd, [out[done:]], offset + done)
         if count == 0:
-            raise TensorFileError("FileTruncated", "the file became shorter while it was read")
+            raise TensorFileError("FileTruncated", "the file was truncated while it was read")
         done += count
 
 
@@ -133,7 +133,7 @@ def bytes_of(array: Array) -> memoryview:
 def split_pieces(info: TensorInfo, start: int, array: Array) -> Iterator[tuple[int, memoryview]]:
     """Split `array`, which begins at a tensor's element `start`, into pieces (element, bytes).
 
-    Each piece of a tensor lies within one tile. Raises ValueError if the array does not fit the
+    Each piece of a tensor stays within one tile. Raises ValueError if the array does not fit the
     tensor.
     """
     dtype = numpy_dtype(info.dtype)
@@ -159,8 +159,8 @@ class TensorFile:
             raise TensorFileError("HeaderInvalid", f"a file of {self.size} bytes has no header")
         read_exactly(fd, 0, memoryview(prefix))
         (length,) = struct.unpack("<Q", prefix)
-        if length > min(header_limit, HEADER_LIMIT):
-            message = f"a header of {length} bytes is more than {min(header_limit, HEADER_LIMIT)}"
+        if length > (limit := min(header_limit, HEADER_LIMIT)):
+            message = f"the header has {length} bytes; the limit is {limit}"
             raise TensorFileError("HeaderTooLarge", message)
         if 8 + length > self.size:
             raise TensorFileError("SizeMismatch", "the file ends inside its header")
@@ -219,14 +219,12 @@ class TensorFile:
 
 
 class TensorWriter:
-    """A new safetensors file at `path`, written in any order and from any thread.
+    """Writes a new safetensors file, in any order and from any thread.
 
-    If a tile is written from its start to its end, `TensorWriter` hashes it during the writes;
-    `digest` reads all other tiles again. As a context manager, `TensorWriter` flushes the file to
-    the disk and closes it, or removes it after an exception. mode: file mode before the umask; by
-    default only the owner and the group may read and write the file, as on the exchange. algorithm:
-    algorithm of the file's digest, or None for a file that needs no digest. Raises OSError (ENOSPC)
-    if there is not enough space.
+    Tiles that are written from start to end are hashed on the way; `digest` reads the others back.
+    As a context manager, it flushes and closes the file, or removes it after an exception. The
+    default `mode` suits the exchange volume, and `algorithm=None` skips hashing. Raises OSError
+    (ENOSPC) if there is not enough space.
     """
 
     def __init__(
@@ -313,10 +311,7 @@ class TensorWriter:
         return digest.hexdigest()
 
     def tiles(self) -> dict[str, bytes]:
-        """The hashes of each tensor's tiles, 32 bytes each.
-
-        Raises ValueError if a tile was never written.
-        """
+        """Each tensor's tile hashes, 32 bytes each. Raises ValueError if a tile is unwritten."""
         return {info.name: b"".join(self._tiles(info)) for info in self._infos.values()}
 
     def _tiles(self, info: TensorInfo) -> Iterator[bytes]:

@@ -1,6 +1,6 @@
 """Small text files that are published with a model: its config, tokenizer and adapter config.
 
-The text files lie beside the tensors of each global model under their usual names, where
+The text files are stored with the tensors of each global model under their usual names, where
 Transformers and PEFT look for them. The manifest holds the sha256 of each text file.
 """
 
@@ -43,9 +43,9 @@ _RESERVED = frozenset({MANIFEST_FILE, RECEIPT_FILE, SCHEMA_FILE})
 
 
 def check(files: Mapping[str, str]) -> None:
-    """Raise ValueError with a one-sentence message if a file may not be published with a model."""
+    """Raise ValueError if the files may not be published with a model."""
     if len(files) > MAX_FILES:
-        raise ValueError(f"files: {len(files)} are too many; {MAX_FILES} is the most")
+        raise ValueError(f"files: {len(files)} are too many; the limit is {MAX_FILES}")
     total = 0
     for name, text in files.items():
         if not isinstance(name, str) or not _NAME.fullmatch(name) or not name.endswith(SUFFIXES):
@@ -63,7 +63,7 @@ def check(files: Mapping[str, str]) -> None:
         except UnicodeEncodeError:
             raise ValueError(f"files[{name!r}] holds text that UTF-8 cannot encode") from None
     if total > MAX_BYTES:
-        raise ValueError(f"files: {total} bytes are too much; {MAX_BYTES} is the most")
+        raise ValueError(f"files: {total} bytes are too many; the limit is {MAX_BYTES}")
 
 
 def compute_digests(files: Mapping[str, str]) -> dict[str, str]:
@@ -72,24 +72,21 @@ def compute_digests(files: Mapping[str, str]) -> dict[str, str]:
 
 
 def read(folder: Path, wanted: Mapping[str, str]) -> dict[str, str]:
-    """Read the texts that a manifest names, and check their sha256. Raises ValueError if a text was
-    changed, and OSError if a file cannot be read.
-    """
+    """Read the files that a manifest names. Raises ValueError if one has a different sha256."""
     files = {name: read_text(folder / name, MAX_BYTES) for name in sorted(wanted)}
     found = compute_digests(files)
     for name, sha256 in found.items():
         if sha256 != wanted[name]:
-            changed = f"{name} has the sha256 {sha256}, the manifest says {wanted[name]}"
+            changed = f"{name} has the sha256 {sha256}, but the manifest says {wanted[name]}"
             raise ValueError(git_lfs.explain_pointer(folder / name) or changed)
     check(files)
     return files
 
 
 def read_from_checkpoint(checkpoint: Path) -> dict[str, str]:
-    """Read the config, tokenizer and other `WELL_KNOWN` text files beside a checkpoint.
+    """Read the `WELL_KNOWN` files next to a checkpoint, skipping any that `check` rejects.
 
-    checkpoint: a file or a folder. `read_from_checkpoint` leaves out files that `check` refuses. Raises
-    TensorFileError if a file is a Git LFS pointer.
+    Raises TensorFileError if one is a Git LFS pointer.
     """
     folder = checkpoint if checkpoint.is_dir() else checkpoint.parent
     files: dict[str, str] = {}
@@ -100,8 +97,7 @@ def read_from_checkpoint(checkpoint: Path) -> dict[str, str]:
         if (pointer := git_lfs.explain_pointer(path)) is not None:
             raise TensorFileError("LfsPointer", pointer)
         try:
-            # Follow symbolic links, because the cache of Hugging Face consists of them. Following
-            # links is safe, since the owner of the volume claim chose the checkpoint's path.
+            # Following the Hugging Face cache's links is safe: the volume's owner chose the path.
             text = read_text(path.resolve(), MAX_BYTES)
             check({**files, name: text})
         except (ValueError, TensorFileError):  # leave out files that are too long or not text

@@ -1,18 +1,16 @@
-"""A connection to a training's hub, on the side of the caller: the operator or a resident pod.
+"""The client side of a connection to the hub, used by the operator and by resident pods.
 
-Caller and hub share a token that neither of them sends. Caller and hub first send each other a
-greeting in plain text, with a new random number. Every message after the greetings has a *seal*,
-computed from the token, the greetings and all earlier messages of the same sender. An attacker may
-answer at the hub's address (pod addresses are used again), relay the connection, or repeat old
-messages. An attacker can break the connection, but does not learn the token, and neither end
-accepts the attacker's messages. Only the token is secret; messages are not encrypted.
+Client and hub share a token that neither sends. They first exchange plain greetings with fresh
+random numbers. Every later message carries an HMAC over the token, the greetings and the sender's
+earlier messages. An attacker who answers at the hub's address (pod addresses are reused), relays
+the connection or replays messages can break the connection, but can neither learn the token nor get
+a message accepted. Messages are not encrypted.
 
-    The caller sends {"hello": {participant, carrier}, "number"}; an operator sends empty names.
+    The client sends {"hello": {participant, carrier}, "number"}; an operator sends empty names.
     The hub answers with its own greeting, {"number"}.
-    Caller and hub then send a seal before each message, first SEAL{"beat": 1}.
+    Both then put the HMAC before each message, starting with HMAC{"beat": 1}.
 
-`fedtrain.hub.server` describes the messages between caller and hub. `call` imports the standard
-library only, because the operator imports `call`, too.
+`fedtrain.hub.server` describes the messages.
 """
 
 import contextlib
@@ -48,11 +46,10 @@ def make_greeting(**fields: Any) -> bytes:
 
 
 class Authenticator:
-    """Makes and checks the seals (HMACs) of a connection's messages, from its token and greetings.
+    """Signs and verifies a connection's messages with a chain of HMACs.
 
-    Each seal depends on the sender's previous seal, and hub and caller begin with different seals.
-    A sealed message is therefore valid once, at its place in the sequence, in one direction. Raises
-    ValueError if the token has fewer than 16 bytes.
+    Each HMAC depends on the sender's previous one, and the two directions start differently, so a
+    message is valid only once and in its place. Raises ValueError if the token is under 16 bytes.
     """
 
     def __init__(self, token: bytes, hello: bytes, answer: bytes, *, is_hub: bool) -> None:
@@ -63,15 +60,12 @@ class Authenticator:
         self._sent, self._received = (hub, caller) if is_hub else (caller, hub)
 
     def sign(self, text: bytes) -> bytes:
-        """Return a line with `text` and its seal; lines must be sent in the order of sealing."""
+        """Return `text` as a signed line. Lines must be sent in the order they were signed."""
         self._sent = self._mac(self._sent + text)
         return self._sent.hex().encode() + text + b"\n"
 
     def verify(self, line: bytes) -> bytes:
-        """Check the seal of a received line, and return the line's text.
-
-        Raises ValueError if the seal is wrong.
-        """
+        """Return the text of a received line. Raises ValueError if its HMAC is wrong."""
         text = line[_MAC_LENGTH:]
         made = self._mac(self._received + text)
         if not hmac.compare_digest(made.hex().encode(), line[:_MAC_LENGTH]):
@@ -84,10 +78,9 @@ class Authenticator:
 
 
 class HubClient(ABC):
-    """A connection to the hub. Threads open the connection, and reopen the connection if it breaks.
+    """A connection to the hub that background threads keep open until `close`.
 
-    The threads of a `HubClient` run until its method `close` is called. The constructor starts the
-    threads, so a subclass calls the constructor of `HubClient` last.
+    The constructor starts the threads, so a subclass must call it last.
     """
 
     def __init__(self, address: tuple[str, int], participant: str = "", carrier: str = "") -> None:
@@ -97,35 +90,27 @@ class HubClient(ABC):
         self._sent: Sequence[Message] = ()
         self._closed = False
         self._changed = threading.Condition()
-        """A condition variable that wakes waiting threads when `_to_say`, `_said` or `_closed`
-        changes.
-
-        No thread holds `_changed` during a send.
-        """
+        """Notified when `_outbox`, `_sent` or `_closed` changes; never held during a send."""
         self._received_at = 0.0
         """Time of the last message from the hub."""
         threading.Thread(target=self._stay_connected, name="fedtrain-hub", daemon=True).start()
 
     @abstractmethod
     def read_token(self) -> bytes:
-        """Read the token that caller and hub share, for each new connection. Raises OSError."""
+        """Read the shared token for a new connection. Raises OSError."""
 
     @abstractmethod
     def on_message(self, text: bytes) -> None:
-        """Handle a message from the hub.
-
-        Raises ValueError for an invalid message; `HubClient` then reconnects.
-        """
+        """Handle a message from the hub. Raise ValueError to reconnect if it is invalid."""
 
     @abstractmethod
     def on_disconnect(self, why: str) -> None:
-        """Handle a failed connection, before `HubClient` connects again. why: the error's text."""
+        """Called with the error's text before each reconnect."""
 
     def send(self, messages: Sequence[Message], timeout: float = 0.0) -> None:
-        """Set the messages for the hub, which `HubClient` sends again after each reconnect.
+        """Set the messages for the hub, which are sent again after each reconnect.
 
-        `send` only stores the messages, so a hub that does not answer does not block the caller.
-        patience: seconds to wait until the messages are sent.
+        It waits at most `timeout` seconds for them to be sent, so a silent hub cannot block you.
         """
         with self._changed:
             self._outbox = messages
@@ -143,8 +128,7 @@ class HubClient(ABC):
         while not self._closed:
             try:
                 with socket.create_connection(self.address, timeout=HUB_SILENCE) as connection:
-                    # If no hub listens, the kernel may connect this socket to itself, on the hub's
-                    # port.
+                    # If no hub listens, the kernel may connect this socket to itself.
                     if connection.getsockname() == connection.getpeername():
                         raise OSError("nothing listens there; the connection led back to itself")
                     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -159,8 +143,7 @@ class HubClient(ABC):
 
     def _handshake(self, connection: socket.socket, stream: BinaryIO) -> Authenticator:
         """Exchange greetings with the hub. Raises ValueError if the other end is not the hub."""
-        # The timer closes the connection if the hub's greeting takes too long; without it this
-        # thread could wait for ever.
+        # Without the timer, a slow greeting could block this thread forever.
         timer = threading.Timer(HUB_SILENCE, _shut_down, [connection])
         timer.daemon = True
         timer.start()
@@ -213,14 +196,11 @@ class HubClient(ABC):
 
 
 def _read_line(stream: BinaryIO, limit: int) -> bytes:
-    """Return the next line that the hub sends.
-
-    Raises OSError if no line arrives, and ValueError if the line is too long.
-    """
+    """Read the hub's next line. Raises OSError if none comes, ValueError if it is too long."""
     try:
         line = stream.readline(limit)
     except TimeoutError:
-        raise OSError(f"nothing was heard for {HUB_SILENCE:.0f} s") from None
+        raise OSError(f"received nothing for {HUB_SILENCE:.0f} s") from None
     if len(line) == limit:
         raise ValueError("a message is too long")
     if not line.endswith(b"\n"):

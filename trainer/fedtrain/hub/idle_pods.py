@@ -16,10 +16,7 @@ A pod can report a false UID, but only the name of its own participant.
 
 
 class IdlePods:
-    """The resident pods without a task.
-
-    told: the time at which the hub told a pod to stop, by pod.
-    """
+    """Tracks the pods without a task; `stopping` holds the time when each was told to stop."""
 
     def __init__(self) -> None:
         self.stopping: dict[Pod, float] = {}

@@ -1,4 +1,4 @@
-"""Reads the messages (lines of JSON) that the hub gets from senders that it does not trust."""
+"""Reads the hub's incoming messages, which are lines of JSON from untrusted senders."""
 
 import asyncio
 import json
@@ -8,22 +8,14 @@ from fedtrain.contract import HUB_SILENCE
 from fedtrain.hub.client import Authenticator
 
 READ_SIZE = 16 * 1024
-"""Bytes that the hub reads from a connection at a time; a waiting sender costs about this much
-memory.
-"""
+"""Bytes read from a connection at a time, which is about what a waiting sender costs."""
 
 MAX_BRACKETS = 64
-"""Limit for the opening brackets in a participant's message; fedtrain's own messages have four.
-
-`MAX_BRACKETS` also limits how deep a message is nested, so that the hub can always encode it again.
-"""
+"""Limits a participant's nesting, so the hub can re-encode its messages; ours have four."""
 
 
 class MessageReader:
-    """Reads the messages of one connection, and keeps only the current message in memory.
-
-    seal: the `Authenticator` that checks the messages, or None until the caller has sent its greeting.
-    """
+    """Reads one connection's messages, one at a time. `auth` is None until the greeting."""
 
     def __init__(self, reader: asyncio.StreamReader) -> None:
         self.auth: Authenticator | None = None
@@ -39,10 +31,7 @@ class MessageReader:
         return self.decode(await self.read_line(limit), brackets)
 
     def decode(self, line: bytes, brackets: int | None = None) -> dict[str, Any]:
-        """Check the seal of a line and parse its message.
-
-        Raises ValueError for a wrong seal or an invalid message.
-        """
+        """Verify and parse a line. Raises ValueError if its HMAC or its content is invalid."""
         return parse_message(line if self.auth is None else self.auth.verify(line), brackets)
 
     async def read_line(self, limit: int) -> bytes:
@@ -74,10 +63,7 @@ class MessageReader:
 
 
 def parse_message(line: bytes, brackets: int | None = None) -> dict[str, Any]:
-    """Parse a line of JSON.
-
-    Raises ValueError if the line is no JSON object, is nested too deep, or has too many brackets.
-    """
+    """Parse a JSON object. Raises ValueError if it is invalid or too deeply nested."""
     if brackets is not None and line.count(b"{") + line.count(b"[") > brackets:
         raise ValueError(f"the message has more than {brackets} brackets")
     try:

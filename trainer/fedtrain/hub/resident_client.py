@@ -1,11 +1,7 @@
-"""A resident pod's connection to the hub, from which it gets tasks and to which it reports results.
+"""A resident pod's connection to the hub, over which it gets tasks and reports results.
 
-If `spec.pods` is Resident, a pod keeps running between rounds and has `FEDTRAIN_HUB` in its
-environment. A resident pod does its first task, reports to the hub, and waits for the next task.
 Every rank waits for its next task on a connection of its own, never inside a collective. After a
-reconnect, the pod sends recent reports again; hub and pod recognise a repeated report or task by
-its name. `resident` imports the standard library only. `fedtrain.hub.server` is the hub, the other
-end of the connection.
+reconnect the pod resends its recent reports; both ends recognize duplicates by the task's id.
 """
 
 import json
@@ -76,7 +72,7 @@ class ResidentClient(HubClient):
     def on_disconnect(self, why: str) -> None:
         if why != self._last_error and not self._ended:
             self._last_error = why
-            log(f"no connection to the hub at {self.address[0]}: {why}; tries again")
+            log(f"no connection to the hub at {self.address[0]}: {why}; retrying")
 
     def on_message(self, text: bytes) -> None:
         self._last_error = ""

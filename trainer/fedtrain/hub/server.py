@@ -1,20 +1,18 @@
-"""The hub of a training with resident pods, which sends the pods tasks and collects their reports.
+"""The hub, which sends tasks to a training's resident pods and collects their reports.
 
-If `spec.pods` is Resident, the pod that prepared the exchange keeps running as the hub. The hub
-mounts the whole exchange volume, and runs only fedtrain's code, no user's script. Participants and
-operators connect to the hub; the hub opens no connections. `fedtrain.hub.client` describes how both
-ends of a connection authenticate. After the authentication, each message is a line of JSON:
+With `spec.pods: Resident`, the pod that prepared the exchange volume stays on as the hub. It mounts
+the whole volume, runs no user code, and opens no connections. Once a peer has authenticated (see
+`fedtrain.hub.client`), each message is a line of JSON:
 
-    A participant sends {"report": id, state, result}.
+    A participant sends {"report": id, state, result}, for its own tasks only.
     An operator sends {"tasks": {id: {carrier, task}}, "idleTimeout", "round", "over"}.
     The hub sends {"task": ...} and {"end": 1} to participants.
     The hub sends {"reports": {id: ...}} to operators.
-    Participants, operators and the hub send {"beat": 1} as a sign of life.
+    Everyone sends {"beat": 1} as a heartbeat.
 
-The first task of a Job comes with the Job, not through the hub. The operator always sends the hub
-the complete list of further tasks. The hub stores nothing that participants and operators cannot
-send again. So a crash of the hub costs only the time to start a new hub. The hub does the
-aggregator's tasks itself (`ownwork`). A participant can report on its own tasks only.
+A Job's first task comes with the Job, and the operator always sends the complete list of further
+ones. The hub stores nothing that its peers cannot send again, so a crash costs only a restart. It
+runs the aggregator's tasks itself, in `aggregator_worker`.
 """
 
 import asyncio
@@ -70,11 +68,9 @@ room for AT_ONCE reports of REPORT_LIMIT bytes.
 """
 
 SEND_BUFFER_LIMIT = 64 * 1024 * 1024
-"""Limit for the bytes that wait for a slow receiver; beyond this limit the hub closes the
-connection.
+"""Bytes that may queue up for a slow receiver before the hub closes the connection.
 
-All reports of a thousand participants, which a new operator gets at once, take half of
-UNHEARD_LIMIT.
+A new operator gets all reports at once, which for a thousand participants takes half of this.
 """
 
 MAX_UNAUTHENTICATED = 512
@@ -95,8 +91,8 @@ TryTask = Callable[[Mapping[str, str]], tuple[Exit, Message]]
 def run_hub(environment: Mapping[str, str], prepared: Message, try_task: TryTask) -> Message:
     """Run the hub until the operator says that the training is over.
 
-    attempt: the function that does the aggregator's tasks. Raises ContractError if the hub's
-    address or token is invalid, OSError if the hub cannot listen, and TryAgain after SIGTERM.
+    Raises ContractError if the address or token is invalid, OSError if the hub cannot listen, and
+    TryAgain after SIGTERM.
     """
     address = environment[HUB_ENV]
     name, _, port = address.rpartition(":")
@@ -121,11 +117,7 @@ def run_hub(environment: Mapping[str, str], prepared: Message, try_task: TryTask
 
 @dataclass(eq=False, slots=True)
 class Connection:
-    """An authenticated participant or operator at the other end of a connection.
-
-    participant: the participant's name, empty for an operator. told: the ids of the tasks that the
-    hub sent to this caller.
-    """
+    """An authenticated participant, or an operator if `participant` is empty."""
 
     writer: asyncio.StreamWriter
     auth: Authenticator
@@ -141,10 +133,7 @@ class Connection:
 
 
 class Hub:
-    """The hub. root: the training's folder on the exchange volume.
-
-    environment: the environment variables for the aggregator's tasks, which `try_task` does.
-    """
+    """Serves the training in `root`, and runs aggregator tasks with `try_task` in `environment`."""
 
     def __init__(
         self, root: Path, token: str, environment: Mapping[str, str], try_task: TryTask
@@ -166,9 +155,7 @@ class Hub:
         self._worker = AggregatorWorker(self._run_task, self._store_own_report)
         self._stop = asyncio.Event()
         self._disconnected_at = -HUB_SILENCE
-        """Time at which a participant's connection last broke; this participant may be about to
-        reconnect.
-        """
+        """When a participant's connection last broke; it may be about to reconnect."""
         self._terminated = False
 
     def report_first_task(self, task: str, message: Message) -> None:
@@ -183,7 +170,7 @@ class Hub:
             self._handle_connection, host, port, limit=READ_SIZE, reuse_address=True
         )
         async with server:
-            log(f"the hub listens on port {port}")
+            log(f"the hub is listening on port {port}")
             beat = loop.create_task(self._send_heartbeats())
             await self._stop.wait()
             beat.cancel()
@@ -235,7 +222,7 @@ class Hub:
             pass  # a pod may end without closing its connection
         except (OSError, ValueError, KeyError, TypeError) as error:
             who = "an unknown caller" if peer is None else peer.participant or "the operator"
-            log(f"closed the connection of {who}: {error}")
+            log(f"closed the connection from {who}: {error}")
         except asyncio.CancelledError:
             return  # the hub is stopping
         finally:
@@ -263,10 +250,7 @@ class Hub:
         return peer
 
     def _read_token(self, participant: str) -> bytes:
-        """The secret token that the hub shares with a caller; empty if there is none.
-
-        participant: the participant's name, or "" for the operator.
-        """
+        """The token shared with a participant (or the operator, for ""); empty if there is none."""
         if not participant:
             return self._token
         if "/" in participant or participant.startswith("."):
@@ -329,7 +313,7 @@ class Hub:
                 peer.send({"task": task["task"]})
 
     def _should_stop(self, peer: Connection) -> bool:
-        """Whether the hub tells this caller's pod to stop."""
+        """Whether the hub tells this peer's pod to stop."""
         is_idle = (peer.participant, peer.carrier) in self._idle.stopping
         return bool(peer.participant) and (self._over or is_idle)
 

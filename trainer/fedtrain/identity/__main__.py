@@ -18,7 +18,7 @@ from fedtrain.identity.roster import Roster, RosterInvalid
 
 _MAX_FILE_SIZE = 64 * 1024 * 1024
 _TRUST = {
-    2: "Your updates stay sealed as long as one of the two is honest.",
+    2: "Your updates stay sealed as long as either of them is honest.",
     3: "A dishonest coordinator with the key of any one of the three can read your updates.",
 }
 """Number of key holders → whom a participant trusts by accepting the roster."""
@@ -30,7 +30,7 @@ _OLD_VERSION = (
 
 
 class KeysError(Exception):
-    """`fedtrain keys` refuses the user's files or answer; the message says why, in one sentence."""
+    """A file or an answer that `fedtrain keys` cannot accept."""
 
 
 def main(arguments: Sequence[str] | None = None, ask: Callable[[str], str] = input) -> int:
@@ -77,12 +77,12 @@ def _make_key(name: str) -> None:
     key, secret, public = SecretKey.generate(name), Path(f"{name}.key"), Path(f"{name}.pub")
     if secret.exists() or public.exists():
         raise KeysError(
-            f"{secret} or {public} exists; a new key needs a new roster, so move it away"
+            f"{secret} or {public} already exists; move it away (a new key needs a new roster)"
         )
     write_private(secret, key.line + "\n")
     public.write_text(key.public.line + "\n")
     print(f"{secret}  keep this file secret")
-    print(f"{public}  send this file to the person who makes the roster")
+    print(f"{public}  send this file to whoever creates the roster")
 
 
 def _print_roster(files: Sequence[Path], holders: str, minimum: int) -> None:
@@ -106,10 +106,10 @@ def _accept_roster(options: argparse.Namespace, ask: Callable[[str], str]) -> No
         Roster.from_json(_read_text(options.roster)),
     )
     if roster.get_key(key.name) is None:
-        raise KeysError(f"{options.roster} has no key of {key.name}; send {key.name}.pub again")
+        raise KeysError(f"{options.roster} has no key for {key.name}; send {key.name}.pub again")
     if roster.get_key(key.name) != key.public:
         raise KeysError(
-            f"{options.roster} has another key of {key.name}; do not accept this roster"
+            f"{options.roster} has a different key for {key.name}; do not accept this roster"
         )
     if roster.holders:
         print(f"{len(roster.holders)} key holders: {', '.join(roster.holders)}")
@@ -121,24 +121,23 @@ def _accept_roster(options: argparse.Namespace, ask: Callable[[str], str]) -> No
     if options.fingerprint is not None:
         given = "".join(options.fingerprint.split()).lower()
         if given != roster.fingerprint:
-            raise KeysError(f"--fingerprint: the roster has another one than {options.fingerprint}")
+            raise KeysError(f"--fingerprint: {options.fingerprint} does not match the roster")
     else:
-        question = "Have the others read the same fingerprint to you, by telephone? (yes/no) "
+        question = "Did the others confirm this fingerprint, for example by phone? (yes/no) "
         try:
             _discard_input()
             answer = ask(question)
         except (EOFError, termios.error):
-            raise KeysError("nobody has answered; use a terminal, or --fingerprint") from None
+            raise KeysError("got no answer; run this in a terminal or pass --fingerprint") from None
         if answer.strip().lower() not in ("yes", "y"):
-            raise KeysError("the roster is not accepted, and nothing was written")
+            raise KeysError("you did not accept the roster, so nothing was written")
     out = options.out or options.key.with_suffix(".identity")
     write_identity(ParticipantIdentity(key, roster), out)
     print(f"{out}  the identity of {key.name}; keep this folder secret")
 
 
 def _discard_input() -> None:
-    """Drop the keys that were pressed before the question, so that they cannot answer it. An answer
-    from a pipe or a file stays, because whoever redirects the input means it."""
+    """Discard keys that were typed before the question; piped input is deliberate and stays."""
     if sys.stdin.isatty():
         termios.tcflush(sys.stdin, termios.TCIFLUSH)
 
@@ -149,7 +148,7 @@ def _read_text(path: Path) -> str:
     try:
         return path.read_text("utf-8")
     except UnicodeDecodeError:
-        raise KeysError(f"{path} is not a text; give the file of `fedtrain keys`") from None
+        raise KeysError(f"{path} is not a text file; pass a file from `fedtrain keys`") from None
 
 
 if __name__ == "__main__":

@@ -28,10 +28,7 @@ class ParticipantIdentity:
 
     @classmethod
     def read(cls, folder: Path) -> Self:
-        """Read a participant's identity from its folder.
-
-        Raises ContractError (IdentityInvalid) if a file is missing or damaged.
-        """
+        """Read an identity from its folder. Raises ContractError (IdentityInvalid)."""
         try:
             key = SecretKey.from_line((folder / KEY_FILE).read_text("utf-8"))
             roster = Roster.from_json((folder / ROSTER_FILE).read_text("utf-8"))
@@ -48,9 +45,9 @@ class ParticipantIdentity:
         """
         if self.roster.fingerprint != fingerprint:
             message = (
-                f"{participant} has accepted the roster {format_fingerprint(self.roster.fingerprint)}, and the "
-                f"training names {format_fingerprint(fingerprint)}; compare the fingerprints with the other "
-                "participants, then run `fedtrain keys accept` with the right roster"
+                f"{participant} accepted the roster {format_fingerprint(self.roster.fingerprint)}, "
+                f"but the training uses {format_fingerprint(fingerprint)}; compare fingerprints "
+                "with the other participants, then run `fedtrain keys accept` with the right roster"
             )
             raise ContractError("RosterMismatch", message)
         if self.key.name != participant:
@@ -59,7 +56,7 @@ class ParticipantIdentity:
                 "IdentityInvalid", f"{message}; give {participant} its own identity"
             )
         if self.key.public != self.roster.get_key(participant):
-            message = f"the roster has another key for {participant}; make a new roster with it"
+            message = f"the roster has a different key for {participant}; make a new roster with it"
             raise ContractError("IdentityInvalid", message)
 
     def derive_secret(self, training: str) -> str:
@@ -67,18 +64,15 @@ class ParticipantIdentity:
         return hashlib.sha256(f"fedtrain {training} ".encode() + self.key.data).hexdigest()
 
     def check_sealing(self, sealing: SealingSettings | None) -> None:
-        """Check that the roster's rules for sealed updates fit the training.
+        """Raise ContractError (RosterMismatch) unless the task's `sealing` matches the roster.
 
-        Raises ContractError (RosterMismatch).
-
-        Without this check an update could leave without masks, or no key holder would open the sum.
-        sealing: as in a task to train, or None if the training wants the update in the clear.
+        Otherwise an update could leave without masks, or no key holder would open the sum.
         """
         roster = self.roster
         if sealing is None:
             if not roster.holders:
                 return
-            message = "the roster has key holders, and the training asks for updates in the clear"
+            message = "the roster has key holders, but the training does not seal updates"
             remedy = "add privacy.keyHolders, or make a roster without --holders"
             raise ContractError("RosterMismatch", f"{message}; {remedy}")
         for what, own, wanted in (
@@ -86,11 +80,11 @@ class ParticipantIdentity:
             ("participants", len(roster.keys), sealing["parties"]),
         ):
             if own != wanted:
-                message = f"{what}: the roster has {own}, and the training {wanted}"
-                raise ContractError("RosterMismatch", f"{message}; make a roster that fits")
+                message = f"{what}: the roster has {own}, but the training has {wanted}"
+                raise ContractError("RosterMismatch", f"{message}; create a matching roster")
         if roster.minimum > sealing["minimum"]:
             message = (
-                f"the roster allows no sum of fewer than {roster.minimum} updates, and "
+                f"the roster requires at least {roster.minimum} updates in a sum, but "
                 f"quorum.minimum is {sealing['minimum']}; raise it"
             )
             raise ContractError("RosterMismatch", message)
@@ -105,7 +99,7 @@ def load_identity(participant: str, fingerprint: str) -> ParticipantIdentity:
     """Read and check the identity in the folder FEDTRAIN_IDENTITY. Raises ContractError."""
     folder = os.environ.get(IDENTITY_ENV)
     if folder is None:
-        message = f"{participant} has no identity, and the training names a roster"
+        message = f"{participant} has no identity, but the training has a roster"
         raise ContractError("IdentityMissing", f"{message}; set participants[].identity")
     identity = ParticipantIdentity.read(Path(folder))
     identity.check(participant, fingerprint)

@@ -104,10 +104,7 @@ class SecretKey:
         return base64.b64encode(self._signing.sign(statement)).decode()
 
     def decrypt(self, box: str, context: bytes) -> bytes:
-        """Decrypt a secret that `encrypt` has encrypted for this key.
-
-        Raises KeyInvalid if `encrypt` got another key or another text `context`.
-        """
+        """Decrypt a secret. Raises KeyInvalid if it is for a different key or `context`."""
         exchange = hpke.MLKEM768X25519PrivateKey(*self._exchange)
         try:
             return _SUITE.decrypt(base64.b64decode(box, validate=True), exchange, context)
@@ -132,7 +129,7 @@ def _parse_line(text: str, word: str, size: int) -> tuple[str, bytes]:
     if len(parts) != 3 or parts[0] != word:
         found = {SECRET: "a secret key", PUBLIC: "a public key"}.get(parts[0] if parts else "")
         wanted = {SECRET: "secret key", PUBLIC: "public key"}[word]
-        raise KeyInvalid(f"this is {found or 'not a key of fedtrain'}; give a {wanted}")
+        raise KeyInvalid(f"this is {found or 'not a fedtrain key'}; expected a {wanted}")
     return parts[1], _decode_key(parts[1], parts[2], size)
 
 

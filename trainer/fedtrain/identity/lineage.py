@@ -73,10 +73,10 @@ def _check_signatures(step: LineageStep, roster: Roster) -> None:
         return
     if manifest.roster != roster.fingerprint:
         named = "no roster" if manifest.roster is None else f"the roster {manifest.roster}"
-        raise LineageError(f"{step.file} names {named}, and --roster has {roster.fingerprint}")
-    # The aggregator publishes a model without updates only after it has refused a sealed sum.
-    refused = roster.holders and any(one.reason == "SumOutOfBound" for one in manifest.rejected)
-    if not manifest.accepted and not refused:
+        raise LineageError(f"{step.file} names {named}, but --roster has {roster.fingerprint}")
+    # The aggregator publishes a model without updates only after it has rejected a sealed sum.
+    rejected = roster.holders and any(one.reason == "SumOutOfBound" for one in manifest.rejected)
+    if not manifest.accepted and not rejected:
         raise LineageError(
             f"{step.file} was changed: round {manifest.round} lists no signed update"
         )
@@ -120,7 +120,9 @@ def _find_previous(
     message = f"{files[rounds[0]][0]} was changed"
     if rounds[0] < number - 1:
         message += ", or the manifest after it is missing"
-    raise LineageError(f"{message}: round {number} names another digest of the previous manifest")
+    raise LineageError(
+        f"{message}: round {number} has a different digest for the previous manifest"
+    )
 
 
 def _check_link(previous: LineageStep, step: LineageStep) -> None:
@@ -138,7 +140,7 @@ def _check_link(previous: LineageStep, step: LineageStep) -> None:
 
 
 def _check_not_replaced(step: LineageStep, models: Path) -> None:
-    """Refuse another model in the folder of `step`, whose own manifest was moved elsewhere."""
+    """Reject another model in the folder of `step`, whose own manifest was moved elsewhere."""
     file = models / str(step.manifest.round) / str(step.manifest.n) / MANIFEST_FILE
     if file != step.file and file.exists():
         raise LineageError(f"{file} was changed: the lineage leads to {step.file} instead")

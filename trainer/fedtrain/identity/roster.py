@@ -28,15 +28,18 @@ MIN_UPDATES = 3
 
 
 class RosterInvalid(ValueError):
-    """A file is not a valid roster; the message says why, in a sentence."""
+    """A file is not a valid roster."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Roster:
-    """keys: the participants' public keys in base64, by participant name. holders: names of the key
-    holders, or () if updates are not sealed. minimum: smallest number of updates in a sum that a
-    key holder opens. version: see `VERSION`; it is part of the fingerprint, so that nobody can
-    lower it unnoticed.
+    """The participants' public keys, and the rules for opening a sum.
+
+    Attributes:
+        keys: Each participant's public key in base64.
+        holders: The key holders, or () if updates are not sealed.
+        minimum: The fewest updates in a sum that a key holder will open.
+        version: See `VERSION`. The fingerprint covers it, so nobody can lower it unnoticed.
     """
 
     keys: Mapping[str, str]
@@ -52,7 +55,7 @@ class Roster:
         known: dict[str, str] = {}
         for key in keys:
             if known.setdefault(key.name, key.base64) != key.base64:
-                raise RosterInvalid(f"{key.name} has two keys; give the newer one only")
+                raise RosterInvalid(f"{key.name} has two keys; pass only the newer one")
         roster = cls(keys=dict(sorted(known.items())), holders=tuple(holders), minimum=minimum)
         roster.check()
         return roster
@@ -67,14 +70,14 @@ class Roster:
             minimum, version = int(document["minimum"]), int(document.get("version", 1))
             roster = cls(keys=keys, holders=holders, minimum=minimum, version=version)
         except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
-            raise RosterInvalid("the file is not a roster of `fedtrain keys roster`") from error
+            raise RosterInvalid("the file is not a roster from `fedtrain keys roster`") from error
         roster.check()
         return roster
 
     def check(self) -> None:
         """Check the roster's version, keys, key holders and minimum. Raises RosterInvalid."""
         if not 1 <= self.version <= VERSION:
-            raise RosterInvalid(f"version: {self.version} is not 1 to {VERSION}; update fedtrain")
+            raise RosterInvalid(f"version: {self.version} is not supported; upgrade fedtrain")
         try:
             for name, key in self.keys.items():
                 PublicKey.from_base64(name, key)

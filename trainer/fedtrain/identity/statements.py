@@ -16,10 +16,11 @@ from fedtrain.files.schema import Schema
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Statement:
-    """The values that a participant signs for one update. seeds: digest of the encrypted seeds of
-    the masks that hide the update. bound: the norm to which the participant has shortened the
-    update. `seeds` and `bound` are None if the update is not sealed. task: see `digest_task`; None
-    for an opening, and under a roster of version 1.
+    """The values that a participant signs for one update.
+
+    `seeds` (the digest of the encrypted seeds) and `bound` (the norm bound) are None unless the
+    update is sealed. `task` comes from `digest_task`, and is None for an opening and under a roster
+    of version 1.
     """
 
     training: str

@@ -1,4 +1,4 @@
-"""`python -m fedtrain.sealing`: the process of a key holder, with a task of the role OPEN."""
+"""`python -m fedtrain.sealing` runs a key holder's task (role OPEN)."""
 
 import os
 import sys
@@ -36,10 +36,9 @@ def main() -> int:
         code = error.exit
         message = Message(reason=error.reason, message=str(error), result=result)
     except OSError as error:
-        full = is_disk_full(error)
-        code, reason = (
-            (Exit.EXCHANGE, "ExchangeFull") if full else (Exit.TRY_AGAIN, "OpeningFailed")
-        )
+        code, reason = Exit.TRY_AGAIN, "OpeningFailed"
+        if is_disk_full(error):
+            code, reason = Exit.EXCHANGE, "ExchangeFull"
         message = Message(reason=reason, message=str(error))
     if code is not Exit.OK:
         log(f"{message.reason}: {message.message}")
@@ -50,13 +49,10 @@ def main() -> int:
 
 
 def _run_task() -> str:
-    """Do the task in FEDTRAIN_TASK, and return its receipt.
-
-    Raises FedtrainError if the task cannot be done, and OSError if the result cannot be written.
-    """
+    """Run the task in FEDTRAIN_TASK and return its receipt. Raises FedtrainError or OSError."""
     task = decode_task(os.environ[TASK_ENV])
     if not isinstance(task, ParticipantTask) or task.role is not Role.OPEN or task.roster is None:
-        raise ContractError("BadTask", f"{TASK_ENV} holds no task of a key holder")
+        raise ContractError("BadTask", f"{TASK_ENV} is not a key holder's task")
     root = Path(os.environ.get(ROOT_ENV, MOUNT))
     done = publication.read_receipt_checked(root / task.output)
     if done is not None:
@@ -64,7 +60,7 @@ def _run_task() -> str:
     identity = credentials.load_identity(task.participant, task.roster)
     scratch = os.environ.get(SCRATCH_ENV)
     if scratch is None:
-        message = f"{task.participant} has no scratch volume, on which a key holder writes the set"
+        message = f"{task.participant} needs a scratch volume to record the sets that it opens"
         raise ContractError("ScratchMissing", f"{message}; add participants[].scratch")
     return key_holder.open_set(task, root, identity, Path(scratch) / "opened")
 

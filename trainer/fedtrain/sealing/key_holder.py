@@ -45,15 +45,12 @@ from fedtrain.sealing.update_set import Member, UpdateSet, digest_update_set
 
 
 class UnsignedUpdates(FedtrainError):
-    """Participants have not signed their updates, or not encrypted the seeds for this key holder.
-
-    The operator then starts a new sum without the updates that the key holder refused.
-    """
+    """Some updates have an invalid signature or seeds; the operator then sums without them."""
 
     exit = Exit.VERDICTS
 
     def __init__(self, names: Sequence[str]) -> None:
-        message = f"{', '.join(names)}: signature or seeds do not fit the keys in the roster"
+        message = f"{', '.join(names)}: the signature or seeds do not match the keys in the roster"
         super().__init__("NotSigned", message)
         self.result = {"unsigned": list(names)}
 
@@ -63,7 +60,7 @@ def open_set(
 ) -> str:
     """Publish the sum of the masks that the task names, and return the receipt.
 
-    remembered: folder on the scratch volume for the digests of opened sets. Raises ContractError
+    records: folder on the scratch volume for the digests of opened sets. Raises ContractError
     (TooFewUpdates, SetInvalid, TasksDiffer, SetChanged) if this key holder may not open the set,
     UnsignedUpdates if a signature or seed is invalid, and TryAgain if a file cannot be read.
     """
@@ -112,9 +109,9 @@ def _validate_set(task: ParticipantTask, identity: ParticipantIdentity, text: st
         raise ContractError("SetInvalid", message)
     names = [member.participant for member in found.members]
     if len(set(names)) != len(names):
-        raise ContractError("SetInvalid", "the set has two updates of one participant")
+        raise ContractError("SetInvalid", "the set has two updates from one participant")
     if len(names) < roster.minimum:
-        message = f"the set has {len(names)} updates, and the roster asks for {roster.minimum}"
+        message = f"the set has {len(names)} updates, but the roster requires {roster.minimum}"
         raise ContractError("TooFewUpdates", message)
     unsigned = [one.participant for one in found.members if not _has_signed(found, one, roster)]
     if unsigned:
@@ -131,7 +128,7 @@ def _check_same_task(found: UpdateSet) -> None:
     if len(groups) > 1:
         *others, usual = sorted(groups.values(), key=len)
         names = ", ".join(sorted(name for group in others for name in group))
-        message = f"{names} signed another task than {usual[0]}"
+        message = f"{names} signed a different task than {usual[0]}"
         raise ContractError("TasksDiffer", f"{message}, so the sum could reveal a single update")
 
 
@@ -177,11 +174,11 @@ def _record_opened(file: Path, digest: str) -> None:
         publication.sync_folder(file.parent.parent)
         first = file.read_text()
     except OSError as error:
-        message = f"the scratch volume cannot keep the set: {error.strerror}"
+        message = f"cannot record the set on the scratch volume: {error.strerror}"
         raise TryAgain("ScratchFailed", message) from error
     if first != digest:
-        message = "this key holder has opened another set of the same round"
-        raise ContractError("SetChanged", f"{message}; a round is opened once")
+        message = "this key holder has already opened a different set in this round"
+        raise ContractError("SetChanged", f"{message}; a round can be opened only once")
 
 
 def _decrypt_masks(

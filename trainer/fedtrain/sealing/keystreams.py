@@ -13,9 +13,7 @@ from fedtrain.files.layout import Array
 
 SEED_BYTES = 32
 PIECE = 1 << 18
-"""Number of a mask's elements that a thread computes at a time, so that the processor can cache
-them.
-"""
+"""Elements of a mask that a thread computes at a time; few enough to stay in the CPU cache."""
 
 _ZEROS = bytes(4 * PIECE)
 

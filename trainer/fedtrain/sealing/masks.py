@@ -46,16 +46,13 @@ class UpdateMasker:
         self._error_squares = 0.0
 
     def clip(self, squares: float) -> None:
-        """Shorten the update to the norm `bound` if it is longer.
-
-        squares: the sum of squares of the update's values.
-        """
+        """Clip the update, whose values have the sum of squares `squares`, to the norm bound."""
         self._norm = min(math.sqrt(squares), self.bound)
         if squares > self.bound**2:
             norm = math.sqrt(squares)
             if self._ranks.rank == 0:
                 bound = f"strategy.normBound, {self.bound:g}"
-                log(f"the norm of the update is {norm:.3g}; fedtrain shortens it to {bound}")
+                log(f"the update has norm {norm:.3g}; clipping it to {bound}")
             self._scale = np.float32(self._factor * self.bound / norm)
 
     def mask(self, name: str, start: int, values: Array) -> Array:
@@ -83,7 +80,7 @@ def _update_context(training: str, round_number: int, participant: str, attempt:
 
 
 def seed_context(roster: Roster, name: str, update: tuple[str, int, str, int]) -> bytes:
-    """The text without which a key holder cannot decrypt an update's seeds, see `PublicKey.encrypt`.
+    """The context that a key holder needs to decrypt an update's seeds.
 
     At a site, the training's name selects the consent, and so the identity and the scratch volume
     with the record of opened sets. Binding the seeds to name and roster keeps a coordinator from

@@ -31,12 +31,10 @@ class Member:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UpdateSet:
-    """The list of the updates that were added up in a sealed sum.
+    """The updates in a masked sum, whose digest is `total`.
 
-    base: digest of the global model that the updates started from.
-
-    roster, bound: the roster's fingerprint and the largest norm, which all participants have
-    signed. total: digest of the sealed sum.
+    All members have signed `base` (the global model's digest), `roster` (its fingerprint) and
+    `bound` (the norm bound).
     """
 
     training: str
@@ -50,7 +48,7 @@ class UpdateSet:
     def to_json(self) -> str:
         document = asdict(self)
         for member in document["members"]:
-            if member["task"] is None:  # key holders of fedtrain 0.1.0 refuse unknown fields
+            if member["task"] is None:  # key holders of fedtrain 0.1.0 reject unknown fields
                 del member["task"]
         return json.dumps(document, indent=1, sort_keys=True) + "\n"
 

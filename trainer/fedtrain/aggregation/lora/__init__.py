@@ -1,1 +1,1 @@
-"""The package fedtrain.aggregation.lora."""
+"""Aggregates LoRA adapters by their products B·A, and measures the error of the result."""

@@ -1,9 +1,8 @@
-"""Reads LoRA adapters in pairs: one thread reads both factors, A and B, of a layer at once.
+"""Passes over LoRA adapters, in which one thread reads both factors of a layer, A and B.
 
-`ProductPass` sums the products B·A of the participants, if `adapters.aggregation` is Product.
-`ResidualPass` measures how far the new model's product B·A is from the exact weighted sum of the
-participants' products. Each thread holds one layer's factors from all updates in memory: (out + in)
-· Σ rᵢ numbers.
+`ProductPass` sums the products B·A if `adapters.aggregation` is Product. `ResidualPass` measures
+how far the new model's B·A is from the exact weighted sum. Each thread holds one layer's factors
+from all updates in memory, which is (out + in) · Σ rᵢ numbers.
 """
 
 import math
@@ -28,11 +27,9 @@ from fedtrain.files.tensorfile import TensorWriter, bytes_of
 
 PIECE = 128 * 1024
 MAX_PRODUCT_NORM = 2.0**100
-"""Limit for the Frobenius norm of one layer's product B·A in an update.
+"""Limit on the Frobenius norm of one layer's B·A, which keeps sums well within fp32.
 
-Sums of products with norms up to 2**100 stay far below the largest fp32 number. Without `MAX_PRODUCT_NORM`,
-a participant could make the next model infinite with factors whose single values are all
-acceptable.
+Otherwise a participant could make the model infinite with factors whose values are all acceptable.
 """
 
 
@@ -68,10 +65,7 @@ class Factors:
 
 
 class PairPass(Pass[Pair]):
-    """One reading of all participants' LoRA adapters, layer by layer.
-
-    owned: the pairs of factors that this process works on.
-    """
+    """A pass over the pairs of factors that this shard owns."""
 
     def __init__(self, owned: Sequence[Pair], factors: Factors, findings: ReportBuilder) -> None:
         super().__init__(factors.updates, findings)
@@ -85,11 +79,10 @@ class PairPass(Pass[Pair]):
     def read_trained(
         self, position: int, spec: TensorSpec, base: Array, buffers: BufferPool
     ) -> tuple[Array, UnitReader | None]:
-        """A LoRA factor as a participant trained it, base + delta, and the delta's `UnitReader`.
+        """Return a factor as a participant trained it (base + delta), and the delta's reader.
 
-        The factor is fp64, (rank, in) or (out, rank), with the rank of this update. The
-        `UnitReader` is None if the tensor is frozen. If the update is invalid, the factor is
-        useless.
+        The factor is fp64 with this update's rank, and meaningless if the update is invalid. A
+        frozen tensor has no reader.
         """
         tensor = self._layouts[position].get(spec.name)
         if tensor is None:
@@ -161,7 +154,7 @@ class ResidualPass(PairPass):
                 self.read_trained(position, spec, base[spec.name], buffers)[0] for spec in specs
             )
             terms.append((weight, b, a))
-        if self.findings.has_rejections:  # an update was changed after the fold summed it
+        if self.findings.has_rejections:  # an update was changed after it was summed
             return
         a, b = (self._read_written(spec) for spec in specs)
         self.findings.add_residual(pair.a.name, *svd.residual_norms(b, a, terms))

@@ -71,8 +71,7 @@ def _stack_factors(terms: Sequence[Term]) -> tuple[Array, Array]:
 
 def _product_norm(wide: Array, tall: Array) -> float:
     """The Frobenius norm of the product wide · tall, without computing the product."""
-    # Cast the results, because numpy's type hints do not know that `qr` with mode="r" returns one
-    # array
+    # numpy's type hints do not know that mode="r" returns a single array.
     upper = cast("Array", np.linalg.qr(wide, mode="r"))
     lower = cast("Array", np.linalg.qr(tall.T, mode="r"))
     return float(np.linalg.norm(upper @ lower.T))

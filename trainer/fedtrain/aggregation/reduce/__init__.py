@@ -1,1 +1,1 @@
-"""The package fedtrain.aggregation.reduce."""
+"""Streams the updates through several threads to measure and sum them in bounded memory."""

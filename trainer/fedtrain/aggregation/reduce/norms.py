@@ -1,9 +1,7 @@
-"""Measures all updates before they are summed: some strategies need norms or inner products.
+"""Measures the updates' norms and inner products, which some strategies need before the sum.
 
-The aggregator computes an update's norm while it checks the update's values. The aggregator
-computes inner products in fp64, over ranges of a tensor. The ranges of a tensor depend only on the
-number of updates, and one thread computes the BLAS product over each range. The inner products are
-therefore the same for any number of threads and shards.
+Inner products are computed in fp64 over ranges that depend only on the number of updates, each by a
+single thread, so they are the same for any number of threads and shards.
 """
 
 from collections.abc import Sequence

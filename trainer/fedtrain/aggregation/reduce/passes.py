@@ -1,7 +1,6 @@
-"""Runs a pass over the updates: threads read all tensors that this process works on.
+"""Runs a pass over the updates on a pool of threads.
 
-Each thread reads one unit at a time, which is a range of a tensor. In a pass over LoRA adapters, a
-unit is the whole pair of a layer's factors, A and B.
+Each thread takes one unit at a time: a range of a tensor, or a layer's pair of LoRA factors.
 """
 
 import threading
@@ -21,10 +20,7 @@ J = TypeVar("J")
 
 
 class Pass(ABC, Generic[J]):
-    """One reading of all updates by several threads.
-
-    updates: the updates that have not been refused, in participant order.
-    """
+    """A multithreaded pass over `updates`, the accepted updates in participant order."""
 
     def __init__(self, updates: Sequence[Update], findings: ReportBuilder) -> None:
         self.updates = updates
@@ -63,7 +59,7 @@ class Pass(ABC, Generic[J]):
     def _run_worker(self, units: Iterator[tuple[int, J]]) -> None:
         buffers = BufferPool()
         try:
-            # Suppress numpy's warnings about overflows, because `squares_of` finds overflows itself
+            # `check_and_sum_squares` detects overflows itself.
             with np.errstate(over="ignore", invalid="ignore"):
                 while not self._failed.is_set():
                     with self._lock:
@@ -77,10 +73,7 @@ class Pass(ABC, Generic[J]):
 
 
 class UnitPass(Pass[Unit]):
-    """One reading of all updates, one range of a tensor at a time.
-
-    tensors: the tensors that this process works on.
-    """
+    """A pass over this shard's `tensors`, one range at a time."""
 
     def __init__(
         self, tensors: Sequence[EncodedTensor], updates: Sequence[Update], findings: ReportBuilder

@@ -4,7 +4,7 @@ The order in which threads add their findings does not change the report.
 """
 
 import threading
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import TypeVar
 
 import numpy as np
@@ -17,13 +17,11 @@ T = TypeVar("T")
 
 
 class ReportBuilder:
-    """Collects the findings of all threads that read the updates.
+    """Collects the findings of all threads in a pass.
 
-    algorithm: algorithm of the hashes that the pass computes. apart: whether to keep a separate sum
-    of inner products for each tensor, because several shards add them up later.
-
-    `has_rejections` becomes true at the first refused update: threads then stop writing the next model.
-    The threads still read all updates to the end, to find every invalid update.
+    Once `has_rejections` is true, the threads stop writing the next model but keep reading, so that
+    one pass finds every invalid update. With `per_tensor`, inner products are kept separately for
+    each tensor, so that several shards can add them up later in a fixed order.
     """
 
     def __init__(self, algorithm: str, *, per_tensor: bool = False) -> None:
@@ -44,14 +42,11 @@ class ReportBuilder:
 
     @property
     def has_rejections(self) -> bool:
-        """Whether a thread has refused an update in this pass over the updates."""
+        """Whether a thread has rejected an update in this pass over the updates."""
         return self._has_rejections.is_set()
 
     def reject(self, candidate: int, reason: str, message: str, at: tuple[int, int]) -> None:
-        """Record that a candidate's update is refused.
-
-        If an update has several faults, the first in the schema's order counts.
-        """
+        """Reject an update. Of several faults, the first in schema order counts."""
         rejection = Rejection(candidate=candidate, reason=reason, sentence=message[:300], at=at)
         with self._lock:
             known = self._rejections.get(candidate)
@@ -60,10 +55,7 @@ class ReportBuilder:
             self._has_rejections.set()
 
     def add_hashes(self, source: str, tensor: str, start: int, tiles: bytes) -> None:
-        """Add the hashes of consecutive tiles of a tensor to the report.
-
-        The first tile begins at element `start` of the file's `tensor`.
-        """
+        """Add the hashes of consecutive tiles, which begin at element `start` of `tensor`."""
         with self._lock:
             self._hashes.setdefault(source, {}).setdefault(tensor, {})[start] = tiles
 
@@ -74,11 +66,7 @@ class ReportBuilder:
         squares: Sequence[float],
         largest: Sequence[float] | None = None,
     ) -> None:
-        """Add measurements of the unit that begins at element `start` of the model's `tensor`.
-
-        squares, largest: one number for each update of the pass, in order. `largest` may end with
-        the largest magnitude in the strategy's `center` slot.
-        """
+        """Add a unit's measurements; see `PassReport.squares` and `PassReport.largest`."""
         with self._lock:
             self._squares.setdefault(tensor, {})[start] = squares
             if largest is not None:
@@ -95,10 +83,7 @@ class ReportBuilder:
             self._residuals[pair] = difference, whole
 
     def add_products(self, number: int, unit: Unit, products: Array | None) -> None:
-        """Add the updates' inner products over one unit of a tensor; units are summed by `number`.
-
-        products: None if the unit does not belong to a parameter.
-        """
+        """Add a unit's inner products (None unless it is a parameter) in order of `number`."""
         with self._lock:
             self._waiting[number] = unit.tensor.spec.name, products
             while (ready := self._waiting.pop(self._next, None)) is not None:
@@ -108,7 +93,7 @@ class ReportBuilder:
                     self._accumulate(name, matrix)
 
     def build(self) -> PassReport:
-        """All threads' findings about updates. Call `build` once, after all threads have ended."""
+        """Build the report. Call this once, after all threads have finished."""
         self._close_tensor()
         return PassReport(
             complete=not self.has_rejections,
@@ -151,5 +136,5 @@ def _sum_units(tensors: dict[str, dict[int, Sequence[float]]]) -> dict[str, tupl
     }
 
 
-def _in_order(units: dict[int, T]) -> list[T]:
+def _in_order(units: Mapping[int, T]) -> list[T]:
     return [units[start] for start in sorted(units)]

@@ -1,10 +1,8 @@
-"""The fold: sums the accepted updates and writes the next global model, one piece at a time.
+"""Streaming reduction: sums the updates and writes the next global model, one piece at a time.
 
-The fold adds the updates elementwise, in participant order. The strategy's server step then
-computes the next model's values from the sum and the current model's values. Threads sum separate
-pieces of a tensor, so the model's bytes are the same for any number of threads. If an update proves
-to be invalid, the written model is useless, and the aggregator repeats the fold without that
-update.
+Updates are added elementwise in participant order, and the strategy's server step then turns the
+sum and the current values into the next ones. Threads work on separate pieces, so the result does
+not depend on their number. If an update proves invalid, the caller repeats the pass without it.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -27,28 +25,25 @@ from fedtrain.files.tensorfile import TensorWriter, bytes_of
 from fedtrain.strategies import Strategy
 
 BATCH_SIZE = 4
-"""Number of updates that the fold passes to one call of `Sum.add_all`.
+"""The number of updates per call of `Sum.add_all`, which reads and writes the sum only once.
 
-A call of `Sum.add_all` reads and writes the running sum only once, however many updates it adds.
-Four updates' pieces of 512 KiB fit into a processor's cache, so the sum finds the values there
-after their check.
+Four pieces of 512 KiB fit in the CPU cache, so they are still there after they have been checked.
 """
 
 COSINE_SAMPLE = 1024
-"""`ReducePass` computes the updates' cosines from the first `COSINE_SAMPLE` values of each `Unit` only."""
+"""The updates' cosines are computed from this many values at the start of each unit."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Weighting:
-    """The coefficients for the weighted sum of K updates, decided before the sum begins.
+    """The coefficients for the weighted sum of K updates, which are fixed before it begins.
 
-    coefficients: for parameters, the coefficient of each update, fp64 (K,). If the strategy adds
-    its own tensor `center` like a last update, `coefficients` is (K+1,). buffers: for floating
-    buffers, the coefficient of each update, fp64 (K,). slots: for each part of the strategy's state
-    that is a weighted sum of updates, the coefficients, fp64 (K+1,). The last coefficient in
-    `slots` is that of the state's previous value. scales: the factors that shorten updates to the
-    norm bound, fp32 (K,), or None. exponents: for the precision "Exact", the exponent e of the
-    scale 2**e of each tensor's fixed-point sum.
+    Attributes:
+        coefficients: For parameters, fp64 (K,), or (K+1,) if the strategy adds its `center`.
+        buffers: For floating-point buffers, fp64 (K,).
+        slots: For each slot that is a sum of updates, fp64 (K+1,); the last is for its old value.
+        scales: The factors that clip the updates to the norm bound, fp32 (K,).
+        exponents: For the precision "Exact", the e of each tensor's fixed-point scale 2**e.
     """
 
     coefficients: Array
@@ -60,10 +55,7 @@ class Weighting:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerStep:
-    """The strategy, and the open files of the current and the next global model and strategy state.
-
-    state_file: file for the strategy's next state, or None if the strategy has no state.
-    """
+    """The strategy, with the current and the next global model and strategy state."""
 
     strategy: Strategy
     precision: str
@@ -101,8 +93,7 @@ class ReducePass(UnitPass):
             if self.interrupted:
                 return
             if self.findings.has_rejections:
-                # Drop the array in `reading.sample`, which was made for the previous piece: it may
-                # be longer than this piece.
+                # The buffer was made for the previous piece, which may be longer than this one.
                 reader.sample = None
                 for _ in reader.read_values(start, stop):
                     pass
@@ -164,10 +155,7 @@ class ReducePass(UnitPass):
         state: Mapping[str, Array],
         buffers: BufferPool,
     ) -> Array:
-        """Combine all updates in one piece of a tensor.
-
-        The combination is useless if an update is invalid.
-        """
+        """Combine one piece of all updates. The result is meaningless if one is invalid."""
         spec = reader.unit.tensor.spec
         if spec.kind == "integer":
             return _elementwise_max(reader, start, stop, buffers)
@@ -228,9 +216,8 @@ def _read_batches(
 ) -> Iterator[list[tuple[int, Array]]]:
     """Yield lists of up to `BATCH_SIZE` valid updates, each as (position, values).
 
-    If a codec has encoded the updates, each list holds one update, because keeping decoded values
-    would need a copy. If an update is invalid, later updates may overwrite values in a list, but
-    then the caller does not use the sum.
+    Encoded updates come one at a time, because keeping their decoded values would need a copy.
+    After an invalid update, values in a list may be overwritten, but then the sum is discarded.
     """
     if reader.unit.tensor.codec is not None:
         for one in reader.read_values(start, stop):
@@ -264,10 +251,7 @@ def _elementwise_max(reader: UnitReader, start: int, stop: int, buffers: BufferP
 
 
 def check_finite(piece: Array, name: str) -> None:
-    """Raise DataError (ModelNotFinite) unless all values in a piece of the next model are finite.
-
-    A finite sum proves that all values are finite. If the sum is infinite, `check_finite` checks
-    each value, since a sum of finite values may overflow.
-    """
+    """Raise DataError (ModelNotFinite) unless a piece of the next model is finite."""
+    # A finite sum is a quick proof, but an infinite one may only have overflowed.
     if not np.isfinite(piece.sum()) and not np.isfinite(piece).all():
         raise DataError("ModelNotFinite", f"tensor {name[:80]!a} of the next model is not finite")

@@ -34,24 +34,17 @@ threads seldom wait for the GIL. With pieces of 256 KiB, two threads sum bf16 at
 
 
 class Sum(Protocol):
-    """The weighted sum of all updates in one piece of a tensor.
-
-    Each thread reuses one `Sum` for all its pieces.
-    """
+    """The weighted sum of one piece of all updates. Each thread reuses one for all its pieces."""
 
     def start(self, count: int, exponent: int = 0, out: Array | None = None) -> None:
-        """Set the sum to zero.
+        """Reset the sum to zero.
 
-        exponent: the result of `fixed_point_exponent`, which only "Exact" uses. room: a flat fp32 array,
-        `count` long, in which the sum may be computed. `result` may return this array, which saves
-        the caller a copy.
+        `exponent` comes from `fixed_point_exponent` and matters only for "Exact". `out` is an fp32
+        array of `count` elements that the sum may use and `result` may return, which saves a copy.
         """
 
     def add(self, value: Array, coefficient: float) -> None:
-        """Add `coefficient * value` to the sum.
-
-        value: flat, `count` long, in fp32, fp16 or the uint16 bits of bf16.
-        """
+        """Add `coefficient * value`, where `value` is flat fp32, fp16, or bf16 as uint16."""
 
     def add_all(self, values: Sequence[Array], coefficients: Sequence[float]) -> None:
         """Add several values in order, with the same bits as a call of `add` for each value."""
@@ -59,17 +52,11 @@ class Sum(Protocol):
             self.add(value, coefficient)
 
     def result(self) -> Array:
-        """The sum as a flat fp32 array, which is valid until the next call of `start`.
-
-        After `result`, call `start` before `add`.
-        """
+        """Finish the sum and return it as flat fp32, valid until the next `start`."""
 
 
 def create_sum(precision: str) -> Sum:
-    """A new `Sum` with the precision "Float32", "Float64" or "Exact".
-
-    Raises ValueError for an unknown precision.
-    """
+    """Create a "Float32", "Float64" or "Exact" sum. Raises ValueError for other precisions."""
     compiled = load_kernel()
     if precision == "Float32" and compiled is not None:
         return CompiledSum(compiled)
@@ -118,8 +105,7 @@ class Float32Sum(Sum):
             self._flush_partial()
         self._arrange(value.dtype == np.uint16)
         weight = np.float32(coefficient)
-        # Suppress numpy's warnings about infinite sums, because `check_finite` finds such sums
-        # later
+        # `check_finite` detects infinite sums later.
         with np.errstate(over="ignore", invalid="ignore"):
             if self._paired:
                 self._add_pairs(value, weight)
@@ -172,7 +158,7 @@ class Float32Sum(Sum):
     def _rearrange(self, sums: Array) -> Array:
         """Reorder `sums` from the tensor's order to even elements before odd ones, or back.
 
-        The result lies in the old scratch array, and `sums` becomes the new scratch array.
+        The result is in the old scratch array, and `sums` becomes the new scratch array.
         """
         other, self._scratch = self._scratch, sums
         half = sums.size // 2

@@ -1,9 +1,8 @@
-"""Reads the open files of all updates, one unit (a range of a tensor) at a time.
+"""Reads, hashes and checks the open update files, one unit (a range of a tensor) at a time.
 
-The aggregator reads each byte of an update once, so it sums the same bytes that it hashes and
-checks. If a thread finds an invalid update, it skips the rest of this update's unit, but reads all
-other updates to the end. The speed of the threads therefore does not change which updates are
-refused.
+Each byte is read once, so the bytes that are summed are the ones that were hashed and checked. A
+thread that finds an invalid update skips only the rest of that update's unit, so thread timing
+never changes which updates are rejected.
 """
 
 from collections.abc import Iterator, Sequence
@@ -45,48 +44,46 @@ class BufferPool:
 
 @dataclass(frozen=True, slots=True)
 class Update:
-    """An update whose file is open for reading. candidate: the update's number in the sorted list
-    of candidates. offsets: the position in bytes of each tensor in the update file.
-    """
+    """An open update file, with the update's number and each tensor's byte offset."""
 
     candidate: int
     fd: int
     offsets: tuple[int, ...]
 
-    def read(self, carrier: TensorPart, start: int, out: Array) -> None:
-        """Fill `out` with elements of the update file's tensor `carrier`, beginning at `start`.
+    def read(self, stored: TensorPart, start: int, out: Array) -> None:
+        """Fill `out` with elements of the update file's tensor `stored`, beginning at `start`.
 
         Raises TensorFileError if the file has become shorter.
         """
-        read_exactly(self.fd, self._offset(carrier, start), bytes_of(out))
+        read_exactly(self.fd, self._offset(stored, start), bytes_of(out))
 
-    def prefetch(self, carrier: TensorPart, start: int, stop: int) -> None:
+    def prefetch(self, stored: TensorPart, start: int, stop: int) -> None:
         """Tell the page cache that elements [start, stop) of a tensor will be read soon."""
-        item = numpy_dtype(carrier.dtype).itemsize
-        page_cache.prefetch(self.fd, self._offset(carrier, start), (stop - start) * item)
+        item = numpy_dtype(stored.dtype).itemsize
+        page_cache.prefetch(self.fd, self._offset(stored, start), (stop - start) * item)
 
-    def evict(self, carrier: TensorPart, start: int, stop: int) -> None:
+    def evict(self, stored: TensorPart, start: int, stop: int) -> None:
         """Let the page cache drop elements [start, stop) of a tensor.
 
-        If participants do not flush updates, the elements stay: Linux would first write them to the
-        disk, although fedtrain deletes the update a round later.
+        Unflushed updates stay, or Linux would write out data that is deleted a round later anyway.
         """
-        item = numpy_dtype(carrier.dtype).itemsize
+        item = numpy_dtype(stored.dtype).itemsize
         if stop > start and page_cache.updates_are_flushed():
-            page_cache.evict(self.fd, self._offset(carrier, start), (stop - start) * item)
+            page_cache.evict(self.fd, self._offset(stored, start), (stop - start) * item)
 
-    def _offset(self, carrier: TensorPart, start: int) -> int:
-        return self.offsets[carrier.number] + start * numpy_dtype(carrier.dtype).itemsize
+    def _offset(self, stored: TensorPart, start: int) -> int:
+        return self.offsets[stored.number] + start * numpy_dtype(stored.dtype).itemsize
 
 
 @dataclass(slots=True)
 class UnitReader:
-    """Reads, hashes, decodes and checks one range of a tensor from all updates, piece by piece.
+    """Reads, hashes, decodes and checks one unit of all updates, piece by piece.
 
-    scales: for each update, the fp32 factor that shortens its parameters to the norm bound, or
-    None. largest: whether to measure the largest magnitude in each update. unsound: the positions
-    in `updates` of the updates that proved to be invalid. sample: an array (K, n) that receives the
-    first n values of the next piece from each of K updates, or None.
+    Attributes:
+        scales: The fp32 factor that clips each update's parameters to the norm bound.
+        largest: Whether to measure each update's largest magnitude.
+        invalid: The positions in `updates` of those that proved invalid.
+        sample: An array (K, n) that receives the first n values of each update's next piece.
     """
 
     unit: Unit
@@ -102,22 +99,18 @@ class UnitReader:
     _largest: list[float] = field(default_factory=list)
 
     def __post_init__(self) -> None:
-        carriers = self.unit.tensor.parts
-        self._hashers = [
-            [TileHasher(self.findings.algorithm) for _ in carriers] for _ in self.updates
-        ]
+        parts = self.unit.tensor.parts
+        self._hashers = [[TileHasher(self.findings.algorithm) for _ in parts] for _ in self.updates]
         self._squares = [0.0] * len(self.updates)
         self._largest = [0.0] * len(self.updates)
 
     def read_values(
         self, start: int, stop: int, stack: Array | None = None
     ) -> Iterator[tuple[int, Array]]:
-        """Yield (position, flat values) of each valid update.
+        """Yield (position, flat values) for each valid update.
 
-        The next step of the iterator overwrites the values, unless there is a `stack`.
-
-        stack: (n, stop - start), an array whose rows receive the values. Update n begins with the
-        first row again.
+        Each step overwrites the previous values, unless `stack` (n, stop - start) is given: its
+        rows then receive the values in turn.
         """
         for position, update in enumerate(self.updates):
             if position in self.invalid:
@@ -148,15 +141,13 @@ class UnitReader:
     def record_hashes(self) -> None:
         """Record the unit's hashes, after the whole unit was read."""
         for update, tiles in zip(self.updates, self._hashers, strict=True):
-            for carrier, running in zip(self.unit.tensor.parts, tiles, strict=True):
+            for stored, running in zip(self.unit.tensor.parts, tiles, strict=True):
                 source = str(update.candidate)
-                self.findings.add_hashes(source, carrier.name, self.unit.start, running.finish())
+                self.findings.add_hashes(source, stored.name, self.unit.start, running.finish())
 
     @property
     def squares(self) -> list[float]:
-        """For each update, the sum of squares of the unit's values; 0 unless the tensor is a
-        parameter.
-        """
+        """The unit's sum of squares in each update, or zeros if it is not a parameter."""
         parameter = self.unit.tensor.spec.kind == "parameter"
         return self._squares if parameter else [0.0] * len(self.updates)
 
@@ -164,15 +155,15 @@ class UnitReader:
         """Drop the unit's bytes from the page cache."""
         unit = self.unit
         for update in self.updates:
-            for carrier in unit.tensor.parts:
-                update.evict(carrier, *unit.tensor.part_range(carrier, unit.start, unit.stop))
+            for stored in unit.tensor.parts:
+                update.evict(stored, *unit.tensor.part_range(stored, unit.start, unit.stop))
 
     def _read_update(
         self, position: int, update: Update, start: int, stop: int, row: Array | None
     ) -> Array:
         tensor = self.unit.tensor
         parts = [
-            self._read_part(position, update, carrier, start, stop, row) for carrier in tensor.parts
+            self._read_part(position, update, stored, start, stop, row) for stored in tensor.parts
         ]
         if tensor.spec.dtype not in FLOATING:
             return parts[0]
@@ -203,26 +194,24 @@ class UnitReader:
         self,
         position: int,
         update: Update,
-        carrier: TensorPart,
+        stored: TensorPart,
         start: int,
         stop: int,
         row: Array | None,
     ) -> Array:
-        """Read and hash `carrier`'s part with elements [start, stop); prefetch the next part."""
-        unit, dtype = self.unit, numpy_dtype(carrier.dtype)
-        first, last = unit.tensor.part_range(carrier, start, stop)
-        if row is not None and carrier.part is None:
+        """Read and hash `stored`'s part with elements [start, stop); prefetch the next part."""
+        unit, dtype = self.unit, numpy_dtype(stored.dtype)
+        first, last = unit.tensor.part_range(stored, start, stop)
+        if row is not None and stored.part is None:
             part = row
         else:
-            part = self.buffers.array(f"part {carrier.part}", last - first, dtype)
-        update.read(carrier, first, part)
+            part = self.buffers.array(f"part {stored.part}", last - first, dtype)
+        update.read(stored, first, part)
         if stop < unit.stop:
             ahead = min(unit.stop, stop + stop - start)
-            update.prefetch(carrier, *unit.tensor.part_range(carrier, stop, ahead))
+            update.prefetch(stored, *unit.tensor.part_range(stored, stop, ahead))
         data = bytes_of(part)
-        self._hashers[position][carrier.number - unit.tensor.parts[0].number].update(data)
-        if carrier.dtype == "BOOL" and part.size and int(part.view(np.uint8).max()) > 1:
-            raise TensorFileError(
-                "NotBoolean", f"{carrier.name[:80]!a} holds bytes other than 0, 1"
-            )
+        self._hashers[position][stored.number - unit.tensor.parts[0].number].update(data)
+        if stored.dtype == "BOOL" and part.size and int(part.view(np.uint8).max()) > 1:
+            raise TensorFileError("NotBoolean", f"{stored.name[:80]!a} holds bytes other than 0, 1")
         return part

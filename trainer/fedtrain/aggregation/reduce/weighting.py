@@ -35,11 +35,7 @@ def total_squares(report: PassReport, schema: Schema, count: int) -> list[float]
 
 
 def compute_cosines(report: PassReport, schema: Schema, count: int) -> list[float | None]:
-    """The cosine between each update's parameters and the combined update.
-
-    `compute_cosines` uses only the first 1,024 values of each unit, a range of a tensor. The cosine is None
-    if the update or the combined update is zero.
-    """
+    """Estimate each update's cosine with the combined one from samples; None if either is 0."""
     totals = np.zeros(2 * count + 1)
     for spec in schema.tensors:
         if spec.name in report.alignment:
@@ -54,11 +50,12 @@ def compute_cosines(report: PassReport, schema: Schema, count: int) -> list[floa
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WeightingInputs:
-    """Facts about the accepted updates that decide their coefficients, in participant order.
+    """What the coefficients depend on, in participant order.
 
-    weights: the updates' weights n_k / n, which sum to 1. lengths: learning rate times norm of each
-    receipt, see `fedtrain.optim.round_length`. measured: the merged report with norms and inner products,
-    or None if the updates were not measured.
+    Attributes:
+        weights: The updates' weights n_k / n, which sum to 1.
+        lengths: Each update's `Claim.length`.
+        measured: The merged report with norms and inner products, if they were measured.
     """
 
     weights: Sequence[float]
@@ -69,10 +66,7 @@ class WeightingInputs:
 def compute_weighting(
     task: AggregateTask, strategy: Strategy, schema: Schema, inputs: WeightingInputs
 ) -> Weighting:
-    """The coefficients with which the aggregator sums the updates.
-
-    Raises ValueError with a one-sentence message if two options exclude each other.
-    """
+    """Compute the coefficients of the sum. Raises ValueError if two options conflict."""
     _check_options(task, strategy)
     shares, measured = np.array(inputs.weights, np.float64), inputs.measured
     products = scales = None
@@ -114,7 +108,7 @@ def _check_options(task: AggregateTask, strategy: Strategy) -> None:
 
 
 def _total_products(measured: PassReport, schema: Schema, scales: Array | None) -> Array:
-    """The updates' inner products over all parameters, after updates are cut to the norm bound."""
+    """The clipped updates' inner products over all parameters."""
     parts = [
         measured.products[name]
         for name in ("", *(spec.name for spec in schema.tensors))
@@ -135,7 +129,7 @@ def _compute_exponents(
 ) -> dict[str, int]:
     """For each floating tensor, the exponent of its fixed-point scale in the precision "Exact".
 
-    The strategy's own tensor `center` is part of the sum, but the norm bound never shortens it.
+    The strategy's own tensor `center` is part of the sum, but the norm bound never clips it.
     """
     exponents = {}
     for spec in schema.tensors:

@@ -1,1 +1,1 @@
-"""The package fedtrain.aggregation.sharding."""
+"""Splits an aggregation across processes (shards) that share only the exchange volume."""

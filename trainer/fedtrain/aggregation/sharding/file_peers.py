@@ -1,14 +1,9 @@
-"""Several processes share one aggregation: each process reads, sums and writes its own tensors.
+"""Lets shards exchange their reports through files, since they share only the exchange volume.
 
-The processes, called shards, exchange files in the folder `global/<r>/.tmp-<n>-shards/`, since they
-share no storage but the exchange volume. Each shard creates a mark, an empty file, when it starts,
-and touches the mark while it works. After every pass over the updates, each shard writes a report
-and waits for the reports of the other shards. All shards decide from the same reports, so they
-decide the same.
-
-No shard ever replaces a complete report. If a shard's pod starts twice, the second pod finds the
-reports of the first pod, and must compute equal reports. The names of marks and reports contain a
-fingerprint of the task, so shards never read the files of another task.
+In `global/<r>/.tmp-<n>-shards/`, each shard keeps touching a heartbeat file while it works. After
+every pass it writes a report and waits for those of the others. A complete report is never
+replaced: if a shard's pod starts twice, the second must compute the same reports as the first. File
+names contain a hash of the task, so shards never read the files of another task.
 """
 
 import contextlib
@@ -37,35 +32,28 @@ from fedtrain.errors import ContractError, TryAgain
 from fedtrain.files.publication import make_folder, read_receipt, rename_without_replacing
 
 PEER_TIMEOUT = 600.0
-"""Seconds after which a shard that does not touch its mark counts as failed. `PEER_TIMEOUT` is long
-because a new pod may wait for a node and an image.
-"""
+"""Seconds without a heartbeat until a shard has failed; a new pod may need a node and an image."""
 
 _MIN_DELAY, _MAX_DELAY = 0.01, 1.0
 _LOG_INTERVAL = 30.0
 _LINGER = 15.0
-"""Seconds that a shard waits before it exits after the failure of another shard.
+"""Seconds that a shard waits before it exits because another shard failed.
 
-Kubernetes ends all pods of the Job when the first one fails. The shard that failed by itself must
-exit first, because only its exit code says why. If another pod failed, `fedtrain.launch` also waits
-before it exits.
+Kubernetes ends the Job when its first pod fails, and only the original failure's exit code says
+why, so that pod must exit first.
 """
 
 _GONE = frozenset({errno.ENOENT, errno.ESTALE})
 
 
 class FilePeers:
-    """The link from shard `index` to the task's other shards; a context manager around its work.
-
-    patience: seconds after which another shard that does not touch its mark counts as failed.
-    Raises ContractError (BadTask) if the task has no shard `index`.
-    """
+    """The `Peers` of shard `index`. Raises ContractError (BadTask) if there is no such shard."""
 
     def __init__(
         self, task: AggregateTask, root: Path, index: int, *, timeout: float = PEER_TIMEOUT
     ) -> None:
         if not 0 <= index < task.shards:
-            message = f"there is no shard {index} of {task.shards}; the first one is 0"
+            message = f"there is no shard {index} of {task.shards}; indexes start at 0"
             raise ContractError("BadTask", message)
         self.index, self.count = index, task.shards
         self._output = root / task.output
@@ -84,26 +72,20 @@ class FilePeers:
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Remove this shard's mark, the file that shows that the shard is running.
-
-        If the shard's report is missing, other shards then know that the shard failed.
-        """
+        """Remove the heartbeat file, so that shards still missing our report know we failed."""
         self._ended.set()
         if self._heartbeat is not None:
             self._heartbeat.join()
         self._heartbeat_path(self.index).unlink(missing_ok=True)
 
     def all_gather(self, number: int, report: PassReport) -> list[PassReport]:
-        """Share `report` with all shards; return the reports of all shards, in order of index.
+        """Return all shards' reports on pass `number`; after a restart, with the first pod's.
 
-        If this shard's pod was restarted, the result holds the report that the first pod wrote.
-        number: the pass over the updates that `report` is about. Raises TryAgain if another shard
-        is silent (ShardMissing) or failed (ShardFailed), or if the first pod wrote another report
-        (ShardDiffers). Raises Over if the model is already published.
+        Raises AlreadyPublished, or TryAgain if another shard is silent (ShardMissing) or failed
+        (ShardFailed), or if the first pod's report differs from this one (ShardDiffers).
         """
         if self._since is None:
-            # Start a second thread only after the check of receipts, which forks: a process that
-            # forks may have only one thread.
+            # Start this thread only now, because the inspection of the updates forks.
             self._since = time.monotonic()
             self._heartbeat = threading.Thread(
                 target=self._send_heartbeats, name="beat", daemon=True
@@ -112,17 +94,13 @@ class FilePeers:
         with self._detect_published():
             first = self._write_report(number, report)
             if first.claims != report.claims or (first.complete and first.hashes != report.hashes):
-                message = f"pass {number}: shard {self.index} had another result in an earlier run"
+                message = f"pass {number}: shard {self.index} got a different result earlier"
                 raise TryAgain("ShardDiffers", message)
             return self._wait_for_reports(number, first)
 
     @contextlib.contextmanager
     def publication(self) -> Iterator[UnpublishedFolder]:
-        """The folder into which all shards write their files.
-
-        Raises Over if the first shard meanwhile publishes the files from an earlier run of this
-        shard.
-        """
+        """The folder that all shards write to. Raises AlreadyPublished."""
         with (
             self._detect_published(),
             MergedPublication(self._output, self._folder / "files") as place,
@@ -167,11 +145,8 @@ class FilePeers:
             time.sleep(next(delays))
 
     def _read_reports(self, number: int, reports: dict[int, PassReport]) -> None:
-        """Read the reports of the other shards into `reports`.
-
-        `_read_reports` lists the folder, since an NFS client caches for long that a single file is
-        missing.
-        """
+        """Add the other shards' reports to `reports`."""
+        # List the folder, because NFS clients cache for a long time that a file is missing.
         names = set(os.listdir(self._folder))
         for index in range(self.count):
             path = self._report_path(number, index)
@@ -183,7 +158,7 @@ class FilePeers:
     def _check_alive(
         self, index: int, number: int, reports: dict[int, PassReport], now: float
     ) -> None:
-        """Raise TryAgain if a shard failed, never started, or has not touched its mark for long."""
+        """Raise TryAgain if a shard has failed, never started, or stopped its heartbeat."""
         assert self._since is not None
         try:
             touched = self._heartbeat_path(index).stat().st_mtime_ns
@@ -203,7 +178,7 @@ class FilePeers:
         if known is None or known[0] != touched:
             self._last_seen[index] = touched, now
         elif now - known[1] > self._timeout:
-            raise self._missing_error(index, "gave no sign of life for")
+            raise self._missing_error(index, "has sent no heartbeat for")
 
     def _missing_error(self, index: int, what: str) -> TryAgain:
         message = f"shard {index} of {self.count} {what} {self._timeout:.0f} s"
@@ -211,7 +186,7 @@ class FilePeers:
 
     @contextlib.contextmanager
     def _detect_published(self) -> Iterator[None]:
-        """Raise Over if the shared folder is gone because the model is already published."""
+        """Raise AlreadyPublished if that is why the shared folder is gone."""
         try:
             yield
         except OSError as error:
@@ -225,11 +200,7 @@ class FilePeers:
             raise TryAgain("ShardsDispersed", message) from None
 
     def _is_published(self) -> bool:
-        """Whether the new model is published; a published folder appears with all its files.
-
-        `_is_published` lists the parent folder, since an NFS client caches that a folder is
-        missing.
-        """
+        """List the parent folder, because NFS clients cache that a folder is missing."""
         return self._output.name in os.listdir(self._output.parent)
 
     def _send_heartbeats(self) -> None:
@@ -239,7 +210,7 @@ class FilePeers:
             except FileNotFoundError:
                 return  # the shared folder is gone, so the aggregation is over
             except OSError as error:
-                log(f"cannot tell the other shards that this one is alive: {error}")
+                log(f"cannot send a heartbeat to the other shards: {error}")
 
     def _report_path(self, number: int, index: int) -> Path:
         return self._folder / f"report-{number}-{index}-{self._task}.json"

@@ -14,13 +14,11 @@ from fedtrain.files.publication import Publication, make_folder, read_receipt
 
 
 class MergedPublication:
-    """Publishes a model whose files several shards have written.
+    """Publishes a model whose files several shards have written to the folder `path`.
 
-    Each shard writes its files into the folder `path`; the first shard publishes the model.
-
-    The first shard moves the files into the folder to publish. Hard links would not do, because
-    readers refuse files with two names. If two pods of the first shard move files at once, each
-    file reaches only one publication, and no pod publishes an incomplete model.
+    The first shard moves the files rather than linking them, because readers reject hard links. If
+    two pods of the first shard do so at once, each file reaches only one of them, and neither
+    publishes an incomplete model.
     """
 
     def __init__(self, output: Path, path: Path) -> None:

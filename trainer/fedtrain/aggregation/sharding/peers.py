@@ -23,14 +23,10 @@ class AlreadyPublished(Exception):
 
 
 class Peers(Protocol):
-    """The link from one process of an aggregation, a shard, to all other shards.
+    """Connects one shard to all the others, so that they make the same decisions.
 
-    All shards make the same decisions.
-
-    `Peers` is a context manager around the aggregation, so that other shards learn when this shard
-    ends.
-
-    index: the number of this process; process 0 publishes the model. count: the number of shards.
+    Use it as a context manager around the aggregation, so that the others learn when this shard
+    ends. Of the `count` shards, the one with `index` 0 publishes the model.
     """
 
     index: int
@@ -41,14 +37,10 @@ class Peers(Protocol):
     def __exit__(self, *_: object) -> None: ...
 
     def all_gather(self, number: int, report: PassReport) -> list[PassReport]:
-        """Share `report` with all shards; return the reports of all shards, in order of index.
-
-        number: the pass over the updates that `report` is about. Raises Over if the model is
-        already published.
-        """
+        """Return all shards' reports on pass `number`, by index. Raises AlreadyPublished."""
 
     def publication(self) -> AbstractContextManager[UnpublishedFolder]:
-        """The folder into which all shards write. Raises Over if the model is published."""
+        """The folder that all shards write to. Raises AlreadyPublished."""
 
 
 class SingleShard:

@@ -1,1 +1,1 @@
-"""The package fedtrain.aggregation.storage."""
+"""Prepares the exchange volume, and imports, reads, writes and prunes the models on it."""

@@ -14,7 +14,7 @@ _SAVED_BY_TORCH = (
     "was written by torch.save; save its state_dict with safetensors.torch.save_file instead"
 )
 _FORMATS = (
-    (b"GGUF", "is a GGUF file with quantised weights; use the model's safetensors files"),
+    (b"GGUF", "is a GGUF file with quantized weights; use the model's safetensors files"),
     (b"\x89HDF", "is an HDF5 file (Keras); save the weights as safetensors"),
     (b"PK\x03\x04", _SAVED_BY_TORCH),
     (b"\x80\x02", _SAVED_BY_TORCH),  # old versions of torch saved pickles, which begin like this
@@ -23,11 +23,7 @@ _FORMATS = (
 
 
 def find_model(path: Path) -> Path:
-    """Find the model in the checkpoint at `path`.
-
-    Returns the only safetensors file of a folder without model.safetensors and index, and in all
-    other cases `path` itself.
-    """
+    """Return a folder's only safetensors file if it has an unusual name, and otherwise `path`."""
     if not path.is_dir() or any((path / name).exists() for name in (MODEL_FILE, MODEL_INDEX_FILE)):
         return path
     found = sorted(path.glob("*.safetensors"))

@@ -1,8 +1,7 @@
 """Publishes a checkpoint, in one file or shards, as the first global model, with floats in fp32.
 
-A safetensors file does not say which tensors are parameters and which are buffers. `importing`
-recognises buffers by their names: `running_mean` and `running_var`, the running statistics of
-PyTorch's batch norms.
+Safetensors does not tell parameters from buffers, so buffers are recognized by the names of
+PyTorch's batch norm statistics, `running_mean` and `running_var`.
 """
 
 from collections.abc import Mapping
@@ -27,10 +26,9 @@ _BUFFERS = ("running_mean", "running_var")
 
 
 def import_model(task: ImportTask, root: Path, algorithm: str = "sha256") -> Message:
-    """Publish the checkpoint `task.source` as the first global model, in `task.output`.
+    """Publish the checkpoint `task.source` as the first global model, with a digest by `algorithm`.
 
-    algorithm: algorithm of the model's digest. Raises DataError (ModelUnreadable) if the checkpoint
-    cannot be imported, and OSError if a volume fails.
+    Raises DataError (ModelUnreadable) if it cannot be imported, and OSError if a volume fails.
     """
     folder = root / task.output
     text = read_receipt(folder, MANIFEST_FILE)
@@ -40,15 +38,14 @@ def import_model(task: ImportTask, root: Path, algorithm: str = "sha256") -> Mes
         log(f"{task.output} is already published; nothing to do")
     manifest = Manifest.from_json(text)
     result = {"digest": manifest.digest, "size": manifest.size}
-    return Message(message=f"{task.source} became {task.output}", result=result)
+    return Message(message=f"imported {task.source} as {task.output}", result=result)
 
 
 def _publish(task: ImportTask, folder: Path, algorithm: str) -> str:
     stopwatch = Stopwatch()
     try:
-        # Follow symbolic links, because the cache of Hugging Face consists of them. Following links
-        # is safe: the user who names the checkpoint's path also owns the volume claim that holds
-        # the checkpoint.
+        # The Hugging Face cache consists of links. Following them is safe, because the user who
+        # names the path also owns the volume.
         with open_model(checkpoint_formats.find_model(Path(task.source)), links=True) as model:
             sources = _strip_wrapper_prefixes(model.tensors)
             schema = Schema.from_specs(
@@ -68,20 +65,15 @@ def _publish(task: ImportTask, folder: Path, algorithm: str) -> str:
                         _copy_tensor(model, sources[spec.name], writer, spec.name)
                     manifest = _build_manifest(task, schema, writer, files)
                 log(f"imported {len(schema.tensors)} tensors: {stopwatch.format_rate(model.size)}")
-                return publication.commit(
-                    manifest.to_json(), {SCHEMA_FILE: schema.to_json(), **files}
-                )
+                texts = {SCHEMA_FILE: schema.to_json(), **files}
+                return publication.commit(manifest.to_json(), texts)
     except TensorFileError as error:
         message = f"{task.source}: {checkpoint_formats.explain_error(Path(task.source), error)}"
         raise DataError("ModelUnreadable", message) from error
 
 
 def _strip_wrapper_prefixes(tensors: Mapping[str, TensorInfo]) -> dict[str, TensorInfo]:
-    """The tensors by name, without the prefixes that DDP and torch.compile put before every name.
-
-    If tensor names kept the prefix `module` or `_orig_mod`, Transformers could not load the
-    exported model.
-    """
+    """Remove the prefixes of DDP and torch.compile, which Transformers could not load."""
     plain = dict(tensors)
     while prefix := next(
         (w for w in _WRAPPERS if plain and all(n.startswith(w) for n in plain)), None

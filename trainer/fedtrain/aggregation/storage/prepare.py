@@ -1,7 +1,6 @@
-"""Creates the folders of a training on the exchange, and checks that pods can write into them.
+"""Creates a training's folders on the exchange volume, and checks that pods can write to them.
 
-`prepare` also writes a token into each participant's folder. With the token, the participant proves
-its identity to the hub, which gives tasks to resident pods.
+Each participant's folder also gets the token with which its resident pods authenticate to the hub.
 """
 
 import contextlib
@@ -22,15 +21,10 @@ _DENIED = frozenset({errno.EACCES, errno.EPERM, errno.EROFS})
 
 
 def prepare(task: PrepareTask, root: Path) -> Message:
-    """Create `root` with global/0/ and updates/<participant>/, and write a test file into each.
+    """Create `root` with global/0/ and updates/<participant>/, and try writing to each.
 
-    If a participant's folder has no token for the hub of resident pods, `prepare` writes a new
-    token into the folder.
-
-    Running `prepare` again is harmless. `prepare` skips a folder that its participant has locked.
-
-    Raises ExchangeError. The error ExchangeNotWritable names the user, the folder, and the folder's
-    owner and mode. The error ExchangeFull says that the exchange volume has no space left.
+    It is safe to run this again; folders that their participants have locked are skipped. Raises
+    ExchangeError (ExchangeNotWritable or ExchangeFull).
     """
     folders = [root, root / "global", root / "global" / "0", root / "updates"]
     folders += [root / "updates" / participant for participant in task.participants]
@@ -45,9 +39,9 @@ def prepare(task: PrepareTask, root: Path) -> Message:
         except OSError as error:
             if not (folder.parent == root / "updates" and is_locked(error, folder)):
                 raise _explain_error(error, folder) from error
-            log(f"{folder} is locked by its participant and was skipped")
+            log(f"skipped {folder}, which its participant has locked")
     log(f"{root} is ready for {len(task.participants)} participants")
-    return Message(message=f"{root} can be written by {_describe_user()}")
+    return Message(message=f"{root} is writable by {_describe_user()}")
 
 
 def write_hub_token(folder: Path) -> None:
@@ -95,8 +89,9 @@ def _explain_error(error: OSError, folder: Path) -> OSError | ExchangeError:
     status = nearest.stat()
     mode, owner = stat.filemode(status.st_mode), f"{status.st_uid}:{status.st_gid}"
     message = (
-        f"{_describe_user()} cannot write to {folder}: {nearest} belongs to {owner} with mode {mode}"
-        f" ({os.strerror(error.errno or 0)}); make the volume support fsGroup, or change its owner"
+        f"{_describe_user()} cannot write to {folder}: {nearest} belongs to {owner} with mode "
+        f"{mode} ({os.strerror(error.errno or 0)}); make the volume support fsGroup, or change its "
+        "owner"
     )
     return ExchangeError("ExchangeNotWritable", message)
 

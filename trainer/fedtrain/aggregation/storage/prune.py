@@ -31,14 +31,10 @@ _EVALUATING = TEMPORARY_PREFIX + EVALUATION_LABEL
 
 
 def remove_old_rounds(task: AggregateTask, root: Path) -> None:
-    """Remove the updates and global models of old rounds.
+    """Remove updates and models older than `task.keep_updates` and `task.keep_globals` rounds.
 
-    `task.keep_updates` and `task.keep_globals` say for how many rounds updates and global models
-    stay.
-
-    The new global model, the model before it and the models in `keep` always stay. Evaluations of a
-    round run in parallel with the next round, so their folders stay for one round longer than
-    updates.
+    The new model, its predecessor and the models in `task.keep` always stay. Evaluations run in
+    parallel with the next round, so their folders stay one round longer than updates.
     """
     with _pruning("global") as pruner, safe_remove.open_folder(root / "global") as folder:
         _prune_models(task, root, folder, pruner)
@@ -52,11 +48,10 @@ def remove_old_rounds(task: AggregateTask, root: Path) -> None:
 
 
 def remove_leftovers(folder: Path, *, inclusive: bool = False) -> None:
-    """Remove unfinished folders that earlier aggregations of the same round have left.
+    """Remove the unfinished folders of this round's earlier aggregations.
 
-    If an earlier aggregation is still running, the loss of its folder keeps it from publishing a
-    result that nobody needs. itself: whether to remove the unfinished folders of the aggregation
-    that published `folder`, too.
+    If one is still running, that keeps it from publishing a result that nobody needs. With
+    `inclusive`, the leftovers of the aggregation that published `folder` go too.
     """
     place = f"global/{folder.parent.name}"
     with _pruning(place) as pruner, safe_remove.open_folder(folder.parent) as parent:
@@ -85,10 +80,7 @@ class _Pruner:
 
     @contextlib.contextmanager
     def count_errors(self, name: str) -> Iterator[None]:
-        """Count an OSError in the `with` block as a failure, and do not raise it.
-
-        A missing folder, or a file in its place, is no failure.
-        """
+        """Count an OSError in the block instead of raising it, and ignore a missing folder."""
         try:
             yield
         except (FileNotFoundError, NotADirectoryError):
@@ -96,8 +88,7 @@ class _Pruner:
         except OSError as error:
             self.failures += 1
             if not self.first_error:
-                # Write file names in ASCII: a participant's file names may be invalid text, or
-                # contain line breaks.
+                # A participant's file names may be invalid text or contain line breaks.
                 self.first_error = (
                     f"{f'{self.place}/{name}'.rstrip('/')!a}: {error.strerror or error}"
                 )
@@ -165,8 +156,7 @@ def _prune_updates(task: AggregateTask, folder: int, pruner: _Pruner) -> None:
             with pruner.count_errors(name), safe_remove.open_folder(name, folder) as attempts:
                 for entry in safe_remove.list_names(attempts, pruner.deadline):
                     if entry.startswith(TEMPORARY_PREFIX):
-                        # The previous round's evaluation may still be running, in parallel with
-                        # this round.
+                        # The previous round's evaluation may still be running.
                         stays = number >= previous and entry.startswith(_EVALUATING)
                     else:
                         stays = number > last or entry.startswith("evaluation-")

@@ -1,9 +1,8 @@
-"""Removes a folder that a participant has filled with any number of files and nested folders.
+"""Removes a folder that a participant may have filled with anything.
 
-`remove` opens every path relative to an open descriptor, and follows no link, not even a link that
-appears during the removal. shutil.rmtree follows no links either, but needs a stack frame and a
-descriptor for each level of nested folders. `remove` moves nested folders up into the top folder
-before it empties them, so three descriptors are enough for any depth.
+Paths are opened relative to a descriptor, so no link is followed, even one that appears midway.
+shutil.rmtree does that too, but needs a stack frame and a descriptor per level. We move nested
+folders up to the top before emptying them, so three descriptors are enough for any depth.
 """
 
 import contextlib
@@ -41,12 +40,9 @@ def list_names(folder: int, deadline: float) -> Iterator[str]:
 
 
 def remove(name: str, parent: int, deadline: float) -> None:
-    """Remove the file or folder `name`, with its content, from the open folder `parent`.
+    """Remove the file or folder `name` from the open folder `parent`, if it exists.
 
-    If `name` does not exist, `remove` does nothing.
-
-    If a file cannot be removed, `remove` first removes the other files, and then raises OSError.
-    Raises TimeoutError after the time `deadline` (monotonic seconds).
+    Raises OSError, after removing all it can, or TimeoutError at `deadline` (monotonic seconds).
     """
     if not try_remove(name, parent):
         with open_folder(name, parent) as top:

@@ -8,10 +8,7 @@ from fedtrain.files.layout import TensorType
 
 
 class TileHasher:
-    """Computes the hash of each 16 MiB tile in a range of a tensor.
-
-    The caller passes the range's bytes to `update` in order; the range begins where a tile begins.
-    """
+    """Hashes each tile of a range that begins at a tile boundary and is passed in order."""
 
     def __init__(self, algorithm: str) -> None:
         self._algorithm = algorithm

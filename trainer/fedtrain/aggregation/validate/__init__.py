@@ -1,1 +1,1 @@
-"""The package fedtrain.aggregation.validate."""
+"""Checks the untrusted updates, and decides and reports which of them are accepted."""

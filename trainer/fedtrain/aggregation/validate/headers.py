@@ -1,12 +1,8 @@
-"""Checks that an update's receipt fits the current round, and that its file fits the global model.
+"""Checks that an update's receipt fits the round, and that its header fits the global model.
 
-Only the module `inspection` parses files that participants have written, and only in child
-processes. `inspection` reads no tensors: the aggregator hashes and checks the tensors later, while
-it sums them.
-
-The aggregator never repairs a faulty update: it refuses the update for this round, and names the
-reason. If the exchange volume fails (EIO, ESTALE), no participant is at fault, and `inspection`
-raises OSError.
+This is the only module that parses files written by participants, and it does so only in child
+processes. Tensor values are checked later, while they are summed. A faulty update is rejected with
+a reason, never repaired. A failing volume (EIO, ESTALE) is nobody's fault, and raises OSError.
 """
 
 import dataclasses
@@ -45,10 +41,7 @@ RECEIPT_LIMIT = 256 * 1024
 CHILD_MEMORY = 256 * 1024 * 1024
 MAX_SAMPLES = MAX_STEPS = 2**53
 MAX_NORM_PER_STEP = 1000.0
-"""Limit for the norm ‖a‖₁ in a receipt, per optimizer step; a momentum of 0.999 reaches 1,000.
-
-`fedtrain.optim.round_length` defines the norm ‖a‖₁.
-"""
+"""Limit on a receipt's norm ‖a‖₁ per optimizer step; a momentum of 0.999 reaches 1,000."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -144,12 +137,10 @@ class Inspection:
 def inspect_all(
     required: Requirements, candidates: Sequence[tuple[str, int]], parallelism: int
 ) -> list[Inspection]:
-    """Inspect each update in a child process, `parallelism` at a time; return the results in order.
+    """Inspect each update in a child process, and return the results in order.
 
-    If a child process crashes, other child processes may have used up the memory. `inspect_all`
-    then inspects the same update again, with no other child process running. After a second crash,
-    `inspect_all` refuses the update with the reason InspectionCrashed. Raises OSError if the
-    exchange volume fails.
+    A child may crash because the others used up the memory, so it is retried once on its own before
+    the update is rejected (InspectionCrashed).
     """
     stopwatch = Stopwatch()
     jobs = [partial(_inspect_in_child, required, *candidate) for candidate in candidates]
@@ -162,7 +153,7 @@ def inspect_all(
         _decode_result(*candidate, answers[number]) for number, candidate in enumerate(candidates)
     ]
     passed = sum(one.reason is None for one in inspected)
-    log(f"inspected {len(inspected)} updates, {passed} are valid: {stopwatch.seconds:.1f} s")
+    log(f"inspected {len(inspected)} updates in {stopwatch.seconds:.1f} s: {passed} valid")
     return inspected
 
 
@@ -184,10 +175,7 @@ def _decode_result(participant: str, attempt: int, answer: bytes | Crashed) -> I
 
 
 def inspect(required: Requirements, participant: str, attempt: int) -> Inspection:
-    """Check an update's receipt, and the header of its safetensors file.
-
-    Raises OSError only if the exchange volume fails.
-    """
+    """Check an update's receipt and header. Raises OSError only if the volume fails."""
     try:
         return _inspect(required, participant, attempt)
     except (InvalidUpdate, TensorFileError) as rejection:
@@ -251,7 +239,9 @@ def _check_receipt(
                 "ReceiptMismatch", f"the receipt's {name} is {actual!r:.80}, not {value!r}"
             )
     if receipt.base != required.base:
-        message = f"the update is based on {receipt.base!r:.80}, but this round's model is {required.base}"
+        message = (
+            f"the update is based on {receipt.base!r:.80}, but this round uses {required.base}"
+        )
         raise InvalidUpdate("BaseMismatch", message)
     roster = required.task.roster
     if roster is not None and (receipt.roster != roster or not receipt.signature):
@@ -271,23 +261,18 @@ def _check_receipt(
         message = f"the receipt's digest is {receipt.digest!r:.80}, not {algorithm}:<64 hex digits>"
         raise InvalidUpdate("ReceiptInvalid", message)
     if receipt.samples > MAX_SAMPLES:
-        raise InvalidUpdate("ReceiptInvalid", "the receipt counts more than 2**53 samples")
+        raise InvalidUpdate("ReceiptInvalid", "the receipt reports more than 2**53 samples")
     if receipt.steps > MAX_STEPS:
-        raise InvalidUpdate("ReceiptInvalid", "the receipt counts more than 2**53 steps")
-    # Refuse an update with 0 samples: strategies that ignore sample counts would give it the same
-    # weight as other updates. fedtrain's own library never publishes such an update.
+        raise InvalidUpdate("ReceiptInvalid", "the receipt reports more than 2**53 steps")
+    # The SDK never publishes this, but strategies that ignore counts would give it full weight.
     if receipt.samples == 0:
-        raise InvalidUpdate("SamplesMissing", "the receipt counts no samples")
+        raise InvalidUpdate("SamplesMissing", "the receipt reports no samples")
     if required.counts_steps:
         _check_steps(receipt)
 
 
 def _check_steps(receipt: Receipt) -> None:
-    """Check a receipt's steps, learning rate and norm.
-
-    Even if a participant lies in its receipt, the limits in `_check_steps` keep the sum of the
-    updates finite.
-    """
+    """Limit the steps, learning rate and norm, so that a lie cannot make the sum infinite."""
     if receipt.steps < 1 or receipt.learning_rate is None or receipt.norm is None:
         message = "the receipt must state the steps, the learning rate and the norm"
         raise InvalidUpdate("StepsMissing", message)
@@ -297,7 +282,7 @@ def _check_steps(receipt: Receipt) -> None:
     low, high = STEP_LENGTH_RANGE
     if not low <= _step_length(receipt) <= high:
         message = (
-            f"learning rate times norm is {_step_length(receipt):.3g}, not {low:g} to {high:g}"
+            f"learning rate times norm is {_step_length(receipt):.3g}, outside {low:g} to {high:g}"
         )
         raise InvalidUpdate("ReceiptInvalid", message)
 

@@ -1,10 +1,8 @@
-"""Checks a piece of an update before it is summed: the values must be finite and not too large.
+"""Checks that an update's values are finite and not too large, before they are summed.
 
-The check computes cheap sums of squares in fp32, over rows of 1,024 values. If a value is not
-finite, neither is the sum of its row. If the fp32 sum of a row is very small, very large or not
-finite, the check computes the sum again in fp64. Rows begin at multiples of 1,024 elements of the
-tensor, and their sums are added one after another. An update's norm therefore does not depend on
-how many values are read at a time.
+The check is a cheap fp32 sum of squares over rows of 1,024 values, repeated in fp64 where it is
+very small, very large or not finite. Rows are aligned to the start of the tensor and added in
+order, so an update's norm does not depend on how many values are read at a time.
 """
 
 from typing import cast
@@ -28,7 +26,7 @@ _MIN_FP32_SUM, _MAX_FP32_SUM = 2.0**-80, 2.0**112
 
 
 class InvalidUpdate(ValueError):
-    """Why an update is refused: a CamelCase reason, and one sentence for the participant."""
+    """An update must be rejected, for a CamelCase `reason` and with a message for its sender."""
 
     def __init__(self, reason: str, message: str) -> None:
         super().__init__(message)
@@ -57,10 +55,10 @@ def _sum_rows(rows: Array, name: str) -> Array:
         wide = rows[odd].astype(np.float64)
         sums[odd] = exact = np.einsum("ij,ij->i", wide, wide)
         if not np.isfinite(exact).all():
-            raise InvalidUpdate("NotFinite", f"tensor {name[:80]!a} holds NaN or infinity")
+            raise InvalidUpdate("NotFinite", f"tensor {name[:80]!a} contains NaN or infinity")
         if exact.max() > MAX_MAGNITUDE**2 and np.abs(wide).max() > MAX_MAGNITUDE:
             raise InvalidUpdate(
-                "TooLarge", f"tensor {name[:80]!a} holds values beyond {MAX_MAGNITUDE:.1e}"
+                "TooLarge", f"tensor {name[:80]!a} has values above {MAX_MAGNITUDE:.1e}"
             )
     return cast("Array", sums)
 

@@ -1,7 +1,6 @@
-"""Writes which updates were accepted or refused, so briefly that a termination message holds it.
+"""Encodes which updates were accepted or rejected, compactly enough for a termination message.
 
-The operator reads these verdicts from the aggregator's termination message, because the operator
-mounts no volume. Pod logs have no size limit, but reading pod logs needs another permission.
+That message is all the operator can read: it mounts no volume, and may not read pod logs.
 """
 
 import json
@@ -22,10 +21,7 @@ _MARGIN = 400
 
 
 class VerdictsError(FedtrainError):
-    """Too few valid updates are left for an aggregation.
-
-    The operator then decides again how the round goes on, without the refused updates.
-    """
+    """Too few valid updates are left, so the operator must decide how the round continues."""
 
     exit = Exit.VERDICTS
 
@@ -36,10 +32,7 @@ class VerdictsError(FedtrainError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Verdicts:
-    """Which updates were accepted or rejected.
-
-    candidates: (participant, attempt) of each update, in the task's order.
-    """
+    """The verdicts on `candidates`, each a (participant, attempt), in the task's order."""
 
     candidates: Sequence[tuple[str, int]]
     accepted: Sequence[Accepted]
