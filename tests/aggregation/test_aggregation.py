@@ -172,7 +172,7 @@ def test_too_few_accepted_updates_end_in_verdicts_and_publish_nothing(
     ended = federation.run(minimum=4)
     assert ended.code == 66
     assert ended.message.reason == "TooFewAccepted"
-    assert "3 updates were accepted, 4 are needed" in ended.message.message
+    assert "3 of the 4" in ended.message.message
     assert ended.message.result["verdicts"] == "...a"
     assert federation.verdict_on("d", ended.message) == "BaseMismatch"
     assert not (federation.root / "global/1/1").exists()
@@ -307,7 +307,7 @@ def test_a_thousand_verdicts_fit_one_termination_message() -> None:
         ],
     )
     measured = {"digest": DIGEST, "bytes": 10**15, "seconds": 12345.678, "peakMemory": 10**12}
-    sentence = "1000 of 1000 updates became global/123/456"
+    sentence = "published global/123/456 from 1000 of 1000 updates"
     message = Message(message=sentence, result=verdicts.to_result(measured, names))
     decoded = Message.decode(message.encode().decode())
     assert len(message.encode()) <= MESSAGE_LIMIT

@@ -177,7 +177,7 @@ def save(model: dict[str, Any]) -> Callable[[Path], None]:
     ("write", "sentence"),
     [
         (lambda path: None, "does not exist"),
-        (lambda path: path.write_bytes(b"no model"), "has no header|is more than"),
+        (lambda path: path.write_bytes(b"no model"), "has no header|the limit is"),
         (lambda path: path.mkdir(), "model.safetensors and .*index.json do not exist"),
         (os.mkfifo, "is not a regular file"),
         (save({"w": np.array([np.inf])}), "tensor 'w' holds values that are not finite in fp32"),

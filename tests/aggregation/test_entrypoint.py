@@ -1,5 +1,6 @@
 """Tests the exit codes and messages of the aggregator's process, for every kind of failure."""
 
+import re
 from collections.abc import Callable
 from typing import Any
 
@@ -94,11 +95,11 @@ def test_the_log_names_refused_updates(federation: Any, a_delta: Make) -> None:
     federation.with_update("c", a_delta(3), base="sha256:another")
     ended = federation.run()
     assert (
-        "refused c, attempt 1: BaseMismatch: the update is based on 'sha256:another'"
+        "rejected c, attempt 1: BaseMismatch: the update is based on 'sha256:another'"
         in ended.output
     )
-    assert "inspected 3 updates, 2 are valid" in ended.output
-    assert "folded 2 updates with FedAvg" in ended.output
+    assert re.search(r"inspected 3 updates .* 2 valid", ended.output)
+    assert "aggregated 2 updates with FedAvg" in ended.output
 
 
 @pytest.mark.parametrize("digest", ["\ud800", "x\nthe model was replaced"])

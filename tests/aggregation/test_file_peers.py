@@ -112,7 +112,7 @@ def test_a_shard_that_never_starts_is_an_error(tmp_path: Path) -> None:
 def test_a_mark_that_is_no_longer_touched_is_an_error(tmp_path: Path) -> None:
     # Start shard 1 and never end it, as if that shard's process had been killed.
     FilePeers(a_task(), tmp_path, 1).__enter__()
-    with pytest.raises(TryAgain, match="shard 1 of 2 gave no sign of life") as missing:
+    with pytest.raises(TryAgain, match="shard 1 of 2 has sent no heartbeat") as missing:
         shared(FilePeers(a_task(), tmp_path, 0, timeout=0.3))
     assert missing.value.reason == "ShardMissing"
 
@@ -167,7 +167,7 @@ def test_a_restarted_shard_with_another_result_fails(tmp_path: Path) -> None:
         list(pool.map(shared, [FilePeers(a_task(), tmp_path, index) for index in range(2)]))
     claim = Claim(candidate=0, samples=1, digest="sha256:1", size=1)
     for other in (a_report(7), dataclasses.replace(a_report(0), claims=(claim,))):
-        with pytest.raises(TryAgain, match="had another result in an earlier run") as differs:
+        with pytest.raises(TryAgain, match="different result") as differs:
             shared(FilePeers(a_task(), tmp_path, 0), report=other)
         assert differs.value.reason == "ShardDiffers"
 

@@ -143,7 +143,7 @@ def test_fewer_updates_than_the_strategy_needs_end_in_verdicts(
         federation.with_update(name, a_delta(k))
     ended = federation.run(strategy={"name": "Krum", "byzantine": 1})
     assert (ended.code, ended.message.reason) == (66, "TooFewAccepted")
-    assert ended.message.message == "4 updates were accepted, 5 are needed by Krum"
+    assert "4 of the 5 that Krum" in ended.message.message
     assert ended.message.result["verdicts"] == "...."
 
 

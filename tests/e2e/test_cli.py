@@ -51,13 +51,13 @@ def status(seen: tuple[dict, str]) -> dict:
 
 @nightly
 def test_logs_are_followed_from_round_to_round(seen: tuple[dict, str]) -> None:
-    assert seen[1].count("aggregate: folded 3 updates with FedAvg") == 2
+    assert seen[1].count("aggregate: aggregated 3 updates with FedAvg") == 2
 
 
 def test_logs_are_those_of_the_newest_round_and_of_whom_is_asked_for(status: dict) -> None:
     done = fedtrain("logs", "seen", "--role", "aggregate")
     assert done.returncode == 0, done.stderr
-    assert "folded 3 updates with FedAvg" in done.stdout
+    assert "aggregated 3 updates with FedAvg" in done.stdout
     one = fedtrain("logs", "seen", "--round", 1, "--participant", "north", "--role", "train", "-f")
     assert one.returncode == 0, one.stderr
     none = fedtrain("logs", "seen", "--round", 9)

@@ -94,4 +94,4 @@ def test_a_round_of_twenty_with_five_sidecars_each(installed: str, mesh: None) -
         timeout=120,
     )
     assert logs.returncode == 0, logs.stderr
-    assert "folded 20 updates with FedAvg" in logs.stdout
+    assert "aggregated 20 updates with FedAvg" in logs.stdout

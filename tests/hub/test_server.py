@@ -238,7 +238,7 @@ def test_garbage_closes_the_connection_with_one_line_in_the_log(
     assert caller.is_cut_off
     assert shared_hub.operator().heard("prepare/0")
     log = shared_hub.log.read_text()[before:]
-    assert "closed the connection of an unknown caller" in log
+    assert "closed the connection from an unknown caller" in log
     assert "Traceback" not in log
     assert "\x1b" not in log
 

@@ -77,7 +77,7 @@ def test_a_participant_accepts_the_roster_after_a_telephone_call(three, capsys, 
     assert f"fingerprint: {spaced}" in out
     monkeypatch.setenv(IDENTITY_ENV, str(folder))
     assert load_identity("hospital-a", identity.roster.fingerprint) == identity
-    with pytest.raises(ContractError, match="compare the fingerprints") as refused:
+    with pytest.raises(ContractError, match="compare fingerprints") as refused:
         load_identity("hospital-a", "0" * 32)
     assert refused.value.reason == "RosterMismatch"
     with pytest.raises(ContractError, match="belongs to hospital-a, not to university"):
@@ -102,7 +102,7 @@ def test_keys_pressed_before_the_question_do_not_answer_it(three, monkeypatch, e
 def test_a_roster_with_another_key_of_the_participant_is_refused(three, capsys):
     (three / "hospital-a.key").write_text(SecretKey.generate("hospital-a").line)
     assert main(["accept", "roster.json", "--key=hospital-a.key"], ask=lambda _: "yes") == 1
-    assert "another key of hospital-a; do not accept this roster" in capsys.readouterr().err
+    assert "different key for hospital-a; do not accept this roster" in capsys.readouterr().err
 
 
 def test_a_new_roster_has_a_version_that_cannot_be_removed_unnoticed(three):

@@ -98,7 +98,7 @@ def test_logs_are_those_of_the_newest_round_and_the_given_participant(
     out: str, capsys: Said
 ) -> None:
     assert main.main(["logs", out]) == 0
-    assert "folded 3 updates with FedAvg" in capsys.readouterr().out
+    assert "aggregated 3 updates with FedAvg" in capsys.readouterr().out
     words = ["--round", "1", "--participant", "b", "--role", "train"]
     assert main.main(["logs", out, *words]) == 0
     said = capsys.readouterr().out
@@ -169,7 +169,7 @@ def test_a_model_that_was_changed_is_found_out(
     file.write_bytes(changed)
     assert main.main(["models", "verify", str(copy)]) == 1
     said = capfd.readouterr().err
-    assert "is not as it was published: the digest is blake3:" in said
+    assert "failed verification: the digest is blake3:" in said
     assert len(said.splitlines()) == 1
 
 

@@ -141,7 +141,7 @@ def test_a_trained_model_cannot_pose_as_the_initial_one(trained):
 def test_a_replaced_last_model_passes_and_is_reported_as_unsigned(trained, capsys):
     replace_model(trained, 10)
     assert run_verify(trained) == 0
-    assert "Nobody has signed the model of round 10." in capsys.readouterr().out
+    assert "No signature covers the model of round 10." in capsys.readouterr().out
 
 
 def test_a_missing_manifest_is_not_taken_for_an_abandoned_round(trained):
@@ -179,7 +179,7 @@ def test_a_round_whose_sum_was_refused_signs_no_model(federation, monkeypatch, c
     assert run_verify(one) == 0
     said = capsys.readouterr().out
     assert "round 2: no signed updates" in said
-    assert "Nobody has signed the model of round 3 or round 1." in said
+    assert "No signature covers the model of round 3 or round 1." in said
 
 
 def test_a_lineage_in_which_every_sum_is_called_refused_proves_nothing(federation, capsys):

@@ -106,7 +106,7 @@ def test_a_key_holder_opens_one_set_of_a_round(federation):
     one.open(NAMES[0], NAMES[1:3])
     one.open(NAMES[0], NAMES[1:3], attempt=2)  # opening the same updates again is allowed
     one.gather(NAMES[:4], attempt=2)
-    with pytest.raises(ContractError, match="another set of the same round") as refused:
+    with pytest.raises(ContractError, match="different set") as refused:
         one.open(NAMES[0], NAMES[1:3], attempt=3, n=2)
     assert refused.value.reason == "SetChanged"
 
@@ -125,7 +125,7 @@ def test_a_key_holder_opens_no_set_of_two(federation):
     with pytest.raises(VerdictsError, match="2 of the 3"):
         one.gather(NAMES[:2])
     one.gather(NAMES[:2], minimum=2)
-    with pytest.raises(ContractError, match="has 2 updates, and the roster asks for 3"):
+    with pytest.raises(ContractError, match="has 2 updates, but the roster requires 3"):
         one.open(NAMES[0], NAMES[1:3])
 
 
@@ -155,7 +155,7 @@ def test_a_roster_that_does_not_fit_the_training_is_refused_before_the_training(
         with pytest.raises(ContractError) as refused:
             identity.check_sealing(fits | wrong)
         assert refused.value.reason == "RosterMismatch"
-    with pytest.raises(ContractError, match="the training asks for updates in the clear"):
+    with pytest.raises(ContractError, match="does not seal updates"):
         identity.check_sealing(None)
 
 

@@ -1,14 +1,11 @@
-"""The strategies that combine updates, one file for each, named as in the papers.
+"""The aggregation strategies, one file each, named as in their papers.
 
-The function `create_strategy` finds a strategy by name and reads its parameters. A strategy computes the
-model's parameters only, not its buffers. The aggregator averages floating buffers, or applies the
-strategy's coordinatewise rule, such as the median. Integer buffers take the participants' maximum.
-No server step, such as momentum, changes buffers. The module `norm_bound` limits the norm of each
-update, whatever the strategy.
+A strategy computes only the model's parameters, and no server step changes a buffer. Floating-point
+buffers are averaged, or combined by a coordinatewise rule such as the median, and integer buffers
+take the maximum. `norm_bound` clips the updates, whatever the strategy.
 
-The docstring of a strategy's module has the form `Topic: authors define NAME in "title", where
-(arXiv:number), section.`; the generated page docs/reference/formulas.md shows what follows the
-first colon.
+A strategy's module docstring has the form `Topic: authors define NAME in "title", where
+(arXiv:number), section.`, because docs/reference/formulas.md shows what follows the first colon.
 """
 
 from collections.abc import Mapping

@@ -27,15 +27,13 @@ class Needs(enum.Flag):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UpdateStats:
-    """Measurements of the accepted updates, in participant order, in fp64.
+    """Measurements of the accepted updates' parameters after clipping: fp64, in participant order.
 
-    The measurements describe the deltas after norm bounding, and only the deltas' parameters.
-
-    weights: the updates' weights n_k / n, of shape (K,), with a sum of 1. products: the updates'
-    inner products, of shape (K, K), or (K+1, K+1) if the strategy has a `center` slot, whose tensor
-    is the last row. lengths: the length η ‖a‖₁ in each participant's receipt (see
-    `fedtrain.optim.round_length`), of shape (K,), if the strategy `counts_steps`. population: number of
-    participants of the training.
+    Attributes:
+        weights: The updates' weights n_k / n, (K,), which sum to 1.
+        products: Their inner products, (K, K), plus a last row and column for a `center` slot.
+        lengths: Each η ‖a‖₁ (`fedtrain.optim.round_length`), (K,), if the strategy `counts_steps`.
+        population: The number of participants in the training.
     """
 
     weights: Array

@@ -19,14 +19,12 @@ class Bulyan(Strategy):
     """Krum chooses a set S of θ = n - 2f updates, one after another. For each coordinate j, d_j is
     the mean of the β = θ - 2f values in S that are closest to the median of S.
 
-    f is the parameter `byzantine`, the number of Byzantine participants that Bulyan tolerates.
-    Bulyan needs n ≥ 4f + 3 updates. Bulyan ignores sample weights. If Krum's scores are equal,
-    Bulyan chooses the first participant's update. If two values are equally far from the median,
-    Bulyan takes the smaller value.
+    f is `byzantine`, the number of Byzantine participants to tolerate, and Bulyan needs n ≥ 4f + 3
+    updates. It ignores sample weights. Equal Krum scores go to the first participant, and of two
+    values equally far from the median the smaller is taken.
 
-    When Bulyan makes its last choices, fewer updates are left than Krum's definition requires. In
-    Bulyan's last choices, a score is the distance to the closest neighbour, so the two closest
-    updates always have equal scores.
+    For the last choices, fewer updates are left than Krum's definition requires. The score is then
+    the distance to the closest neighbor, so the two closest updates always tie.
     """
 
     name: ClassVar[str] = "Bulyan"

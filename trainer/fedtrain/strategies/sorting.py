@@ -12,7 +12,7 @@ NETWORK_LIMIT = 64
 """Largest number of rows for a sorting network, which is 2 to 10 times faster than column sorts."""
 
 BLOCK = 4096
-"""Columns that `_sort_by_blocks` sorts at a time, so that some hundred rows fit into the CPU's cache."""
+"""Columns that are sorted at a time, so that a few hundred rows fit in the CPU cache."""
 
 
 def sort_rows(rows: list[Array]) -> list[Array]:
