@@ -213,4 +213,4 @@ def test_an_operator_that_dies_again_and_again_changes_nothing(
     disturbed = Play(make(**spec), edits, seed, life, is_behind).played()
     assert disturbed.end() == undisturbed.end()
     # Events may be lost with the operator that should emit them, but no event is repeated or wrong.
-    assert Counter(disturbed.world.events) <= Counter(undisturbed.world.events)
+    assert Counter(disturbed.cluster.events) <= Counter(undisturbed.cluster.events)
