@@ -21,12 +21,12 @@ spec:
     expression: has(oldObject.status) && has(oldObject.status.round)
   validations:
   - expression: object.spec.?parameters == oldObject.spec.?parameters
-    message: 'spec.parameters: is fixed once the training has started; undo the change, or create
-      a new training'
+    message: 'spec.parameters: cannot be changed once the training has started; undo the change, or
+      create a new training'
     reason: Invalid
   - expression: object.spec.?personalization.?fineTune.?parameters == oldObject.spec.?personalization.?fineTune.?parameters
-    message: 'spec.personalization.fineTune.parameters: is fixed once the training has started; undo
-      the change, or create a new training'
+    message: 'spec.personalization.fineTune.parameters: cannot be changed once the training has started;
+      undo the change, or create a new training'
     reason: Invalid
 ---
 apiVersion: admissionregistration.k8s.io/v1

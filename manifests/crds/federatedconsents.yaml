@@ -51,11 +51,10 @@ spec:
           metadata:
             type: object
           spec:
-            description: The decision of the owner, who alone writes it.
+            description: The data owner's decision; only they write it.
             properties:
               allow:
-                description: 'The training''s request that the owner of the data allows. Default:
-                  the owner allows no request, and no pod starts.'
+                description: The request that the owner allows. Without it, no pod starts.
                 properties:
                   training:
                     description: Uid of the training. A new training needs new consent, even if it
@@ -138,14 +137,12 @@ spec:
                     - size
                     type: object
                   roles:
-                    description: 'Tasks that the site may do. Init: the site makes the untrained initial
-                      model. Train: the site trains the global model with its data. Evaluate: the
-                      site measures the global model with its data. Personalize: the site trains and
-                      measures a model that never leaves the site. Open: the site, as a key holder,
-                      opens the sum of a round''s sealed updates. Alone: the site repeats all rounds
-                      on its own data only, as a baseline, and sends just the metrics. Neither Train
-                      nor Personalize covers Alone, so a consent that was given without it needs a
-                      new answer.'
+                    description: 'Tasks that the site may run. Init: create the untrained initial
+                      model. Train: train the global model on the site''s data. Evaluate: measure
+                      it on that data. Personalize: train and measure a model that never leaves the
+                      site. Open: as a key holder, open the sum of a round''s sealed updates. Alone:
+                      repeat all rounds on the site''s data only, as a baseline, and send just the
+                      metrics. Neither Train nor Personalize covers Alone, so it needs its own consent.'
                     items:
                       enum:
                       - Init
@@ -161,8 +158,8 @@ spec:
                     x-kubernetes-list-type: atomic
                   parameters:
                     default: []
-                    description: Names of the parameters that the training script gets. The values
-                      of the parameters may change in each round.
+                    description: Names of the parameters that the script gets. Their values may change
+                      in each round.
                     items:
                       maxLength: 253
                       title: text
@@ -183,9 +180,9 @@ spec:
                         maxItems: 64
                         minItems: 1
                         type: array
-                        description: 'Patterns for the names of the tensors that may leave the site.
-                          The consent covers no training whose spec.exchange.include has a pattern
-                          that the consent lacks. Default: all tensors may leave the site.'
+                        description: Patterns for the tensors that may leave the site. A training
+                          is covered only if every pattern in its spec.exchange.include is listed
+                          here. By default, all tensors may leave.
                         x-kubernetes-list-type: atomic
                       exclude:
                         items:
@@ -196,20 +193,18 @@ spec:
                         maxItems: 64
                         minItems: 1
                         type: array
-                        description: Patterns for the names of the tensors that stay at the site.
-                          The consent covers only trainings whose spec.exchange.exclude has every
-                          pattern of the consent.
+                        description: Patterns for the tensors that must stay at the site. A training
+                          is covered only if its spec.exchange.exclude has all of them.
                         x-kubernetes-list-type: atomic
                     type: object
                   budget:
-                    description: 'The largest privacy budget (epsilon and delta) that the training
-                      may have. The consent covers no training without a privacy budget, or with a
-                      larger epsilon or delta than in `budget`. Default: the training may work without
-                      a privacy budget.'
+                    description: Largest privacy budget that the training may have. A training with
+                      a larger epsilon or delta, or with no budget, is not covered. By default, no
+                      budget is required.
                     properties:
                       epsilon:
-                        description: Largest epsilon of each patient over all rounds. A smaller epsilon
-                          protects patients better, and needs more noise.
+                        description: Maximum epsilon per patient over all rounds. Smaller is more
+                          private and needs more noise.
                         exclusiveMinimum: true
                         maximum: 100
                         type: number
@@ -232,11 +227,10 @@ spec:
                     pattern: ^[0-9a-f]{32}$
                     title: fingerprint of a roster
                     type: string
-                    description: 'Fingerprint of the roster, the list of all participants'' public
-                      keys, for which this site signs its updates. The consent covers no training
-                      with another roster, or without a roster. If the roster names key holders, random
-                      masks hide every update that leaves the site. Default: the training may work
-                      with any roster, or with none.'
+                    description: Fingerprint of the roster (all participants' public keys) for which
+                      this site signs updates. A training with another roster, or with none, is not
+                      covered. If the roster names key holders, every update is masked before it leaves
+                      the site. By default, any roster or none is allowed.
                   most:
                     description: 'The limits for one task of a training at the site: its pods, ranks
                       and resources.'
@@ -255,11 +249,10 @@ spec:
                           accelerator in `resources`, or one rank without accelerators.'
                       resources:
                         default: {}
-                        description: For each resource, the highest limit that a pod of the training
-                          may have. If `resources` names cpu, memory or ephemeral-storage, the training
-                          must set a limit for that resource. Pods may use any amount of cpu, memory
-                          and ephemeral-storage that `resources` does not name. A pod may use GPUs
-                          and other extended resources only if `resources` names them.
+                        description: Highest limit that a pod may have for each resource. If you list
+                          cpu, memory or ephemeral-storage, the training must set a limit for it;
+                          if you do not, pods may use any amount. GPUs and other extended resources
+                          are allowed only if listed.
                         maxProperties: 16
                         type: object
                         additionalProperties:
@@ -277,8 +270,8 @@ spec:
                     maxLength: 35
                     title: time
                     type: string
-                    description: 'Time at which the consent ends. Default: the consent ends when its
-                      FederatedConsent is deleted.'
+                    description: When the consent expires. By default, it lasts until the FederatedConsent
+                      is deleted.
                 required:
                 - training
                 - roles
@@ -289,11 +282,11 @@ spec:
                 pattern: ^[0-9a-f]{8}[-0-9a-z]{0,56}$
                 title: uid of a training
                 type: string
-                description: Uid of a training that the owner refuses. The site's agent does not ask
-                  the owner again about a refused training.
+                description: UID of a training that the owner refuses. The agent does not ask about
+                  it again.
               give:
-                description: Fields that the site adds to the training's request, such as the claim
-                  with its data. The cluster of the training never sees the fields that the site adds.
+                description: What the site adds to the training's request, such as the claim with
+                  its data. The training's cluster never sees these fields.
                 properties:
                   data:
                     description: PersistentVolumeClaim with the data that the participant trains on,
@@ -332,9 +325,9 @@ spec:
                       to round.
                     properties:
                       claimName:
-                        description: Name of the PersistentVolumeClaim for /scratch, in the namespace
-                          of the training. The claim belongs to one participant alone, and all pods
-                          of the participant mount it at the same time.
+                        description: Name of a PersistentVolumeClaim in the training's namespace.
+                          Only this participant may use it, and all of its pods mount it at the same
+                          time.
                         example: hospital-a-data
                         maxLength: 253
                         minLength: 1
@@ -376,18 +369,18 @@ spec:
                         pattern: ^([^./]|[.][^./])[^/]*(/([^./]|[.][^./])[^/]*)*/?$
                         title: relative path without . and ..
                         type: string
-                        description: 'Folder of the base model on the claim `claimName`. Default:
-                          the base model is in the root folder of its claim.'
+                        description: Folder of the base model on the claim. Defaults to the claim's
+                          root.
                     required:
                     - claimName
                     type: object
                   identity:
-                    description: The participant's secret key, and the roster (all participants' public
-                      keys) that the participant has accepted.
+                    description: The participant's secret key, and the roster of public keys that
+                      it has accepted.
                     properties:
                       secretName:
-                        description: Name of the Secret that the participant made from the folder
-                          which `fedtrain keys accept` wrote.
+                        description: Name of a Secret created from the folder that `fedtrain keys
+                          accept` wrote.
                         example: hospital-a-data
                         maxLength: 253
                         minLength: 1
@@ -400,8 +393,8 @@ spec:
                     x-kubernetes-map-type: atomic
                   env:
                     default: {}
-                    description: Environment variables that the site adds to those of the training.
-                      The site's variable replaces a variable of the training with the same name.
+                    description: Environment variables that the site adds. They override those of
+                      the training.
                     maxProperties: 128
                     type: object
                     additionalProperties:
@@ -454,8 +447,8 @@ spec:
                               - Exists
                               - Equal
                               type: string
-                              description: 'Exists: any value of the taint matches. Equal: the taint
-                                must have the value in `value`. `operator` is Equal if left out.'
+                              description: Exists matches any value of the taint, and Equal only `value`.
+                                Equal if left out.
                             value:
                               maxLength: 253
                               title: text
@@ -473,8 +466,8 @@ spec:
                               maximum: 9007199254740991
                               minimum: -9007199254740991
                               type: integer
-                              description: 'Seconds for which the pods tolerate a taint with the effect
-                                NoExecute. Default: the pods tolerate the taint without a time limit.'
+                              description: Seconds for which the pods tolerate a NoExecute taint.
+                                By default, there is no limit.
                           type: object
                         maxItems: 32
                         type: array
@@ -510,19 +503,18 @@ spec:
                     maxLength: 1024
                     minLength: 1
                     type: string
-                    description: 'At a site without Kubernetes: folder in which the command runs.
-                      Default: the folder that the option --scripts of the site''s agent names.'
+                    description: 'Without Kubernetes: working directory of the command. Defaults to
+                      the agent''s --scripts.'
                   baseFolder:
                     maxLength: 1024
                     minLength: 1
                     type: string
-                    description: 'At a site without Kubernetes: folder with the site''s own copy of
-                      the base model, in place of `base`.'
+                    description: 'Without Kubernetes: folder with the site''s copy of the base model,
+                      in place of `base`.'
                 type: object
                 x-kubernetes-validations:
                 - fieldPath: .env
-                  message: a name is not one of an environment variable, or fedtrain sets the variable
-                    itself; use another name
+                  message: a variable's name is invalid, or reserved by fedtrain; use another name
                   rule: '!has(self.env) || self.env.all(name, name.matches(''^[A-Za-z_][A-Za-z0-9_.-]*$'')
                     && !(name in [''HOME'', ''LOCAL_RANK'', ''MASTER_ADDR'', ''MASTER_PORT'', ''RANK'',
                     ''WORLD_SIZE'']) && !name.startsWith(''FEDTRAIN_'') && !name.startsWith(''PET_''))'
@@ -532,8 +524,8 @@ spec:
                   reports may leave.'
                 properties:
                   metrics:
-                    description: Names of the metrics that may leave the site. The site's agent removes
-                      all metrics that `metrics` does not name.
+                    description: Names of the metrics that may leave the site. The agent removes all
+                      others.
                     items:
                       example: accuracy
                       maxLength: 64
@@ -548,14 +540,14 @@ spec:
                 type: object
             type: object
             x-kubernetes-validations:
-            - message: allow and refuse exclude each other; remove one of them
+            - message: allow and refuse are mutually exclusive; remove one
               rule: '!has(self.allow) || !has(self.refuse)'
           status:
             description: The report of the site's agent to the owner of the data.
             properties:
               asked:
-                description: The training's latest request to work with the owner's data. An owner
-                  who copies `asked` to spec.allow allows exactly what the training requests.
+                description: The training's latest request. Copy it to spec.allow to allow exactly
+                  what it asks for.
                 properties:
                   training:
                     description: Uid of the training. A new training needs new consent, even if it
@@ -634,14 +626,12 @@ spec:
                     - size
                     type: object
                   roles:
-                    description: 'Tasks that the site may do. Init: the site makes the untrained initial
-                      model. Train: the site trains the global model with its data. Evaluate: the
-                      site measures the global model with its data. Personalize: the site trains and
-                      measures a model that never leaves the site. Open: the site, as a key holder,
-                      opens the sum of a round''s sealed updates. Alone: the site repeats all rounds
-                      on its own data only, as a baseline, and sends just the metrics. Neither Train
-                      nor Personalize covers Alone, so a consent that was given without it needs a
-                      new answer.'
+                    description: 'Tasks that the site may run. Init: create the untrained initial
+                      model. Train: train the global model on the site''s data. Evaluate: measure
+                      it on that data. Personalize: train and measure a model that never leaves the
+                      site. Open: as a key holder, open the sum of a round''s sealed updates. Alone:
+                      repeat all rounds on the site''s data only, as a baseline, and send just the
+                      metrics. Neither Train nor Personalize covers Alone, so it needs its own consent.'
                     items:
                       enum:
                       - Init
@@ -656,8 +646,8 @@ spec:
                     type: array
                     x-kubernetes-list-type: atomic
                   parameters:
-                    description: Names of the parameters that the training script gets. The values
-                      of the parameters may change in each round.
+                    description: Names of the parameters that the script gets. Their values may change
+                      in each round.
                     items:
                       maxLength: 253
                       title: text
@@ -678,9 +668,9 @@ spec:
                         maxItems: 64
                         minItems: 1
                         type: array
-                        description: 'Patterns for the names of the tensors that may leave the site.
-                          The consent covers no training whose spec.exchange.include has a pattern
-                          that the consent lacks. Default: all tensors may leave the site.'
+                        description: Patterns for the tensors that may leave the site. A training
+                          is covered only if every pattern in its spec.exchange.include is listed
+                          here. By default, all tensors may leave.
                         x-kubernetes-list-type: atomic
                       exclude:
                         items:
@@ -691,20 +681,18 @@ spec:
                         maxItems: 64
                         minItems: 1
                         type: array
-                        description: Patterns for the names of the tensors that stay at the site.
-                          The consent covers only trainings whose spec.exchange.exclude has every
-                          pattern of the consent.
+                        description: Patterns for the tensors that must stay at the site. A training
+                          is covered only if its spec.exchange.exclude has all of them.
                         x-kubernetes-list-type: atomic
                     type: object
                   budget:
-                    description: 'The largest privacy budget (epsilon and delta) that the training
-                      may have. The consent covers no training without a privacy budget, or with a
-                      larger epsilon or delta than in `budget`. Default: the training may work without
-                      a privacy budget.'
+                    description: Largest privacy budget that the training may have. A training with
+                      a larger epsilon or delta, or with no budget, is not covered. By default, no
+                      budget is required.
                     properties:
                       epsilon:
-                        description: Largest epsilon of each patient over all rounds. A smaller epsilon
-                          protects patients better, and needs more noise.
+                        description: Maximum epsilon per patient over all rounds. Smaller is more
+                          private and needs more noise.
                         exclusiveMinimum: true
                         maximum: 100
                         type: number
@@ -727,11 +715,10 @@ spec:
                     pattern: ^[0-9a-f]{32}$
                     title: fingerprint of a roster
                     type: string
-                    description: 'Fingerprint of the roster, the list of all participants'' public
-                      keys, for which this site signs its updates. The consent covers no training
-                      with another roster, or without a roster. If the roster names key holders, random
-                      masks hide every update that leaves the site. Default: the training may work
-                      with any roster, or with none.'
+                    description: Fingerprint of the roster (all participants' public keys) for which
+                      this site signs updates. A training with another roster, or with none, is not
+                      covered. If the roster names key holders, every update is masked before it leaves
+                      the site. By default, any roster or none is allowed.
                   most:
                     description: 'The limits for one task of a training at the site: its pods, ranks
                       and resources.'
@@ -748,11 +735,10 @@ spec:
                         description: 'Largest number of ranks in each pod. Default: one rank for each
                           accelerator in `resources`, or one rank without accelerators.'
                       resources:
-                        description: For each resource, the highest limit that a pod of the training
-                          may have. If `resources` names cpu, memory or ephemeral-storage, the training
-                          must set a limit for that resource. Pods may use any amount of cpu, memory
-                          and ephemeral-storage that `resources` does not name. A pod may use GPUs
-                          and other extended resources only if `resources` names them.
+                        description: Highest limit that a pod may have for each resource. If you list
+                          cpu, memory or ephemeral-storage, the training must set a limit for it;
+                          if you do not, pods may use any amount. GPUs and other extended resources
+                          are allowed only if listed.
                         maxProperties: 16
                         type: object
                         additionalProperties:
@@ -769,8 +755,8 @@ spec:
                     maxLength: 35
                     title: time
                     type: string
-                    description: 'Time at which the consent ends. Default: the consent ends when its
-                      FederatedConsent is deleted.'
+                    description: When the consent expires. By default, it lasts until the FederatedConsent
+                      is deleted.
                 required:
                 - training
                 - roles
@@ -786,8 +772,8 @@ spec:
                 - Over
                 type: string
               refusals:
-                description: The reasons why the site does not start the work, one sentence for each
-                  field that the consent does not cover.
+                description: 'Why the site does not start the work: one message for each field that
+                  is not covered.'
                 items:
                   maxLength: 2048
                   title: text

@@ -49,8 +49,8 @@ spec:
     schema:
       openAPIV3Schema:
         type: object
-        description: FederatedRound, the Kubernetes object in which the operator records one round
-          of a training. `kubectl get fedr` lists the rounds of all trainings.
+        description: FederatedRound, in which the operator records one round of a training (`kubectl
+          get fedr`).
         properties:
           apiVersion:
             type: string
@@ -94,8 +94,8 @@ spec:
                 x-kubernetes-list-type: atomic
               losing:
                 default: {}
-                description: For each participant, the number of rounds in a row, up to the previous
-                  round, in which it failed by its own fault.
+                description: For each participant, the consecutive earlier rounds in which it failed
+                  by its own fault.
                 maxProperties: 1000
                 type: object
                 x-kubernetes-map-type: atomic
@@ -104,10 +104,9 @@ spec:
                   type: integer
               quarantined:
                 default: {}
-                description: For each participant in quarantine, the number of the last round that
-                  does not invite it. A participant stays in `quarantined` until one of its updates
-                  is accepted. A round without enough other participants still invites participants
-                  in quarantine.
+                description: For each quarantined participant, the last round that excludes it. It
+                  stays listed until one of its updates is accepted, and is still invited if a round
+                  has too few others.
                 maxProperties: 1000
                 type: object
                 x-kubernetes-map-type: atomic
@@ -116,8 +115,8 @@ spec:
                   type: integer
               epsilon:
                 default: {}
-                description: For each participant, the privacy budget that each of its patients had
-                  spent in this training when the round began.
+                description: For each participant, the privacy budget per patient spent before this
+                  round.
                 maxProperties: 1000
                 type: object
                 x-kubernetes-map-type: atomic
@@ -126,8 +125,8 @@ spec:
                   type: number
               spent:
                 default: []
-                description: Participants with too little privacy budget left. No later round invites
-                  participants whose budget is spent.
+                description: Participants with too little privacy budget left, which no later round
+                  invites.
                 items:
                   example: hospital-a
                   maxLength: 40
@@ -167,13 +166,13 @@ spec:
                   same global model.
                 properties:
                   reason:
-                    description: 'Why the key holders cannot open the round''s sum: SetChanged, TasksDiffer,
-                      TooFewUpdates or SetInvalid.'
+                    description: 'Why the sum cannot be opened: SetChanged, TasksDiffer, TooFewUpdates
+                      or SetInvalid.'
                     maxLength: 253
                     title: text
                     type: string
                   message:
-                    description: Why the key holders cannot open the round's sum, in a sentence.
+                    description: Human-readable explanation of `reason`.
                     maxLength: 2048
                     title: text
                     type: string
@@ -207,8 +206,8 @@ spec:
                       round.
                     type: number
                   used:
-                    description: Accelerator seconds of the attempts that reported a result; each
-                      attempt's process measures its own duration.
+                    description: Accelerator seconds of the attempts that reported a result, as their
+                      processes measured.
                     type: number
                 type: object
               publishedAt:
@@ -219,8 +218,8 @@ spec:
               quorumAt:
                 format: date-time
                 type: string
-                description: When quorum.minimum participants had reported. The deadline of participants
-                  that have not started counts from quorumAt.
+                description: When the quorum had reported, which starts the deadline of participants
+                  not yet running.
               quorum:
                 description: The values of spec.quorum in all training tasks of a round with sealed
                   updates. They stay the same if you edit spec.quorum, because key holders refuse
@@ -246,8 +245,8 @@ spec:
               notBefore:
                 format: date-time
                 type: string
-                description: When the operator again invites the participants without a usable update,
-                  or again asks missing key holders.
+                description: When the operator next invites failed participants again, or asks missing
+                  key holders.
               prepare:
                 description: The task that makes the participants' folders on the exchange volume.
                 properties:
@@ -292,22 +291,21 @@ spec:
                     title: text
                     type: string
                   reason:
-                    description: 'Why the task makes no progress now: the reason of a failure, of
-                      a rejection, or of pods that cannot start.'
+                    description: 'Why the task is not progressing: it failed, was rejected, or its
+                      pods cannot start.'
                     maxLength: 253
                     title: text
                     type: string
                   message:
-                    description: Why the task makes no progress now, in a sentence.
+                    description: Human-readable explanation of `reason`.
                     maxLength: 2048
                     title: text
                     type: string
                   startedAt:
                     format: date-time
                     type: string
-                    description: When all pods of the task's latest attempt were first ready. With
-                      500 or more invited participants, the operator removes startedAt when the task
-                      is over.
+                    description: When all pods of the latest attempt were first ready. With 500 or
+                      more invited participants, it is removed when the task ends.
                   notBefore:
                     format: date-time
                     type: string
@@ -345,17 +343,16 @@ spec:
                     description: Privacy budget that each patient of the participant has spent in
                       this training so far.
                   metrics:
-                    description: Metrics that the training script reported for the task. If the training
-                      has a privacy budget, the metrics that a participant measures while it trains
-                      never leave the participant.
+                    description: Metrics that the script reported. With a privacy budget, they stay
+                      at the participant.
                     maxProperties: 20
                     type: object
                     additionalProperties:
                       type: number
                 type: object
               prepareGeneration:
-                description: Generation of the FederatedTraining for whose participants the task `prepare`
-                  makes folders.
+                description: Generation of the FederatedTraining for whose participants `prepare`
+                  creates folders.
                 type: integer
               fetch:
                 description: The task that fetches the base model from the Hugging Face Hub, on a
@@ -402,22 +399,21 @@ spec:
                     title: text
                     type: string
                   reason:
-                    description: 'Why the task makes no progress now: the reason of a failure, of
-                      a rejection, or of pods that cannot start.'
+                    description: 'Why the task is not progressing: it failed, was rejected, or its
+                      pods cannot start.'
                     maxLength: 253
                     title: text
                     type: string
                   message:
-                    description: Why the task makes no progress now, in a sentence.
+                    description: Human-readable explanation of `reason`.
                     maxLength: 2048
                     title: text
                     type: string
                   startedAt:
                     format: date-time
                     type: string
-                    description: When all pods of the task's latest attempt were first ready. With
-                      500 or more invited participants, the operator removes startedAt when the task
-                      is over.
+                    description: When all pods of the latest attempt were first ready. With 500 or
+                      more invited participants, it is removed when the task ends.
                   notBefore:
                     format: date-time
                     type: string
@@ -455,9 +451,8 @@ spec:
                     description: Privacy budget that each patient of the participant has spent in
                       this training so far.
                   metrics:
-                    description: Metrics that the training script reported for the task. If the training
-                      has a privacy budget, the metrics that a participant measures while it trains
-                      never leave the participant.
+                    description: Metrics that the script reported. With a privacy budget, they stay
+                      at the participant.
                     maxProperties: 20
                     type: object
                     additionalProperties:
@@ -512,22 +507,21 @@ spec:
                     title: text
                     type: string
                   reason:
-                    description: 'Why the task makes no progress now: the reason of a failure, of
-                      a rejection, or of pods that cannot start.'
+                    description: 'Why the task is not progressing: it failed, was rejected, or its
+                      pods cannot start.'
                     maxLength: 253
                     title: text
                     type: string
                   message:
-                    description: Why the task makes no progress now, in a sentence.
+                    description: Human-readable explanation of `reason`.
                     maxLength: 2048
                     title: text
                     type: string
                   startedAt:
                     format: date-time
                     type: string
-                    description: When all pods of the task's latest attempt were first ready. With
-                      500 or more invited participants, the operator removes startedAt when the task
-                      is over.
+                    description: When all pods of the latest attempt were first ready. With 500 or
+                      more invited participants, it is removed when the task ends.
                   notBefore:
                     format: date-time
                     type: string
@@ -565,9 +559,8 @@ spec:
                     description: Privacy budget that each patient of the participant has spent in
                       this training so far.
                   metrics:
-                    description: Metrics that the training script reported for the task. If the training
-                      has a privacy budget, the metrics that a participant measures while it trains
-                      never leave the participant.
+                    description: Metrics that the script reported. With a privacy budget, they stay
+                      at the participant.
                     maxProperties: 20
                     type: object
                     additionalProperties:
@@ -576,8 +569,8 @@ spec:
               participants:
                 description: The tasks of all invited participants.
                 items:
-                  description: 'One task of a round, which may need several attempts: the work of
-                    a participant, or of fedtrain''s own pods.'
+                  description: One task of a round, run by a participant or by fedtrain itself in
+                    one or more attempts.
                   properties:
                     name:
                       description: Name of the participant that does the task; empty for the preparation
@@ -620,22 +613,21 @@ spec:
                       title: text
                       type: string
                     reason:
-                      description: 'Why the task makes no progress now: the reason of a failure, of
-                        a rejection, or of pods that cannot start.'
+                      description: 'Why the task is not progressing: it failed, was rejected, or its
+                        pods cannot start.'
                       maxLength: 253
                       title: text
                       type: string
                     message:
-                      description: Why the task makes no progress now, in a sentence.
+                      description: Human-readable explanation of `reason`.
                       maxLength: 2048
                       title: text
                       type: string
                     startedAt:
                       format: date-time
                       type: string
-                      description: When all pods of the task's latest attempt were first ready. With
-                        500 or more invited participants, the operator removes startedAt when the
-                        task is over.
+                      description: When all pods of the latest attempt were first ready. With 500
+                        or more invited participants, it is removed when the task ends.
                     notBefore:
                       format: date-time
                       type: string
@@ -674,9 +666,8 @@ spec:
                       description: Privacy budget that each patient of the participant has spent in
                         this training so far.
                     metrics:
-                      description: Metrics that the training script reported for the task. If the
-                        training has a privacy budget, the metrics that a participant measures while
-                        it trains never leave the participant.
+                      description: Metrics that the script reported. With a privacy budget, they stay
+                        at the participant.
                       maxProperties: 20
                       type: object
                       additionalProperties:
@@ -686,10 +677,9 @@ spec:
                 type: array
                 x-kubernetes-list-type: atomic
               candidates:
-                description: The updates that the aggregation reads; the operator writes this list
-                  before the aggregation begins. With 500 or more invited participants, the operator
-                  removes `candidates` when the model is published. The participants' states Accepted
-                  and Rejected then show which updates the aggregation read.
+                description: The updates that the aggregation reads, fixed before it begins. With
+                  500 or more invited participants, the list is removed once the model is published;
+                  the states Accepted and Rejected then show which updates were read.
                 items:
                   description: An update that the aggregation reads, identified by its participant
                     and attempt.
@@ -700,8 +690,8 @@ spec:
                       title: text
                       type: string
                     attempt:
-                      description: Number of the participant's attempt that published the update;
-                        missing for the first attempt.
+                      description: Number of the attempt that published the update; omitted for the
+                        first attempt.
                       type: integer
                   required:
                   - name
@@ -753,22 +743,21 @@ spec:
                     title: text
                     type: string
                   reason:
-                    description: 'Why the task makes no progress now: the reason of a failure, of
-                      a rejection, or of pods that cannot start.'
+                    description: 'Why the task is not progressing: it failed, was rejected, or its
+                      pods cannot start.'
                     maxLength: 253
                     title: text
                     type: string
                   message:
-                    description: Why the task makes no progress now, in a sentence.
+                    description: Human-readable explanation of `reason`.
                     maxLength: 2048
                     title: text
                     type: string
                   startedAt:
                     format: date-time
                     type: string
-                    description: When all pods of the task's latest attempt were first ready. With
-                      500 or more invited participants, the operator removes startedAt when the task
-                      is over.
+                    description: When all pods of the latest attempt were first ready. With 500 or
+                      more invited participants, it is removed when the task ends.
                   notBefore:
                     format: date-time
                     type: string
@@ -806,9 +795,8 @@ spec:
                     description: Privacy budget that each patient of the participant has spent in
                       this training so far.
                   metrics:
-                    description: Metrics that the training script reported for the task. If the training
-                      has a privacy budget, the metrics that a participant measures while it trains
-                      never leave the participant.
+                    description: Metrics that the script reported. With a privacy budget, they stay
+                      at the participant.
                     maxProperties: 20
                     type: object
                     additionalProperties:
@@ -862,22 +850,21 @@ spec:
                       title: text
                       type: string
                     reason:
-                      description: 'Why the task makes no progress now: the reason of a failure, of
-                        a rejection, or of pods that cannot start.'
+                      description: 'Why the task is not progressing: it failed, was rejected, or its
+                        pods cannot start.'
                       maxLength: 253
                       title: text
                       type: string
                     message:
-                      description: Why the task makes no progress now, in a sentence.
+                      description: Human-readable explanation of `reason`.
                       maxLength: 2048
                       title: text
                       type: string
                     startedAt:
                       format: date-time
                       type: string
-                      description: When all pods of the task's latest attempt were first ready. With
-                        500 or more invited participants, the operator removes startedAt when the
-                        task is over.
+                      description: When all pods of the latest attempt were first ready. With 500
+                        or more invited participants, it is removed when the task ends.
                     notBefore:
                       format: date-time
                       type: string
@@ -916,9 +903,8 @@ spec:
                       description: Privacy budget that each patient of the participant has spent in
                         this training so far.
                     metrics:
-                      description: Metrics that the training script reported for the task. If the
-                        training has a privacy budget, the metrics that a participant measures while
-                        it trains never leave the participant.
+                      description: Metrics that the script reported. With a privacy budget, they stay
+                        at the participant.
                       maxProperties: 20
                       type: object
                       additionalProperties:
@@ -941,8 +927,8 @@ spec:
               openingSince:
                 format: date-time
                 type: string
-                description: When key holders were last asked to open the sum of the sealed updates.
-                  The key holders' deadline counts from openingSince.
+                description: When key holders were last asked to open the sum. Their deadline counts
+                  from then.
               aggregation:
                 description: The task that makes the global model from the updates in `candidates`.
                 properties:
@@ -987,22 +973,21 @@ spec:
                     title: text
                     type: string
                   reason:
-                    description: 'Why the task makes no progress now: the reason of a failure, of
-                      a rejection, or of pods that cannot start.'
+                    description: 'Why the task is not progressing: it failed, was rejected, or its
+                      pods cannot start.'
                     maxLength: 253
                     title: text
                     type: string
                   message:
-                    description: Why the task makes no progress now, in a sentence.
+                    description: Human-readable explanation of `reason`.
                     maxLength: 2048
                     title: text
                     type: string
                   startedAt:
                     format: date-time
                     type: string
-                    description: When all pods of the task's latest attempt were first ready. With
-                      500 or more invited participants, the operator removes startedAt when the task
-                      is over.
+                    description: When all pods of the latest attempt were first ready. With 500 or
+                      more invited participants, it is removed when the task ends.
                   notBefore:
                     format: date-time
                     type: string
@@ -1040,9 +1025,8 @@ spec:
                     description: Privacy budget that each patient of the participant has spent in
                       this training so far.
                   metrics:
-                    description: Metrics that the training script reported for the task. If the training
-                      has a privacy budget, the metrics that a participant measures while it trains
-                      never leave the participant.
+                    description: Metrics that the script reported. With a privacy budget, they stay
+                      at the participant.
                     maxProperties: 20
                     type: object
                     additionalProperties:
@@ -1105,7 +1089,7 @@ spec:
                       updates are unknown.
                   normBound:
                     type: number
-                    description: The strategy.normBound to which participants shortened their sealed
+                    description: The strategy.normBound to which participants clipped their sealed
                       updates.
                   roundingError:
                     type: number
@@ -1121,13 +1105,13 @@ spec:
               evaluatingSince:
                 format: date-time
                 type: string
-                description: When the evaluation of the round's global model began. The deadline of
-                  evaluators that have not started counts from evaluatingSince.
+                description: When the evaluation began, which starts the deadline of evaluators not
+                  yet running.
               evaluation:
                 description: The evaluations of this round's global model, one for each evaluator.
                 items:
-                  description: 'One task of a round, which may need several attempts: the work of
-                    a participant, or of fedtrain''s own pods.'
+                  description: One task of a round, run by a participant or by fedtrain itself in
+                    one or more attempts.
                   properties:
                     name:
                       description: Name of the participant that does the task; empty for the preparation
@@ -1170,22 +1154,21 @@ spec:
                       title: text
                       type: string
                     reason:
-                      description: 'Why the task makes no progress now: the reason of a failure, of
-                        a rejection, or of pods that cannot start.'
+                      description: 'Why the task is not progressing: it failed, was rejected, or its
+                        pods cannot start.'
                       maxLength: 253
                       title: text
                       type: string
                     message:
-                      description: Why the task makes no progress now, in a sentence.
+                      description: Human-readable explanation of `reason`.
                       maxLength: 2048
                       title: text
                       type: string
                     startedAt:
                       format: date-time
                       type: string
-                      description: When all pods of the task's latest attempt were first ready. With
-                        500 or more invited participants, the operator removes startedAt when the
-                        task is over.
+                      description: When all pods of the latest attempt were first ready. With 500
+                        or more invited participants, it is removed when the task ends.
                     notBefore:
                       format: date-time
                       type: string
@@ -1224,9 +1207,8 @@ spec:
                       description: Privacy budget that each patient of the participant has spent in
                         this training so far.
                     metrics:
-                      description: Metrics that the training script reported for the task. If the
-                        training has a privacy budget, the metrics that a participant measures while
-                        it trains never leave the participant.
+                      description: Metrics that the script reported. With a privacy budget, they stay
+                        at the participant.
                       maxProperties: 20
                       type: object
                       additionalProperties:
@@ -1279,8 +1261,8 @@ spec:
                     measured it.
                   properties:
                     worst:
-                      description: The worst value of the metric, and its participant. If several
-                        participants have the worst value, the status shows the first by name.
+                      description: The worst value of the metric and its participant; in a tie, the
+                        first by name.
                       properties:
                         name:
                           description: Name of the participant that measured the value.
@@ -1295,8 +1277,8 @@ spec:
                       - value
                       type: object
                     best:
-                      description: The best value of the metric, and its participant. If several participants
-                        have the best value, the status shows the first by name.
+                      description: The best value of the metric and its participant; in a tie, the
+                        first by name.
                       properties:
                         name:
                           description: Name of the participant that measured the value.
@@ -1317,14 +1299,14 @@ spec:
               personalizingSince:
                 format: date-time
                 type: string
-                description: When the participants' fine-tuning of the last global model began. The
-                  deadline of participants that have not started counts from personalizingSince.
+                description: When fine-tuning began, which starts the deadline of participants not
+                  yet running.
               personalization:
-                description: The tasks in which participants fine-tune the last global model, with
-                  the metrics before and after.
+                description: The tasks that fine-tune the last global model, with the metrics before
+                  and after.
                 items:
-                  description: One participant's fine-tuning of the last global model. The field `metrics`
-                    has the participant's metrics after the fine-tuning.
+                  description: One participant's fine-tuning of the last global model; `metrics` are
+                    those afterwards.
                   properties:
                     name:
                       description: Name of the participant that does the task; empty for the preparation
@@ -1367,22 +1349,21 @@ spec:
                       title: text
                       type: string
                     reason:
-                      description: 'Why the task makes no progress now: the reason of a failure, of
-                        a rejection, or of pods that cannot start.'
+                      description: 'Why the task is not progressing: it failed, was rejected, or its
+                        pods cannot start.'
                       maxLength: 253
                       title: text
                       type: string
                     message:
-                      description: Why the task makes no progress now, in a sentence.
+                      description: Human-readable explanation of `reason`.
                       maxLength: 2048
                       title: text
                       type: string
                     startedAt:
                       format: date-time
                       type: string
-                      description: When all pods of the task's latest attempt were first ready. With
-                        500 or more invited participants, the operator removes startedAt when the
-                        task is over.
+                      description: When all pods of the latest attempt were first ready. With 500
+                        or more invited participants, it is removed when the task ends.
                     notBefore:
                       format: date-time
                       type: string
@@ -1421,9 +1402,8 @@ spec:
                       description: Privacy budget that each patient of the participant has spent in
                         this training so far.
                     metrics:
-                      description: Metrics that the training script reported for the task. If the
-                        training has a privacy budget, the metrics that a participant measures while
-                        it trains never leave the participant.
+                      description: Metrics that the script reported. With a privacy budget, they stay
+                        at the participant.
                       maxProperties: 20
                       type: object
                       additionalProperties:
@@ -1494,14 +1474,14 @@ spec:
               aloneSince:
                 format: date-time
                 type: string
-                description: When the baseline Alone began. The deadline of participants that have
-                  not started counts from aloneSince.
+                description: When the baseline Alone began, which starts the deadline of participants
+                  not yet running.
               alone:
                 description: The tasks of the baseline Alone, in the last round, with the metrics
                   of their models.
                 items:
-                  description: 'One task of a round, which may need several attempts: the work of
-                    a participant, or of fedtrain''s own pods.'
+                  description: One task of a round, run by a participant or by fedtrain itself in
+                    one or more attempts.
                   properties:
                     name:
                       description: Name of the participant that does the task; empty for the preparation
@@ -1544,22 +1524,21 @@ spec:
                       title: text
                       type: string
                     reason:
-                      description: 'Why the task makes no progress now: the reason of a failure, of
-                        a rejection, or of pods that cannot start.'
+                      description: 'Why the task is not progressing: it failed, was rejected, or its
+                        pods cannot start.'
                       maxLength: 253
                       title: text
                       type: string
                     message:
-                      description: Why the task makes no progress now, in a sentence.
+                      description: Human-readable explanation of `reason`.
                       maxLength: 2048
                       title: text
                       type: string
                     startedAt:
                       format: date-time
                       type: string
-                      description: When all pods of the task's latest attempt were first ready. With
-                        500 or more invited participants, the operator removes startedAt when the
-                        task is over.
+                      description: When all pods of the latest attempt were first ready. With 500
+                        or more invited participants, it is removed when the task ends.
                     notBefore:
                       format: date-time
                       type: string
@@ -1598,9 +1577,8 @@ spec:
                       description: Privacy budget that each patient of the participant has spent in
                         this training so far.
                     metrics:
-                      description: Metrics that the training script reported for the task. If the
-                        training has a privacy budget, the metrics that a participant measures while
-                        it trains never leave the participant.
+                      description: Metrics that the script reported. With a privacy budget, they stay
+                        at the participant.
                       maxProperties: 20
                       type: object
                       additionalProperties:
@@ -1615,8 +1593,8 @@ spec:
                 title: text
                 type: string
               shares:
-                description: The participants whose updates were accepted, with their samples and
-                  shares, shortened for a column of `kubectl get`.
+                description: The accepted participants with their samples and shares, shortened for
+                  `kubectl get`.
                 maxLength: 253
                 title: text
                 type: string
@@ -1627,7 +1605,7 @@ spec:
                 type: string
               worst:
                 description: The evaluator with the worst value of the metric in `score`, if there
-                  are several evaluators.
+                  are several.
                 maxLength: 253
                 title: text
                 type: string

@@ -37,8 +37,7 @@ spec:
     schema:
       openAPIV3Schema:
         type: object
-        description: A cluster or machine of an owner of data, whose agent connects to this cluster's
-          gateway.
+        description: A data owner's cluster or machine, whose agent connects to this cluster's gateway.
         properties:
           apiVersion:
             type: string
@@ -49,13 +48,13 @@ spec:
           metadata:
             type: object
           spec:
-            description: A cluster or machine of an owner of data, whose agent connects to this cluster's
+            description: A data owner's cluster or machine, whose agent connects to this cluster's
               gateway.
             properties:
               keys:
-                description: SHA-256 digests of the keys with which the site may connect. A site may
-                  have two keys, so that its owner can replace a key. After a digest is removed from
-                  `keys`, the gateway refuses the next request with that key.
+                description: SHA-256 digests of the keys with which the site may connect; list two
+                  while you rotate a key. Once you remove a digest, the gateway rejects the next request
+                  with that key.
                 items:
                   example: sha256:0000000000000000000000000000000000000000000000000000000000000000
                   maxLength: 71

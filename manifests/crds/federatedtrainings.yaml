@@ -57,10 +57,10 @@ spec:
           metadata:
             type: object
           spec:
-            description: The training that is wanted.
+            description: Desired state of the training.
             properties:
               rounds:
-                description: Largest number of rounds of the training.
+                description: Maximum number of rounds.
                 maximum: 10000
                 minimum: 1
                 type: integer
@@ -72,8 +72,7 @@ spec:
                     maxLength: 512
                     minLength: 1
                     type: string
-                    description: Container image of the user, with the script, torch and the fedtrain
-                      SDK.
+                    description: Container image with your script, PyTorch and the fedtrain SDK.
                   imagePullPolicy:
                     enum:
                     - Always
@@ -110,7 +109,7 @@ spec:
                     minItems: 1
                     type: array
                     description: Command that runs on each node, for example [torchrun, train.py].
-                      The command reads the number of nodes and processes from the environment.
+                      The numbers of nodes and processes are passed in the environment.
                     x-kubernetes-list-type: atomic
                   args:
                     items:
@@ -123,12 +122,11 @@ spec:
                     x-kubernetes-list-type: atomic
                   env:
                     items:
-                      description: An environment variable of the trainer. The API server refuses
-                        names of variables that fedtrain sets itself.
+                      description: An environment variable of the trainer.
                       properties:
                         name:
-                          description: Name of the environment variable. The API server refuses names
-                            of variables that torchrun and fedtrain read.
+                          description: Name of the variable. Names that torchrun or fedtrain set are
+                            not allowed.
                           example: NCCL_DEBUG
                           maxLength: 128
                           pattern: ^[A-Za-z_][A-Za-z0-9_.-]*$
@@ -197,7 +195,7 @@ spec:
                               type: object
                           type: object
                           x-kubernetes-validations:
-                          - message: give exactly one of secretKeyRef, configMapKeyRef
+                          - message: set exactly one of secretKeyRef, configMapKeyRef
                             rule: '[has(self.secretKeyRef), has(self.configMapKeyRef)].exists_one(given,
                               given)'
                       required:
@@ -236,7 +234,7 @@ spec:
                       requests:
                         maxProperties: 16
                         type: object
-                        description: Smallest amount of each resource that a pod gets.
+                        description: Minimum amount of each resource that a pod needs.
                         additionalProperties:
                           anyOf:
                           - type: integer
@@ -247,8 +245,8 @@ spec:
                       limits:
                         maxProperties: 16
                         type: object
-                        description: Largest amount of each resource that a pod gets. Give the number
-                          of accelerators, such as GPUs, in `limits`.
+                        description: Maximum amount of each resource that a pod may use. Set the number
+                          of GPUs here.
                         additionalProperties:
                           anyOf:
                           - type: integer
@@ -279,8 +277,8 @@ spec:
                           - Exists
                           - Equal
                           type: string
-                          description: 'Exists: any value of the taint matches. Equal: the taint must
-                            have the value in `value`. `operator` is Equal if left out.'
+                          description: Exists matches any value of the taint, and Equal only `value`.
+                            Equal if left out.
                         value:
                           maxLength: 253
                           title: text
@@ -298,8 +296,8 @@ spec:
                           maximum: 9007199254740991
                           minimum: -9007199254740991
                           type: integer
-                          description: 'Seconds for which the pods tolerate a taint with the effect
-                            NoExecute. Default: the pods tolerate the taint without a time limit.'
+                          description: Seconds for which the pods tolerate a NoExecute taint. By default,
+                            there is no limit.
                       type: object
                     maxItems: 32
                     type: array
@@ -342,18 +340,17 @@ spec:
                         type: string
                       mode:
                         default: Preferred
-                        description: 'Required: the pods wait for nodes that are near each other.
-                          Preferred: the pods also start on distant nodes.'
+                        description: 'Required: the pods wait for nearby nodes. Preferred: they also
+                          start on distant ones.'
                         enum:
                         - Required
                         - Preferred
                         type: string
                       by:
                         default: Scheduler
-                        description: 'Scheduler: the scheduler places the pods by pod affinity. Queue:
-                          the topology-aware scheduling of Kueue places the pods; for this, the training
-                          needs scheduling.queueName. For Queue, the topology of Kueue''s ResourceFlavor
-                          must have the node label as a level.'
+                        description: 'Scheduler: use pod affinity. Queue: use Kueue''s topology-aware
+                          scheduling, which needs scheduling.queueName and a ResourceFlavor whose
+                          topology has the node label as a level.'
                         enum:
                         - Scheduler
                         - Queue
@@ -384,9 +381,9 @@ spec:
                     pattern: ^([0-9]{1,5}h)?([0-9]{1,6}m)?([0-9]{1,8}s)?$
                     title: duration
                     type: string
-                    description: 'Longest time that a rank may take for a step (rnd.step). If a rank
-                      takes longer than hangTimeout, its attempt fails, and the message names the
-                      rank. Default: a step may take any time.'
+                    description: Longest time that a rank may take for one step (rnd.step). After
+                      that, the attempt fails with a message that names the rank. By default, there
+                      is no limit.
                   volumes:
                     items:
                       description: A volume, mounted at one path, from exactly one source in the namespace
@@ -469,8 +466,8 @@ spec:
                           properties:
                             medium:
                               default: ''
-                              description: 'Storage medium. Memory: the volume is a tmpfs, whose files
-                                count as memory of the container.'
+                              description: 'Storage medium. Memory: a tmpfs, whose files count as
+                                the container''s memory.'
                               enum:
                               - ''
                               - Memory
@@ -490,7 +487,7 @@ spec:
                       - mountPath
                       type: object
                       x-kubernetes-validations:
-                      - message: give exactly one of persistentVolumeClaim, configMap, secret, emptyDir
+                      - message: set exactly one of persistentVolumeClaim, configMap, secret, emptyDir
                         rule: '[has(self.persistentVolumeClaim), has(self.configMap), has(self.secret),
                           has(self.emptyDir)].exists_one(given, given)'
                       - fieldPath: .mountPath
@@ -504,8 +501,7 @@ spec:
                     x-kubernetes-list-map-keys:
                     - name
                     x-kubernetes-list-type: map
-                    description: Volumes of the user that the pods mount, in addition to those that
-                      fedtrain mounts itself.
+                    description: Volumes to mount in addition to those that fedtrain mounts itself.
                 type: object
                 x-kubernetes-validations:
                 - fieldPath: .hangTimeout
@@ -554,12 +550,12 @@ spec:
                         exclusiveMinimum: true
                         maximum: 0.5
                         type: number
-                        description: Share of the records in `files` that is kept for evaluation.
-                          A record stays on its side when the files grow.
+                        description: Fraction of the records in `files` to hold out for evaluation.
+                          A record stays in its split when the files grow.
                         minimum: 0
                       columns:
-                        description: Which columns of the data hold what. You need this only for columns
-                          with other names than the usual ones.
+                        description: Which columns of the data hold what. Needed only if they do not
+                          have the usual names.
                         properties:
                           messages:
                             maxLength: 256
@@ -600,8 +596,7 @@ spec:
                               records of a patient together, and holdOut never splits them.
                         type: object
                         x-kubernetes-validations:
-                        - message: records have one shape; name either messages, or prompt and completion,
-                            or text
+                        - message: name only one of messages, prompt and completion, or text
                           rule: '(has(self.messages) ? 1 : 0) + (has(self.text) ? 1 : 0) + (has(self.prompt)
                             || has(self.completion) ? 1 : 0) <= 1'
                       oneRecordPerPatient:
@@ -613,7 +608,7 @@ spec:
                     - files
                     type: object
                     x-kubernetes-validations:
-                    - message: testFiles and holdOut exclude each other; remove one of them
+                    - message: testFiles and holdOut are mutually exclusive; remove one
                       rule: '!has(self.testFiles) || !has(self.holdOut)'
                   systemPrompt:
                     maxLength: 4000
@@ -642,8 +637,8 @@ spec:
                     pattern: ^([0-9]{1,5}h)?([0-9]{1,6}m)?([0-9]{1,8}s)?$
                     title: duration
                     type: string
-                    description: 'How long each participant trains in each round, so that a slow one
-                      holds nobody up. It finishes the step that it has begun. Needs weight.by: Tokens.'
+                    description: 'Training time per round, so that a slow participant does not delay
+                      the others. The step in progress is finished. Requires weight.by: Tokens.'
                   batchSize:
                     default: 8
                     description: Records in one optimizer step, over all processes of a participant.
@@ -677,14 +672,14 @@ spec:
                     type: string
                   warmup:
                     default: 0.0
-                    description: Share of all rounds' steps, or of their duration, in which the learning
-                      rate rises to its peak.
+                    description: Fraction of the steps (or time) of all rounds in which the learning
+                      rate warms up.
                     maximum: 1
                     minimum: 0
                     type: number
                   maxLength:
                     default: 1024
-                    description: Number of tokens at which a record is cut.
+                    description: Number of tokens at which a record is truncated.
                     maximum: 1048576
                     minimum: 2
                     title: number of tokens
@@ -734,10 +729,10 @@ spec:
                 - data
                 type: object
                 x-kubernetes-validations:
-                - message: steps and epochs exclude each other; remove one of them
+                - message: steps and epochs are mutually exclusive; remove one
                   rule: '!has(self.steps) || !has(self.epochs)'
                 - fieldPath: .duration
-                  message: takes the place of steps and epochs; remove it, or remove them
+                  message: replaces steps and epochs; remove either it or them
                   rule: '!has(self.duration) || !(has(self.steps) || has(self.epochs))'
                 - fieldPath: .duration
                   message: leaves no time to train; use 1s or more
@@ -746,13 +741,13 @@ spec:
                   message: does not work with fsdp; remove one of them
                   rule: '!has(self.quantization) || !self.fsdp'
               participants:
-                description: The owners of data, each with a name of its own.
+                description: The data owners, each with a unique name.
                 items:
-                  description: 'A participant: an owner of data, whose pods train the model.'
+                  description: A data owner whose pods train the model.
                   properties:
                     name:
-                      description: Name of the participant, which also appears in the names of folders,
-                        in rounds and in metrics.
+                      description: Name of the participant, as it appears in folder names, rounds
+                        and metrics.
                       example: hospital-a
                       maxLength: 40
                       minLength: 1
@@ -766,9 +761,9 @@ spec:
                       pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
                       title: name of lower-case letters, digits and -
                       type: string
-                      description: 'Name of the FederatedSite where the participant trains, such as
-                        its own cluster. The site itself chooses the data, the scratch volume and
-                        the nodes. Default: the participant trains in this cluster.'
+                      description: Name of the FederatedSite where the participant trains. The site
+                        chooses the data, scratch volume and nodes itself. By default, the participant
+                        trains in this cluster.
                     trainer:
                       description: Fields of the participant's trainer that differ from spec.trainer.
                       properties:
@@ -776,8 +771,8 @@ spec:
                           maxLength: 512
                           minLength: 1
                           type: string
-                          description: Container image of the user, with the script, torch and the
-                            fedtrain SDK.
+                          description: Container image with your script, PyTorch and the fedtrain
+                            SDK.
                         imagePullPolicy:
                           enum:
                           - Always
@@ -815,7 +810,7 @@ spec:
                           minItems: 1
                           type: array
                           description: Command that runs on each node, for example [torchrun, train.py].
-                            The command reads the number of nodes and processes from the environment.
+                            The numbers of nodes and processes are passed in the environment.
                           x-kubernetes-list-type: atomic
                         args:
                           items:
@@ -828,12 +823,11 @@ spec:
                           x-kubernetes-list-type: atomic
                         env:
                           items:
-                            description: An environment variable of the trainer. The API server refuses
-                              names of variables that fedtrain sets itself.
+                            description: An environment variable of the trainer.
                             properties:
                               name:
-                                description: Name of the environment variable. The API server refuses
-                                  names of variables that torchrun and fedtrain read.
+                                description: Name of the variable. Names that torchrun or fedtrain
+                                  set are not allowed.
                                 example: NCCL_DEBUG
                                 maxLength: 128
                                 pattern: ^[A-Za-z_][A-Za-z0-9_.-]*$
@@ -903,7 +897,7 @@ spec:
                                     type: object
                                 type: object
                                 x-kubernetes-validations:
-                                - message: give exactly one of secretKeyRef, configMapKeyRef
+                                - message: set exactly one of secretKeyRef, configMapKeyRef
                                   rule: '[has(self.secretKeyRef), has(self.configMapKeyRef)].exists_one(given,
                                     given)'
                             required:
@@ -943,7 +937,7 @@ spec:
                             requests:
                               maxProperties: 16
                               type: object
-                              description: Smallest amount of each resource that a pod gets.
+                              description: Minimum amount of each resource that a pod needs.
                               additionalProperties:
                                 anyOf:
                                 - type: integer
@@ -954,8 +948,8 @@ spec:
                             limits:
                               maxProperties: 16
                               type: object
-                              description: Largest amount of each resource that a pod gets. Give the
-                                number of accelerators, such as GPUs, in `limits`.
+                              description: Maximum amount of each resource that a pod may use. Set
+                                the number of GPUs here.
                               additionalProperties:
                                 anyOf:
                                 - type: integer
@@ -986,8 +980,8 @@ spec:
                                 - Exists
                                 - Equal
                                 type: string
-                                description: 'Exists: any value of the taint matches. Equal: the taint
-                                  must have the value in `value`. `operator` is Equal if left out.'
+                                description: Exists matches any value of the taint, and Equal only
+                                  `value`. Equal if left out.
                               value:
                                 maxLength: 253
                                 title: text
@@ -1005,9 +999,8 @@ spec:
                                 maximum: 9007199254740991
                                 minimum: -9007199254740991
                                 type: integer
-                                description: 'Seconds for which the pods tolerate a taint with the
-                                  effect NoExecute. Default: the pods tolerate the taint without a
-                                  time limit.'
+                                description: Seconds for which the pods tolerate a NoExecute taint.
+                                  By default, there is no limit.
                             type: object
                           maxItems: 32
                           type: array
@@ -1050,18 +1043,17 @@ spec:
                               type: string
                             mode:
                               default: Preferred
-                              description: 'Required: the pods wait for nodes that are near each other.
-                                Preferred: the pods also start on distant nodes.'
+                              description: 'Required: the pods wait for nearby nodes. Preferred: they
+                                also start on distant ones.'
                               enum:
                               - Required
                               - Preferred
                               type: string
                             by:
                               default: Scheduler
-                              description: 'Scheduler: the scheduler places the pods by pod affinity.
-                                Queue: the topology-aware scheduling of Kueue places the pods; for
-                                this, the training needs scheduling.queueName. For Queue, the topology
-                                of Kueue''s ResourceFlavor must have the node label as a level.'
+                              description: 'Scheduler: use pod affinity. Queue: use Kueue''s topology-aware
+                                scheduling, which needs scheduling.queueName and a ResourceFlavor
+                                whose topology has the node label as a level.'
                               enum:
                               - Scheduler
                               - Queue
@@ -1092,9 +1084,9 @@ spec:
                           pattern: ^([0-9]{1,5}h)?([0-9]{1,6}m)?([0-9]{1,8}s)?$
                           title: duration
                           type: string
-                          description: 'Longest time that a rank may take for a step (rnd.step). If
-                            a rank takes longer than hangTimeout, its attempt fails, and the message
-                            names the rank. Default: a step may take any time.'
+                          description: Longest time that a rank may take for one step (rnd.step).
+                            After that, the attempt fails with a message that names the rank. By default,
+                            there is no limit.
                         volumes:
                           items:
                             description: A volume, mounted at one path, from exactly one source in
@@ -1177,8 +1169,8 @@ spec:
                                 properties:
                                   medium:
                                     default: ''
-                                    description: 'Storage medium. Memory: the volume is a tmpfs, whose
-                                      files count as memory of the container.'
+                                    description: 'Storage medium. Memory: a tmpfs, whose files count
+                                      as the container''s memory.'
                                     enum:
                                     - ''
                                     - Memory
@@ -1198,7 +1190,7 @@ spec:
                             - mountPath
                             type: object
                             x-kubernetes-validations:
-                            - message: give exactly one of persistentVolumeClaim, configMap, secret,
+                            - message: set exactly one of persistentVolumeClaim, configMap, secret,
                                 emptyDir
                               rule: '[has(self.persistentVolumeClaim), has(self.configMap), has(self.secret),
                                 has(self.emptyDir)].exists_one(given, given)'
@@ -1213,8 +1205,8 @@ spec:
                           x-kubernetes-list-map-keys:
                           - name
                           x-kubernetes-list-type: map
-                          description: Volumes of the user that the pods mount, in addition to those
-                            that fedtrain mounts itself.
+                          description: Volumes to mount in addition to those that fedtrain mounts
+                            itself.
                       type: object
                       x-kubernetes-map-type: atomic
                       x-kubernetes-validations:
@@ -1226,8 +1218,8 @@ spec:
                       description: The recipe's settings that differ for one participant.
                       properties:
                         columns:
-                          description: The participant's own columns, in place of recipe.data.columns.
-                            Without a `patient` of its own, it keeps the shared one.
+                          description: Replaces recipe.data.columns, but keeps the shared `patient`
+                            unless it sets its own.
                           properties:
                             messages:
                               maxLength: 256
@@ -1268,8 +1260,7 @@ spec:
                                 all records of a patient together, and holdOut never splits them.
                           type: object
                           x-kubernetes-validations:
-                          - message: records have one shape; name either messages, or prompt and completion,
-                              or text
+                          - message: name only one of messages, prompt and completion, or text
                             rule: '(has(self.messages) ? 1 : 0) + (has(self.text) ? 1 : 0) + (has(self.prompt)
                               || has(self.completion) ? 1 : 0) <= 1'
                         microBatchSize:
@@ -1277,8 +1268,8 @@ spec:
                           minimum: 1
                           title: number of records
                           type: integer
-                          description: The participant's own value for recipe.microBatchSize, such
-                            as a smaller one for a GPU with less memory.
+                          description: Overrides recipe.microBatchSize, for example for a GPU with
+                            less memory.
                       type: object
                       x-kubernetes-map-type: atomic
                     data:
@@ -1314,13 +1305,13 @@ spec:
                           && self.mountPath != '/tmp' && !self.mountPath.startsWith('/tmp/') && self.mountPath
                           != '/scratch' && !self.mountPath.startsWith('/scratch/')
                     scratch:
-                      description: 'Volume on which the training script''s state (rnd.state) outlives
-                        the participant''s pods. Default: rnd.state is lost with the pods.'
+                      description: Volume that keeps the script's state (rnd.state), which otherwise
+                        ends with the pods.
                       properties:
                         claimName:
-                          description: Name of the PersistentVolumeClaim for /scratch, in the namespace
-                            of the training. The claim belongs to one participant alone, and all pods
-                            of the participant mount it at the same time.
+                          description: Name of a PersistentVolumeClaim in the training's namespace.
+                            Only this participant may use it, and all of its pods mount it at the
+                            same time.
                           example: hospital-a-data
                           maxLength: 253
                           minLength: 1
@@ -1332,12 +1323,12 @@ spec:
                       type: object
                       x-kubernetes-map-type: atomic
                     identity:
-                      description: The participant's secret key, and the roster (all participants'
-                        public keys) that the participant has accepted.
+                      description: The participant's secret key, and the roster of public keys that
+                        it has accepted.
                       properties:
                         secretName:
-                          description: Name of the Secret that the participant made from the folder
-                            which `fedtrain keys accept` wrote.
+                          description: Name of a Secret created from the folder that `fedtrain keys
+                            accept` wrote.
                           example: hospital-a-data
                           maxLength: 253
                           minLength: 1
@@ -1349,8 +1340,8 @@ spec:
                       type: object
                       x-kubernetes-map-type: atomic
                     base:
-                      description: 'The participant''s own copy of model.base. Default: the participant
-                        mounts the claim in model.base.'
+                      description: The participant's own copy of model.base. By default, it mounts
+                        the claim named there.
                       properties:
                         claimName:
                           description: Name of the PersistentVolumeClaim with the base model, in the
@@ -1368,8 +1359,8 @@ spec:
                           pattern: ^([^./]|[.][^./])[^/]*(/([^./]|[.][^./])[^/]*)*/?$
                           title: relative path without . and ..
                           type: string
-                          description: 'Folder of the base model on the claim `claimName`. Default:
-                            the base model is in the root folder of its claim.'
+                          description: Folder of the base model on the claim. Defaults to the claim's
+                            root.
                       required:
                       - claimName
                       type: object
@@ -1378,9 +1369,8 @@ spec:
                       minimum: 1
                       title: rank
                       type: integer
-                      description: 'Rank of the participant''s adapter, at most adapters.rank. The
-                        participant gets the global adapter, reduced to the rank adapterRank. Default:
-                        adapters.rank.'
+                      description: Rank of the participant's adapter, to which the global adapter
+                        is reduced for it. It cannot exceed adapters.rank, which is the default.
                   required:
                   - name
                   type: object
@@ -1397,9 +1387,8 @@ spec:
                 - name
                 x-kubernetes-list-type: map
               exchange:
-                description: The volume through which pods exchange models and updates, and the tensors
-                  that they exchange. Name an existing PersistentVolumeClaim for the exchange, or
-                  give the size of a new one.
+                description: The shared volume for models and updates, and which tensors are exchanged.
+                  Name an existing PersistentVolumeClaim, or give the size of a new one.
                 properties:
                   claimName:
                     example: hospital-a-data
@@ -1417,9 +1406,8 @@ spec:
                     maxLength: 32
                     pattern: ^([0-9]+([.][0-9]*)?|[.][0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,3})?$
                     x-kubernetes-int-or-string: true
-                    description: Size of the claim that the operator creates for the exchange volume.
-                      The claim of the exchange volume outlives the training, because the trained
-                      model is on this volume.
+                    description: Size of the claim to create. The claim outlives the training, because
+                      it holds the model.
                   storageClassName:
                     example: hospital-a-data
                     maxLength: 253
@@ -1427,13 +1415,12 @@ spec:
                     pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
                     title: name of a Kubernetes object
                     type: string
-                    description: 'Storage class of the claim that the operator creates for the exchange
-                      volume. Default: the cluster''s default storage class.'
+                    description: Storage class of the claim to create. Defaults to the cluster's default
+                      storage class.
                   accessModes:
                     default:
                     - ReadWriteMany
-                    description: Access modes of the claim that the operator creates for the exchange
-                      volume.
+                    description: Access modes of the claim to create.
                     items:
                       enum:
                       - ReadWriteOnce
@@ -1453,9 +1440,9 @@ spec:
                     maxItems: 64
                     minItems: 1
                     type: array
-                    description: 'Patterns (*, ?, [abc]) for the names of the tensors that participants
-                      exchange. Tensors that match no pattern stay with each participant and are never
-                      on the exchange volume. Default: participants exchange all tensors.'
+                    description: Patterns (*, ?, [abc]) for the names of the tensors to exchange.
+                      Other tensors stay with each participant and never reach the exchange volume.
+                      By default, all tensors are exchanged.
                     x-kubernetes-list-type: atomic
                   exclude:
                     items:
@@ -1466,17 +1453,16 @@ spec:
                     maxItems: 64
                     minItems: 1
                     type: array
-                    description: Patterns for the names of tensors that stay with each participant
-                      although `include` selects them.
+                    description: Patterns for tensors that stay with each participant even if `include`
+                      matches them.
                     x-kubernetes-list-type: atomic
                 type: object
                 x-kubernetes-validations:
-                - message: give either the claimName of an existing claim, or the size of a new one
+                - message: set either claimName (existing claim) or size (new claim)
                   rule: has(self.claimName) != has(self.size)
                 example: '{size: 10Gi}'
               stop:
-                description: End the training before its last round, depending on a metric that the
-                  evaluation reports.
+                description: Stop the training early, based on a metric that the evaluation reports.
                 properties:
                   metric:
                     description: 'Name of the metric: a key of what the script''s evaluate() returns.'
@@ -1493,20 +1479,18 @@ spec:
                     maximum: 1000
                     minimum: 1
                     type: integer
-                    description: Number of evaluations in a row without a new best value of the metric,
-                      after which the training ends.
+                    description: Stop after this many consecutive evaluations without a new best value.
                   mode:
                     enum:
                     - Max
                     - Min
                     type: string
-                    description: 'Whether a larger (Max) or a smaller (Min) value of the metric is
-                      better. Default: the mode is Min for the metrics in evaluation.lessIsBetter,
-                      and Max for all other metrics.'
+                    description: Whether larger (Max) or smaller (Min) is better. Defaults to Min
+                      for the metrics in evaluation.lessIsBetter, and to Max for all others.
                   of:
                     default: Mean
-                    description: 'Value of the metric that can end the training: the weighted mean
-                      over the evaluators, or the worst or best value of an evaluator.'
+                    description: 'Which value counts: the weighted mean over the evaluators, or the
+                      worst or best of them.'
                     enum:
                     - Mean
                     - Worst
@@ -1516,21 +1500,20 @@ spec:
                 - metric
                 type: object
                 x-kubernetes-validations:
-                - message: gives no reason to stop; add target, patience, or both
+                - message: has no stopping condition; add target, patience, or both
                   rule: has(self.target) || has(self.patience)
               privacy:
                 description: Protection of the patients whose data trains the model.
                 properties:
                   budget:
-                    description: The most that the whole training may reveal about each patient, as
-                      (epsilon, delta) differential privacy. Each participant adds noise to its training
-                      and counts how much of the budget its patients have spent. A participant trains
-                      no further once the budget is spent. The participants' metrics have no noise,
-                      so they stay on their scratch volumes, also those of evaluations.
+                    description: The (epsilon, delta) differential privacy guarantee for each patient
+                      over the whole training. Each participant trains with DP-SGD, tracks what it
+                      has spent, and stops when the budget is used up. Metrics have no noise, so they
+                      stay on its scratch volume, even those of evaluations.
                     properties:
                       epsilon:
-                        description: Largest epsilon of each patient over all rounds. A smaller epsilon
-                          protects patients better, and needs more noise.
+                        description: Maximum epsilon per patient over all rounds. Smaller is more
+                          private and needs more noise.
                         exclusiveMinimum: true
                         maximum: 100
                         type: number
@@ -1553,10 +1536,9 @@ spec:
                     pattern: ^[0-9a-f]{32}$
                     title: fingerprint of a roster
                     type: string
-                    description: Fingerprint of the roster, the list of all participants' public keys.
-                      The command `fedtrain keys roster` prints the fingerprint. With a roster, every
-                      participant signs its updates, and `fedtrain models verify` finds the participants
-                      that made a model.
+                    description: Fingerprint of the roster (all participants' public keys), as `fedtrain
+                      keys roster` prints it. With a roster, participants sign their updates, and
+                      `fedtrain models verify` shows who contributed to a model.
                   keyHolders:
                     items:
                       example: hospital-a
@@ -1577,7 +1559,7 @@ spec:
                       a single update. Default: updates are not sealed.'
                 type: object
                 x-kubernetes-validations:
-                - message: protects nothing; add a budget, a roster, or both
+                - message: is empty; add a budget, a roster, or both
                   rule: has(self.budget) || has(self.roster)
                 - fieldPath: .keyHolders
                   message: key holders need the keys of all participants; add the roster
@@ -1590,17 +1572,15 @@ spec:
                   name:
                     default: FedAvg
                     description: 'Name of the strategy. FedAvg: the weighted mean of the updates (McMahan
-                      and others 2017). FedProx: the weighted mean, with participants held near the
-                      global model (Li and others 2020). SCAFFOLD: control variates correct the participants''
-                      steps (Karimireddy and others 2020). FedNova: the aggregator normalises updates
-                      by the number of the participants'' steps (Wang and others 2020). FedAvgM, FedAdam,
-                      FedYogi, FedAdagrad: the aggregator applies the mean update with an optimizer
-                      (Hsu and others 2019, Reddi and others 2021). DiLoCo: the aggregator applies
-                      the mean update with Nesterov momentum (Douillard and others 2023). Median,
-                      TrimmedMean (Yin and others 2018), Krum, MultiKrum (Blanchard and others 2017)
-                      and Bulyan (El Mhamdi and others 2018) resist malicious participants. GeometricMedian
-                      (Pillutla and others 2022) and CenteredClipping (Karimireddy and others 2021)
-                      also resist malicious participants.'
+                      et al. 2017). FedProx: the same, with participants held near the global model
+                      (Li et al. 2020). SCAFFOLD: control variates correct the local steps (Karimireddy
+                      et al. 2020). FedNova: updates are normalized by their number of steps (Wang
+                      et al. 2020). FedAvgM, FedAdam, FedYogi, FedAdagrad: a server optimizer applies
+                      the mean update (Hsu et al. 2019, Reddi et al. 2021). DiLoCo: the same, with
+                      Nesterov momentum (Douillard et al. 2023). Robust against malicious participants:
+                      Median, TrimmedMean (Yin et al. 2018), Krum, MultiKrum (Blanchard et al. 2017),
+                      Bulyan (El Mhamdi et al. 2018), GeometricMedian (Pillutla et al. 2022) and CenteredClipping
+                      (Karimireddy et al. 2021).'
                     enum:
                     - FedAvg
                     - FedProx
@@ -1623,30 +1603,28 @@ spec:
                     exclusiveMinimum: true
                     maximum: 1000000000000000.0
                     type: number
-                    description: Largest L2 norm of an update; the aggregator scales a larger update
-                      down to this norm. normBound works with every strategy except SCAFFOLD and FedNova.
+                    description: L2 norm to which larger updates are clipped. Not available with SCAFFOLD
+                      and FedNova.
                     minimum: 0
                   mu:
                     maximum: 1000000.0
                     minimum: 0
                     type: number
-                    description: 'FedProx, FedNova: weight of the proximal term in the participant''s
-                      loss. Default: mu is 0.01 for FedProx, and 0.0 for FedNova.'
+                    description: 'FedProx, FedNova: weight of the proximal term. Default: 0.01 for
+                      FedProx, 0.0 for FedNova.'
                   learningRate:
                     exclusiveMinimum: true
                     maximum: 1000000.0
                     type: number
-                    description: 'FedAvgM, FedAdam, FedYogi, FedAdagrad, DiLoCo, SCAFFOLD: learning
-                      rate with which the aggregator changes the global model. Default: a learning
-                      rate of 1.0 for FedAvgM and SCAFFOLD, 0.7 for DiLoCo, 0.01 for FedAdam, FedYogi
-                      and FedAdagrad.'
+                    description: 'FedAvgM, FedAdam, FedYogi, FedAdagrad, DiLoCo, SCAFFOLD: server
+                      learning rate. Default: 1.0 for FedAvgM and SCAFFOLD, 0.7 for DiLoCo, 0.01 for
+                      the others.'
                     minimum: 0
                   momentum:
                     exclusiveMaximum: true
                     minimum: 0
                     type: number
-                    description: 'FedAvgM, DiLoCo: momentum with which the aggregator changes the
-                      global model. Default: 0.9.'
+                    description: 'FedAvgM, DiLoCo: momentum of the server optimizer. Default: 0.9.'
                     maximum: 1
                   beta1:
                     exclusiveMaximum: true
@@ -1706,8 +1684,8 @@ spec:
                     exclusiveMinimum: true
                     maximum: 1000000000000000.0
                     type: number
-                    description: 'CenteredClipping: distance from the center at which the aggregator
-                      clips an update. Default: 10.0.'
+                    description: 'CenteredClipping: distance from the center at which an update is
+                      clipped. Default: 10.0.'
                     minimum: 0
                 type: object
                 x-kubernetes-validations:
@@ -1873,13 +1851,12 @@ spec:
                 type: object
                 default: {}
               quorum:
-                description: How many participants must report an update in a round, the deadline,
-                  and what happens if too few report.
+                description: How many updates a round needs, how long it waits, and what happens if
+                  too few arrive.
                 properties:
                   minimum:
                     default: 1
-                    description: Number of participants that must report an update in a round. With
-                      fewer updates than quorum.minimum, the round makes no global model.
+                    description: Number of updates that a round needs to produce a global model.
                     maximum: 1000
                     minimum: 1
                     type: integer
@@ -1890,8 +1867,8 @@ spec:
                     pattern: ^([0-9]{1,5}h)?([0-9]{1,6}m)?([0-9]{1,8}s)?$
                     title: duration
                     type: string
-                    description: Time limit for each participant in a round. A participant's time
-                      starts when all its pods are ready, so time in a queue does not count.
+                    description: Time limit for each participant in a round. It starts when all of
+                      the participant's pods are ready, so time in a queue does not count.
                   onMiss:
                     default: Retry
                     description: 'What happens if too few participants report. Retry: the operator
@@ -1913,9 +1890,8 @@ spec:
                 properties:
                   by:
                     default: Samples
-                    description: 'Unit of a participant''s weight: the number of samples or of tokens
-                      that the training script reports. Uniform: the updates of all participants have
-                      the same weight.'
+                    description: 'What an update is weighted by: the samples or tokens that the script
+                      reports, or Uniform.'
                     enum:
                     - Samples
                     - Tokens
@@ -1934,9 +1910,9 @@ spec:
                 properties:
                   shards:
                     default: 1
-                    description: Number of pods that share the work of one aggregation. Each pod aggregates
-                      whole tensors of the model, and the result is the same for any number of pods.
-                      A new number of pods takes effect at the next aggregation.
+                    description: Number of pods that share one aggregation. Each pod aggregates whole
+                      tensors, so the result does not depend on their number. A change takes effect
+                      at the next aggregation.
                     maximum: 64
                     minimum: 1
                     title: number of shards
@@ -1954,14 +1930,14 @@ spec:
                     - Exact
                     type: string
                   resources:
-                    description: 'Resources of each pod that runs fedtrain''s own code: to aggregate
-                      updates, to prepare the exchange volume, or to import a model. Default: each
-                      pod requests 100m cpu and 256Mi memory, and has no limits.'
+                    description: Resources of the pods that run fedtrain's own code, to aggregate
+                      updates, prepare the exchange volume or import a model. By default they request
+                      100m CPU and 256Mi memory, with no limits.
                     properties:
                       requests:
                         maxProperties: 16
                         type: object
-                        description: Smallest amount of each resource that a pod gets.
+                        description: Minimum amount of each resource that a pod needs.
                         additionalProperties:
                           anyOf:
                           - type: integer
@@ -1972,8 +1948,8 @@ spec:
                       limits:
                         maxProperties: 16
                         type: object
-                        description: Largest amount of each resource that a pod gets. Give the number
-                          of accelerators, such as GPUs, in `limits`.
+                        description: Maximum amount of each resource that a pod may use. Set the number
+                          of GPUs here.
                         additionalProperties:
                           anyOf:
                           - type: integer
@@ -1989,11 +1965,10 @@ spec:
                   out.
                 properties:
                   codec:
-                    description: 'BFloat16: updates take half the bytes of fp32. Int8: updates take
-                      a quarter of the bytes of fp32, as whole numbers with one scale per block. TopK:
-                      an update contains only the largest values of each block; every participant
-                      needs a scratch volume. With Int8 and TopK, a participant adds the compression
-                      error of one update to a later update (error feedback).'
+                    description: 'BFloat16: half the size of fp32. Int8: a quarter, as integers with
+                      one scale per block. TopK: only the largest values of each block; every participant
+                      needs a scratch volume. Int8 and TopK add the compression error of one update
+                      to a later one (error feedback).'
                     enum:
                     - BFloat16
                     - Int8
@@ -2003,9 +1978,8 @@ spec:
                     maximum: 65536
                     minimum: 64
                     type: integer
-                    description: 'Number of values that the codec encodes together: for Int8 a power
-                      of two from 64 to 4096, for TopK 1024 to 65536. Default: blocks of 256 values
-                      for Int8, and of 65536 values for TopK.'
+                    description: Number of values that are encoded together. Int8 takes a power of
+                      two from 64 to 4096 (default 256), and TopK 1024 to 65536 (default 65536).
                   fraction:
                     exclusiveMinimum: true
                     maximum: 1
@@ -2032,16 +2006,15 @@ spec:
                   messageExpression: '"%s is not a block size of TopK; use 1024 to 65536".format([self.block])'
                   rule: '!has(self.block) || self.codec != ''TopK'' || self.block >= 1024'
               adapters:
-                description: How the aggregator combines low-rank adapters (LoRA). Each layer of an
-                  adapter has two factors, A and B.
+                description: How the aggregator combines LoRA adapters, whose layers each have two
+                  factors, A and B.
                 properties:
                   aggregation:
                     default: Factors
-                    description: 'Factors: the aggregator averages the LoRA factors A and B separately.
-                      Product: the aggregator averages the products of A and B exactly, then reduces
-                      the mean to the rank of the global adapter. With Product, participants may have
-                      adapters of different ranks. FrozenA: factor A is the same for all participants
-                      and rounds, so the aggregator gets an exact average from factor B alone.'
+                    description: 'Factors: average A and B separately. Product: average the products
+                      of A and B exactly, then reduce the mean to the global adapter''s rank; participants
+                      may then use different ranks. FrozenA: A is the same for all participants and
+                      rounds, so averaging B alone is exact.'
                     enum:
                     - Factors
                     - Product
@@ -2052,14 +2025,13 @@ spec:
                     minimum: 1
                     title: rank
                     type: integer
-                    description: 'Rank of the global adapter. The training script gets the rank of
-                      its adapter from fedtrain.adapter_rank(). Default: the training script chooses
-                      the rank of the adapter.'
+                    description: Rank of the global adapter, which your script gets from fedtrain.adapter_rank().
+                      By default, the script chooses the rank.
                 type: object
               retries:
                 default: 2
-                description: Number of failures that a participant may have in a round. Preemptions,
-                  drains and a full exchange volume do not count as failures.
+                description: Number of retries for each participant in a round. Preemptions, node
+                  drains and a full exchange volume do not count.
                 maximum: 100
                 minimum: 0
                 type: integer
@@ -2070,19 +2042,17 @@ spec:
                 properties:
                   after:
                     default: 3
-                    description: Number of failed rounds in a row after which a participant is in
-                      quarantine. A round counts as failed if the participant failed, exceeded the
-                      deadline, or reported an update that was rejected. If `after` is 0, no participant
-                      is ever in quarantine.
+                    description: Number of consecutive failed rounds after which a participant is
+                      quarantined, or 0 for never. A round counts if the participant failed, missed
+                      the deadline, or had its update rejected.
                     maximum: 1000
                     minimum: 0
                     type: integer
                   rounds:
                     default: 5
-                    description: Number of rounds that a quarantine lasts. After the quarantine, the
-                      operator invites the participant again. If the participant fails again after
-                      its quarantine, the next quarantine begins at once. An accepted update resets
-                      the participant's count of failed rounds.
+                    description: Number of rounds that a quarantine lasts. If the participant fails
+                      again afterwards, the next quarantine starts immediately; an accepted update
+                      resets its count of failures.
                     maximum: 10000
                     minimum: 1
                     type: integer
@@ -2090,9 +2060,9 @@ spec:
                 default: {}
               pods:
                 default: PerRound
-                description: 'PerRound: every round has its own pods, so participants that wait hold
-                  no resources. Resident: the pods of participants and aggregator stay from round
-                  to round, and keep what they have imported and loaded.'
+                description: 'PerRound: each round gets new pods, so waiting participants hold no
+                  resources. Resident: pods stay between rounds, and keep what they have imported
+                  and loaded.'
                 enum:
                 - PerRound
                 - Resident
@@ -2104,12 +2074,12 @@ spec:
                 pattern: ^([0-9]{1,5}h)?([0-9]{1,6}m)?([0-9]{1,8}s)?$
                 title: duration
                 type: string
-                description: 'Idle time after which the operator stops a participant''s resident pods.
-                  Stopped pods have one minute to end their scripts. New pods start when the participant
-                  is invited again. Default: pods stay until the training ends.'
+                description: Idle time after which a participant's resident pods are stopped, with
+                  one minute to exit. New pods start when it is invited again. By default, pods stay
+                  until the training ends.
               model:
-                description: 'Source of the initial model global/0: the script''s own untrained weights,
-                  or safetensors files.'
+                description: 'Source of the initial model: the script''s own untrained weights, or
+                  safetensors files.'
                 properties:
                   init:
                     description: Start from the weights that the training script builds at the first
@@ -2123,8 +2093,7 @@ spec:
                     pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
                     title: name of a Kubernetes object
                     type: string
-                    description: Name of the PersistentVolumeClaim with the initial model, in the
-                      namespace of the training.
+                    description: PersistentVolumeClaim with the initial model, in the training's namespace.
                   path:
                     example: models/base.safetensors
                     maxLength: 1024
@@ -2182,8 +2151,8 @@ spec:
                         pattern: ^([^./]|[.][^./])[^/]*(/([^./]|[.][^./])[^/]*)*/?$
                         title: relative path without . and ..
                         type: string
-                        description: 'Folder of the base model on the claim `claimName`. Default:
-                          the claim''s root folder.'
+                        description: Folder of the base model on the claim. Defaults to the claim's
+                          root.
                       digest:
                         example: sha256:<64 hex digits>
                         maxLength: 71
@@ -2195,19 +2164,19 @@ spec:
                           begins.'
                     type: object
                     x-kubernetes-validations:
-                    - message: give either hub or claimName
+                    - message: set either hub or claimName
                       rule: has(self.hub) != has(self.claimName)
-                    - message: path is a folder of a claim; remove it, or use claimName
+                    - message: path requires claimName; remove it, or use claimName
                       rule: has(self.claimName) || !has(self.path)
-                    - message: revision belongs to hub; remove it, or use hub
+                    - message: revision requires hub; remove it, or use hub
                       rule: has(self.hub) || !has(self.revision)
-                    - message: secretName belongs to hub; remove it, or use hub
+                    - message: secretName requires hub; remove it, or use hub
                       rule: has(self.hub) || !has(self.secretName)
                 type: object
                 x-kubernetes-validations:
-                - message: claimName and path go together; give both or neither
+                - message: claimName and path must be set together
                   rule: has(self.claimName) == has(self.path)
-                - message: give either init, or claimName and path
+                - message: set either init, or claimName and path
                   rule: 'has(self.claimName) ? !has(self.init) : has(self.init) || has(self.base)'
                 default:
                   init: {}
@@ -2219,9 +2188,8 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
               optimizerState:
                 default: Reset
-                description: 'State of the optimizer at the start of a round. Reset: every round begins
-                  with a new state of the optimizer. Keep: the optimizer continues with its state
-                  after the participant''s last accepted round; the training script passes optimizer=
+                description: 'Reset: the optimizer starts fresh in each round. Keep: it continues
+                  from the participant''s last accepted round, for which the script must pass optimizer=
                   to fedtrain.rounds.'
                 enum:
                 - Reset
@@ -2235,19 +2203,18 @@ spec:
                 minimum: -9007199254740991
                 type: integer
               evaluation:
-                description: Measure global models with the script's evaluate(). fedtrain always measures
-                  the last global model.
+                description: Evaluate global models with the script's evaluate(). The last model is
+                  always evaluated.
                 properties:
                   by:
                     default: Participants
-                    description: 'Name of the one participant that evaluates the global models. Participants:
-                      all participants evaluate the global models.'
+                    description: Name of the one participant that evaluates, or Participants for all
+                      of them.
                     maxLength: 253
                     title: text
                     type: string
                   evaluator:
-                    description: An owner of data that evaluates the global models instead of the
-                      participants.
+                    description: A data owner that evaluates the global models instead of the participants.
                     properties:
                       name:
                         description: Name of the evaluator; no participant may have the same name.
@@ -2264,8 +2231,8 @@ spec:
                             maxLength: 512
                             minLength: 1
                             type: string
-                            description: Container image of the user, with the script, torch and the
-                              fedtrain SDK.
+                            description: Container image with your script, PyTorch and the fedtrain
+                              SDK.
                           imagePullPolicy:
                             enum:
                             - Always
@@ -2303,7 +2270,7 @@ spec:
                             minItems: 1
                             type: array
                             description: Command that runs on each node, for example [torchrun, train.py].
-                              The command reads the number of nodes and processes from the environment.
+                              The numbers of nodes and processes are passed in the environment.
                             x-kubernetes-list-type: atomic
                           args:
                             items:
@@ -2316,12 +2283,11 @@ spec:
                             x-kubernetes-list-type: atomic
                           env:
                             items:
-                              description: An environment variable of the trainer. The API server
-                                refuses names of variables that fedtrain sets itself.
+                              description: An environment variable of the trainer.
                               properties:
                                 name:
-                                  description: Name of the environment variable. The API server refuses
-                                    names of variables that torchrun and fedtrain read.
+                                  description: Name of the variable. Names that torchrun or fedtrain
+                                    set are not allowed.
                                   example: NCCL_DEBUG
                                   maxLength: 128
                                   pattern: ^[A-Za-z_][A-Za-z0-9_.-]*$
@@ -2391,7 +2357,7 @@ spec:
                                       type: object
                                   type: object
                                   x-kubernetes-validations:
-                                  - message: give exactly one of secretKeyRef, configMapKeyRef
+                                  - message: set exactly one of secretKeyRef, configMapKeyRef
                                     rule: '[has(self.secretKeyRef), has(self.configMapKeyRef)].exists_one(given,
                                       given)'
                               required:
@@ -2432,7 +2398,7 @@ spec:
                               requests:
                                 maxProperties: 16
                                 type: object
-                                description: Smallest amount of each resource that a pod gets.
+                                description: Minimum amount of each resource that a pod needs.
                                 additionalProperties:
                                   anyOf:
                                   - type: integer
@@ -2443,8 +2409,8 @@ spec:
                               limits:
                                 maxProperties: 16
                                 type: object
-                                description: Largest amount of each resource that a pod gets. Give
-                                  the number of accelerators, such as GPUs, in `limits`.
+                                description: Maximum amount of each resource that a pod may use. Set
+                                  the number of GPUs here.
                                 additionalProperties:
                                   anyOf:
                                   - type: integer
@@ -2475,9 +2441,8 @@ spec:
                                   - Exists
                                   - Equal
                                   type: string
-                                  description: 'Exists: any value of the taint matches. Equal: the
-                                    taint must have the value in `value`. `operator` is Equal if left
-                                    out.'
+                                  description: Exists matches any value of the taint, and Equal only
+                                    `value`. Equal if left out.
                                 value:
                                   maxLength: 253
                                   title: text
@@ -2495,9 +2460,8 @@ spec:
                                   maximum: 9007199254740991
                                   minimum: -9007199254740991
                                   type: integer
-                                  description: 'Seconds for which the pods tolerate a taint with the
-                                    effect NoExecute. Default: the pods tolerate the taint without
-                                    a time limit.'
+                                  description: Seconds for which the pods tolerate a NoExecute taint.
+                                    By default, there is no limit.
                               type: object
                             maxItems: 32
                             type: array
@@ -2541,18 +2505,17 @@ spec:
                                 type: string
                               mode:
                                 default: Preferred
-                                description: 'Required: the pods wait for nodes that are near each
-                                  other. Preferred: the pods also start on distant nodes.'
+                                description: 'Required: the pods wait for nearby nodes. Preferred:
+                                  they also start on distant ones.'
                                 enum:
                                 - Required
                                 - Preferred
                                 type: string
                               by:
                                 default: Scheduler
-                                description: 'Scheduler: the scheduler places the pods by pod affinity.
-                                  Queue: the topology-aware scheduling of Kueue places the pods; for
-                                  this, the training needs scheduling.queueName. For Queue, the topology
-                                  of Kueue''s ResourceFlavor must have the node label as a level.'
+                                description: 'Scheduler: use pod affinity. Queue: use Kueue''s topology-aware
+                                  scheduling, which needs scheduling.queueName and a ResourceFlavor
+                                  whose topology has the node label as a level.'
                                 enum:
                                 - Scheduler
                                 - Queue
@@ -2583,9 +2546,9 @@ spec:
                             pattern: ^([0-9]{1,5}h)?([0-9]{1,6}m)?([0-9]{1,8}s)?$
                             title: duration
                             type: string
-                            description: 'Longest time that a rank may take for a step (rnd.step).
-                              If a rank takes longer than hangTimeout, its attempt fails, and the
-                              message names the rank. Default: a step may take any time.'
+                            description: Longest time that a rank may take for one step (rnd.step).
+                              After that, the attempt fails with a message that names the rank. By
+                              default, there is no limit.
                           volumes:
                             items:
                               description: A volume, mounted at one path, from exactly one source
@@ -2669,8 +2632,8 @@ spec:
                                   properties:
                                     medium:
                                       default: ''
-                                      description: 'Storage medium. Memory: the volume is a tmpfs,
-                                        whose files count as memory of the container.'
+                                      description: 'Storage medium. Memory: a tmpfs, whose files count
+                                        as the container''s memory.'
                                       enum:
                                       - ''
                                       - Memory
@@ -2690,7 +2653,7 @@ spec:
                               - mountPath
                               type: object
                               x-kubernetes-validations:
-                              - message: give exactly one of persistentVolumeClaim, configMap, secret,
+                              - message: set exactly one of persistentVolumeClaim, configMap, secret,
                                   emptyDir
                                 rule: '[has(self.persistentVolumeClaim), has(self.configMap), has(self.secret),
                                   has(self.emptyDir)].exists_one(given, given)'
@@ -2705,8 +2668,8 @@ spec:
                             x-kubernetes-list-map-keys:
                             - name
                             x-kubernetes-list-type: map
-                            description: Volumes of the user that the pods mount, in addition to those
-                              that fedtrain mounts itself.
+                            description: Volumes to mount in addition to those that fedtrain mounts
+                              itself.
                         type: object
                         x-kubernetes-map-type: atomic
                         x-kubernetes-validations:
@@ -2771,12 +2734,10 @@ spec:
                     default:
                     - loss
                     - perplexity
-                    description: Metrics for which a smaller value is better; for all other metrics
-                      a larger value is better. A list that the user gives for lessIsBetter replaces
-                      the default list. lessIsBetter also decides which evaluators the status shows
-                      as worst and best. For the metric in stop.metric, stop.mode takes precedence
-                      over lessIsBetter. The entry loss of lessIsBetter also applies to val/loss and
-                      personal_loss, which end with the word loss.
+                    description: Metrics for which smaller is better, which also decides the worst
+                      and best evaluators in the status. Your list replaces the default. An entry
+                      also matches a name that ends with it as a word, so loss covers val/loss and
+                      personal_loss. For stop.metric, stop.mode takes precedence.
                     items:
                       example: accuracy
                       maxLength: 64
@@ -2796,9 +2757,9 @@ spec:
                 description: Models that each participant trains for itself.
                 properties:
                   ditto:
-                    description: A personal model that each participant trains beside the global model
-                      and never sends to the aggregator. The training script passes the personal model
-                      to fedtrain.rounds(personal=, personal_optimizer=).
+                    description: A personal model that each participant trains alongside the global
+                      model and never uploads. Your script passes it to fedtrain.rounds(personal=,
+                      personal_optimizer=).
                     properties:
                       pull:
                         description: 'λ: how strongly the personal model is pulled towards the global
@@ -2811,9 +2772,9 @@ spec:
                     - pull
                     type: object
                   fineTune:
-                    description: After the last round, each participant trains the global model once
-                      more for itself. The participant reports the metrics before and after the fine-tuning;
-                      the fine-tuned model stays on the participant's scratch volume.
+                    description: After the last round, each participant fine-tunes the global model
+                      for itself and reports its metrics before and after. The fine-tuned model stays
+                      on its scratch volume.
                     properties:
                       parameters:
                         default: {}
@@ -2833,9 +2794,8 @@ spec:
                 properties:
                   last:
                     default: 3
-                    description: Number of latest rounds whose global model stays on the exchange
-                      volume. `last` is at least 2, because participants may still evaluate the previous
-                      global model.
+                    description: Number of latest global models to keep. It is at least 2, because
+                      participants may still be evaluating the previous one.
                     maximum: 10000
                     minimum: 2
                     type: integer
@@ -2847,8 +2807,7 @@ spec:
                     type: integer
                   best:
                     default: 0
-                    description: Number of best evaluated global models that stay on the exchange
-                      volume, however old they are.
+                    description: Number of best global models to keep, however old they are.
                     maximum: 100
                     minimum: 0
                     type: integer
@@ -2858,25 +2817,24 @@ spec:
                     pattern: ^[^\x00-\x1f\x7f-\x9f]{1,64}$
                     title: name of a metric
                     type: string
-                    description: 'Metric whose mean over the evaluators decides which models are best.
-                      Default: stop.metric, stop.mode and stop.of decide which models are best.'
+                    description: Metric whose mean ranks the best models. By default, they are ranked
+                      as in spec.stop.
                 type: object
                 default: {}
               history:
                 default: 1000
-                description: Number of FederatedRounds that the operator keeps; it deletes older FederatedRounds.
+                description: Number of FederatedRounds to keep; older ones are deleted.
                 maximum: 10000
                 minimum: 2
                 type: integer
               tracking:
-                description: Send the contents of FederatedRounds to MLflow or TensorBoard after each
-                  round. On a cluster, the platform's administrator chooses the MLflow server and
-                  the volume for TensorBoard; on one machine, `fedtrain run` does. Users can change
-                  spec.tracking at any time.
+                description: Send the results of each round to MLflow or TensorBoard. The server and
+                  the volume are chosen by the cluster's administrator, or by `fedtrain run`. You
+                  can change this field at any time.
                 properties:
                   mlflow:
-                    description: Send the results of the rounds to an MLflow server. Each training
-                      is a run of an experiment, and each round is a step of the run.
+                    description: Log the results to MLflow, with one run for each training and one
+                      step for each round.
                     properties:
                       experiment:
                         example: digits
@@ -2885,13 +2843,13 @@ spec:
                         pattern: ^[a-zA-Z0-9]([-a-zA-Z0-9_. ]*[a-zA-Z0-9])?$
                         title: name of an experiment
                         type: string
-                        description: 'Name of the MLflow experiment, which the tracker creates if
-                          it does not exist. On a cluster the experiment''s full name is NAMESPACE/EXPERIMENT.
-                          Default: the experiment has the name of the training.'
+                        description: Name of the MLflow experiment, which is created if needed; on
+                          a cluster its full name is NAMESPACE/EXPERIMENT. Defaults to the name of
+                          the training.
                     type: object
                   tensorboard:
-                    description: Write the results of the rounds for TensorBoard. Each training is
-                      a TensorBoard run, with its own folder of event files.
+                    description: Write the results for TensorBoard, with one folder of event files
+                      for each training.
                     properties: {}
                     type: object
                 type: object
@@ -2899,10 +2857,9 @@ spec:
                 - message: names no tracker; add mlflow, tensorboard, or both
                   rule: has(self.mlflow) || has(self.tensorboard)
               scheduling:
-                description: How all pods of the training are scheduled, including pods with fedtrain's
-                  own code. Settings of a trainer take precedence over spec.scheduling for the trainer's
-                  own pods. A change of spec.scheduling applies to pods that are created after the
-                  change.
+                description: How all pods of the training are scheduled, including fedtrain's own.
+                  A trainer's settings take precedence for its pods. Changes apply only to pods that
+                  are created afterwards.
                 properties:
                   queueName:
                     example: team-a
@@ -2911,9 +2868,8 @@ spec:
                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                     title: name of a queue
                     type: string
-                    description: 'Name of a Kueue LocalQueue in the namespace of the training. The
-                      operator creates every Job suspended, and the Job starts when Kueue admits it.
-                      Default: no queue, so Jobs start at once.'
+                    description: Kueue LocalQueue in the training's namespace. Each Job is created
+                      suspended, and starts when Kueue admits it. Without a queue, Jobs start immediately.
                   priorityClassName:
                     example: hospital-a-data
                     maxLength: 253
@@ -2974,8 +2930,8 @@ spec:
                   runAsGroup: 65532
                   fsGroup: 65532
               network:
-                description: Connections that the pods of this training may make. The cluster must
-                  enforce NetworkPolicies.
+                description: Connections that the training's pods may make. The cluster must enforce
+                  NetworkPolicies.
                 properties:
                   policy:
                     default: Strict
@@ -2988,8 +2944,8 @@ spec:
                     type: string
                   egress:
                     default: []
-                    description: Addresses that participants' pods may connect to, in addition to
-                      those that `policy` allows.
+                    description: Addresses that participants' pods may connect to in addition to those
+                      of `policy`.
                     items:
                       description: Addresses that pods may connect to, such as an object store or
                         a model hub.
@@ -3003,8 +2959,7 @@ spec:
                           type: string
                         ports:
                           default: []
-                          description: 'Ports that the pods may connect to. Default: the pods may
-                            connect to all ports.'
+                          description: Ports that the pods may connect to. Defaults to all ports.
                           items:
                             maximum: 65535
                             minimum: 1
@@ -3018,15 +2973,14 @@ spec:
                           - UDP
                           - SCTP
                           type: string
-                          description: Protocol of the ports, which is TCP if left out. If `ports`
-                            is empty, the pods may use every protocol.
+                          description: Protocol of the ports; TCP if left out. If `ports` is empty,
+                            every protocol is allowed.
                       required:
                       - cidr
                       type: object
                       x-kubernetes-validations:
                       - fieldPath: .cidr
-                        message: is not a range of addresses; write 10.20.0.0/16, or 10.20.30.40/32
-                          for one
+                        message: is not a CIDR range; write 10.20.0.0/16, or 10.20.30.40/32 for one
                         rule: isCIDR(self.cidr) && cidr(self.cidr) == cidr(self.cidr).masked()
                     maxItems: 32
                     type: array
@@ -3045,8 +2999,7 @@ spec:
                           type: string
                         ports:
                           default: []
-                          description: 'Ports that the pods may connect to. Default: the pods may
-                            connect to all ports.'
+                          description: Ports that the pods may connect to. Defaults to all ports.
                           items:
                             maximum: 65535
                             minimum: 1
@@ -3060,15 +3013,14 @@ spec:
                           - UDP
                           - SCTP
                           type: string
-                          description: Protocol of the ports, which is TCP if left out. If `ports`
-                            is empty, the pods may use every protocol.
+                          description: Protocol of the ports; TCP if left out. If `ports` is empty,
+                            every protocol is allowed.
                       required:
                       - cidr
                       type: object
                       x-kubernetes-validations:
                       - fieldPath: .cidr
-                        message: is not a range of addresses; write 10.20.0.0/16, or 10.20.30.40/32
-                          for one
+                        message: is not a CIDR range; write 10.20.0.0/16, or 10.20.30.40/32 for one
                         rule: isCIDR(self.cidr) && cidr(self.cidr) == cidr(self.cidr).masked()
                     maxItems: 32
                     minItems: 1
@@ -3081,9 +3033,8 @@ spec:
                 default: {}
               suspend:
                 default: false
-                description: Whether the training is suspended. If `suspend` becomes true, running
-                  pods end at once, and all files stay. If `suspend` becomes false, the training continues
-                  in the same round.
+                description: 'Set to true to pause the training: running pods stop immediately, and
+                  all files are kept. Set it back to false to resume in the same round.'
                 type: boolean
             required:
             - rounds
@@ -3128,8 +3079,8 @@ spec:
                 and path, and load the adapter in the script".format([self.adapters.aggregation])'
               fieldPath: .model
             - rule: '!has(self.model.base) || has(self.model.base.digest) || !has(self.model.claimName)'
-              message: is missing; give it, because no script computes it when the initial model is
-                imported
+              message: is required when the initial model is imported, because no script computes
+                it
               fieldPath: .model.base.digest
             - rule: self.participants.all(p, !has(p.adapterRank)) || (has(self.adapters) && self.adapters.aggregation
                 == 'Product' && has(self.adapters.rank))
@@ -3156,8 +3107,8 @@ spec:
               fieldPath: .model.base
             - rule: '!has(self.recipe) || (self.participants.all(p, has(p.data) || has(p.site)) &&
                 (!has(self.evaluation) || !has(self.evaluation.evaluator) || has(self.evaluation.evaluator.data)))'
-              message: the recipe reads its files from a data folder; give data to the evaluator and
-                to every participant without a site
+              message: the recipe needs data; set it for the evaluator and for every participant without
+                a site
               fieldPath: .participants
             - rule: '!has(self.recipe) || (!has(self.evaluation) || has(self.recipe.data.testFiles)
                 || has(self.recipe.data.holdOut))'
@@ -3167,7 +3118,7 @@ spec:
               message: loraAlpha and targetModules are for LoRA; add spec.adapters, or remove them
               fieldPath: .recipe
             - rule: '!has(self.recipe) || (has(self.adapters) || !has(self.recipe.quantization))'
-              message: weights in 4 bits cannot be trained; add spec.adapters, or remove it
+              message: 4-bit weights cannot be trained; add spec.adapters, or remove it
               fieldPath: .recipe.quantization
             - rule: '!has(self.recipe) || (!has(self.recipe.duration) || self.weight.by == ''Tokens''
                 || (has(self.privacy) && has(self.privacy.budget)))'
@@ -3204,12 +3155,12 @@ spec:
             - rule: has(self.trainer.image) || (self.participants.all(p, has(p.trainer) && has(p.trainer.image))
                 && (!has(self.evaluation) || !has(self.evaluation.evaluator) || (has(self.evaluation.evaluator.trainer)
                 && has(self.evaluation.evaluator.trainer.image))))
-              message: is missing; give it here, or in the trainer of every participant
+              message: is missing; set it here, or in the trainer of every participant
               fieldPath: .trainer.image
             - rule: has(self.recipe) || has(self.trainer.command) || (self.participants.all(p, has(p.trainer)
                 && has(p.trainer.command)) && (!has(self.evaluation) || !has(self.evaluation.evaluator)
                 || (has(self.evaluation.evaluator.trainer) && has(self.evaluation.evaluator.trainer.command))))
-              message: is missing; give it here, or in the trainer of every participant
+              message: is missing; set it here, or in the trainer of every participant
               fieldPath: .trainer.command
             - rule: self.quorum.minimum <= size(self.participants)
               messageExpression: '"%s participants can never report, because there are only %s; use
@@ -3242,7 +3193,8 @@ spec:
               fieldPath: .quorum.minimum
             - rule: self.aggregation.precision != 'Exact' || !(self.strategy.name in ['Median', 'TrimmedMean',
                 'Bulyan'])
-              messageExpression: '"Exact works only for sums, and %s forms none; use Float32 or Float64".format([self.strategy.name])'
+              messageExpression: '"Exact works only for sums, which %s does not use; use Float32 or
+                Float64".format([self.strategy.name])'
               fieldPath: .aggregation.precision
             - rule: self.aggregation.precision != 'Exact' || !(self.strategy.name in ['SCAFFOLD',
                 'FedNova'])
@@ -3251,8 +3203,8 @@ spec:
               fieldPath: .aggregation.precision
             - rule: self.strategy.name != 'SCAFFOLD' || self.participants.all(p, has(p.scratch) ||
                 has(p.site))
-              message: SCAFFOLD stores a control variate at each participant; give every participant
-                a scratch, or use FedProx
+              message: SCAFFOLD stores a control variate at each participant; add a scratch volume
+                to every participant, or use FedProx
               fieldPath: .strategy.name
             - rule: '!has(self.compression) || self.strategy.name != ''SCAFFOLD'''
               message: 'does not work with SCAFFOLD: compression loses precision, and the control
@@ -3270,7 +3222,7 @@ spec:
             - rule: '!has(self.compression) || self.compression.codec != ''TopK'' || self.participants.all(p,
                 has(p.scratch) || has(p.site))'
               message: TopK stores the values that an update leaves out for later rounds (error feedback);
-                give every participant a scratch, or use Int8
+                add a scratch volume to every participant, or use Int8
               fieldPath: .compression.codec
             - rule: '!(has(self.evaluation) && has(self.evaluation.baselines) && ''Alone'' in self.evaluation.baselines)
                 || (self.evaluation.by == ''Participants'' && !has(self.evaluation.evaluator))'
@@ -3289,7 +3241,7 @@ spec:
               fieldPath: .evaluation.by
             - rule: '!(has(self.evaluation) && has(self.evaluation.evaluator)) || !self.participants.exists(p,
                 p.name == self.evaluation.evaluator.name)'
-              messageExpression: '"%s is the name of a participant; use evaluation.by for it, or rename
+              messageExpression: '"%s is a participant''s name; use evaluation.by for it, or rename
                 the evaluator".format([self.evaluation.evaluator.name])'
               fieldPath: .evaluation.evaluator.name
             - rule: '!has(self.stop) || has(self.evaluation)'
@@ -3310,13 +3262,13 @@ spec:
               fieldPath: .keep.best
             - rule: '!(has(self.exchange.include) || has(self.exchange.exclude)) || self.participants.all(p,
                 has(p.scratch) || has(p.site))'
-              message: include and exclude keep layers at each participant between rounds; give every
-                participant a scratch to store them
+              message: include and exclude keep layers at each participant between rounds; add a scratch
+                volume to every participant
               fieldPath: .exchange
             - rule: '!has(self.personalization) || !has(self.personalization.ditto) || self.participants.all(p,
                 has(p.scratch) || has(p.site))'
-              message: keeps a model at each participant between rounds; give every participant a
-                scratch to store it
+              message: keeps a model at each participant between rounds; add a scratch volume to every
+                participant
               fieldPath: .personalization.ditto
             - rule: '!(has(self.exchange.include) || has(self.exchange.exclude)) || !has(self.evaluation)
                 || !has(self.evaluation.evaluator)'
@@ -3330,18 +3282,18 @@ spec:
               fieldPath: .evaluation.evaluator
             - rule: '!has(self.privacy) || !has(self.privacy.budget) || self.participants.all(p, has(p.scratch)
                 || has(p.site))'
-              message: each participant keeps a ledger of what its patients have spent; give every
-                participant a scratch to store it
+              message: each participant keeps a ledger of the budget spent; add a scratch volume to
+                every participant
               fieldPath: .privacy.budget
             - rule: '!has(self.privacy) || !has(self.privacy.budget) || !has(self.stop) || !has(self.evaluation)
                 || has(self.evaluation.evaluator)'
               message: needs metrics, which participants do not send with privacy.budget; add evaluation.evaluator
-                with patients that nobody trains on, or remove stop
+                with held-out data, or remove stop
               fieldPath: .stop
             - rule: '!has(self.privacy) || !has(self.privacy.budget) || self.keep.best == 0 || !has(self.evaluation)
                 || has(self.evaluation.evaluator)'
               message: needs metrics, which participants do not send with privacy.budget; add evaluation.evaluator
-                with patients that nobody trains on, or use 0
+                with held-out data, or use 0
               fieldPath: .keep.best
             - rule: '!has(self.privacy) || !has(self.privacy.budget) || !(self.strategy.name in [''SCAFFOLD'',
                 ''FedNova''])'
@@ -3357,13 +3309,12 @@ spec:
               fieldPath: .personalization
             - rule: '!has(self.privacy) || !has(self.privacy.roster) || self.participants.all(p, has(p.identity)
                 || has(p.site))'
-              message: every participant signs its updates; give an identity to each one without a
-                site
+              message: participants must sign their updates; set identity for each one without a site
               fieldPath: .privacy.roster
             - rule: '!has(self.privacy) || !has(self.privacy.keyHolders) || self.privacy.keyHolders.all(h,
                 self.participants.exists(p, p.name == h && (has(p.scratch) || has(p.site))))'
-              message: a key holder is a participant, and remembers on its scratch volume which set
-                it has opened; name participants with a scratch or a site
+              message: key holders must be participants with a scratch volume or a site, where they
+                record which set they have opened
               fieldPath: .privacy.keyHolders
             - rule: '!has(self.privacy) || !has(self.privacy.keyHolders) || self.strategy.name in
                 [''FedAvg'', ''FedProx'', ''FedAvgM'', ''FedAdam'', ''FedYogi'', ''FedAdagrad'', ''DiLoCo'']'
@@ -3375,15 +3326,14 @@ spec:
               message: is missing; sealed updates are sums of integers, whose scale is the bound
               fieldPath: .strategy.normBound
             - rule: '!has(self.privacy) || !has(self.privacy.keyHolders) || self.weight.by == ''Uniform'''
-              message: sealed updates all count the same; use Uniform
+              message: sealed updates must have equal weights; use Uniform
               fieldPath: .weight.by
             - rule: '!has(self.privacy) || !has(self.privacy.keyHolders) || self.quorum.minimum >=
                 3'
-              message: key holders open no sum of fewer than 3 updates; use 3 or more
+              message: key holders do not open a sum of fewer than 3 updates; use 3 or more
               fieldPath: .quorum.minimum
             - rule: '!has(self.privacy) || !has(self.privacy.keyHolders) || !has(self.compression)'
-              message: masks hide every value of a sealed update, so that nothing can be left out;
-                remove it
+              message: sealed updates are masked, so they cannot be compressed; remove it
               fieldPath: .compression
             - rule: '!has(self.privacy) || !has(self.privacy.keyHolders) || self.aggregation.shards
                 == 1'
@@ -3391,7 +3341,7 @@ spec:
               fieldPath: .aggregation.shards
             - rule: '!has(self.privacy) || !has(self.privacy.keyHolders) || self.aggregation.precision
                 != ''Exact'''
-              message: the sum of sealed updates is exact by itself; use Float32
+              message: the sum of sealed updates is already exact; use Float32
               fieldPath: .aggregation.precision
             - rule: '!(has(self.scheduling) && has(self.scheduling.queueName)) || self.pods == ''PerRound'''
               message: does not work with resident pods; set spec.pods to PerRound, or remove queueName
@@ -3405,7 +3355,7 @@ spec:
                 to Scheduler
               fieldPath: .scheduling.queueName
             - rule: has(self.quorum.deadline) || !(self.participants.exists(p, has(p.site)))
-              message: is missing; a site may be away for a long time, so give a time like 3h
+              message: is missing; a site can be offline for a long time, so set one such as 3h
               fieldPath: .quorum.deadline
             - rule: has(self.exchange.claimName) || !(self.participants.exists(p, has(p.site)))
               message: is missing; sites reach only the gateway's volume, which is fedtrain-sites
@@ -3429,9 +3379,8 @@ spec:
                 description: Generation of the spec that this status is about.
                 type: integer
               phase:
-                description: Phase of the training. The phases Succeeded and Failed are final. In
-                  the phase Blocked, `message` says what the user can do, and the operator keeps trying
-                  to continue.
+                description: Phase of the training. Succeeded and Failed are final. While it is Blocked,
+                  `message` says what you can do, and the operator keeps retrying.
                 enum:
                 - Pending
                 - Initialising
@@ -3448,7 +3397,7 @@ spec:
                 description: Number of the round in progress. Round 0 makes the initial model.
                 type: integer
               progress:
-                description: Number of published rounds without round 0, and of all rounds, like 3/10.
+                description: Published rounds (not counting round 0) out of spec.rounds, like 3/10.
                 maxLength: 253
                 title: text
                 type: string
@@ -3472,8 +3421,8 @@ spec:
                 title: text
                 type: string
               epsilon:
-                description: The largest epsilon that a participant's patients have spent, and the
-                  privacy budget, like 2.0 / 3.
+                description: The largest epsilon that any participant has spent, and the budget, like
+                  2.0 / 3.
                 maxLength: 253
                 title: text
                 type: string
@@ -3483,7 +3432,7 @@ spec:
                 title: text
                 type: string
               message:
-                description: The reason of the training's phase in a sentence, with the remedy.
+                description: Human-readable explanation of the phase, and what to do about it.
                 maxLength: 2048
                 title: text
                 type: string
@@ -3492,8 +3441,8 @@ spec:
                   running or failed.
                 properties:
                   invited:
-                    description: Number of participants invited in this round, including those that
-                      were removed from the spec later.
+                    description: Number of participants invited in this round, even if later removed
+                      from the spec.
                     type: integer
                   running:
                     description: Number of participants whose pods are all ready.
@@ -3505,13 +3454,13 @@ spec:
                     description: Number of participants in the state Failed, Late, Rejected or Dropped.
                     type: integer
                   quarantined:
-                    description: Number of participants that this round does not invite, because they
-                      failed in too many rounds in a row.
+                    description: Number of participants that this round excludes because they failed
+                      repeatedly.
                     type: integer
                 type: object
               quarantine:
-                description: Participants in quarantine, which this round does not invite, each with
-                  the last round of its quarantine; the operator shortens a long list.
+                description: Quarantined participants, each with the last round that excludes it.
+                  May be truncated.
                 maxLength: 253
                 title: text
                 type: string
@@ -3589,8 +3538,8 @@ spec:
                 additionalProperties:
                   type: number
               spread:
-                description: For each metric of the last evaluated global model, the evaluators with
-                  the worst and the best value.
+                description: For each metric in `metrics`, the evaluators with the worst and the best
+                  value.
                 maxProperties: 20
                 type: object
                 additionalProperties:
@@ -3598,8 +3547,8 @@ spec:
                     measured it.
                   properties:
                     worst:
-                      description: The worst value of the metric, and its participant. If several
-                        participants have the worst value, the status shows the first by name.
+                      description: The worst value of the metric and its participant; in a tie, the
+                        first by name.
                       properties:
                         name:
                           description: Name of the participant that measured the value.
@@ -3614,8 +3563,8 @@ spec:
                       - value
                       type: object
                     best:
-                      description: The best value of the metric, and its participant. If several participants
-                        have the best value, the status shows the first by name.
+                      description: The best value of the metric and its participant; in a tie, the
+                        first by name.
                       properties:
                         name:
                           description: Name of the participant that measured the value.
@@ -3745,8 +3694,8 @@ spec:
                 description: The best global model so far, with which spec.stop compares new models.
                 properties:
                   metric:
-                    description: Name of the metric by which the global model was among the best.
-                      The operator ignores the model if the spec now names another metric.
+                    description: Metric that ranked the model. The model is ignored if the spec now
+                      names another one.
                     maxLength: 253
                     title: text
                     type: string
@@ -3772,8 +3721,8 @@ spec:
                     - Best
                     type: string
                   model:
-                    description: Path and digest of the global model. The field keep.best says how
-                      many of the best models stay on the exchange volume.
+                    description: Path and digest of the model. keep.best sets how many best models
+                      stay on the volume.
                     properties:
                       round:
                         description: Number of the round that published the model.
@@ -3817,8 +3766,8 @@ spec:
                     keep.metric.'
                   properties:
                     metric:
-                      description: Name of the metric by which the global model was among the best.
-                        The operator ignores the model if the spec now names another metric.
+                      description: Metric that ranked the model. The model is ignored if the spec
+                        now names another one.
                       maxLength: 253
                       title: text
                       type: string
@@ -3844,8 +3793,8 @@ spec:
                       - Best
                       type: string
                     model:
-                      description: Path and digest of the global model. The field keep.best says how
-                        many of the best models stay on the exchange volume.
+                      description: Path and digest of the model. keep.best sets how many best models
+                        stay on the volume.
                       properties:
                         round:
                           description: Number of the round that published the model.
@@ -3962,13 +3911,14 @@ spec:
                       - Unknown
                       type: string
                     reason:
-                      description: Reason for the condition's status in one CamelCase word, which
-                        events and metrics also use.
+                      description: Reason for the status in one CamelCase word, which events and metrics
+                        also use.
                       maxLength: 253
                       title: text
                       type: string
                     message:
-                      description: The condition's reason in one sentence, with the remedy.
+                      description: Human-readable explanation of the reason, and what to do about
+                        it.
                       maxLength: 2048
                       title: text
                       type: string
@@ -4000,15 +3950,15 @@ spec:
         - rule: '[(has(self.spec.exchange.claimName) ? self.spec.exchange.claimName : self.metadata.name
             + ''-exchange'')].all(claim, !has(self.spec.model.base) || !has(self.spec.model.base.claimName)
             || self.spec.model.base.claimName != claim)'
-          messageExpression: '"%s is the claim of the exchange, which holds the updates of all participants;
-            use another claim".format([(has(self.spec.exchange.claimName) ? self.spec.exchange.claimName
+          messageExpression: '"%s is the exchange volume''s claim, which holds the updates of all
+            participants; use another claim".format([(has(self.spec.exchange.claimName) ? self.spec.exchange.claimName
             : self.metadata.name + ''-exchange'')])'
           fieldPath: .spec.model.base.claimName
         - rule: '[(has(self.spec.exchange.claimName) ? self.spec.exchange.claimName : self.metadata.name
             + ''-exchange'')].all(claim, (!has(self.spec.trainer.volumes) || self.spec.trainer.volumes.all(v,
             !has(v.persistentVolumeClaim) || v.persistentVolumeClaim.claimName != claim)))'
-          messageExpression: '"%s is the claim of the exchange, which holds the updates of all participants;
-            use another claim".format([(has(self.spec.exchange.claimName) ? self.spec.exchange.claimName
+          messageExpression: '"%s is the exchange volume''s claim, which holds the updates of all
+            participants; use another claim".format([(has(self.spec.exchange.claimName) ? self.spec.exchange.claimName
             : self.metadata.name + ''-exchange'')])'
           fieldPath: .spec.trainer.volumes
         - rule: '[(has(self.spec.exchange.claimName) ? self.spec.exchange.claimName : self.metadata.name
@@ -4016,8 +3966,8 @@ spec:
             != claim) && (!has(p.scratch) || p.scratch.claimName != claim) && (!has(p.base) || p.base.claimName
             != claim) && (!has(p.trainer) || (!has(p.trainer.volumes) || p.trainer.volumes.all(v,
             !has(v.persistentVolumeClaim) || v.persistentVolumeClaim.claimName != claim)))))'
-          messageExpression: '"%s is the claim of the exchange, which holds the updates of all participants;
-            use another claim".format([(has(self.spec.exchange.claimName) ? self.spec.exchange.claimName
+          messageExpression: '"%s is the exchange volume''s claim, which holds the updates of all
+            participants; use another claim".format([(has(self.spec.exchange.claimName) ? self.spec.exchange.claimName
             : self.metadata.name + ''-exchange'')])'
           fieldPath: .spec.participants
         - rule: '[(has(self.spec.exchange.claimName) ? self.spec.exchange.claimName : self.metadata.name
@@ -4026,80 +3976,97 @@ spec:
             != claim) && (!has(self.spec.evaluation.evaluator.trainer) || (!has(self.spec.evaluation.evaluator.trainer.volumes)
             || self.spec.evaluation.evaluator.trainer.volumes.all(v, !has(v.persistentVolumeClaim)
             || v.persistentVolumeClaim.claimName != claim)))))'
-          messageExpression: '"%s is the claim of the exchange, which holds the updates of all participants;
-            use another claim".format([(has(self.spec.exchange.claimName) ? self.spec.exchange.claimName
+          messageExpression: '"%s is the exchange volume''s claim, which holds the updates of all
+            participants; use another claim".format([(has(self.spec.exchange.claimName) ? self.spec.exchange.claimName
             : self.metadata.name + ''-exchange'')])'
           fieldPath: .spec.evaluation
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || self.spec.strategy == oldSelf.spec.strategy'
-          message: is fixed once the training has started; undo the change, or create a new training
+          message: cannot be changed once the training has started; undo the change, or create a new
+            training
           fieldPath: .spec.strategy
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || self.spec.selection == oldSelf.spec.selection'
-          message: is fixed once the training has started; undo the change, or create a new training
+          message: cannot be changed once the training has started; undo the change, or create a new
+            training
           fieldPath: .spec.selection
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || self.spec.weight == oldSelf.spec.weight'
-          message: is fixed once the training has started; undo the change, or create a new training
+          message: cannot be changed once the training has started; undo the change, or create a new
+            training
           fieldPath: .spec.weight
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || self.spec.aggregation.precision
             == oldSelf.spec.aggregation.precision'
-          message: is fixed once the training has started; undo the change, or create a new training
+          message: cannot be changed once the training has started; undo the change, or create a new
+            training
           fieldPath: .spec.aggregation.precision
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || (has(self.spec.compression)
             == has(oldSelf.spec.compression) && (!has(self.spec.compression) || self.spec.compression
             == oldSelf.spec.compression))'
-          message: is fixed once the training has started; undo the change, or create a new training
+          message: cannot be changed once the training has started; undo the change, or create a new
+            training
           fieldPath: .spec.compression
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || (has(self.spec.adapters) ==
             has(oldSelf.spec.adapters) && (!has(self.spec.adapters) || self.spec.adapters == oldSelf.spec.adapters))'
-          message: is fixed once the training has started; undo the change, or create a new training
+          message: cannot be changed once the training has started; undo the change, or create a new
+            training
           fieldPath: .spec.adapters
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || self.spec.model == oldSelf.spec.model'
-          message: is fixed once the training has started; undo the change, or create a new training
+          message: cannot be changed once the training has started; undo the change, or create a new
+            training
           fieldPath: .spec.model
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || self.spec.parameters == oldSelf.spec.parameters'
-          message: is fixed once the training has started; undo the change, or create a new training
+          message: cannot be changed once the training has started; undo the change, or create a new
+            training
           fieldPath: .spec.parameters
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || (has(self.spec.recipe) == has(oldSelf.spec.recipe)
             && (!has(self.spec.recipe) || self.spec.recipe == oldSelf.spec.recipe))'
-          message: is fixed once the training has started; undo the change, or create a new training
+          message: cannot be changed once the training has started; undo the change, or create a new
+            training
           fieldPath: .spec.recipe
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || self.spec.optimizerState ==
             oldSelf.spec.optimizerState'
-          message: is fixed once the training has started; undo the change, or create a new training
+          message: cannot be changed once the training has started; undo the change, or create a new
+            training
           fieldPath: .spec.optimizerState
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || self.spec.exchange == oldSelf.spec.exchange'
-          message: is fixed once the training has started; undo the change, or create a new training
+          message: cannot be changed once the training has started; undo the change, or create a new
+            training
           fieldPath: .spec.exchange
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || self.spec.pods == oldSelf.spec.pods'
-          message: is fixed once the training has started; undo the change, or create a new training
+          message: cannot be changed once the training has started; undo the change, or create a new
+            training
           fieldPath: .spec.pods
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || (has(self.spec.personalization)
             == has(oldSelf.spec.personalization) && (!has(self.spec.personalization) || self.spec.personalization
             == oldSelf.spec.personalization))'
-          message: is fixed once the training has started; undo the change, or create a new training
+          message: cannot be changed once the training has started; undo the change, or create a new
+            training
           fieldPath: .spec.personalization
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || (has(self.spec.privacy) ==
             has(oldSelf.spec.privacy) && (!has(self.spec.privacy) || self.spec.privacy == oldSelf.spec.privacy))'
-          message: is fixed once the training has started; undo the change, or create a new training
+          message: cannot be changed once the training has started; undo the change, or create a new
+            training
           fieldPath: .spec.privacy
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || self.spec.seed == oldSelf.spec.seed'
-          message: is fixed once the training has started; undo the change, or create a new training
+          message: cannot be changed once the training has started; undo the change, or create a new
+            training
           fieldPath: .spec.seed
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || self.spec.security == oldSelf.spec.security'
-          message: is fixed once the training has started; undo the change, or create a new training
+          message: cannot be changed once the training has started; undo the change, or create a new
+            training
           fieldPath: .spec.security
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || self.spec.network == oldSelf.spec.network'
-          message: is fixed once the training has started; undo the change, or create a new training
+          message: cannot be changed once the training has started; undo the change, or create a new
+            training
           fieldPath: .spec.network
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || !(has(self.spec.privacy) &&
             has(self.spec.privacy.budget)) || self.spec.rounds == oldSelf.spec.rounds'
-          message: is fixed once the training has started, because the noise for privacy.budget depends
-            on it; undo the change, or create a new training
+          message: cannot be changed once the training has started, because the noise for privacy.budget
+            depends on it; undo the change, or create a new training
           fieldPath: .spec.rounds
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || !(has(self.spec.recipe) &&
             (has(self.spec.evaluation) && has(self.spec.evaluation.baselines) && ''Alone'' in self.spec.evaluation.baselines))
             || self.spec.rounds == oldSelf.spec.rounds'
-          message: is fixed with a recipe and the baseline Alone, which has to repeat the same learning
-            rates; undo the change, or remove Alone from spec.evaluation.baselines
+          message: cannot be changed with a recipe and the baseline Alone, which has to repeat the
+            same learning rates; undo the change, or remove Alone from spec.evaluation.baselines
           fieldPath: .spec.rounds
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || ((!(has(self.spec.evaluation)
             && has(self.spec.evaluation.baselines) && ''Initial'' in self.spec.evaluation.baselines)

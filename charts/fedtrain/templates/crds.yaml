@@ -58,11 +58,10 @@ spec:
           metadata:
             type: object
           spec:
-            description: The decision of the owner, who alone writes it.
+            description: The data owner's decision; only they write it.
             properties:
               allow:
-                description: 'The training''s request that the owner of the data allows. Default:
-                  the owner allows no request, and no pod starts.'
+                description: The request that the owner allows. Without it, no pod starts.
                 properties:
                   training:
                     description: Uid of the training. A new training needs new consent, even if it
@@ -145,14 +144,12 @@ spec:
                     - size
                     type: object
                   roles:
-                    description: 'Tasks that the site may do. Init: the site makes the untrained initial
-                      model. Train: the site trains the global model with its data. Evaluate: the
-                      site measures the global model with its data. Personalize: the site trains and
-                      measures a model that never leaves the site. Open: the site, as a key holder,
-                      opens the sum of a round''s sealed updates. Alone: the site repeats all rounds
-                      on its own data only, as a baseline, and sends just the metrics. Neither Train
-                      nor Personalize covers Alone, so a consent that was given without it needs a
-                      new answer.'
+                    description: 'Tasks that the site may run. Init: create the untrained initial
+                      model. Train: train the global model on the site''s data. Evaluate: measure
+                      it on that data. Personalize: train and measure a model that never leaves the
+                      site. Open: as a key holder, open the sum of a round''s sealed updates. Alone:
+                      repeat all rounds on the site''s data only, as a baseline, and send just the
+                      metrics. Neither Train nor Personalize covers Alone, so it needs its own consent.'
                     items:
                       enum:
                       - Init
@@ -168,8 +165,8 @@ spec:
                     x-kubernetes-list-type: atomic
                   parameters:
                     default: []
-                    description: Names of the parameters that the training script gets. The values
-                      of the parameters may change in each round.
+                    description: Names of the parameters that the script gets. Their values may change
+                      in each round.
                     items:
                       maxLength: 253
                       title: text
@@ -190,9 +187,9 @@ spec:
                         maxItems: 64
                         minItems: 1
                         type: array
-                        description: 'Patterns for the names of the tensors that may leave the site.
-                          The consent covers no training whose spec.exchange.include has a pattern
-                          that the consent lacks. Default: all tensors may leave the site.'
+                        description: Patterns for the tensors that may leave the site. A training
+                          is covered only if every pattern in its spec.exchange.include is listed
+                          here. By default, all tensors may leave.
                         x-kubernetes-list-type: atomic
                       exclude:
                         items:
@@ -203,20 +200,18 @@ spec:
                         maxItems: 64
                         minItems: 1
                         type: array
-                        description: Patterns for the names of the tensors that stay at the site.
-                          The consent covers only trainings whose spec.exchange.exclude has every
-                          pattern of the consent.
+                        description: Patterns for the tensors that must stay at the site. A training
+                          is covered only if its spec.exchange.exclude has all of them.
                         x-kubernetes-list-type: atomic
                     type: object
                   budget:
-                    description: 'The largest privacy budget (epsilon and delta) that the training
-                      may have. The consent covers no training without a privacy budget, or with a
-                      larger epsilon or delta than in `budget`. Default: the training may work without
-                      a privacy budget.'
+                    description: Largest privacy budget that the training may have. A training with
+                      a larger epsilon or delta, or with no budget, is not covered. By default, no
+                      budget is required.
                     properties:
                       epsilon:
-                        description: Largest epsilon of each patient over all rounds. A smaller epsilon
-                          protects patients better, and needs more noise.
+                        description: Maximum epsilon per patient over all rounds. Smaller is more
+                          private and needs more noise.
                         exclusiveMinimum: true
                         maximum: 100
                         type: number
@@ -239,11 +234,10 @@ spec:
                     pattern: ^[0-9a-f]{32}$
                     title: fingerprint of a roster
                     type: string
-                    description: 'Fingerprint of the roster, the list of all participants'' public
-                      keys, for which this site signs its updates. The consent covers no training
-                      with another roster, or without a roster. If the roster names key holders, random
-                      masks hide every update that leaves the site. Default: the training may work
-                      with any roster, or with none.'
+                    description: Fingerprint of the roster (all participants' public keys) for which
+                      this site signs updates. A training with another roster, or with none, is not
+                      covered. If the roster names key holders, every update is masked before it leaves
+                      the site. By default, any roster or none is allowed.
                   most:
                     description: 'The limits for one task of a training at the site: its pods, ranks
                       and resources.'
@@ -262,11 +256,10 @@ spec:
                           accelerator in `resources`, or one rank without accelerators.'
                       resources:
                         default: {}
-                        description: For each resource, the highest limit that a pod of the training
-                          may have. If `resources` names cpu, memory or ephemeral-storage, the training
-                          must set a limit for that resource. Pods may use any amount of cpu, memory
-                          and ephemeral-storage that `resources` does not name. A pod may use GPUs
-                          and other extended resources only if `resources` names them.
+                        description: Highest limit that a pod may have for each resource. If you list
+                          cpu, memory or ephemeral-storage, the training must set a limit for it;
+                          if you do not, pods may use any amount. GPUs and other extended resources
+                          are allowed only if listed.
                         maxProperties: 16
                         type: object
                         additionalProperties:
@@ -284,8 +277,8 @@ spec:
                     maxLength: 35
                     title: time
                     type: string
-                    description: 'Time at which the consent ends. Default: the consent ends when its
-                      FederatedConsent is deleted.'
+                    description: When the consent expires. By default, it lasts until the FederatedConsent
+                      is deleted.
                 required:
                 - training
                 - roles
@@ -296,11 +289,11 @@ spec:
                 pattern: ^[0-9a-f]{8}[-0-9a-z]{0,56}$
                 title: uid of a training
                 type: string
-                description: Uid of a training that the owner refuses. The site's agent does not ask
-                  the owner again about a refused training.
+                description: UID of a training that the owner refuses. The agent does not ask about
+                  it again.
               give:
-                description: Fields that the site adds to the training's request, such as the claim
-                  with its data. The cluster of the training never sees the fields that the site adds.
+                description: What the site adds to the training's request, such as the claim with
+                  its data. The training's cluster never sees these fields.
                 properties:
                   data:
                     description: PersistentVolumeClaim with the data that the participant trains on,
@@ -339,9 +332,9 @@ spec:
                       to round.
                     properties:
                       claimName:
-                        description: Name of the PersistentVolumeClaim for /scratch, in the namespace
-                          of the training. The claim belongs to one participant alone, and all pods
-                          of the participant mount it at the same time.
+                        description: Name of a PersistentVolumeClaim in the training's namespace.
+                          Only this participant may use it, and all of its pods mount it at the same
+                          time.
                         example: hospital-a-data
                         maxLength: 253
                         minLength: 1
@@ -383,18 +376,18 @@ spec:
                         pattern: ^([^./]|[.][^./])[^/]*(/([^./]|[.][^./])[^/]*)*/?$
                         title: relative path without . and ..
                         type: string
-                        description: 'Folder of the base model on the claim `claimName`. Default:
-                          the base model is in the root folder of its claim.'
+                        description: Folder of the base model on the claim. Defaults to the claim's
+                          root.
                     required:
                     - claimName
                     type: object
                   identity:
-                    description: The participant's secret key, and the roster (all participants' public
-                      keys) that the participant has accepted.
+                    description: The participant's secret key, and the roster of public keys that
+                      it has accepted.
                     properties:
                       secretName:
-                        description: Name of the Secret that the participant made from the folder
-                          which `fedtrain keys accept` wrote.
+                        description: Name of a Secret created from the folder that `fedtrain keys
+                          accept` wrote.
                         example: hospital-a-data
                         maxLength: 253
                         minLength: 1
@@ -407,8 +400,8 @@ spec:
                     x-kubernetes-map-type: atomic
                   env:
                     default: {}
-                    description: Environment variables that the site adds to those of the training.
-                      The site's variable replaces a variable of the training with the same name.
+                    description: Environment variables that the site adds. They override those of
+                      the training.
                     maxProperties: 128
                     type: object
                     additionalProperties:
@@ -461,8 +454,8 @@ spec:
                               - Exists
                               - Equal
                               type: string
-                              description: 'Exists: any value of the taint matches. Equal: the taint
-                                must have the value in `value`. `operator` is Equal if left out.'
+                              description: Exists matches any value of the taint, and Equal only `value`.
+                                Equal if left out.
                             value:
                               maxLength: 253
                               title: text
@@ -480,8 +473,8 @@ spec:
                               maximum: 9007199254740991
                               minimum: -9007199254740991
                               type: integer
-                              description: 'Seconds for which the pods tolerate a taint with the effect
-                                NoExecute. Default: the pods tolerate the taint without a time limit.'
+                              description: Seconds for which the pods tolerate a NoExecute taint.
+                                By default, there is no limit.
                           type: object
                         maxItems: 32
                         type: array
@@ -517,19 +510,18 @@ spec:
                     maxLength: 1024
                     minLength: 1
                     type: string
-                    description: 'At a site without Kubernetes: folder in which the command runs.
-                      Default: the folder that the option --scripts of the site''s agent names.'
+                    description: 'Without Kubernetes: working directory of the command. Defaults to
+                      the agent''s --scripts.'
                   baseFolder:
                     maxLength: 1024
                     minLength: 1
                     type: string
-                    description: 'At a site without Kubernetes: folder with the site''s own copy of
-                      the base model, in place of `base`.'
+                    description: 'Without Kubernetes: folder with the site''s copy of the base model,
+                      in place of `base`.'
                 type: object
                 x-kubernetes-validations:
                 - fieldPath: .env
-                  message: a name is not one of an environment variable, or fedtrain sets the variable
-                    itself; use another name
+                  message: a variable's name is invalid, or reserved by fedtrain; use another name
                   rule: '!has(self.env) || self.env.all(name, name.matches(''^[A-Za-z_][A-Za-z0-9_.-]*$'')
                     && !(name in [''HOME'', ''LOCAL_RANK'', ''MASTER_ADDR'', ''MASTER_PORT'', ''RANK'',
                     ''WORLD_SIZE'']) && !name.startsWith(''FEDTRAIN_'') && !name.startsWith(''PET_''))'
@@ -539,8 +531,8 @@ spec:
                   reports may leave.'
                 properties:
                   metrics:
-                    description: Names of the metrics that may leave the site. The site's agent removes
-                      all metrics that `metrics` does not name.
+                    description: Names of the metrics that may leave the site. The agent removes all
+                      others.
                     items:
                       example: accuracy
                       maxLength: 64
@@ -555,14 +547,14 @@ spec:
                 type: object
             type: object
             x-kubernetes-validations:
-            - message: allow and refuse exclude each other; remove one of them
+            - message: allow and refuse are mutually exclusive; remove one
               rule: '!has(self.allow) || !has(self.refuse)'
           status:
             description: The report of the site's agent to the owner of the data.
             properties:
               asked:
-                description: The training's latest request to work with the owner's data. An owner
-                  who copies `asked` to spec.allow allows exactly what the training requests.
+                description: The training's latest request. Copy it to spec.allow to allow exactly
+                  what it asks for.
                 properties:
                   training:
                     description: Uid of the training. A new training needs new consent, even if it
@@ -641,14 +633,12 @@ spec:
                     - size
                     type: object
                   roles:
-                    description: 'Tasks that the site may do. Init: the site makes the untrained initial
-                      model. Train: the site trains the global model with its data. Evaluate: the
-                      site measures the global model with its data. Personalize: the site trains and
-                      measures a model that never leaves the site. Open: the site, as a key holder,
-                      opens the sum of a round''s sealed updates. Alone: the site repeats all rounds
-                      on its own data only, as a baseline, and sends just the metrics. Neither Train
-                      nor Personalize covers Alone, so a consent that was given without it needs a
-                      new answer.'
+                    description: 'Tasks that the site may run. Init: create the untrained initial
+                      model. Train: train the global model on the site''s data. Evaluate: measure
+                      it on that data. Personalize: train and measure a model that never leaves the
+                      site. Open: as a key holder, open the sum of a round''s sealed updates. Alone:
+                      repeat all rounds on the site''s data only, as a baseline, and send just the
+                      metrics. Neither Train nor Personalize covers Alone, so it needs its own consent.'
                     items:
                       enum:
                       - Init
@@ -663,8 +653,8 @@ spec:
                     type: array
                     x-kubernetes-list-type: atomic
                   parameters:
-                    description: Names of the parameters that the training script gets. The values
-                      of the parameters may change in each round.
+                    description: Names of the parameters that the script gets. Their values may change
+                      in each round.
                     items:
                       maxLength: 253
                       title: text
@@ -685,9 +675,9 @@ spec:
                         maxItems: 64
                         minItems: 1
                         type: array
-                        description: 'Patterns for the names of the tensors that may leave the site.
-                          The consent covers no training whose spec.exchange.include has a pattern
-                          that the consent lacks. Default: all tensors may leave the site.'
+                        description: Patterns for the tensors that may leave the site. A training
+                          is covered only if every pattern in its spec.exchange.include is listed
+                          here. By default, all tensors may leave.
                         x-kubernetes-list-type: atomic
                       exclude:
                         items:
@@ -698,20 +688,18 @@ spec:
                         maxItems: 64
                         minItems: 1
                         type: array
-                        description: Patterns for the names of the tensors that stay at the site.
-                          The consent covers only trainings whose spec.exchange.exclude has every
-                          pattern of the consent.
+                        description: Patterns for the tensors that must stay at the site. A training
+                          is covered only if its spec.exchange.exclude has all of them.
                         x-kubernetes-list-type: atomic
                     type: object
                   budget:
-                    description: 'The largest privacy budget (epsilon and delta) that the training
-                      may have. The consent covers no training without a privacy budget, or with a
-                      larger epsilon or delta than in `budget`. Default: the training may work without
-                      a privacy budget.'
+                    description: Largest privacy budget that the training may have. A training with
+                      a larger epsilon or delta, or with no budget, is not covered. By default, no
+                      budget is required.
                     properties:
                       epsilon:
-                        description: Largest epsilon of each patient over all rounds. A smaller epsilon
-                          protects patients better, and needs more noise.
+                        description: Maximum epsilon per patient over all rounds. Smaller is more
+                          private and needs more noise.
                         exclusiveMinimum: true
                         maximum: 100
                         type: number
@@ -734,11 +722,10 @@ spec:
                     pattern: ^[0-9a-f]{32}$
                     title: fingerprint of a roster
                     type: string
-                    description: 'Fingerprint of the roster, the list of all participants'' public
-                      keys, for which this site signs its updates. The consent covers no training
-                      with another roster, or without a roster. If the roster names key holders, random
-                      masks hide every update that leaves the site. Default: the training may work
-                      with any roster, or with none.'
+                    description: Fingerprint of the roster (all participants' public keys) for which
+                      this site signs updates. A training with another roster, or with none, is not
+                      covered. If the roster names key holders, every update is masked before it leaves
+                      the site. By default, any roster or none is allowed.
                   most:
                     description: 'The limits for one task of a training at the site: its pods, ranks
                       and resources.'
@@ -755,11 +742,10 @@ spec:
                         description: 'Largest number of ranks in each pod. Default: one rank for each
                           accelerator in `resources`, or one rank without accelerators.'
                       resources:
-                        description: For each resource, the highest limit that a pod of the training
-                          may have. If `resources` names cpu, memory or ephemeral-storage, the training
-                          must set a limit for that resource. Pods may use any amount of cpu, memory
-                          and ephemeral-storage that `resources` does not name. A pod may use GPUs
-                          and other extended resources only if `resources` names them.
+                        description: Highest limit that a pod may have for each resource. If you list
+                          cpu, memory or ephemeral-storage, the training must set a limit for it;
+                          if you do not, pods may use any amount. GPUs and other extended resources
+                          are allowed only if listed.
                         maxProperties: 16
                         type: object
                         additionalProperties:
@@ -776,8 +762,8 @@ spec:
                     maxLength: 35
                     title: time
                     type: string
-                    description: 'Time at which the consent ends. Default: the consent ends when its
-                      FederatedConsent is deleted.'
+                    description: When the consent expires. By default, it lasts until the FederatedConsent
+                      is deleted.
                 required:
                 - training
                 - roles
@@ -793,8 +779,8 @@ spec:
                 - Over
                 type: string
               refusals:
-                description: The reasons why the site does not start the work, one sentence for each
-                  field that the consent does not cover.
+                description: 'Why the site does not start the work: one message for each field that
+                  is not covered.'
                 items:
                   maxLength: 2048
                   title: text
@@ -1042,10 +1028,10 @@ spec:
           metadata:
             type: object
           spec:
-            description: The training that is wanted.
+            description: Desired state of the training.
             properties:
               rounds:
-                description: Largest number of rounds of the training.
+                description: Maximum number of rounds.
                 maximum: 10000
                 minimum: 1
                 type: integer
@@ -1057,8 +1043,7 @@ spec:
                     maxLength: 512
                     minLength: 1
                     type: string
-                    description: Container image of the user, with the script, torch and the fedtrain
-                      SDK.
+                    description: Container image with your script, PyTorch and the fedtrain SDK.
                   imagePullPolicy:
                     enum:
                     - Always
@@ -1095,7 +1080,7 @@ spec:
                     minItems: 1
                     type: array
                     description: Command that runs on each node, for example [torchrun, train.py].
-                      The command reads the number of nodes and processes from the environment.
+                      The numbers of nodes and processes are passed in the environment.
                     x-kubernetes-list-type: atomic
                   args:
                     items:
@@ -1108,12 +1093,11 @@ spec:
                     x-kubernetes-list-type: atomic
                   env:
                     items:
-                      description: An environment variable of the trainer. The API server refuses
-                        names of variables that fedtrain sets itself.
+                      description: An environment variable of the trainer.
                       properties:
                         name:
-                          description: Name of the environment variable. The API server refuses names
-                            of variables that torchrun and fedtrain read.
+                          description: Name of the variable. Names that torchrun or fedtrain set are
+                            not allowed.
                           example: NCCL_DEBUG
                           maxLength: 128
                           pattern: ^[A-Za-z_][A-Za-z0-9_.-]*$
@@ -1182,7 +1166,7 @@ spec:
                               type: object
                           type: object
                           x-kubernetes-validations:
-                          - message: give exactly one of secretKeyRef, configMapKeyRef
+                          - message: set exactly one of secretKeyRef, configMapKeyRef
                             rule: '[has(self.secretKeyRef), has(self.configMapKeyRef)].exists_one(given,
                               given)'
                       required:
@@ -1221,7 +1205,7 @@ spec:
                       requests:
                         maxProperties: 16
                         type: object
-                        description: Smallest amount of each resource that a pod gets.
+                        description: Minimum amount of each resource that a pod needs.
                         additionalProperties:
                           anyOf:
                           - type: integer
@@ -1232,8 +1216,8 @@ spec:
                       limits:
                         maxProperties: 16
                         type: object
-                        description: Largest amount of each resource that a pod gets. Give the number
-                          of accelerators, such as GPUs, in `limits`.
+                        description: Maximum amount of each resource that a pod may use. Set the number
+                          of GPUs here.
                         additionalProperties:
                           anyOf:
                           - type: integer
@@ -1264,8 +1248,8 @@ spec:
                           - Exists
                           - Equal
                           type: string
-                          description: 'Exists: any value of the taint matches. Equal: the taint must
-                            have the value in `value`. `operator` is Equal if left out.'
+                          description: Exists matches any value of the taint, and Equal only `value`.
+                            Equal if left out.
                         value:
                           maxLength: 253
                           title: text
@@ -1283,8 +1267,8 @@ spec:
                           maximum: 9007199254740991
                           minimum: -9007199254740991
                           type: integer
-                          description: 'Seconds for which the pods tolerate a taint with the effect
-                            NoExecute. Default: the pods tolerate the taint without a time limit.'
+                          description: Seconds for which the pods tolerate a NoExecute taint. By default,
+                            there is no limit.
                       type: object
                     maxItems: 32
                     type: array
@@ -1327,18 +1311,17 @@ spec:
                         type: string
                       mode:
                         default: Preferred
-                        description: 'Required: the pods wait for nodes that are near each other.
-                          Preferred: the pods also start on distant nodes.'
+                        description: 'Required: the pods wait for nearby nodes. Preferred: they also
+                          start on distant ones.'
                         enum:
                         - Required
                         - Preferred
                         type: string
                       by:
                         default: Scheduler
-                        description: 'Scheduler: the scheduler places the pods by pod affinity. Queue:
-                          the topology-aware scheduling of Kueue places the pods; for this, the training
-                          needs scheduling.queueName. For Queue, the topology of Kueue''s ResourceFlavor
-                          must have the node label as a level.'
+                        description: 'Scheduler: use pod affinity. Queue: use Kueue''s topology-aware
+                          scheduling, which needs scheduling.queueName and a ResourceFlavor whose
+                          topology has the node label as a level.'
                         enum:
                         - Scheduler
                         - Queue
@@ -1369,9 +1352,9 @@ spec:
                     pattern: ^([0-9]{1,5}h)?([0-9]{1,6}m)?([0-9]{1,8}s)?$
                     title: duration
                     type: string
-                    description: 'Longest time that a rank may take for a step (rnd.step). If a rank
-                      takes longer than hangTimeout, its attempt fails, and the message names the
-                      rank. Default: a step may take any time.'
+                    description: Longest time that a rank may take for one step (rnd.step). After
+                      that, the attempt fails with a message that names the rank. By default, there
+                      is no limit.
                   volumes:
                     items:
                       description: A volume, mounted at one path, from exactly one source in the namespace
@@ -1454,8 +1437,8 @@ spec:
                           properties:
                             medium:
                               default: ''
-                              description: 'Storage medium. Memory: the volume is a tmpfs, whose files
-                                count as memory of the container.'
+                              description: 'Storage medium. Memory: a tmpfs, whose files count as
+                                the container''s memory.'
                               enum:
                               - ''
                               - Memory
@@ -1475,7 +1458,7 @@ spec:
                       - mountPath
                       type: object
                       x-kubernetes-validations:
-                      - message: give exactly one of persistentVolumeClaim, configMap, secret, emptyDir
+                      - message: set exactly one of persistentVolumeClaim, configMap, secret, emptyDir
                         rule: '[has(self.persistentVolumeClaim), has(self.configMap), has(self.secret),
                           has(self.emptyDir)].exists_one(given, given)'
                       - fieldPath: .mountPath
@@ -1489,8 +1472,7 @@ spec:
                     x-kubernetes-list-map-keys:
                     - name
                     x-kubernetes-list-type: map
-                    description: Volumes of the user that the pods mount, in addition to those that
-                      fedtrain mounts itself.
+                    description: Volumes to mount in addition to those that fedtrain mounts itself.
                 type: object
                 x-kubernetes-validations:
                 - fieldPath: .hangTimeout
@@ -1539,12 +1521,12 @@ spec:
                         exclusiveMinimum: true
                         maximum: 0.5
                         type: number
-                        description: Share of the records in `files` that is kept for evaluation.
-                          A record stays on its side when the files grow.
+                        description: Fraction of the records in `files` to hold out for evaluation.
+                          A record stays in its split when the files grow.
                         minimum: 0
                       columns:
-                        description: Which columns of the data hold what. You need this only for columns
-                          with other names than the usual ones.
+                        description: Which columns of the data hold what. Needed only if they do not
+                          have the usual names.
                         properties:
                           messages:
                             maxLength: 256
@@ -1585,8 +1567,7 @@ spec:
                               records of a patient together, and holdOut never splits them.
                         type: object
                         x-kubernetes-validations:
-                        - message: records have one shape; name either messages, or prompt and completion,
-                            or text
+                        - message: name only one of messages, prompt and completion, or text
                           rule: '(has(self.messages) ? 1 : 0) + (has(self.text) ? 1 : 0) + (has(self.prompt)
                             || has(self.completion) ? 1 : 0) <= 1'
                       oneRecordPerPatient:
@@ -1598,7 +1579,7 @@ spec:
                     - files
                     type: object
                     x-kubernetes-validations:
-                    - message: testFiles and holdOut exclude each other; remove one of them
+                    - message: testFiles and holdOut are mutually exclusive; remove one
                       rule: '!has(self.testFiles) || !has(self.holdOut)'
                   systemPrompt:
                     maxLength: 4000
@@ -1627,8 +1608,8 @@ spec:
                     pattern: ^([0-9]{1,5}h)?([0-9]{1,6}m)?([0-9]{1,8}s)?$
                     title: duration
                     type: string
-                    description: 'How long each participant trains in each round, so that a slow one
-                      holds nobody up. It finishes the step that it has begun. Needs weight.by: Tokens.'
+                    description: 'Training time per round, so that a slow participant does not delay
+                      the others. The step in progress is finished. Requires weight.by: Tokens.'
                   batchSize:
                     default: 8
                     description: Records in one optimizer step, over all processes of a participant.
@@ -1662,14 +1643,14 @@ spec:
                     type: string
                   warmup:
                     default: 0.0
-                    description: Share of all rounds' steps, or of their duration, in which the learning
-                      rate rises to its peak.
+                    description: Fraction of the steps (or time) of all rounds in which the learning
+                      rate warms up.
                     maximum: 1
                     minimum: 0
                     type: number
                   maxLength:
                     default: 1024
-                    description: Number of tokens at which a record is cut.
+                    description: Number of tokens at which a record is truncated.
                     maximum: 1048576
                     minimum: 2
                     title: number of tokens
@@ -1719,10 +1700,10 @@ spec:
                 - data
                 type: object
                 x-kubernetes-validations:
-                - message: steps and epochs exclude each other; remove one of them
+                - message: steps and epochs are mutually exclusive; remove one
                   rule: '!has(self.steps) || !has(self.epochs)'
                 - fieldPath: .duration
-                  message: takes the place of steps and epochs; remove it, or remove them
+                  message: replaces steps and epochs; remove either it or them
                   rule: '!has(self.duration) || !(has(self.steps) || has(self.epochs))'
                 - fieldPath: .duration
                   message: leaves no time to train; use 1s or more
@@ -1731,13 +1712,13 @@ spec:
                   message: does not work with fsdp; remove one of them
                   rule: '!has(self.quantization) || !self.fsdp'
               participants:
-                description: The owners of data, each with a name of its own.
+                description: The data owners, each with a unique name.
                 items:
-                  description: 'A participant: an owner of data, whose pods train the model.'
+                  description: A data owner whose pods train the model.
                   properties:
                     name:
-                      description: Name of the participant, which also appears in the names of folders,
-                        in rounds and in metrics.
+                      description: Name of the participant, as it appears in folder names, rounds
+                        and metrics.
                       example: hospital-a
                       maxLength: 40
                       minLength: 1
@@ -1751,9 +1732,9 @@ spec:
                       pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
                       title: name of lower-case letters, digits and -
                       type: string
-                      description: 'Name of the FederatedSite where the participant trains, such as
-                        its own cluster. The site itself chooses the data, the scratch volume and
-                        the nodes. Default: the participant trains in this cluster.'
+                      description: Name of the FederatedSite where the participant trains. The site
+                        chooses the data, scratch volume and nodes itself. By default, the participant
+                        trains in this cluster.
                     trainer:
                       description: Fields of the participant's trainer that differ from spec.trainer.
                       properties:
@@ -1761,8 +1742,8 @@ spec:
                           maxLength: 512
                           minLength: 1
                           type: string
-                          description: Container image of the user, with the script, torch and the
-                            fedtrain SDK.
+                          description: Container image with your script, PyTorch and the fedtrain
+                            SDK.
                         imagePullPolicy:
                           enum:
                           - Always
@@ -1800,7 +1781,7 @@ spec:
                           minItems: 1
                           type: array
                           description: Command that runs on each node, for example [torchrun, train.py].
-                            The command reads the number of nodes and processes from the environment.
+                            The numbers of nodes and processes are passed in the environment.
                           x-kubernetes-list-type: atomic
                         args:
                           items:
@@ -1813,12 +1794,11 @@ spec:
                           x-kubernetes-list-type: atomic
                         env:
                           items:
-                            description: An environment variable of the trainer. The API server refuses
-                              names of variables that fedtrain sets itself.
+                            description: An environment variable of the trainer.
                             properties:
                               name:
-                                description: Name of the environment variable. The API server refuses
-                                  names of variables that torchrun and fedtrain read.
+                                description: Name of the variable. Names that torchrun or fedtrain
+                                  set are not allowed.
                                 example: NCCL_DEBUG
                                 maxLength: 128
                                 pattern: ^[A-Za-z_][A-Za-z0-9_.-]*$
@@ -1888,7 +1868,7 @@ spec:
                                     type: object
                                 type: object
                                 x-kubernetes-validations:
-                                - message: give exactly one of secretKeyRef, configMapKeyRef
+                                - message: set exactly one of secretKeyRef, configMapKeyRef
                                   rule: '[has(self.secretKeyRef), has(self.configMapKeyRef)].exists_one(given,
                                     given)'
                             required:
@@ -1928,7 +1908,7 @@ spec:
                             requests:
                               maxProperties: 16
                               type: object
-                              description: Smallest amount of each resource that a pod gets.
+                              description: Minimum amount of each resource that a pod needs.
                               additionalProperties:
                                 anyOf:
                                 - type: integer
@@ -1939,8 +1919,8 @@ spec:
                             limits:
                               maxProperties: 16
                               type: object
-                              description: Largest amount of each resource that a pod gets. Give the
-                                number of accelerators, such as GPUs, in `limits`.
+                              description: Maximum amount of each resource that a pod may use. Set
+                                the number of GPUs here.
                               additionalProperties:
                                 anyOf:
                                 - type: integer
@@ -1971,8 +1951,8 @@ spec:
                                 - Exists
                                 - Equal
                                 type: string
-                                description: 'Exists: any value of the taint matches. Equal: the taint
-                                  must have the value in `value`. `operator` is Equal if left out.'
+                                description: Exists matches any value of the taint, and Equal only
+                                  `value`. Equal if left out.
                               value:
                                 maxLength: 253
                                 title: text
@@ -1990,9 +1970,8 @@ spec:
                                 maximum: 9007199254740991
                                 minimum: -9007199254740991
                                 type: integer
-                                description: 'Seconds for which the pods tolerate a taint with the
-                                  effect NoExecute. Default: the pods tolerate the taint without a
-                                  time limit.'
+                                description: Seconds for which the pods tolerate a NoExecute taint.
+                                  By default, there is no limit.
                             type: object
                           maxItems: 32
                           type: array
@@ -2035,18 +2014,17 @@ spec:
                               type: string
                             mode:
                               default: Preferred
-                              description: 'Required: the pods wait for nodes that are near each other.
-                                Preferred: the pods also start on distant nodes.'
+                              description: 'Required: the pods wait for nearby nodes. Preferred: they
+                                also start on distant ones.'
                               enum:
                               - Required
                               - Preferred
                               type: string
                             by:
                               default: Scheduler
-                              description: 'Scheduler: the scheduler places the pods by pod affinity.
-                                Queue: the topology-aware scheduling of Kueue places the pods; for
-                                this, the training needs scheduling.queueName. For Queue, the topology
-                                of Kueue''s ResourceFlavor must have the node label as a level.'
+                              description: 'Scheduler: use pod affinity. Queue: use Kueue''s topology-aware
+                                scheduling, which needs scheduling.queueName and a ResourceFlavor
+                                whose topology has the node label as a level.'
                               enum:
                               - Scheduler
                               - Queue
@@ -2077,9 +2055,9 @@ spec:
                           pattern: ^([0-9]{1,5}h)?([0-9]{1,6}m)?([0-9]{1,8}s)?$
                           title: duration
                           type: string
-                          description: 'Longest time that a rank may take for a step (rnd.step). If
-                            a rank takes longer than hangTimeout, its attempt fails, and the message
-                            names the rank. Default: a step may take any time.'
+                          description: Longest time that a rank may take for one step (rnd.step).
+                            After that, the attempt fails with a message that names the rank. By default,
+                            there is no limit.
                         volumes:
                           items:
                             description: A volume, mounted at one path, from exactly one source in
@@ -2162,8 +2140,8 @@ spec:
                                 properties:
                                   medium:
                                     default: ''
-                                    description: 'Storage medium. Memory: the volume is a tmpfs, whose
-                                      files count as memory of the container.'
+                                    description: 'Storage medium. Memory: a tmpfs, whose files count
+                                      as the container''s memory.'
                                     enum:
                                     - ''
                                     - Memory
@@ -2183,7 +2161,7 @@ spec:
                             - mountPath
                             type: object
                             x-kubernetes-validations:
-                            - message: give exactly one of persistentVolumeClaim, configMap, secret,
+                            - message: set exactly one of persistentVolumeClaim, configMap, secret,
                                 emptyDir
                               rule: '[has(self.persistentVolumeClaim), has(self.configMap), has(self.secret),
                                 has(self.emptyDir)].exists_one(given, given)'
@@ -2198,8 +2176,8 @@ spec:
                           x-kubernetes-list-map-keys:
                           - name
                           x-kubernetes-list-type: map
-                          description: Volumes of the user that the pods mount, in addition to those
-                            that fedtrain mounts itself.
+                          description: Volumes to mount in addition to those that fedtrain mounts
+                            itself.
                       type: object
                       x-kubernetes-map-type: atomic
                       x-kubernetes-validations:
@@ -2211,8 +2189,8 @@ spec:
                       description: The recipe's settings that differ for one participant.
                       properties:
                         columns:
-                          description: The participant's own columns, in place of recipe.data.columns.
-                            Without a `patient` of its own, it keeps the shared one.
+                          description: Replaces recipe.data.columns, but keeps the shared `patient`
+                            unless it sets its own.
                           properties:
                             messages:
                               maxLength: 256
@@ -2253,8 +2231,7 @@ spec:
                                 all records of a patient together, and holdOut never splits them.
                           type: object
                           x-kubernetes-validations:
-                          - message: records have one shape; name either messages, or prompt and completion,
-                              or text
+                          - message: name only one of messages, prompt and completion, or text
                             rule: '(has(self.messages) ? 1 : 0) + (has(self.text) ? 1 : 0) + (has(self.prompt)
                               || has(self.completion) ? 1 : 0) <= 1'
                         microBatchSize:
@@ -2262,8 +2239,8 @@ spec:
                           minimum: 1
                           title: number of records
                           type: integer
-                          description: The participant's own value for recipe.microBatchSize, such
-                            as a smaller one for a GPU with less memory.
+                          description: Overrides recipe.microBatchSize, for example for a GPU with
+                            less memory.
                       type: object
                       x-kubernetes-map-type: atomic
                     data:
@@ -2299,13 +2276,13 @@ spec:
                           && self.mountPath != '/tmp' && !self.mountPath.startsWith('/tmp/') && self.mountPath
                           != '/scratch' && !self.mountPath.startsWith('/scratch/')
                     scratch:
-                      description: 'Volume on which the training script''s state (rnd.state) outlives
-                        the participant''s pods. Default: rnd.state is lost with the pods.'
+                      description: Volume that keeps the script's state (rnd.state), which otherwise
+                        ends with the pods.
                       properties:
                         claimName:
-                          description: Name of the PersistentVolumeClaim for /scratch, in the namespace
-                            of the training. The claim belongs to one participant alone, and all pods
-                            of the participant mount it at the same time.
+                          description: Name of a PersistentVolumeClaim in the training's namespace.
+                            Only this participant may use it, and all of its pods mount it at the
+                            same time.
                           example: hospital-a-data
                           maxLength: 253
                           minLength: 1
@@ -2317,12 +2294,12 @@ spec:
                       type: object
                       x-kubernetes-map-type: atomic
                     identity:
-                      description: The participant's secret key, and the roster (all participants'
-                        public keys) that the participant has accepted.
+                      description: The participant's secret key, and the roster of public keys that
+                        it has accepted.
                       properties:
                         secretName:
-                          description: Name of the Secret that the participant made from the folder
-                            which `fedtrain keys accept` wrote.
+                          description: Name of a Secret created from the folder that `fedtrain keys
+                            accept` wrote.
                           example: hospital-a-data
                           maxLength: 253
                           minLength: 1
@@ -2334,8 +2311,8 @@ spec:
                       type: object
                       x-kubernetes-map-type: atomic
                     base:
-                      description: 'The participant''s own copy of model.base. Default: the participant
-                        mounts the claim in model.base.'
+                      description: The participant's own copy of model.base. By default, it mounts
+                        the claim named there.
                       properties:
                         claimName:
                           description: Name of the PersistentVolumeClaim with the base model, in the
@@ -2353,8 +2330,8 @@ spec:
                           pattern: ^([^./]|[.][^./])[^/]*(/([^./]|[.][^./])[^/]*)*/?$
                           title: relative path without . and ..
                           type: string
-                          description: 'Folder of the base model on the claim `claimName`. Default:
-                            the base model is in the root folder of its claim.'
+                          description: Folder of the base model on the claim. Defaults to the claim's
+                            root.
                       required:
                       - claimName
                       type: object
@@ -2363,9 +2340,8 @@ spec:
                       minimum: 1
                       title: rank
                       type: integer
-                      description: 'Rank of the participant''s adapter, at most adapters.rank. The
-                        participant gets the global adapter, reduced to the rank adapterRank. Default:
-                        adapters.rank.'
+                      description: Rank of the participant's adapter, to which the global adapter
+                        is reduced for it. It cannot exceed adapters.rank, which is the default.
                   required:
                   - name
                   type: object
@@ -2382,9 +2358,8 @@ spec:
                 - name
                 x-kubernetes-list-type: map
               exchange:
-                description: The volume through which pods exchange models and updates, and the tensors
-                  that they exchange. Name an existing PersistentVolumeClaim for the exchange, or
-                  give the size of a new one.
+                description: The shared volume for models and updates, and which tensors are exchanged.
+                  Name an existing PersistentVolumeClaim, or give the size of a new one.
                 properties:
                   claimName:
                     example: hospital-a-data
@@ -2402,9 +2377,8 @@ spec:
                     maxLength: 32
                     pattern: ^([0-9]+([.][0-9]*)?|[.][0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,3})?$
                     x-kubernetes-int-or-string: true
-                    description: Size of the claim that the operator creates for the exchange volume.
-                      The claim of the exchange volume outlives the training, because the trained
-                      model is on this volume.
+                    description: Size of the claim to create. The claim outlives the training, because
+                      it holds the model.
                   storageClassName:
                     example: hospital-a-data
                     maxLength: 253
@@ -2412,13 +2386,12 @@ spec:
                     pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
                     title: name of a Kubernetes object
                     type: string
-                    description: 'Storage class of the claim that the operator creates for the exchange
-                      volume. Default: the cluster''s default storage class.'
+                    description: Storage class of the claim to create. Defaults to the cluster's default
+                      storage class.
                   accessModes:
                     default:
                     - ReadWriteMany
-                    description: Access modes of the claim that the operator creates for the exchange
-                      volume.
+                    description: Access modes of the claim to create.
                     items:
                       enum:
                       - ReadWriteOnce
@@ -2438,9 +2411,9 @@ spec:
                     maxItems: 64
                     minItems: 1
                     type: array
-                    description: 'Patterns (*, ?, [abc]) for the names of the tensors that participants
-                      exchange. Tensors that match no pattern stay with each participant and are never
-                      on the exchange volume. Default: participants exchange all tensors.'
+                    description: Patterns (*, ?, [abc]) for the names of the tensors to exchange.
+                      Other tensors stay with each participant and never reach the exchange volume.
+                      By default, all tensors are exchanged.
                     x-kubernetes-list-type: atomic
                   exclude:
                     items:
@@ -2451,17 +2424,16 @@ spec:
                     maxItems: 64
                     minItems: 1
                     type: array
-                    description: Patterns for the names of tensors that stay with each participant
-                      although `include` selects them.
+                    description: Patterns for tensors that stay with each participant even if `include`
+                      matches them.
                     x-kubernetes-list-type: atomic
                 type: object
                 x-kubernetes-validations:
-                - message: give either the claimName of an existing claim, or the size of a new one
+                - message: set either claimName (existing claim) or size (new claim)
                   rule: has(self.claimName) != has(self.size)
                 example: '{size: 10Gi}'
               stop:
-                description: End the training before its last round, depending on a metric that the
-                  evaluation reports.
+                description: Stop the training early, based on a metric that the evaluation reports.
                 properties:
                   metric:
                     description: 'Name of the metric: a key of what the script''s evaluate() returns.'
@@ -2478,20 +2450,18 @@ spec:
                     maximum: 1000
                     minimum: 1
                     type: integer
-                    description: Number of evaluations in a row without a new best value of the metric,
-                      after which the training ends.
+                    description: Stop after this many consecutive evaluations without a new best value.
                   mode:
                     enum:
                     - Max
                     - Min
                     type: string
-                    description: 'Whether a larger (Max) or a smaller (Min) value of the metric is
-                      better. Default: the mode is Min for the metrics in evaluation.lessIsBetter,
-                      and Max for all other metrics.'
+                    description: Whether larger (Max) or smaller (Min) is better. Defaults to Min
+                      for the metrics in evaluation.lessIsBetter, and to Max for all others.
                   of:
                     default: Mean
-                    description: 'Value of the metric that can end the training: the weighted mean
-                      over the evaluators, or the worst or best value of an evaluator.'
+                    description: 'Which value counts: the weighted mean over the evaluators, or the
+                      worst or best of them.'
                     enum:
                     - Mean
                     - Worst
@@ -2501,21 +2471,20 @@ spec:
                 - metric
                 type: object
                 x-kubernetes-validations:
-                - message: gives no reason to stop; add target, patience, or both
+                - message: has no stopping condition; add target, patience, or both
                   rule: has(self.target) || has(self.patience)
               privacy:
                 description: Protection of the patients whose data trains the model.
                 properties:
                   budget:
-                    description: The most that the whole training may reveal about each patient, as
-                      (epsilon, delta) differential privacy. Each participant adds noise to its training
-                      and counts how much of the budget its patients have spent. A participant trains
-                      no further once the budget is spent. The participants' metrics have no noise,
-                      so they stay on their scratch volumes, also those of evaluations.
+                    description: The (epsilon, delta) differential privacy guarantee for each patient
+                      over the whole training. Each participant trains with DP-SGD, tracks what it
+                      has spent, and stops when the budget is used up. Metrics have no noise, so they
+                      stay on its scratch volume, even those of evaluations.
                     properties:
                       epsilon:
-                        description: Largest epsilon of each patient over all rounds. A smaller epsilon
-                          protects patients better, and needs more noise.
+                        description: Maximum epsilon per patient over all rounds. Smaller is more
+                          private and needs more noise.
                         exclusiveMinimum: true
                         maximum: 100
                         type: number
@@ -2538,10 +2507,9 @@ spec:
                     pattern: ^[0-9a-f]{32}$
                     title: fingerprint of a roster
                     type: string
-                    description: Fingerprint of the roster, the list of all participants' public keys.
-                      The command `fedtrain keys roster` prints the fingerprint. With a roster, every
-                      participant signs its updates, and `fedtrain models verify` finds the participants
-                      that made a model.
+                    description: Fingerprint of the roster (all participants' public keys), as `fedtrain
+                      keys roster` prints it. With a roster, participants sign their updates, and
+                      `fedtrain models verify` shows who contributed to a model.
                   keyHolders:
                     items:
                       example: hospital-a
@@ -2562,7 +2530,7 @@ spec:
                       a single update. Default: updates are not sealed.'
                 type: object
                 x-kubernetes-validations:
-                - message: protects nothing; add a budget, a roster, or both
+                - message: is empty; add a budget, a roster, or both
                   rule: has(self.budget) || has(self.roster)
                 - fieldPath: .keyHolders
                   message: key holders need the keys of all participants; add the roster
@@ -2575,17 +2543,15 @@ spec:
                   name:
                     default: FedAvg
                     description: 'Name of the strategy. FedAvg: the weighted mean of the updates (McMahan
-                      and others 2017). FedProx: the weighted mean, with participants held near the
-                      global model (Li and others 2020). SCAFFOLD: control variates correct the participants''
-                      steps (Karimireddy and others 2020). FedNova: the aggregator normalises updates
-                      by the number of the participants'' steps (Wang and others 2020). FedAvgM, FedAdam,
-                      FedYogi, FedAdagrad: the aggregator applies the mean update with an optimizer
-                      (Hsu and others 2019, Reddi and others 2021). DiLoCo: the aggregator applies
-                      the mean update with Nesterov momentum (Douillard and others 2023). Median,
-                      TrimmedMean (Yin and others 2018), Krum, MultiKrum (Blanchard and others 2017)
-                      and Bulyan (El Mhamdi and others 2018) resist malicious participants. GeometricMedian
-                      (Pillutla and others 2022) and CenteredClipping (Karimireddy and others 2021)
-                      also resist malicious participants.'
+                      et al. 2017). FedProx: the same, with participants held near the global model
+                      (Li et al. 2020). SCAFFOLD: control variates correct the local steps (Karimireddy
+                      et al. 2020). FedNova: updates are normalized by their number of steps (Wang
+                      et al. 2020). FedAvgM, FedAdam, FedYogi, FedAdagrad: a server optimizer applies
+                      the mean update (Hsu et al. 2019, Reddi et al. 2021). DiLoCo: the same, with
+                      Nesterov momentum (Douillard et al. 2023). Robust against malicious participants:
+                      Median, TrimmedMean (Yin et al. 2018), Krum, MultiKrum (Blanchard et al. 2017),
+                      Bulyan (El Mhamdi et al. 2018), GeometricMedian (Pillutla et al. 2022) and CenteredClipping
+                      (Karimireddy et al. 2021).'
                     enum:
                     - FedAvg
                     - FedProx
@@ -2608,30 +2574,28 @@ spec:
                     exclusiveMinimum: true
                     maximum: 1000000000000000.0
                     type: number
-                    description: Largest L2 norm of an update; the aggregator scales a larger update
-                      down to this norm. normBound works with every strategy except SCAFFOLD and FedNova.
+                    description: L2 norm to which larger updates are clipped. Not available with SCAFFOLD
+                      and FedNova.
                     minimum: 0
                   mu:
                     maximum: 1000000.0
                     minimum: 0
                     type: number
-                    description: 'FedProx, FedNova: weight of the proximal term in the participant''s
-                      loss. Default: mu is 0.01 for FedProx, and 0.0 for FedNova.'
+                    description: 'FedProx, FedNova: weight of the proximal term. Default: 0.01 for
+                      FedProx, 0.0 for FedNova.'
                   learningRate:
                     exclusiveMinimum: true
                     maximum: 1000000.0
                     type: number
-                    description: 'FedAvgM, FedAdam, FedYogi, FedAdagrad, DiLoCo, SCAFFOLD: learning
-                      rate with which the aggregator changes the global model. Default: a learning
-                      rate of 1.0 for FedAvgM and SCAFFOLD, 0.7 for DiLoCo, 0.01 for FedAdam, FedYogi
-                      and FedAdagrad.'
+                    description: 'FedAvgM, FedAdam, FedYogi, FedAdagrad, DiLoCo, SCAFFOLD: server
+                      learning rate. Default: 1.0 for FedAvgM and SCAFFOLD, 0.7 for DiLoCo, 0.01 for
+                      the others.'
                     minimum: 0
                   momentum:
                     exclusiveMaximum: true
                     minimum: 0
                     type: number
-                    description: 'FedAvgM, DiLoCo: momentum with which the aggregator changes the
-                      global model. Default: 0.9.'
+                    description: 'FedAvgM, DiLoCo: momentum of the server optimizer. Default: 0.9.'
                     maximum: 1
                   beta1:
                     exclusiveMaximum: true
@@ -2691,8 +2655,8 @@ spec:
                     exclusiveMinimum: true
                     maximum: 1000000000000000.0
                     type: number
-                    description: 'CenteredClipping: distance from the center at which the aggregator
-                      clips an update. Default: 10.0.'
+                    description: 'CenteredClipping: distance from the center at which an update is
+                      clipped. Default: 10.0.'
                     minimum: 0
                 type: object
                 x-kubernetes-validations:
@@ -2858,13 +2822,12 @@ spec:
                 type: object
                 default: {}
               quorum:
-                description: How many participants must report an update in a round, the deadline,
-                  and what happens if too few report.
+                description: How many updates a round needs, how long it waits, and what happens if
+                  too few arrive.
                 properties:
                   minimum:
                     default: 1
-                    description: Number of participants that must report an update in a round. With
-                      fewer updates than quorum.minimum, the round makes no global model.
+                    description: Number of updates that a round needs to produce a global model.
                     maximum: 1000
                     minimum: 1
                     type: integer
@@ -2875,8 +2838,8 @@ spec:
                     pattern: ^([0-9]{1,5}h)?([0-9]{1,6}m)?([0-9]{1,8}s)?$
                     title: duration
                     type: string
-                    description: Time limit for each participant in a round. A participant's time
-                      starts when all its pods are ready, so time in a queue does not count.
+                    description: Time limit for each participant in a round. It starts when all of
+                      the participant's pods are ready, so time in a queue does not count.
                   onMiss:
                     default: Retry
                     description: 'What happens if too few participants report. Retry: the operator
@@ -2898,9 +2861,8 @@ spec:
                 properties:
                   by:
                     default: Samples
-                    description: 'Unit of a participant''s weight: the number of samples or of tokens
-                      that the training script reports. Uniform: the updates of all participants have
-                      the same weight.'
+                    description: 'What an update is weighted by: the samples or tokens that the script
+                      reports, or Uniform.'
                     enum:
                     - Samples
                     - Tokens
@@ -2919,9 +2881,9 @@ spec:
                 properties:
                   shards:
                     default: 1
-                    description: Number of pods that share the work of one aggregation. Each pod aggregates
-                      whole tensors of the model, and the result is the same for any number of pods.
-                      A new number of pods takes effect at the next aggregation.
+                    description: Number of pods that share one aggregation. Each pod aggregates whole
+                      tensors, so the result does not depend on their number. A change takes effect
+                      at the next aggregation.
                     maximum: 64
                     minimum: 1
                     title: number of shards
@@ -2939,14 +2901,14 @@ spec:
                     - Exact
                     type: string
                   resources:
-                    description: 'Resources of each pod that runs fedtrain''s own code: to aggregate
-                      updates, to prepare the exchange volume, or to import a model. Default: each
-                      pod requests 100m cpu and 256Mi memory, and has no limits.'
+                    description: Resources of the pods that run fedtrain's own code, to aggregate
+                      updates, prepare the exchange volume or import a model. By default they request
+                      100m CPU and 256Mi memory, with no limits.
                     properties:
                       requests:
                         maxProperties: 16
                         type: object
-                        description: Smallest amount of each resource that a pod gets.
+                        description: Minimum amount of each resource that a pod needs.
                         additionalProperties:
                           anyOf:
                           - type: integer
@@ -2957,8 +2919,8 @@ spec:
                       limits:
                         maxProperties: 16
                         type: object
-                        description: Largest amount of each resource that a pod gets. Give the number
-                          of accelerators, such as GPUs, in `limits`.
+                        description: Maximum amount of each resource that a pod may use. Set the number
+                          of GPUs here.
                         additionalProperties:
                           anyOf:
                           - type: integer
@@ -2974,11 +2936,10 @@ spec:
                   out.
                 properties:
                   codec:
-                    description: 'BFloat16: updates take half the bytes of fp32. Int8: updates take
-                      a quarter of the bytes of fp32, as whole numbers with one scale per block. TopK:
-                      an update contains only the largest values of each block; every participant
-                      needs a scratch volume. With Int8 and TopK, a participant adds the compression
-                      error of one update to a later update (error feedback).'
+                    description: 'BFloat16: half the size of fp32. Int8: a quarter, as integers with
+                      one scale per block. TopK: only the largest values of each block; every participant
+                      needs a scratch volume. Int8 and TopK add the compression error of one update
+                      to a later one (error feedback).'
                     enum:
                     - BFloat16
                     - Int8
@@ -2988,9 +2949,8 @@ spec:
                     maximum: 65536
                     minimum: 64
                     type: integer
-                    description: 'Number of values that the codec encodes together: for Int8 a power
-                      of two from 64 to 4096, for TopK 1024 to 65536. Default: blocks of 256 values
-                      for Int8, and of 65536 values for TopK.'
+                    description: Number of values that are encoded together. Int8 takes a power of
+                      two from 64 to 4096 (default 256), and TopK 1024 to 65536 (default 65536).
                   fraction:
                     exclusiveMinimum: true
                     maximum: 1
@@ -3017,16 +2977,15 @@ spec:
                   messageExpression: '"%s is not a block size of TopK; use 1024 to 65536".format([self.block])'
                   rule: '!has(self.block) || self.codec != ''TopK'' || self.block >= 1024'
               adapters:
-                description: How the aggregator combines low-rank adapters (LoRA). Each layer of an
-                  adapter has two factors, A and B.
+                description: How the aggregator combines LoRA adapters, whose layers each have two
+                  factors, A and B.
                 properties:
                   aggregation:
                     default: Factors
-                    description: 'Factors: the aggregator averages the LoRA factors A and B separately.
-                      Product: the aggregator averages the products of A and B exactly, then reduces
-                      the mean to the rank of the global adapter. With Product, participants may have
-                      adapters of different ranks. FrozenA: factor A is the same for all participants
-                      and rounds, so the aggregator gets an exact average from factor B alone.'
+                    description: 'Factors: average A and B separately. Product: average the products
+                      of A and B exactly, then reduce the mean to the global adapter''s rank; participants
+                      may then use different ranks. FrozenA: A is the same for all participants and
+                      rounds, so averaging B alone is exact.'
                     enum:
                     - Factors
                     - Product
@@ -3037,14 +2996,13 @@ spec:
                     minimum: 1
                     title: rank
                     type: integer
-                    description: 'Rank of the global adapter. The training script gets the rank of
-                      its adapter from fedtrain.adapter_rank(). Default: the training script chooses
-                      the rank of the adapter.'
+                    description: Rank of the global adapter, which your script gets from fedtrain.adapter_rank().
+                      By default, the script chooses the rank.
                 type: object
               retries:
                 default: 2
-                description: Number of failures that a participant may have in a round. Preemptions,
-                  drains and a full exchange volume do not count as failures.
+                description: Number of retries for each participant in a round. Preemptions, node
+                  drains and a full exchange volume do not count.
                 maximum: 100
                 minimum: 0
                 type: integer
@@ -3055,19 +3013,17 @@ spec:
                 properties:
                   after:
                     default: 3
-                    description: Number of failed rounds in a row after which a participant is in
-                      quarantine. A round counts as failed if the participant failed, exceeded the
-                      deadline, or reported an update that was rejected. If `after` is 0, no participant
-                      is ever in quarantine.
+                    description: Number of consecutive failed rounds after which a participant is
+                      quarantined, or 0 for never. A round counts if the participant failed, missed
+                      the deadline, or had its update rejected.
                     maximum: 1000
                     minimum: 0
                     type: integer
                   rounds:
                     default: 5
-                    description: Number of rounds that a quarantine lasts. After the quarantine, the
-                      operator invites the participant again. If the participant fails again after
-                      its quarantine, the next quarantine begins at once. An accepted update resets
-                      the participant's count of failed rounds.
+                    description: Number of rounds that a quarantine lasts. If the participant fails
+                      again afterwards, the next quarantine starts immediately; an accepted update
+                      resets its count of failures.
                     maximum: 10000
                     minimum: 1
                     type: integer
@@ -3075,9 +3031,9 @@ spec:
                 default: {}
               pods:
                 default: PerRound
-                description: 'PerRound: every round has its own pods, so participants that wait hold
-                  no resources. Resident: the pods of participants and aggregator stay from round
-                  to round, and keep what they have imported and loaded.'
+                description: 'PerRound: each round gets new pods, so waiting participants hold no
+                  resources. Resident: pods stay between rounds, and keep what they have imported
+                  and loaded.'
                 enum:
                 - PerRound
                 - Resident
@@ -3089,12 +3045,12 @@ spec:
                 pattern: ^([0-9]{1,5}h)?([0-9]{1,6}m)?([0-9]{1,8}s)?$
                 title: duration
                 type: string
-                description: 'Idle time after which the operator stops a participant''s resident pods.
-                  Stopped pods have one minute to end their scripts. New pods start when the participant
-                  is invited again. Default: pods stay until the training ends.'
+                description: Idle time after which a participant's resident pods are stopped, with
+                  one minute to exit. New pods start when it is invited again. By default, pods stay
+                  until the training ends.
               model:
-                description: 'Source of the initial model global/0: the script''s own untrained weights,
-                  or safetensors files.'
+                description: 'Source of the initial model: the script''s own untrained weights, or
+                  safetensors files.'
                 properties:
                   init:
                     description: Start from the weights that the training script builds at the first
@@ -3108,8 +3064,7 @@ spec:
                     pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
                     title: name of a Kubernetes object
                     type: string
-                    description: Name of the PersistentVolumeClaim with the initial model, in the
-                      namespace of the training.
+                    description: PersistentVolumeClaim with the initial model, in the training's namespace.
                   path:
                     example: models/base.safetensors
                     maxLength: 1024
@@ -3167,8 +3122,8 @@ spec:
                         pattern: ^([^./]|[.][^./])[^/]*(/([^./]|[.][^./])[^/]*)*/?$
                         title: relative path without . and ..
                         type: string
-                        description: 'Folder of the base model on the claim `claimName`. Default:
-                          the claim''s root folder.'
+                        description: Folder of the base model on the claim. Defaults to the claim's
+                          root.
                       digest:
                         example: sha256:<64 hex digits>
                         maxLength: 71
@@ -3180,19 +3135,19 @@ spec:
                           begins.'
                     type: object
                     x-kubernetes-validations:
-                    - message: give either hub or claimName
+                    - message: set either hub or claimName
                       rule: has(self.hub) != has(self.claimName)
-                    - message: path is a folder of a claim; remove it, or use claimName
+                    - message: path requires claimName; remove it, or use claimName
                       rule: has(self.claimName) || !has(self.path)
-                    - message: revision belongs to hub; remove it, or use hub
+                    - message: revision requires hub; remove it, or use hub
                       rule: has(self.hub) || !has(self.revision)
-                    - message: secretName belongs to hub; remove it, or use hub
+                    - message: secretName requires hub; remove it, or use hub
                       rule: has(self.hub) || !has(self.secretName)
                 type: object
                 x-kubernetes-validations:
-                - message: claimName and path go together; give both or neither
+                - message: claimName and path must be set together
                   rule: has(self.claimName) == has(self.path)
-                - message: give either init, or claimName and path
+                - message: set either init, or claimName and path
                   rule: 'has(self.claimName) ? !has(self.init) : has(self.init) || has(self.base)'
                 default:
                   init: {}
@@ -3204,9 +3159,8 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
               optimizerState:
                 default: Reset
-                description: 'State of the optimizer at the start of a round. Reset: every round begins
-                  with a new state of the optimizer. Keep: the optimizer continues with its state
-                  after the participant''s last accepted round; the training script passes optimizer=
+                description: 'Reset: the optimizer starts fresh in each round. Keep: it continues
+                  from the participant''s last accepted round, for which the script must pass optimizer=
                   to fedtrain.rounds.'
                 enum:
                 - Reset
@@ -3220,19 +3174,18 @@ spec:
                 minimum: -9007199254740991
                 type: integer
               evaluation:
-                description: Measure global models with the script's evaluate(). fedtrain always measures
-                  the last global model.
+                description: Evaluate global models with the script's evaluate(). The last model is
+                  always evaluated.
                 properties:
                   by:
                     default: Participants
-                    description: 'Name of the one participant that evaluates the global models. Participants:
-                      all participants evaluate the global models.'
+                    description: Name of the one participant that evaluates, or Participants for all
+                      of them.
                     maxLength: 253
                     title: text
                     type: string
                   evaluator:
-                    description: An owner of data that evaluates the global models instead of the
-                      participants.
+                    description: A data owner that evaluates the global models instead of the participants.
                     properties:
                       name:
                         description: Name of the evaluator; no participant may have the same name.
@@ -3249,8 +3202,8 @@ spec:
                             maxLength: 512
                             minLength: 1
                             type: string
-                            description: Container image of the user, with the script, torch and the
-                              fedtrain SDK.
+                            description: Container image with your script, PyTorch and the fedtrain
+                              SDK.
                           imagePullPolicy:
                             enum:
                             - Always
@@ -3288,7 +3241,7 @@ spec:
                             minItems: 1
                             type: array
                             description: Command that runs on each node, for example [torchrun, train.py].
-                              The command reads the number of nodes and processes from the environment.
+                              The numbers of nodes and processes are passed in the environment.
                             x-kubernetes-list-type: atomic
                           args:
                             items:
@@ -3301,12 +3254,11 @@ spec:
                             x-kubernetes-list-type: atomic
                           env:
                             items:
-                              description: An environment variable of the trainer. The API server
-                                refuses names of variables that fedtrain sets itself.
+                              description: An environment variable of the trainer.
                               properties:
                                 name:
-                                  description: Name of the environment variable. The API server refuses
-                                    names of variables that torchrun and fedtrain read.
+                                  description: Name of the variable. Names that torchrun or fedtrain
+                                    set are not allowed.
                                   example: NCCL_DEBUG
                                   maxLength: 128
                                   pattern: ^[A-Za-z_][A-Za-z0-9_.-]*$
@@ -3376,7 +3328,7 @@ spec:
                                       type: object
                                   type: object
                                   x-kubernetes-validations:
-                                  - message: give exactly one of secretKeyRef, configMapKeyRef
+                                  - message: set exactly one of secretKeyRef, configMapKeyRef
                                     rule: '[has(self.secretKeyRef), has(self.configMapKeyRef)].exists_one(given,
                                       given)'
                               required:
@@ -3417,7 +3369,7 @@ spec:
                               requests:
                                 maxProperties: 16
                                 type: object
-                                description: Smallest amount of each resource that a pod gets.
+                                description: Minimum amount of each resource that a pod needs.
                                 additionalProperties:
                                   anyOf:
                                   - type: integer
@@ -3428,8 +3380,8 @@ spec:
                               limits:
                                 maxProperties: 16
                                 type: object
-                                description: Largest amount of each resource that a pod gets. Give
-                                  the number of accelerators, such as GPUs, in `limits`.
+                                description: Maximum amount of each resource that a pod may use. Set
+                                  the number of GPUs here.
                                 additionalProperties:
                                   anyOf:
                                   - type: integer
@@ -3460,9 +3412,8 @@ spec:
                                   - Exists
                                   - Equal
                                   type: string
-                                  description: 'Exists: any value of the taint matches. Equal: the
-                                    taint must have the value in `value`. `operator` is Equal if left
-                                    out.'
+                                  description: Exists matches any value of the taint, and Equal only
+                                    `value`. Equal if left out.
                                 value:
                                   maxLength: 253
                                   title: text
@@ -3480,9 +3431,8 @@ spec:
                                   maximum: 9007199254740991
                                   minimum: -9007199254740991
                                   type: integer
-                                  description: 'Seconds for which the pods tolerate a taint with the
-                                    effect NoExecute. Default: the pods tolerate the taint without
-                                    a time limit.'
+                                  description: Seconds for which the pods tolerate a NoExecute taint.
+                                    By default, there is no limit.
                               type: object
                             maxItems: 32
                             type: array
@@ -3526,18 +3476,17 @@ spec:
                                 type: string
                               mode:
                                 default: Preferred
-                                description: 'Required: the pods wait for nodes that are near each
-                                  other. Preferred: the pods also start on distant nodes.'
+                                description: 'Required: the pods wait for nearby nodes. Preferred:
+                                  they also start on distant ones.'
                                 enum:
                                 - Required
                                 - Preferred
                                 type: string
                               by:
                                 default: Scheduler
-                                description: 'Scheduler: the scheduler places the pods by pod affinity.
-                                  Queue: the topology-aware scheduling of Kueue places the pods; for
-                                  this, the training needs scheduling.queueName. For Queue, the topology
-                                  of Kueue''s ResourceFlavor must have the node label as a level.'
+                                description: 'Scheduler: use pod affinity. Queue: use Kueue''s topology-aware
+                                  scheduling, which needs scheduling.queueName and a ResourceFlavor
+                                  whose topology has the node label as a level.'
                                 enum:
                                 - Scheduler
                                 - Queue
@@ -3568,9 +3517,9 @@ spec:
                             pattern: ^([0-9]{1,5}h)?([0-9]{1,6}m)?([0-9]{1,8}s)?$
                             title: duration
                             type: string
-                            description: 'Longest time that a rank may take for a step (rnd.step).
-                              If a rank takes longer than hangTimeout, its attempt fails, and the
-                              message names the rank. Default: a step may take any time.'
+                            description: Longest time that a rank may take for one step (rnd.step).
+                              After that, the attempt fails with a message that names the rank. By
+                              default, there is no limit.
                           volumes:
                             items:
                               description: A volume, mounted at one path, from exactly one source
@@ -3654,8 +3603,8 @@ spec:
                                   properties:
                                     medium:
                                       default: ''
-                                      description: 'Storage medium. Memory: the volume is a tmpfs,
-                                        whose files count as memory of the container.'
+                                      description: 'Storage medium. Memory: a tmpfs, whose files count
+                                        as the container''s memory.'
                                       enum:
                                       - ''
                                       - Memory
@@ -3675,7 +3624,7 @@ spec:
                               - mountPath
                               type: object
                               x-kubernetes-validations:
-                              - message: give exactly one of persistentVolumeClaim, configMap, secret,
+                              - message: set exactly one of persistentVolumeClaim, configMap, secret,
                                   emptyDir
                                 rule: '[has(self.persistentVolumeClaim), has(self.configMap), has(self.secret),
                                   has(self.emptyDir)].exists_one(given, given)'
@@ -3690,8 +3639,8 @@ spec:
                             x-kubernetes-list-map-keys:
                             - name
                             x-kubernetes-list-type: map
-                            description: Volumes of the user that the pods mount, in addition to those
-                              that fedtrain mounts itself.
+                            description: Volumes to mount in addition to those that fedtrain mounts
+                              itself.
                         type: object
                         x-kubernetes-map-type: atomic
                         x-kubernetes-validations:
@@ -3756,12 +3705,10 @@ spec:
                     default:
                     - loss
                     - perplexity
-                    description: Metrics for which a smaller value is better; for all other metrics
-                      a larger value is better. A list that the user gives for lessIsBetter replaces
-                      the default list. lessIsBetter also decides which evaluators the status shows
-                      as worst and best. For the metric in stop.metric, stop.mode takes precedence
-                      over lessIsBetter. The entry loss of lessIsBetter also applies to val/loss and
-                      personal_loss, which end with the word loss.
+                    description: Metrics for which smaller is better, which also decides the worst
+                      and best evaluators in the status. Your list replaces the default. An entry
+                      also matches a name that ends with it as a word, so loss covers val/loss and
+                      personal_loss. For stop.metric, stop.mode takes precedence.
                     items:
                       example: accuracy
                       maxLength: 64
@@ -3781,9 +3728,9 @@ spec:
                 description: Models that each participant trains for itself.
                 properties:
                   ditto:
-                    description: A personal model that each participant trains beside the global model
-                      and never sends to the aggregator. The training script passes the personal model
-                      to fedtrain.rounds(personal=, personal_optimizer=).
+                    description: A personal model that each participant trains alongside the global
+                      model and never uploads. Your script passes it to fedtrain.rounds(personal=,
+                      personal_optimizer=).
                     properties:
                       pull:
                         description: 'λ: how strongly the personal model is pulled towards the global
@@ -3796,9 +3743,9 @@ spec:
                     - pull
                     type: object
                   fineTune:
-                    description: After the last round, each participant trains the global model once
-                      more for itself. The participant reports the metrics before and after the fine-tuning;
-                      the fine-tuned model stays on the participant's scratch volume.
+                    description: After the last round, each participant fine-tunes the global model
+                      for itself and reports its metrics before and after. The fine-tuned model stays
+                      on its scratch volume.
                     properties:
                       parameters:
                         default: {}
@@ -3818,9 +3765,8 @@ spec:
                 properties:
                   last:
                     default: 3
-                    description: Number of latest rounds whose global model stays on the exchange
-                      volume. `last` is at least 2, because participants may still evaluate the previous
-                      global model.
+                    description: Number of latest global models to keep. It is at least 2, because
+                      participants may still be evaluating the previous one.
                     maximum: 10000
                     minimum: 2
                     type: integer
@@ -3832,8 +3778,7 @@ spec:
                     type: integer
                   best:
                     default: 0
-                    description: Number of best evaluated global models that stay on the exchange
-                      volume, however old they are.
+                    description: Number of best global models to keep, however old they are.
                     maximum: 100
                     minimum: 0
                     type: integer
@@ -3843,25 +3788,24 @@ spec:
                     pattern: ^[^\x00-\x1f\x7f-\x9f]{1,64}$
                     title: name of a metric
                     type: string
-                    description: 'Metric whose mean over the evaluators decides which models are best.
-                      Default: stop.metric, stop.mode and stop.of decide which models are best.'
+                    description: Metric whose mean ranks the best models. By default, they are ranked
+                      as in spec.stop.
                 type: object
                 default: {}
               history:
                 default: 1000
-                description: Number of FederatedRounds that the operator keeps; it deletes older FederatedRounds.
+                description: Number of FederatedRounds to keep; older ones are deleted.
                 maximum: 10000
                 minimum: 2
                 type: integer
               tracking:
-                description: Send the contents of FederatedRounds to MLflow or TensorBoard after each
-                  round. On a cluster, the platform's administrator chooses the MLflow server and
-                  the volume for TensorBoard; on one machine, `fedtrain run` does. Users can change
-                  spec.tracking at any time.
+                description: Send the results of each round to MLflow or TensorBoard. The server and
+                  the volume are chosen by the cluster's administrator, or by `fedtrain run`. You
+                  can change this field at any time.
                 properties:
                   mlflow:
-                    description: Send the results of the rounds to an MLflow server. Each training
-                      is a run of an experiment, and each round is a step of the run.
+                    description: Log the results to MLflow, with one run for each training and one
+                      step for each round.
                     properties:
                       experiment:
                         example: digits
@@ -3870,13 +3814,13 @@ spec:
                         pattern: ^[a-zA-Z0-9]([-a-zA-Z0-9_. ]*[a-zA-Z0-9])?$
                         title: name of an experiment
                         type: string
-                        description: 'Name of the MLflow experiment, which the tracker creates if
-                          it does not exist. On a cluster the experiment''s full name is NAMESPACE/EXPERIMENT.
-                          Default: the experiment has the name of the training.'
+                        description: Name of the MLflow experiment, which is created if needed; on
+                          a cluster its full name is NAMESPACE/EXPERIMENT. Defaults to the name of
+                          the training.
                     type: object
                   tensorboard:
-                    description: Write the results of the rounds for TensorBoard. Each training is
-                      a TensorBoard run, with its own folder of event files.
+                    description: Write the results for TensorBoard, with one folder of event files
+                      for each training.
                     properties: {}
                     type: object
                 type: object
@@ -3884,10 +3828,9 @@ spec:
                 - message: names no tracker; add mlflow, tensorboard, or both
                   rule: has(self.mlflow) || has(self.tensorboard)
               scheduling:
-                description: How all pods of the training are scheduled, including pods with fedtrain's
-                  own code. Settings of a trainer take precedence over spec.scheduling for the trainer's
-                  own pods. A change of spec.scheduling applies to pods that are created after the
-                  change.
+                description: How all pods of the training are scheduled, including fedtrain's own.
+                  A trainer's settings take precedence for its pods. Changes apply only to pods that
+                  are created afterwards.
                 properties:
                   queueName:
                     example: team-a
@@ -3896,9 +3839,8 @@ spec:
                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                     title: name of a queue
                     type: string
-                    description: 'Name of a Kueue LocalQueue in the namespace of the training. The
-                      operator creates every Job suspended, and the Job starts when Kueue admits it.
-                      Default: no queue, so Jobs start at once.'
+                    description: Kueue LocalQueue in the training's namespace. Each Job is created
+                      suspended, and starts when Kueue admits it. Without a queue, Jobs start immediately.
                   priorityClassName:
                     example: hospital-a-data
                     maxLength: 253
@@ -3959,8 +3901,8 @@ spec:
                   runAsGroup: 65532
                   fsGroup: 65532
               network:
-                description: Connections that the pods of this training may make. The cluster must
-                  enforce NetworkPolicies.
+                description: Connections that the training's pods may make. The cluster must enforce
+                  NetworkPolicies.
                 properties:
                   policy:
                     default: Strict
@@ -3973,8 +3915,8 @@ spec:
                     type: string
                   egress:
                     default: []
-                    description: Addresses that participants' pods may connect to, in addition to
-                      those that `policy` allows.
+                    description: Addresses that participants' pods may connect to in addition to those
+                      of `policy`.
                     items:
                       description: Addresses that pods may connect to, such as an object store or
                         a model hub.
@@ -3988,8 +3930,7 @@ spec:
                           type: string
                         ports:
                           default: []
-                          description: 'Ports that the pods may connect to. Default: the pods may
-                            connect to all ports.'
+                          description: Ports that the pods may connect to. Defaults to all ports.
                           items:
                             maximum: 65535
                             minimum: 1
@@ -4003,15 +3944,14 @@ spec:
                           - UDP
                           - SCTP
                           type: string
-                          description: Protocol of the ports, which is TCP if left out. If `ports`
-                            is empty, the pods may use every protocol.
+                          description: Protocol of the ports; TCP if left out. If `ports` is empty,
+                            every protocol is allowed.
                       required:
                       - cidr
                       type: object
                       x-kubernetes-validations:
                       - fieldPath: .cidr
-                        message: is not a range of addresses; write 10.20.0.0/16, or 10.20.30.40/32
-                          for one
+                        message: is not a CIDR range; write 10.20.0.0/16, or 10.20.30.40/32 for one
                         rule: isCIDR(self.cidr) && cidr(self.cidr) == cidr(self.cidr).masked()
                     maxItems: 32
                     type: array
@@ -4030,8 +3970,7 @@ spec:
                           type: string
                         ports:
                           default: []
-                          description: 'Ports that the pods may connect to. Default: the pods may
-                            connect to all ports.'
+                          description: Ports that the pods may connect to. Defaults to all ports.
                           items:
                             maximum: 65535
                             minimum: 1
@@ -4045,15 +3984,14 @@ spec:
                           - UDP
                           - SCTP
                           type: string
-                          description: Protocol of the ports, which is TCP if left out. If `ports`
-                            is empty, the pods may use every protocol.
+                          description: Protocol of the ports; TCP if left out. If `ports` is empty,
+                            every protocol is allowed.
                       required:
                       - cidr
                       type: object
                       x-kubernetes-validations:
                       - fieldPath: .cidr
-                        message: is not a range of addresses; write 10.20.0.0/16, or 10.20.30.40/32
-                          for one
+                        message: is not a CIDR range; write 10.20.0.0/16, or 10.20.30.40/32 for one
                         rule: isCIDR(self.cidr) && cidr(self.cidr) == cidr(self.cidr).masked()
                     maxItems: 32
                     minItems: 1
@@ -4066,9 +4004,8 @@ spec:
                 default: {}
               suspend:
                 default: false
-                description: Whether the training is suspended. If `suspend` becomes true, running
-                  pods end at once, and all files stay. If `suspend` becomes false, the training continues
-                  in the same round.
+                description: 'Set to true to pause the training: running pods stop immediately, and
+                  all files are kept. Set it back to false to resume in the same round.'
                 type: boolean
             required:
             - rounds
@@ -4113,8 +4050,8 @@ spec:
                 and path, and load the adapter in the script".format([self.adapters.aggregation])'
               fieldPath: .model
             - rule: '!has(self.model.base) || has(self.model.base.digest) || !has(self.model.claimName)'
-              message: is missing; give it, because no script computes it when the initial model is
-                imported
+              message: is required when the initial model is imported, because no script computes
+                it
               fieldPath: .model.base.digest
             - rule: self.participants.all(p, !has(p.adapterRank)) || (has(self.adapters) && self.adapters.aggregation
                 == 'Product' && has(self.adapters.rank))
@@ -4141,8 +4078,8 @@ spec:
               fieldPath: .model.base
             - rule: '!has(self.recipe) || (self.participants.all(p, has(p.data) || has(p.site)) &&
                 (!has(self.evaluation) || !has(self.evaluation.evaluator) || has(self.evaluation.evaluator.data)))'
-              message: the recipe reads its files from a data folder; give data to the evaluator and
-                to every participant without a site
+              message: the recipe needs data; set it for the evaluator and for every participant without
+                a site
               fieldPath: .participants
             - rule: '!has(self.recipe) || (!has(self.evaluation) || has(self.recipe.data.testFiles)
                 || has(self.recipe.data.holdOut))'
@@ -4152,7 +4089,7 @@ spec:
               message: loraAlpha and targetModules are for LoRA; add spec.adapters, or remove them
               fieldPath: .recipe
             - rule: '!has(self.recipe) || (has(self.adapters) || !has(self.recipe.quantization))'
-              message: weights in 4 bits cannot be trained; add spec.adapters, or remove it
+              message: 4-bit weights cannot be trained; add spec.adapters, or remove it
               fieldPath: .recipe.quantization
             - rule: '!has(self.recipe) || (!has(self.recipe.duration) || self.weight.by == ''Tokens''
                 || (has(self.privacy) && has(self.privacy.budget)))'
@@ -4189,12 +4126,12 @@ spec:
             - rule: has(self.trainer.image) || (self.participants.all(p, has(p.trainer) && has(p.trainer.image))
                 && (!has(self.evaluation) || !has(self.evaluation.evaluator) || (has(self.evaluation.evaluator.trainer)
                 && has(self.evaluation.evaluator.trainer.image))))
-              message: is missing; give it here, or in the trainer of every participant
+              message: is missing; set it here, or in the trainer of every participant
               fieldPath: .trainer.image
             - rule: has(self.recipe) || has(self.trainer.command) || (self.participants.all(p, has(p.trainer)
                 && has(p.trainer.command)) && (!has(self.evaluation) || !has(self.evaluation.evaluator)
                 || (has(self.evaluation.evaluator.trainer) && has(self.evaluation.evaluator.trainer.command))))
-              message: is missing; give it here, or in the trainer of every participant
+              message: is missing; set it here, or in the trainer of every participant
               fieldPath: .trainer.command
             - rule: self.quorum.minimum <= size(self.participants)
               messageExpression: '"%s participants can never report, because there are only %s; use
@@ -4227,7 +4164,8 @@ spec:
               fieldPath: .quorum.minimum
             - rule: self.aggregation.precision != 'Exact' || !(self.strategy.name in ['Median', 'TrimmedMean',
                 'Bulyan'])
-              messageExpression: '"Exact works only for sums, and %s forms none; use Float32 or Float64".format([self.strategy.name])'
+              messageExpression: '"Exact works only for sums, which %s does not use; use Float32 or
+                Float64".format([self.strategy.name])'
               fieldPath: .aggregation.precision
             - rule: self.aggregation.precision != 'Exact' || !(self.strategy.name in ['SCAFFOLD',
                 'FedNova'])
@@ -4236,8 +4174,8 @@ spec:
               fieldPath: .aggregation.precision
             - rule: self.strategy.name != 'SCAFFOLD' || self.participants.all(p, has(p.scratch) ||
                 has(p.site))
-              message: SCAFFOLD stores a control variate at each participant; give every participant
-                a scratch, or use FedProx
+              message: SCAFFOLD stores a control variate at each participant; add a scratch volume
+                to every participant, or use FedProx
               fieldPath: .strategy.name
             - rule: '!has(self.compression) || self.strategy.name != ''SCAFFOLD'''
               message: 'does not work with SCAFFOLD: compression loses precision, and the control
@@ -4255,7 +4193,7 @@ spec:
             - rule: '!has(self.compression) || self.compression.codec != ''TopK'' || self.participants.all(p,
                 has(p.scratch) || has(p.site))'
               message: TopK stores the values that an update leaves out for later rounds (error feedback);
-                give every participant a scratch, or use Int8
+                add a scratch volume to every participant, or use Int8
               fieldPath: .compression.codec
             - rule: '!(has(self.evaluation) && has(self.evaluation.baselines) && ''Alone'' in self.evaluation.baselines)
                 || (self.evaluation.by == ''Participants'' && !has(self.evaluation.evaluator))'
@@ -4274,7 +4212,7 @@ spec:
               fieldPath: .evaluation.by
             - rule: '!(has(self.evaluation) && has(self.evaluation.evaluator)) || !self.participants.exists(p,
                 p.name == self.evaluation.evaluator.name)'
-              messageExpression: '"%s is the name of a participant; use evaluation.by for it, or rename
+              messageExpression: '"%s is a participant''s name; use evaluation.by for it, or rename
                 the evaluator".format([self.evaluation.evaluator.name])'
               fieldPath: .evaluation.evaluator.name
             - rule: '!has(self.stop) || has(self.evaluation)'
@@ -4295,13 +4233,13 @@ spec:
               fieldPath: .keep.best
             - rule: '!(has(self.exchange.include) || has(self.exchange.exclude)) || self.participants.all(p,
                 has(p.scratch) || has(p.site))'
-              message: include and exclude keep layers at each participant between rounds; give every
-                participant a scratch to store them
+              message: include and exclude keep layers at each participant between rounds; add a scratch
+                volume to every participant
               fieldPath: .exchange
             - rule: '!has(self.personalization) || !has(self.personalization.ditto) || self.participants.all(p,
                 has(p.scratch) || has(p.site))'
-              message: keeps a model at each participant between rounds; give every participant a
-                scratch to store it
+              message: keeps a model at each participant between rounds; add a scratch volume to every
+                participant
               fieldPath: .personalization.ditto
             - rule: '!(has(self.exchange.include) || has(self.exchange.exclude)) || !has(self.evaluation)
                 || !has(self.evaluation.evaluator)'
@@ -4315,18 +4253,18 @@ spec:
               fieldPath: .evaluation.evaluator
             - rule: '!has(self.privacy) || !has(self.privacy.budget) || self.participants.all(p, has(p.scratch)
                 || has(p.site))'
-              message: each participant keeps a ledger of what its patients have spent; give every
-                participant a scratch to store it
+              message: each participant keeps a ledger of the budget spent; add a scratch volume to
+                every participant
               fieldPath: .privacy.budget
             - rule: '!has(self.privacy) || !has(self.privacy.budget) || !has(self.stop) || !has(self.evaluation)
                 || has(self.evaluation.evaluator)'
               message: needs metrics, which participants do not send with privacy.budget; add evaluation.evaluator
-                with patients that nobody trains on, or remove stop
+                with held-out data, or remove stop
               fieldPath: .stop
             - rule: '!has(self.privacy) || !has(self.privacy.budget) || self.keep.best == 0 || !has(self.evaluation)
                 || has(self.evaluation.evaluator)'
               message: needs metrics, which participants do not send with privacy.budget; add evaluation.evaluator
-                with patients that nobody trains on, or use 0
+                with held-out data, or use 0
               fieldPath: .keep.best
             - rule: '!has(self.privacy) || !has(self.privacy.budget) || !(self.strategy.name in [''SCAFFOLD'',
                 ''FedNova''])'
@@ -4342,13 +4280,12 @@ spec:
               fieldPath: .personalization
             - rule: '!has(self.privacy) || !has(self.privacy.roster) || self.participants.all(p, has(p.identity)
                 || has(p.site))'
-              message: every participant signs its updates; give an identity to each one without a
-                site
+              message: participants must sign their updates; set identity for each one without a site
               fieldPath: .privacy.roster
             - rule: '!has(self.privacy) || !has(self.privacy.keyHolders) || self.privacy.keyHolders.all(h,
                 self.participants.exists(p, p.name == h && (has(p.scratch) || has(p.site))))'
-              message: a key holder is a participant, and remembers on its scratch volume which set
-                it has opened; name participants with a scratch or a site
+              message: key holders must be participants with a scratch volume or a site, where they
+                record which set they have opened
               fieldPath: .privacy.keyHolders
             - rule: '!has(self.privacy) || !has(self.privacy.keyHolders) || self.strategy.name in
                 [''FedAvg'', ''FedProx'', ''FedAvgM'', ''FedAdam'', ''FedYogi'', ''FedAdagrad'', ''DiLoCo'']'
@@ -4360,15 +4297,14 @@ spec:
               message: is missing; sealed updates are sums of integers, whose scale is the bound
               fieldPath: .strategy.normBound
             - rule: '!has(self.privacy) || !has(self.privacy.keyHolders) || self.weight.by == ''Uniform'''
-              message: sealed updates all count the same; use Uniform
+              message: sealed updates must have equal weights; use Uniform
               fieldPath: .weight.by
             - rule: '!has(self.privacy) || !has(self.privacy.keyHolders) || self.quorum.minimum >=
                 3'
-              message: key holders open no sum of fewer than 3 updates; use 3 or more
+              message: key holders do not open a sum of fewer than 3 updates; use 3 or more
               fieldPath: .quorum.minimum
             - rule: '!has(self.privacy) || !has(self.privacy.keyHolders) || !has(self.compression)'
-              message: masks hide every value of a sealed update, so that nothing can be left out;
-                remove it
+              message: sealed updates are masked, so they cannot be compressed; remove it
               fieldPath: .compression
             - rule: '!has(self.privacy) || !has(self.privacy.keyHolders) || self.aggregation.shards
                 == 1'
@@ -4376,7 +4312,7 @@ spec:
               fieldPath: .aggregation.shards
             - rule: '!has(self.privacy) || !has(self.privacy.keyHolders) || self.aggregation.precision
                 != ''Exact'''
-              message: the sum of sealed updates is exact by itself; use Float32
+              message: the sum of sealed updates is already exact; use Float32
               fieldPath: .aggregation.precision
             - rule: '!(has(self.scheduling) && has(self.scheduling.queueName)) || self.pods == ''PerRound'''
               message: does not work with resident pods; set spec.pods to PerRound, or remove queueName
@@ -4390,7 +4326,7 @@ spec:
                 to Scheduler
               fieldPath: .scheduling.queueName
             - rule: has(self.quorum.deadline) || !(self.participants.exists(p, has(p.site)))
-              message: is missing; a site may be away for a long time, so give a time like 3h
+              message: is missing; a site can be offline for a long time, so set one such as 3h
               fieldPath: .quorum.deadline
             - rule: has(self.exchange.claimName) || !(self.participants.exists(p, has(p.site)))
               message: is missing; sites reach only the gateway's volume, which is fedtrain-sites
@@ -4414,9 +4350,8 @@ spec:
                 description: Generation of the spec that this status is about.
                 type: integer
               phase:
-                description: Phase of the training. The phases Succeeded and Failed are final. In
-                  the phase Blocked, `message` says what the user can do, and the operator keeps trying
-                  to continue.
+                description: Phase of the training. Succeeded and Failed are final. While it is Blocked,
+                  `message` says what you can do, and the operator keeps retrying.
                 enum:
                 - Pending
                 - Initialising
@@ -4433,7 +4368,7 @@ spec:
                 description: Number of the round in progress. Round 0 makes the initial model.
                 type: integer
               progress:
-                description: Number of published rounds without round 0, and of all rounds, like 3/10.
+                description: Published rounds (not counting round 0) out of spec.rounds, like 3/10.
                 maxLength: 253
                 title: text
                 type: string
@@ -4457,8 +4392,8 @@ spec:
                 title: text
                 type: string
               epsilon:
-                description: The largest epsilon that a participant's patients have spent, and the
-                  privacy budget, like 2.0 / 3.
+                description: The largest epsilon that any participant has spent, and the budget, like
+                  2.0 / 3.
                 maxLength: 253
                 title: text
                 type: string
@@ -4468,7 +4403,7 @@ spec:
                 title: text
                 type: string
               message:
-                description: The reason of the training's phase in a sentence, with the remedy.
+                description: Human-readable explanation of the phase, and what to do about it.
                 maxLength: 2048
                 title: text
                 type: string
@@ -4477,8 +4412,8 @@ spec:
                   running or failed.
                 properties:
                   invited:
-                    description: Number of participants invited in this round, including those that
-                      were removed from the spec later.
+                    description: Number of participants invited in this round, even if later removed
+                      from the spec.
                     type: integer
                   running:
                     description: Number of participants whose pods are all ready.
@@ -4490,13 +4425,13 @@ spec:
                     description: Number of participants in the state Failed, Late, Rejected or Dropped.
                     type: integer
                   quarantined:
-                    description: Number of participants that this round does not invite, because they
-                      failed in too many rounds in a row.
+                    description: Number of participants that this round excludes because they failed
+                      repeatedly.
                     type: integer
                 type: object
               quarantine:
-                description: Participants in quarantine, which this round does not invite, each with
-                  the last round of its quarantine; the operator shortens a long list.
+                description: Quarantined participants, each with the last round that excludes it.
+                  May be truncated.
                 maxLength: 253
                 title: text
                 type: string
@@ -4574,8 +4509,8 @@ spec:
                 additionalProperties:
                   type: number
               spread:
-                description: For each metric of the last evaluated global model, the evaluators with
-                  the worst and the best value.
+                description: For each metric in `metrics`, the evaluators with the worst and the best
+                  value.
                 maxProperties: 20
                 type: object
                 additionalProperties:
@@ -4583,8 +4518,8 @@ spec:
                     measured it.
                   properties:
                     worst:
-                      description: The worst value of the metric, and its participant. If several
-                        participants have the worst value, the status shows the first by name.
+                      description: The worst value of the metric and its participant; in a tie, the
+                        first by name.
                       properties:
                         name:
                           description: Name of the participant that measured the value.
@@ -4599,8 +4534,8 @@ spec:
                       - value
                       type: object
                     best:
-                      description: The best value of the metric, and its participant. If several participants
-                        have the best value, the status shows the first by name.
+                      description: The best value of the metric and its participant; in a tie, the
+                        first by name.
                       properties:
                         name:
                           description: Name of the participant that measured the value.
@@ -4730,8 +4665,8 @@ spec:
                 description: The best global model so far, with which spec.stop compares new models.
                 properties:
                   metric:
-                    description: Name of the metric by which the global model was among the best.
-                      The operator ignores the model if the spec now names another metric.
+                    description: Metric that ranked the model. The model is ignored if the spec now
+                      names another one.
                     maxLength: 253
                     title: text
                     type: string
@@ -4757,8 +4692,8 @@ spec:
                     - Best
                     type: string
                   model:
-                    description: Path and digest of the global model. The field keep.best says how
-                      many of the best models stay on the exchange volume.
+                    description: Path and digest of the model. keep.best sets how many best models
+                      stay on the volume.
                     properties:
                       round:
                         description: Number of the round that published the model.
@@ -4802,8 +4737,8 @@ spec:
                     keep.metric.'
                   properties:
                     metric:
-                      description: Name of the metric by which the global model was among the best.
-                        The operator ignores the model if the spec now names another metric.
+                      description: Metric that ranked the model. The model is ignored if the spec
+                        now names another one.
                       maxLength: 253
                       title: text
                       type: string
@@ -4829,8 +4764,8 @@ spec:
                       - Best
                       type: string
                     model:
-                      description: Path and digest of the global model. The field keep.best says how
-                        many of the best models stay on the exchange volume.
+                      description: Path and digest of the model. keep.best sets how many best models
+                        stay on the volume.
                       properties:
                         round:
                           description: Number of the round that published the model.
@@ -4947,13 +4882,14 @@ spec:
                       - Unknown
                       type: string
                     reason:
-                      description: Reason for the condition's status in one CamelCase word, which
-                        events and metrics also use.
+                      description: Reason for the status in one CamelCase word, which events and metrics
+                        also use.
                       maxLength: 253
                       title: text
                       type: string
                     message:
-                      description: The condition's reason in one sentence, with the remedy.
+                      description: Human-readable explanation of the reason, and what to do about
+                        it.
                       maxLength: 2048
                       title: text
                       type: string
@@ -4985,15 +4921,15 @@ spec:
         - rule: '[(has(self.spec.exchange.claimName) ? self.spec.exchange.claimName : self.metadata.name
             + ''-exchange'')].all(claim, !has(self.spec.model.base) || !has(self.spec.model.base.claimName)
             || self.spec.model.base.claimName != claim)'
-          messageExpression: '"%s is the claim of the exchange, which holds the updates of all participants;
-            use another claim".format([(has(self.spec.exchange.claimName) ? self.spec.exchange.claimName
+          messageExpression: '"%s is the exchange volume''s claim, which holds the updates of all
+            participants; use another claim".format([(has(self.spec.exchange.claimName) ? self.spec.exchange.claimName
             : self.metadata.name + ''-exchange'')])'
           fieldPath: .spec.model.base.claimName
         - rule: '[(has(self.spec.exchange.claimName) ? self.spec.exchange.claimName : self.metadata.name
             + ''-exchange'')].all(claim, (!has(self.spec.trainer.volumes) || self.spec.trainer.volumes.all(v,
             !has(v.persistentVolumeClaim) || v.persistentVolumeClaim.claimName != claim)))'
-          messageExpression: '"%s is the claim of the exchange, which holds the updates of all participants;
-            use another claim".format([(has(self.spec.exchange.claimName) ? self.spec.exchange.claimName
+          messageExpression: '"%s is the exchange volume''s claim, which holds the updates of all
+            participants; use another claim".format([(has(self.spec.exchange.claimName) ? self.spec.exchange.claimName
             : self.metadata.name + ''-exchange'')])'
           fieldPath: .spec.trainer.volumes
         - rule: '[(has(self.spec.exchange.claimName) ? self.spec.exchange.claimName : self.metadata.name
@@ -5001,8 +4937,8 @@ spec:
             != claim) && (!has(p.scratch) || p.scratch.claimName != claim) && (!has(p.base) || p.base.claimName
             != claim) && (!has(p.trainer) || (!has(p.trainer.volumes) || p.trainer.volumes.all(v,
             !has(v.persistentVolumeClaim) || v.persistentVolumeClaim.claimName != claim)))))'
-          messageExpression: '"%s is the claim of the exchange, which holds the updates of all participants;
-            use another claim".format([(has(self.spec.exchange.claimName) ? self.spec.exchange.claimName
+          messageExpression: '"%s is the exchange volume''s claim, which holds the updates of all
+            participants; use another claim".format([(has(self.spec.exchange.claimName) ? self.spec.exchange.claimName
             : self.metadata.name + ''-exchange'')])'
           fieldPath: .spec.participants
         - rule: '[(has(self.spec.exchange.claimName) ? self.spec.exchange.claimName : self.metadata.name
@@ -5011,80 +4947,97 @@ spec:
             != claim) && (!has(self.spec.evaluation.evaluator.trainer) || (!has(self.spec.evaluation.evaluator.trainer.volumes)
             || self.spec.evaluation.evaluator.trainer.volumes.all(v, !has(v.persistentVolumeClaim)
             || v.persistentVolumeClaim.claimName != claim)))))'
-          messageExpression: '"%s is the claim of the exchange, which holds the updates of all participants;
-            use another claim".format([(has(self.spec.exchange.claimName) ? self.spec.exchange.claimName
+          messageExpression: '"%s is the exchange volume''s claim, which holds the updates of all
+            participants; use another claim".format([(has(self.spec.exchange.claimName) ? self.spec.exchange.claimName
             : self.metadata.name + ''-exchange'')])'
           fieldPath: .spec.evaluation
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || self.spec.strategy == oldSelf.spec.strategy'
-          message: is fixed once the training has started; undo the change, or create a new training
+          message: cannot be changed once the training has started; undo the change, or create a new
+            training
           fieldPath: .spec.strategy
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || self.spec.selection == oldSelf.spec.selection'
-          message: is fixed once the training has started; undo the change, or create a new training
+          message: cannot be changed once the training has started; undo the change, or create a new
+            training
           fieldPath: .spec.selection
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || self.spec.weight == oldSelf.spec.weight'
-          message: is fixed once the training has started; undo the change, or create a new training
+          message: cannot be changed once the training has started; undo the change, or create a new
+            training
           fieldPath: .spec.weight
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || self.spec.aggregation.precision
             == oldSelf.spec.aggregation.precision'
-          message: is fixed once the training has started; undo the change, or create a new training
+          message: cannot be changed once the training has started; undo the change, or create a new
+            training
           fieldPath: .spec.aggregation.precision
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || (has(self.spec.compression)
             == has(oldSelf.spec.compression) && (!has(self.spec.compression) || self.spec.compression
             == oldSelf.spec.compression))'
-          message: is fixed once the training has started; undo the change, or create a new training
+          message: cannot be changed once the training has started; undo the change, or create a new
+            training
           fieldPath: .spec.compression
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || (has(self.spec.adapters) ==
             has(oldSelf.spec.adapters) && (!has(self.spec.adapters) || self.spec.adapters == oldSelf.spec.adapters))'
-          message: is fixed once the training has started; undo the change, or create a new training
+          message: cannot be changed once the training has started; undo the change, or create a new
+            training
           fieldPath: .spec.adapters
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || self.spec.model == oldSelf.spec.model'
-          message: is fixed once the training has started; undo the change, or create a new training
+          message: cannot be changed once the training has started; undo the change, or create a new
+            training
           fieldPath: .spec.model
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || self.spec.parameters == oldSelf.spec.parameters'
-          message: is fixed once the training has started; undo the change, or create a new training
+          message: cannot be changed once the training has started; undo the change, or create a new
+            training
           fieldPath: .spec.parameters
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || (has(self.spec.recipe) == has(oldSelf.spec.recipe)
             && (!has(self.spec.recipe) || self.spec.recipe == oldSelf.spec.recipe))'
-          message: is fixed once the training has started; undo the change, or create a new training
+          message: cannot be changed once the training has started; undo the change, or create a new
+            training
           fieldPath: .spec.recipe
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || self.spec.optimizerState ==
             oldSelf.spec.optimizerState'
-          message: is fixed once the training has started; undo the change, or create a new training
+          message: cannot be changed once the training has started; undo the change, or create a new
+            training
           fieldPath: .spec.optimizerState
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || self.spec.exchange == oldSelf.spec.exchange'
-          message: is fixed once the training has started; undo the change, or create a new training
+          message: cannot be changed once the training has started; undo the change, or create a new
+            training
           fieldPath: .spec.exchange
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || self.spec.pods == oldSelf.spec.pods'
-          message: is fixed once the training has started; undo the change, or create a new training
+          message: cannot be changed once the training has started; undo the change, or create a new
+            training
           fieldPath: .spec.pods
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || (has(self.spec.personalization)
             == has(oldSelf.spec.personalization) && (!has(self.spec.personalization) || self.spec.personalization
             == oldSelf.spec.personalization))'
-          message: is fixed once the training has started; undo the change, or create a new training
+          message: cannot be changed once the training has started; undo the change, or create a new
+            training
           fieldPath: .spec.personalization
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || (has(self.spec.privacy) ==
             has(oldSelf.spec.privacy) && (!has(self.spec.privacy) || self.spec.privacy == oldSelf.spec.privacy))'
-          message: is fixed once the training has started; undo the change, or create a new training
+          message: cannot be changed once the training has started; undo the change, or create a new
+            training
           fieldPath: .spec.privacy
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || self.spec.seed == oldSelf.spec.seed'
-          message: is fixed once the training has started; undo the change, or create a new training
+          message: cannot be changed once the training has started; undo the change, or create a new
+            training
           fieldPath: .spec.seed
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || self.spec.security == oldSelf.spec.security'
-          message: is fixed once the training has started; undo the change, or create a new training
+          message: cannot be changed once the training has started; undo the change, or create a new
+            training
           fieldPath: .spec.security
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || self.spec.network == oldSelf.spec.network'
-          message: is fixed once the training has started; undo the change, or create a new training
+          message: cannot be changed once the training has started; undo the change, or create a new
+            training
           fieldPath: .spec.network
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || !(has(self.spec.privacy) &&
             has(self.spec.privacy.budget)) || self.spec.rounds == oldSelf.spec.rounds'
-          message: is fixed once the training has started, because the noise for privacy.budget depends
-            on it; undo the change, or create a new training
+          message: cannot be changed once the training has started, because the noise for privacy.budget
+            depends on it; undo the change, or create a new training
           fieldPath: .spec.rounds
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || !(has(self.spec.recipe) &&
             (has(self.spec.evaluation) && has(self.spec.evaluation.baselines) && ''Alone'' in self.spec.evaluation.baselines))
             || self.spec.rounds == oldSelf.spec.rounds'
-          message: is fixed with a recipe and the baseline Alone, which has to repeat the same learning
-            rates; undo the change, or remove Alone from spec.evaluation.baselines
+          message: cannot be changed with a recipe and the baseline Alone, which has to repeat the
+            same learning rates; undo the change, or remove Alone from spec.evaluation.baselines
           fieldPath: .spec.rounds
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || ((!(has(self.spec.evaluation)
             && has(self.spec.evaluation.baselines) && ''Initial'' in self.spec.evaluation.baselines)
@@ -5178,8 +5131,8 @@ spec:
     schema:
       openAPIV3Schema:
         type: object
-        description: FederatedRound, the Kubernetes object in which the operator records one round
-          of a training. `kubectl get fedr` lists the rounds of all trainings.
+        description: FederatedRound, in which the operator records one round of a training (`kubectl
+          get fedr`).
         properties:
           apiVersion:
             type: string
@@ -5223,8 +5176,8 @@ spec:
                 x-kubernetes-list-type: atomic
               losing:
                 default: {}
-                description: For each participant, the number of rounds in a row, up to the previous
-                  round, in which it failed by its own fault.
+                description: For each participant, the consecutive earlier rounds in which it failed
+                  by its own fault.
                 maxProperties: 1000
                 type: object
                 x-kubernetes-map-type: atomic
@@ -5233,10 +5186,9 @@ spec:
                   type: integer
               quarantined:
                 default: {}
-                description: For each participant in quarantine, the number of the last round that
-                  does not invite it. A participant stays in `quarantined` until one of its updates
-                  is accepted. A round without enough other participants still invites participants
-                  in quarantine.
+                description: For each quarantined participant, the last round that excludes it. It
+                  stays listed until one of its updates is accepted, and is still invited if a round
+                  has too few others.
                 maxProperties: 1000
                 type: object
                 x-kubernetes-map-type: atomic
@@ -5245,8 +5197,8 @@ spec:
                   type: integer
               epsilon:
                 default: {}
-                description: For each participant, the privacy budget that each of its patients had
-                  spent in this training when the round began.
+                description: For each participant, the privacy budget per patient spent before this
+                  round.
                 maxProperties: 1000
                 type: object
                 x-kubernetes-map-type: atomic
@@ -5255,8 +5207,8 @@ spec:
                   type: number
               spent:
                 default: []
-                description: Participants with too little privacy budget left. No later round invites
-                  participants whose budget is spent.
+                description: Participants with too little privacy budget left, which no later round
+                  invites.
                 items:
                   example: hospital-a
                   maxLength: 40
@@ -5296,13 +5248,13 @@ spec:
                   same global model.
                 properties:
                   reason:
-                    description: 'Why the key holders cannot open the round''s sum: SetChanged, TasksDiffer,
-                      TooFewUpdates or SetInvalid.'
+                    description: 'Why the sum cannot be opened: SetChanged, TasksDiffer, TooFewUpdates
+                      or SetInvalid.'
                     maxLength: 253
                     title: text
                     type: string
                   message:
-                    description: Why the key holders cannot open the round's sum, in a sentence.
+                    description: Human-readable explanation of `reason`.
                     maxLength: 2048
                     title: text
                     type: string
@@ -5336,8 +5288,8 @@ spec:
                       round.
                     type: number
                   used:
-                    description: Accelerator seconds of the attempts that reported a result; each
-                      attempt's process measures its own duration.
+                    description: Accelerator seconds of the attempts that reported a result, as their
+                      processes measured.
                     type: number
                 type: object
               publishedAt:
@@ -5348,8 +5300,8 @@ spec:
               quorumAt:
                 format: date-time
                 type: string
-                description: When quorum.minimum participants had reported. The deadline of participants
-                  that have not started counts from quorumAt.
+                description: When the quorum had reported, which starts the deadline of participants
+                  not yet running.
               quorum:
                 description: The values of spec.quorum in all training tasks of a round with sealed
                   updates. They stay the same if you edit spec.quorum, because key holders refuse
@@ -5375,8 +5327,8 @@ spec:
               notBefore:
                 format: date-time
                 type: string
-                description: When the operator again invites the participants without a usable update,
-                  or again asks missing key holders.
+                description: When the operator next invites failed participants again, or asks missing
+                  key holders.
               prepare:
                 description: The task that makes the participants' folders on the exchange volume.
                 properties:
@@ -5421,22 +5373,21 @@ spec:
                     title: text
                     type: string
                   reason:
-                    description: 'Why the task makes no progress now: the reason of a failure, of
-                      a rejection, or of pods that cannot start.'
+                    description: 'Why the task is not progressing: it failed, was rejected, or its
+                      pods cannot start.'
                     maxLength: 253
                     title: text
                     type: string
                   message:
-                    description: Why the task makes no progress now, in a sentence.
+                    description: Human-readable explanation of `reason`.
                     maxLength: 2048
                     title: text
                     type: string
                   startedAt:
                     format: date-time
                     type: string
-                    description: When all pods of the task's latest attempt were first ready. With
-                      500 or more invited participants, the operator removes startedAt when the task
-                      is over.
+                    description: When all pods of the latest attempt were first ready. With 500 or
+                      more invited participants, it is removed when the task ends.
                   notBefore:
                     format: date-time
                     type: string
@@ -5474,17 +5425,16 @@ spec:
                     description: Privacy budget that each patient of the participant has spent in
                       this training so far.
                   metrics:
-                    description: Metrics that the training script reported for the task. If the training
-                      has a privacy budget, the metrics that a participant measures while it trains
-                      never leave the participant.
+                    description: Metrics that the script reported. With a privacy budget, they stay
+                      at the participant.
                     maxProperties: 20
                     type: object
                     additionalProperties:
                       type: number
                 type: object
               prepareGeneration:
-                description: Generation of the FederatedTraining for whose participants the task `prepare`
-                  makes folders.
+                description: Generation of the FederatedTraining for whose participants `prepare`
+                  creates folders.
                 type: integer
               fetch:
                 description: The task that fetches the base model from the Hugging Face Hub, on a
@@ -5531,22 +5481,21 @@ spec:
                     title: text
                     type: string
                   reason:
-                    description: 'Why the task makes no progress now: the reason of a failure, of
-                      a rejection, or of pods that cannot start.'
+                    description: 'Why the task is not progressing: it failed, was rejected, or its
+                      pods cannot start.'
                     maxLength: 253
                     title: text
                     type: string
                   message:
-                    description: Why the task makes no progress now, in a sentence.
+                    description: Human-readable explanation of `reason`.
                     maxLength: 2048
                     title: text
                     type: string
                   startedAt:
                     format: date-time
                     type: string
-                    description: When all pods of the task's latest attempt were first ready. With
-                      500 or more invited participants, the operator removes startedAt when the task
-                      is over.
+                    description: When all pods of the latest attempt were first ready. With 500 or
+                      more invited participants, it is removed when the task ends.
                   notBefore:
                     format: date-time
                     type: string
@@ -5584,9 +5533,8 @@ spec:
                     description: Privacy budget that each patient of the participant has spent in
                       this training so far.
                   metrics:
-                    description: Metrics that the training script reported for the task. If the training
-                      has a privacy budget, the metrics that a participant measures while it trains
-                      never leave the participant.
+                    description: Metrics that the script reported. With a privacy budget, they stay
+                      at the participant.
                     maxProperties: 20
                     type: object
                     additionalProperties:
@@ -5641,22 +5589,21 @@ spec:
                     title: text
                     type: string
                   reason:
-                    description: 'Why the task makes no progress now: the reason of a failure, of
-                      a rejection, or of pods that cannot start.'
+                    description: 'Why the task is not progressing: it failed, was rejected, or its
+                      pods cannot start.'
                     maxLength: 253
                     title: text
                     type: string
                   message:
-                    description: Why the task makes no progress now, in a sentence.
+                    description: Human-readable explanation of `reason`.
                     maxLength: 2048
                     title: text
                     type: string
                   startedAt:
                     format: date-time
                     type: string
-                    description: When all pods of the task's latest attempt were first ready. With
-                      500 or more invited participants, the operator removes startedAt when the task
-                      is over.
+                    description: When all pods of the latest attempt were first ready. With 500 or
+                      more invited participants, it is removed when the task ends.
                   notBefore:
                     format: date-time
                     type: string
@@ -5694,9 +5641,8 @@ spec:
                     description: Privacy budget that each patient of the participant has spent in
                       this training so far.
                   metrics:
-                    description: Metrics that the training script reported for the task. If the training
-                      has a privacy budget, the metrics that a participant measures while it trains
-                      never leave the participant.
+                    description: Metrics that the script reported. With a privacy budget, they stay
+                      at the participant.
                     maxProperties: 20
                     type: object
                     additionalProperties:
@@ -5705,8 +5651,8 @@ spec:
               participants:
                 description: The tasks of all invited participants.
                 items:
-                  description: 'One task of a round, which may need several attempts: the work of
-                    a participant, or of fedtrain''s own pods.'
+                  description: One task of a round, run by a participant or by fedtrain itself in
+                    one or more attempts.
                   properties:
                     name:
                       description: Name of the participant that does the task; empty for the preparation
@@ -5749,22 +5695,21 @@ spec:
                       title: text
                       type: string
                     reason:
-                      description: 'Why the task makes no progress now: the reason of a failure, of
-                        a rejection, or of pods that cannot start.'
+                      description: 'Why the task is not progressing: it failed, was rejected, or its
+                        pods cannot start.'
                       maxLength: 253
                       title: text
                       type: string
                     message:
-                      description: Why the task makes no progress now, in a sentence.
+                      description: Human-readable explanation of `reason`.
                       maxLength: 2048
                       title: text
                       type: string
                     startedAt:
                       format: date-time
                       type: string
-                      description: When all pods of the task's latest attempt were first ready. With
-                        500 or more invited participants, the operator removes startedAt when the
-                        task is over.
+                      description: When all pods of the latest attempt were first ready. With 500
+                        or more invited participants, it is removed when the task ends.
                     notBefore:
                       format: date-time
                       type: string
@@ -5803,9 +5748,8 @@ spec:
                       description: Privacy budget that each patient of the participant has spent in
                         this training so far.
                     metrics:
-                      description: Metrics that the training script reported for the task. If the
-                        training has a privacy budget, the metrics that a participant measures while
-                        it trains never leave the participant.
+                      description: Metrics that the script reported. With a privacy budget, they stay
+                        at the participant.
                       maxProperties: 20
                       type: object
                       additionalProperties:
@@ -5815,10 +5759,9 @@ spec:
                 type: array
                 x-kubernetes-list-type: atomic
               candidates:
-                description: The updates that the aggregation reads; the operator writes this list
-                  before the aggregation begins. With 500 or more invited participants, the operator
-                  removes `candidates` when the model is published. The participants' states Accepted
-                  and Rejected then show which updates the aggregation read.
+                description: The updates that the aggregation reads, fixed before it begins. With
+                  500 or more invited participants, the list is removed once the model is published;
+                  the states Accepted and Rejected then show which updates were read.
                 items:
                   description: An update that the aggregation reads, identified by its participant
                     and attempt.
@@ -5829,8 +5772,8 @@ spec:
                       title: text
                       type: string
                     attempt:
-                      description: Number of the participant's attempt that published the update;
-                        missing for the first attempt.
+                      description: Number of the attempt that published the update; omitted for the
+                        first attempt.
                       type: integer
                   required:
                   - name
@@ -5882,22 +5825,21 @@ spec:
                     title: text
                     type: string
                   reason:
-                    description: 'Why the task makes no progress now: the reason of a failure, of
-                      a rejection, or of pods that cannot start.'
+                    description: 'Why the task is not progressing: it failed, was rejected, or its
+                      pods cannot start.'
                     maxLength: 253
                     title: text
                     type: string
                   message:
-                    description: Why the task makes no progress now, in a sentence.
+                    description: Human-readable explanation of `reason`.
                     maxLength: 2048
                     title: text
                     type: string
                   startedAt:
                     format: date-time
                     type: string
-                    description: When all pods of the task's latest attempt were first ready. With
-                      500 or more invited participants, the operator removes startedAt when the task
-                      is over.
+                    description: When all pods of the latest attempt were first ready. With 500 or
+                      more invited participants, it is removed when the task ends.
                   notBefore:
                     format: date-time
                     type: string
@@ -5935,9 +5877,8 @@ spec:
                     description: Privacy budget that each patient of the participant has spent in
                       this training so far.
                   metrics:
-                    description: Metrics that the training script reported for the task. If the training
-                      has a privacy budget, the metrics that a participant measures while it trains
-                      never leave the participant.
+                    description: Metrics that the script reported. With a privacy budget, they stay
+                      at the participant.
                     maxProperties: 20
                     type: object
                     additionalProperties:
@@ -5991,22 +5932,21 @@ spec:
                       title: text
                       type: string
                     reason:
-                      description: 'Why the task makes no progress now: the reason of a failure, of
-                        a rejection, or of pods that cannot start.'
+                      description: 'Why the task is not progressing: it failed, was rejected, or its
+                        pods cannot start.'
                       maxLength: 253
                       title: text
                       type: string
                     message:
-                      description: Why the task makes no progress now, in a sentence.
+                      description: Human-readable explanation of `reason`.
                       maxLength: 2048
                       title: text
                       type: string
                     startedAt:
                       format: date-time
                       type: string
-                      description: When all pods of the task's latest attempt were first ready. With
-                        500 or more invited participants, the operator removes startedAt when the
-                        task is over.
+                      description: When all pods of the latest attempt were first ready. With 500
+                        or more invited participants, it is removed when the task ends.
                     notBefore:
                       format: date-time
                       type: string
@@ -6045,9 +5985,8 @@ spec:
                       description: Privacy budget that each patient of the participant has spent in
                         this training so far.
                     metrics:
-                      description: Metrics that the training script reported for the task. If the
-                        training has a privacy budget, the metrics that a participant measures while
-                        it trains never leave the participant.
+                      description: Metrics that the script reported. With a privacy budget, they stay
+                        at the participant.
                       maxProperties: 20
                       type: object
                       additionalProperties:
@@ -6070,8 +6009,8 @@ spec:
               openingSince:
                 format: date-time
                 type: string
-                description: When key holders were last asked to open the sum of the sealed updates.
-                  The key holders' deadline counts from openingSince.
+                description: When key holders were last asked to open the sum. Their deadline counts
+                  from then.
               aggregation:
                 description: The task that makes the global model from the updates in `candidates`.
                 properties:
@@ -6116,22 +6055,21 @@ spec:
                     title: text
                     type: string
                   reason:
-                    description: 'Why the task makes no progress now: the reason of a failure, of
-                      a rejection, or of pods that cannot start.'
+                    description: 'Why the task is not progressing: it failed, was rejected, or its
+                      pods cannot start.'
                     maxLength: 253
                     title: text
                     type: string
                   message:
-                    description: Why the task makes no progress now, in a sentence.
+                    description: Human-readable explanation of `reason`.
                     maxLength: 2048
                     title: text
                     type: string
                   startedAt:
                     format: date-time
                     type: string
-                    description: When all pods of the task's latest attempt were first ready. With
-                      500 or more invited participants, the operator removes startedAt when the task
-                      is over.
+                    description: When all pods of the latest attempt were first ready. With 500 or
+                      more invited participants, it is removed when the task ends.
                   notBefore:
                     format: date-time
                     type: string
@@ -6169,9 +6107,8 @@ spec:
                     description: Privacy budget that each patient of the participant has spent in
                       this training so far.
                   metrics:
-                    description: Metrics that the training script reported for the task. If the training
-                      has a privacy budget, the metrics that a participant measures while it trains
-                      never leave the participant.
+                    description: Metrics that the script reported. With a privacy budget, they stay
+                      at the participant.
                     maxProperties: 20
                     type: object
                     additionalProperties:
@@ -6234,7 +6171,7 @@ spec:
                       updates are unknown.
                   normBound:
                     type: number
-                    description: The strategy.normBound to which participants shortened their sealed
+                    description: The strategy.normBound to which participants clipped their sealed
                       updates.
                   roundingError:
                     type: number
@@ -6250,13 +6187,13 @@ spec:
               evaluatingSince:
                 format: date-time
                 type: string
-                description: When the evaluation of the round's global model began. The deadline of
-                  evaluators that have not started counts from evaluatingSince.
+                description: When the evaluation began, which starts the deadline of evaluators not
+                  yet running.
               evaluation:
                 description: The evaluations of this round's global model, one for each evaluator.
                 items:
-                  description: 'One task of a round, which may need several attempts: the work of
-                    a participant, or of fedtrain''s own pods.'
+                  description: One task of a round, run by a participant or by fedtrain itself in
+                    one or more attempts.
                   properties:
                     name:
                       description: Name of the participant that does the task; empty for the preparation
@@ -6299,22 +6236,21 @@ spec:
                       title: text
                       type: string
                     reason:
-                      description: 'Why the task makes no progress now: the reason of a failure, of
-                        a rejection, or of pods that cannot start.'
+                      description: 'Why the task is not progressing: it failed, was rejected, or its
+                        pods cannot start.'
                       maxLength: 253
                       title: text
                       type: string
                     message:
-                      description: Why the task makes no progress now, in a sentence.
+                      description: Human-readable explanation of `reason`.
                       maxLength: 2048
                       title: text
                       type: string
                     startedAt:
                       format: date-time
                       type: string
-                      description: When all pods of the task's latest attempt were first ready. With
-                        500 or more invited participants, the operator removes startedAt when the
-                        task is over.
+                      description: When all pods of the latest attempt were first ready. With 500
+                        or more invited participants, it is removed when the task ends.
                     notBefore:
                       format: date-time
                       type: string
@@ -6353,9 +6289,8 @@ spec:
                       description: Privacy budget that each patient of the participant has spent in
                         this training so far.
                     metrics:
-                      description: Metrics that the training script reported for the task. If the
-                        training has a privacy budget, the metrics that a participant measures while
-                        it trains never leave the participant.
+                      description: Metrics that the script reported. With a privacy budget, they stay
+                        at the participant.
                       maxProperties: 20
                       type: object
                       additionalProperties:
@@ -6408,8 +6343,8 @@ spec:
                     measured it.
                   properties:
                     worst:
-                      description: The worst value of the metric, and its participant. If several
-                        participants have the worst value, the status shows the first by name.
+                      description: The worst value of the metric and its participant; in a tie, the
+                        first by name.
                       properties:
                         name:
                           description: Name of the participant that measured the value.
@@ -6424,8 +6359,8 @@ spec:
                       - value
                       type: object
                     best:
-                      description: The best value of the metric, and its participant. If several participants
-                        have the best value, the status shows the first by name.
+                      description: The best value of the metric and its participant; in a tie, the
+                        first by name.
                       properties:
                         name:
                           description: Name of the participant that measured the value.
@@ -6446,14 +6381,14 @@ spec:
               personalizingSince:
                 format: date-time
                 type: string
-                description: When the participants' fine-tuning of the last global model began. The
-                  deadline of participants that have not started counts from personalizingSince.
+                description: When fine-tuning began, which starts the deadline of participants not
+                  yet running.
               personalization:
-                description: The tasks in which participants fine-tune the last global model, with
-                  the metrics before and after.
+                description: The tasks that fine-tune the last global model, with the metrics before
+                  and after.
                 items:
-                  description: One participant's fine-tuning of the last global model. The field `metrics`
-                    has the participant's metrics after the fine-tuning.
+                  description: One participant's fine-tuning of the last global model; `metrics` are
+                    those afterwards.
                   properties:
                     name:
                       description: Name of the participant that does the task; empty for the preparation
@@ -6496,22 +6431,21 @@ spec:
                       title: text
                       type: string
                     reason:
-                      description: 'Why the task makes no progress now: the reason of a failure, of
-                        a rejection, or of pods that cannot start.'
+                      description: 'Why the task is not progressing: it failed, was rejected, or its
+                        pods cannot start.'
                       maxLength: 253
                       title: text
                       type: string
                     message:
-                      description: Why the task makes no progress now, in a sentence.
+                      description: Human-readable explanation of `reason`.
                       maxLength: 2048
                       title: text
                       type: string
                     startedAt:
                       format: date-time
                       type: string
-                      description: When all pods of the task's latest attempt were first ready. With
-                        500 or more invited participants, the operator removes startedAt when the
-                        task is over.
+                      description: When all pods of the latest attempt were first ready. With 500
+                        or more invited participants, it is removed when the task ends.
                     notBefore:
                       format: date-time
                       type: string
@@ -6550,9 +6484,8 @@ spec:
                       description: Privacy budget that each patient of the participant has spent in
                         this training so far.
                     metrics:
-                      description: Metrics that the training script reported for the task. If the
-                        training has a privacy budget, the metrics that a participant measures while
-                        it trains never leave the participant.
+                      description: Metrics that the script reported. With a privacy budget, they stay
+                        at the participant.
                       maxProperties: 20
                       type: object
                       additionalProperties:
@@ -6623,14 +6556,14 @@ spec:
               aloneSince:
                 format: date-time
                 type: string
-                description: When the baseline Alone began. The deadline of participants that have
-                  not started counts from aloneSince.
+                description: When the baseline Alone began, which starts the deadline of participants
+                  not yet running.
               alone:
                 description: The tasks of the baseline Alone, in the last round, with the metrics
                   of their models.
                 items:
-                  description: 'One task of a round, which may need several attempts: the work of
-                    a participant, or of fedtrain''s own pods.'
+                  description: One task of a round, run by a participant or by fedtrain itself in
+                    one or more attempts.
                   properties:
                     name:
                       description: Name of the participant that does the task; empty for the preparation
@@ -6673,22 +6606,21 @@ spec:
                       title: text
                       type: string
                     reason:
-                      description: 'Why the task makes no progress now: the reason of a failure, of
-                        a rejection, or of pods that cannot start.'
+                      description: 'Why the task is not progressing: it failed, was rejected, or its
+                        pods cannot start.'
                       maxLength: 253
                       title: text
                       type: string
                     message:
-                      description: Why the task makes no progress now, in a sentence.
+                      description: Human-readable explanation of `reason`.
                       maxLength: 2048
                       title: text
                       type: string
                     startedAt:
                       format: date-time
                       type: string
-                      description: When all pods of the task's latest attempt were first ready. With
-                        500 or more invited participants, the operator removes startedAt when the
-                        task is over.
+                      description: When all pods of the latest attempt were first ready. With 500
+                        or more invited participants, it is removed when the task ends.
                     notBefore:
                       format: date-time
                       type: string
@@ -6727,9 +6659,8 @@ spec:
                       description: Privacy budget that each patient of the participant has spent in
                         this training so far.
                     metrics:
-                      description: Metrics that the training script reported for the task. If the
-                        training has a privacy budget, the metrics that a participant measures while
-                        it trains never leave the participant.
+                      description: Metrics that the script reported. With a privacy budget, they stay
+                        at the participant.
                       maxProperties: 20
                       type: object
                       additionalProperties:
@@ -6744,8 +6675,8 @@ spec:
                 title: text
                 type: string
               shares:
-                description: The participants whose updates were accepted, with their samples and
-                  shares, shortened for a column of `kubectl get`.
+                description: The accepted participants with their samples and shares, shortened for
+                  `kubectl get`.
                 maxLength: 253
                 title: text
                 type: string
@@ -6756,7 +6687,7 @@ spec:
                 type: string
               worst:
                 description: The evaluator with the worst value of the metric in `score`, if there
-                  are several evaluators.
+                  are several.
                 maxLength: 253
                 title: text
                 type: string
@@ -6806,8 +6737,7 @@ spec:
     schema:
       openAPIV3Schema:
         type: object
-        description: A cluster or machine of an owner of data, whose agent connects to this cluster's
-          gateway.
+        description: A data owner's cluster or machine, whose agent connects to this cluster's gateway.
         properties:
           apiVersion:
             type: string
@@ -6818,13 +6748,13 @@ spec:
           metadata:
             type: object
           spec:
-            description: A cluster or machine of an owner of data, whose agent connects to this cluster's
+            description: A data owner's cluster or machine, whose agent connects to this cluster's
               gateway.
             properties:
               keys:
-                description: SHA-256 digests of the keys with which the site may connect. A site may
-                  have two keys, so that its owner can replace a key. After a digest is removed from
-                  `keys`, the gateway refuses the next request with that key.
+                description: SHA-256 digests of the keys with which the site may connect; list two
+                  while you rotate a key. Once you remove a digest, the gateway rejects the next request
+                  with that key.
                 items:
                   example: sha256:0000000000000000000000000000000000000000000000000000000000000000
                   maxLength: 71
