@@ -21,12 +21,12 @@ from fedoperator.kube import informer
 def parts() -> SimpleNamespace:
     """The queue, lease, watch and other objects of a healthy operator."""
     return SimpleNamespace(
-        queue=SimpleNamespace(stands=lambda: 0.0),
-        leader=SimpleNamespace(leads=True, stands_by=True),
-        watch=SimpleNamespace(stale=lambda: None, started=True),
-        rights=SimpleNamespace(lacking=lambda: iter(())),
-        api=SimpleNamespace(answered_at=time.monotonic()),
-        telemetry=OperatorMetrics(),
+        queue=SimpleNamespace(stalled_for=lambda: 0.0),
+        leader=SimpleNamespace(is_leader=True, is_candidate=True),
+        watch=SimpleNamespace(find_stale_watch=lambda: None, started=True),
+        rbac=SimpleNamespace(failures=lambda: iter(())),
+        api=SimpleNamespace(last_response_at=time.monotonic()),
+        metrics=OperatorMetrics(),
     )
 
 
@@ -74,7 +74,7 @@ def test_a_silent_api_server_makes_unready_not_dead(parts, checked):
 
 
 def test_a_right_that_is_lacking_makes_unready_not_dead(parts, checked):
-    parts.rights.failures = lambda: iter(["the operator may not list pods in namespace here"])
+    parts.rbac.failures = lambda: iter(["the operator may not list pods in namespace here"])
     assert list(checked.liveness_failures()) == []
     assert list(checked.readiness_failures()) == [
         "the operator may not list pods in namespace here"
@@ -124,7 +124,7 @@ async def test_the_lease_can_be_renewed_while_many_metrics_are_rendered(
         return iter(())
 
     monkeypatch.setattr(collector, "_training_samples", slowly)
-    parts.telemetry.set_training(
+    parts.metrics.set_training(
         ("here", "digits"), collector.TrainingSnapshot(status=TrainingStatus())
     )
     async with TestClient(TestServer(checked.build_app())) as client:

@@ -44,11 +44,11 @@ class Looks:
         finally:
             self.under_way.remove(key)
 
-    def observe_wait(self, seconds: float, again: bool) -> None:
-        self.waits.append((round(seconds, 3), again))
+    def observe_wait(self, seconds: float, is_retry: bool) -> None:
+        self.waits.append((round(seconds, 3), is_retry))
 
-    def observe_reconcile(self, seconds: float, failed: str | None) -> None:
-        self.failed.append(failed)
+    def observe_reconcile(self, seconds: float, failure_reason: str | None) -> None:
+        self.failed.append(failure_reason)
 
     @property
     def times(self) -> list[float]:
