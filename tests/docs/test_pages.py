@@ -2,6 +2,7 @@
 
 import re
 from pathlib import Path
+from typing import Any
 
 import pytest
 import yaml
@@ -70,7 +71,7 @@ def test_every_field_of_a_training_is_in_the_reference() -> None:
     assert [name for name in names if f"| `{name}` |" not in page] == []
 
 
-def _names(schema: dict) -> list[str]:
+def _names(schema: dict[str, Any]) -> list[str]:
     found = []
     for name, inner in schema.get("properties", {}).items():
         found += [name, *_names(inner)]
