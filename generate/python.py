@@ -103,7 +103,7 @@ def _rank(node: Definition) -> int:
 
 
 def _function(name: str, node: ast.FunctionDef) -> list[str]:
-    return [_python(signature(name, node)), render_docstring(read_docstring(node))]
+    return [_python(signature(name, node)), render_docstring(ast.get_docstring(node) or "")]
 
 
 def _class(name: str, node: ast.ClassDef) -> Iterator[str]:
@@ -116,12 +116,12 @@ def _class(name: str, node: ast.ClassDef) -> Iterator[str]:
         yield _python(signature(name, methods["__init__"]))
     if bases:
         yield f"Subclass of {', '.join(map(code, bases))}.\n"
-    yield render_docstring(read_docstring(node))
+    yield render_docstring(ast.get_docstring(node) or "")
 
     public = [method for method in methods.values() if not method.name.startswith("_")]
     if properties := [method for method in public if _is_decorated(method, "property")]:
         rows = [
-            [code(p.name), code(_annotation(p.returns)), cell(read_docstring(p))]
+            [code(p.name), code(_annotation(p.returns)), cell(ast.get_docstring(p) or "")]
             for p in properties
         ]
         yield table(["Property", "Type", "Description"], rows)
@@ -172,13 +172,6 @@ def _annotation(node: ast.expr | None) -> str:
     if isinstance(node, ast.Constant):
         return str(node.value)
     return ast.unparse(node) if node else "Any"
-
-
-def read_docstring(node: Definition) -> str:
-    """A docstring without its margin. Unlike `inspect.cleandoc`, this keeps an example indented
-    even if no text follows it."""
-    text = ast.get_docstring(node, clean=False) or ""
-    return text.replace("\n" + " " * node.body[0].col_offset, "\n").strip()
 
 
 def render_docstring(text: str) -> str:

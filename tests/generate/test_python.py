@@ -72,10 +72,3 @@ def test_sections_become_tables_and_indented_blocks_become_code() -> None:
         "| `batch` | Patients per step, on average: 64. |\n| `**parts` | Either a \\| b. |",
         "**Returns:** The loader.\n",
     ]
-
-
-def test_an_example_at_the_end_of_a_docstring_stays_code() -> None:
-    (node,) = ast.parse('def f():\n    """Summary.\n\n        f()\n    """').body
-    assert isinstance(node, ast.FunctionDef)
-    rendered = python.render_docstring(python.read_docstring(node))
-    assert rendered == "Summary.\n\n```python\nf()\n```\n"

@@ -179,7 +179,9 @@ class Round:
     def gradient_terms(self) -> dict[str, Any]:
         """Return what the strategy adds to the gradients of numpy arrays, by name, or zeros.
 
-        model["w"] -= learning_rate * (gradient + rnd.gradient_terms()["w"])
+            model["w"] -= learning_rate * (gradient + rnd.gradient_terms()["w"])
+
+        The terms depend on the current arrays, so call it in every step.
         """
         return self._correction.add_terms(self._proximal.gradients())
 
