@@ -136,7 +136,7 @@ class _LocalSession(Session):
         if not self.weights.sharded and not store.model.restore(saved, on_rank_zero):
             folder = Path(*saved.folder.parts[-2:])
             raise TryAgain("StateUnreadable", f"{folder} on the scratch volume has no model")
-        if (store.task.adapters or {}).get("aggregation") == "Product":
+        if store.averages_products:
             self._factorize()
 
     def _factorize(self) -> None:

@@ -103,6 +103,11 @@ class Store:
     def output(self) -> Path:
         return self.root / self.task.output
 
+    @property
+    def averages_products(self) -> bool:
+        """Whether the federation averages LoRA's products B·A instead of the factors."""
+        return self.task.adapters is not None and self.task.adapters.get("aggregation") == "Product"
+
     def read_receipt(self) -> str | None:
         """The receipt of this attempt, if an earlier process has published the attempt's result.
 
@@ -374,13 +379,13 @@ class Store:
 
         hashed: whether `GlobalModel.verify` will be called.
         """
-        rank = (self.task.adapters or {}).get("rank")
+        rank = self.task.adapters.get("rank") if self.task.adapters else None
         return GlobalModel(self.root, self._model, self.ranks, rank, hashed=hashed)
 
     def _prepare_files(self, files: Mapping[str, str]) -> dict[str, str]:
         """The texts to publish with the model. Raises ContractError if a text is not allowed."""
         files = dict(files)
-        if CONFIG_FILE in files and (self.task.adapters or {}).get("aggregation") == "Product":
+        if CONFIG_FILE in files and self.averages_products:
             files[CONFIG_FILE] = unscale_config(files[CONFIG_FILE])
         try:
             text_files.check(files)
