@@ -254,7 +254,8 @@ def test_a_pod_that_never_ends_is_on_a_lost_node_and_that_is_free():
         "NodeLost",
     )
     assert lost.problem.message == (
-        "pod p-0-x should have terminated by 2026-01-01T00:10:00Z, but its node n1 is not responding"
+        "pod p-0-x should have terminated by 2026-01-01T00:10:00Z, "
+        "but its node n1 is not responding"
     )
 
 

@@ -24,7 +24,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from benchmarks.operated.world import NAMESPACE, SimulatedCluster, a_training, claim, cluster
+from benchmarks.operated.world import NAMESPACE, World, a_training, claim, world
 from devcluster.replica import Replica
 from fedoperator.api.validation import validate
 from tests.support.api.random_trainings import Document, Generator
@@ -88,7 +88,7 @@ def outcome(document: Document) -> str | None:
     return None
 
 
-def played(w: SimulatedCluster, documents: list[Document]) -> Counter[str]:
+def played(w: World, documents: list[Document]) -> Counter[str]:
     """Run the trainings until each has ended or reports why it waits; count these outcomes.
 
     Raises TimeoutError, with the names of the trainings, if trainings hang.
@@ -127,7 +127,7 @@ def run(count: int, seed: str) -> Counter[str]:
     """
     with tempfile.TemporaryDirectory(prefix="fedtrain-played-") as name:
         folder, ends = Path(name), Counter[str]()
-        with cluster(folder) as w:
+        with world(folder) as w:
             made = {"exchange"}
             operator = Replica(w.cluster.kubeconfig, folder / "operator.log")
             try:
