@@ -206,6 +206,13 @@ def test_a_key_holder_reads_only_the_folder_of_a_set() -> None:
             Offer.from_document(an_offer({**opening, "sealing": sealing}).to_document())
 
 
+def test_settings_reach_the_trainer_unchanged_because_participants_sign_them() -> None:
+    offer = an_offer({"sealing": {"bound": 1, "fromANewerVersion": [2]}})
+    assert Offer.from_document(offer.to_document()).to_document() == offer.to_document()
+    with pytest.raises(InvalidOffer, match=r"^sealing: "):
+        Offer.from_document(an_offer({"sealing": [1]}).to_document())
+
+
 def test_a_site_reports_whose_updates_a_key_holder_does_not_accept() -> None:
     said: dict[str, Any] = {"state": "Failed", "result": {"unsigned": ["north", "No name", 5]}}
     said["exit"] = int(Exit.VERDICTS)
