@@ -89,7 +89,7 @@ def adapter_rank(default: int) -> int:
     except ValueError as error:
         raise ContractError("BadTask", str(error)) from error
     asked = task.adapters if isinstance(task, ParticipantTask) else None
-    rank = (asked or {}).get("rank")
+    rank = asked.get("rank") if asked else None
     return default if rank is None else int(rank)
 
 
