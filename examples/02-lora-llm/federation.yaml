@@ -5,11 +5,11 @@ kind: FederatedTraining
 metadata: {name: specialties}
 spec:
   rounds: 4
-  pods: Resident                            # load the model once, not in every round
+  pods: Resident                            # keep workers running between rounds
   model:
     base: {hub: HuggingFaceTB/SmolLM2-135M-Instruct}
   recipe:
-    name: SFT
+    name: SFT                               # the built-in supervised fine-tuning
     data:
       files: ["train.*"]                    # in each participant's data folder
       testFiles: ["test.*"]
@@ -21,9 +21,9 @@ spec:
   adapters: {aggregation: Product, rank: 8} # LoRA; leave out to train all weights
   evaluation: {by: Participants, every: 4, baselines: [Initial, Alone]}
   participants:
-  - {name: north, data: {claimName: north}}
+  - {name: north, data: {claimName: north}} # a PVC, or a directory on a laptop
   - {name: south, data: {claimName: south}}
   - {name: west, data: {claimName: west}}
   # Only a cluster needs the rest.
   trainer: {image: registry.example.com/fedtrain/recipes:0.2.0}
-  exchange: {size: 2Gi}
+  exchange: {size: 2Gi}                     # the volume for models and updates
