@@ -72,10 +72,10 @@ engine.check_quorum = broken
 
 def test_a_failing_disk_is_a_temporary_error(federation: Any) -> None:
     ended = federation.run_with("""
-from fedtrain.aggregation.validate import headers as inspection
+from fedtrain.aggregation.validate import headers
 def failing(*_):
     raise OSError(5, "Input/output error")
-inspection.inspect = failing
+headers.inspect = failing
 """)
     assert (ended.code, ended.message.reason) == (75, "OSError")
     assert "while the update of a was read" in ended.message.message

@@ -150,7 +150,7 @@ def test_a_library_that_cannot_be_loaded_adds_one_line_to_the_log(
     assert kernels.load_kernel.__wrapped__() is None
     said = capsys.readouterr().out.splitlines()
     assert len(said) == 1
-    assert "numpy sums" in said[0]
+    assert "falling back to numpy" in said[0]
 
 
 def test_without_a_library_numpy_sums_silently(

@@ -265,8 +265,8 @@ def test_killed_before_publication_and_run_again_the_bytes_are_the_same(a_round,
     for name, samples in SAMPLES.items():
         other.with_update(name, deltas_of(name, adapter), samples)
     kill = (
-        "import os, signal\nfrom fedtrain.aggregation.lora import svd as lowrank\n"
-        "lowrank.residual = lambda *_: os.kill(os.getpid(), signal.SIGKILL)"
+        "import os, signal\nfrom fedtrain.aggregation.lora import svd\n"
+        "svd.residual_norms = lambda *_: os.kill(os.getpid(), signal.SIGKILL)"
     )
     assert a_round.run_with(kill, adapters=product_of(**RANKS)).code == -9
     ended = a_round.run(threads=1, adapters=product_of(**RANKS))

@@ -249,8 +249,8 @@ functions NAMES.
 """
 
 SHORT = """
-from fedtrain.aggregation.sharding import file_peers as shards
-shards.FilePeers.__init__.__kwdefaults__["patience"] = 2.0
+from fedtrain.aggregation.sharding import file_peers
+file_peers.FilePeers.__init__.__kwdefaults__["timeout"] = 2.0
 """
 ANY = ("open", "preadv", "pwrite", "fsync", "mkdir", "replace", "link")
 POINTS = [

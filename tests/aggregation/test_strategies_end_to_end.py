@@ -20,7 +20,7 @@ from fedtrain.contract import (
 )
 from fedtrain.errors import TryAgain
 from fedtrain.files import page_cache
-from fedtrain.strategies import STRATEGIES
+from fedtrain.strategies import STRATEGIES, create_strategy
 from tests.support.nightly import crossed
 from tests.support.tiles import set_tile_bytes
 
@@ -72,7 +72,7 @@ def test_threads_and_refused_updates_change_no_byte_of_any_strategy(
     message = federation.aggregate(threads=3, output="global/1/2", **said)
     assert federation.verdict_on("a-hostile-one", message) == "NotFinite"
     first, second = (federation.root / f"global/1/{n}" for n in (1, 2))
-    names = [MODEL_FILE] + [SERVER_FILE] * bool(STRATEGIES[strategy]().slots)
+    names = [MODEL_FILE] + [SERVER_FILE] * bool(create_strategy({"name": strategy}).slots)
     for name in names:
         assert (first / name).read_bytes() == (second / name).read_bytes()
     assert sorted(path.name for path in first.iterdir()) == sorted(

@@ -94,7 +94,7 @@ def test_the_index_has_the_format_of_hugging_face_and_always_the_same_bytes(fold
 
 def test_a_tensor_cannot_be_put_into_two_files() -> None:
     tensors = plan([("w", "F32", (2,))])
-    with pytest.raises(ValueError, match=r"'w' lies in one.safetensors and in two.safetensors"):
+    with pytest.raises(ValueError, match=r"'w' is in both one.safetensors and two.safetensors"):
         index_text({"one.safetensors": tensors, "two.safetensors": tensors})
 
 

@@ -111,7 +111,7 @@ def test_a_run_s_folder_stands_for_its_last_model(a_training, tmp_path, capsys):
 @pytest.mark.parametrize(
     ("prepare", "says"),
     [
-        (lambda out: (out.mkdir(), (out / "model.safetensors").touch()), "exists already"),
+        (lambda out: (out.mkdir(), (out / "model.safetensors").touch()), "already exists"),
         (lambda out: None, "cannot export"),
     ],
 )

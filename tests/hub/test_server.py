@@ -28,7 +28,7 @@ from tests.support.hub_connections import PATIENCE, End, a_plan, rounds_of
 
 pytestmark = pytest.mark.processes
 
-TRAINER = str(Path(contract.__file__).parents[1])
+TRAINER = str(Path(contract.__file__).parents[2])
 TOKEN = "of the operator, of nobody else"
 
 
@@ -59,7 +59,7 @@ class Hub:
                 stderr=log,
             )
         until = time.monotonic() + 30
-        while "the hub listens" not in self.log.read_text():
+        while "the hub is listening" not in self.log.read_text():
             assert time.monotonic() < until, self.log.read_text()
             assert self.process.poll() is None, self.log.read_text()
             time.sleep(0.05)

@@ -57,7 +57,9 @@ def test_keys_survive_their_files():
 
 def test_the_wrong_file_is_named(three, capsys):
     assert main(["roster", "hospital-a.key"]) == 1
-    assert capsys.readouterr().err == "hospital-a.key: this is a secret key; give a public key\n"
+    assert (
+        capsys.readouterr().err == "hospital-a.key: this is a secret key; expected a public key\n"
+    )
     assert main(["make", "hospital-a"]) == 1
     assert "hospital-a.key or hospital-a.pub exists" in capsys.readouterr().err
 
