@@ -16,9 +16,9 @@ ROOT = Path(__file__).parents[2]
 SECONDS = float(os.environ.get("FEDTRAIN_FUZZ_SECONDS", "5"))
 PLANTED = {
     "tensors may overlap": "from fedtrain.files import layout; "
-    "layout._check_cover = lambda *_: None",
-    "a receipt of any version will do": "from fedtrain import contract; "
-    "contract.RECEIPT_VERSION = type('Any', (int,), {'__ne__': lambda *_: False})()",
+    "layout._check_coverage = lambda *_: None",
+    "a receipt of any version will do": "from fedtrain.contract import results; "
+    "results.RECEIPT_VERSION = type('Any', (int,), {'__ne__': lambda *_: False})()",
     "an exception escapes": "from fedtrain.files import layout; "
     "layout._is_index_list = lambda _: True",
 }

@@ -175,12 +175,12 @@ def test_a_participant_that_reconnects_after_the_end_still_learns_of_it(hub: Hub
 LAST_WORD = """
 import os, pathlib, sys
 from fedtrain.contract import ParticipantTask, Role
-from fedtrain.hub.resident_client import ResidentClient as Line
+from fedtrain.hub.resident_client import ResidentClient
 
 task = ParticipantTask(
     role=Role.TRAIN, training="t", uid="u", round=1, participant="a", attempt=1, output="o"
 )
-Line(sys.argv[1], "a", "uid", pathlib.Path(sys.argv[2])).done(task, {"samples": 3})
+ResidentClient(sys.argv[1], "a", "uid", pathlib.Path(sys.argv[2])).report_done(task, {"samples": 3})
 os._exit(0)
 """
 

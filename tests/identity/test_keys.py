@@ -61,7 +61,7 @@ def test_the_wrong_file_is_named(three, capsys):
         capsys.readouterr().err == "hospital-a.key: this is a secret key; expected a public key\n"
     )
     assert main(["make", "hospital-a"]) == 1
-    assert "hospital-a.key or hospital-a.pub exists" in capsys.readouterr().err
+    assert "hospital-a.key or hospital-a.pub already exists" in capsys.readouterr().err
 
 
 def test_a_participant_accepts_the_roster_after_a_telephone_call(three, capsys, monkeypatch):
