@@ -1,11 +1,8 @@
-"""`python -m fedoperator.cli.installed HOST PORT`: check that an installed operator works.
+"""`python -m fedoperator.cli.installed HOST PORT`: the health check behind `helm test`.
 
-HOST is a host name that resolves to all pods of the operator, ready or not. The exit code is 0 once
-every pod is ready and alive, and exactly one pod is the leader. If a check fails, the exit code is
-1, and the program prints a sentence for each problem.
-
-`helm test` runs this program in a pod without a token. The program needs no token, because each pod
-of the operator reports missing permissions and a silent API server itself.
+HOST resolves to all operator pods, ready or not. Exits with 0 once every pod is ready and live and
+exactly one is the leader, and otherwise prints the problems and exits with 1. It needs no token,
+because the pods themselves report missing permissions and an unreachable API server.
 """
 
 import http.client

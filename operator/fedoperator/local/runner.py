@@ -42,12 +42,9 @@ EXIT_UNFINISHED = 3
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunOptions:
-    """The options of `fedtrain run`. document, sites: the training and the FederatedSites in its
-    file, not validated. scripts: the working folder of the trainers' commands. jobs: number of
-    ranks that run at a time, by default the number of cores. give_up_after: time after which
-    `fedtrain run` gives up a blocked training, or None to wait for ever. gateway: where the gateway
-    listens for sites, or None if all participants train on this machine.
-    """
+    """The options of `fedtrain run`, as described by its --help. `document` and `sites` are the
+    unvalidated manifest, `scripts` is the trainers' working directory, and a `give_up_after` of
+    None means waiting forever."""
 
     document: dict[str, Any]
     scripts: Path

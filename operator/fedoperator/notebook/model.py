@@ -13,7 +13,8 @@ from fedtrain.files import codecs, modelfiles, schema, tensorfile
 class StateDict(dict[str, "np.ndarray[Any, Any]"]):
     """A dict of a model's tensors as NumPy arrays, with tied tensors under each of their names.
 
-    `path` is the safetensors file or index that the model was loaded from.
+    Attributes:
+        path: The safetensors file or index that the model was loaded from.
     """
 
     path: Path

@@ -15,7 +15,11 @@ ModelLoader = Callable[[GlobalModel | None, "str | Path | None"], StateDict]
 
 @dataclass(frozen=True, slots=True)
 class Round:
-    """A finished round, as yielded by a `Run`. `record` is the underlying FederatedRound."""
+    """A finished round, as yielded by a `Run`.
+
+    Attributes:
+        record: The underlying FederatedRound.
+    """
 
     record: FederatedRound
     _read: ModelLoader = field(repr=False, compare=False)

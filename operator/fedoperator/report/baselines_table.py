@@ -24,7 +24,7 @@ class BaselinesTable:
 
 
 def tabulate(training: Training, limit: int = 1000) -> BaselinesTable | None:
-    """The table, or None if there is nothing to show yet. most: participants to list by name."""
+    """The table, naming up to `limit` participants, or None if there is nothing to show yet."""
     baselines, spec = training.status.baselines, training.spec
     if baselines is None:
         return None

@@ -12,7 +12,7 @@ MAX_ROWS = 300
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Dropout:
-    """A problem that a participant had in one or more rounds. said: the problem's last message."""
+    """A problem that a participant had in one or more rounds, with its latest message."""
 
     name: str
     kind: str

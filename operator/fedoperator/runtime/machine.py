@@ -45,11 +45,9 @@ class HubAddress:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Machine:
-    """The machine that `fedtrain run` runs on. scripts: working folder of the trainers' commands,
-    which is the folder of the training's file. claims: name of a volume claim → the folder that
-    --claim gives for it. secrets: name of a Secret → the folder that --secret gives for it.
-    whole: whether the machine runs the whole training, and not only a site's participants.
-    base: at a site, the folder with the base model from the hub."""
+    """The local machine. `scripts` is the trainers' working directory, and `claims` and `secrets`
+    map names to the directories from --claim and --secret. At a site, `runs_whole_training` is
+    False and `base` is the directory of the downloaded base model."""
 
     folder: RunDir
     scripts: Path

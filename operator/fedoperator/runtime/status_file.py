@@ -19,11 +19,10 @@ _MESSAGE_LIMIT = 2**20
 def finished_status(
     child: WorkloadStatus, code: int, path: Path, log: str, error: str = ""
 ) -> WorkloadStatus:
-    """The state of a workload after its processes have ended, with the result or the failure.
+    """A workload's status after its processes have exited.
 
-    code: exit code of the first node that failed, or 0; negative for a signal. path: file with the
-    termination message of the node that ended with `code`. log: name of the node's log file, which
-    the failure's message names. sentence: the error if no process could start.
+    `code` is the exit code of the first node that failed (negative for a signal) or 0, and `path`
+    and `log` are that node's termination message and log. `error` says why nothing could start.
     """
     message = _read_termination_message(path)
     if code == Exit.OK:

@@ -15,7 +15,7 @@ from fedoperator.api import round as round_api
 from fedoperator.api.round import FederatedRound, TaskStatus
 from fedoperator.api.training import Training
 from fedoperator.api.validation import immutability
-from fedoperator.common.formatting import truncate
+from fedoperator.common.formatting import seconds_between, truncate
 from fedoperator.rounds import evaluation, quarantine
 from fedtrain import contract
 
@@ -140,8 +140,8 @@ def _values(training: Training, record: FederatedRound) -> Iterator[tuple[str, f
             yield "aggregation/residual", measured.residual
         if measured.mean_norm is not None:
             yield "aggregation/mean_norm", measured.mean_norm
-    if status.started_at is not None and status.published_at is not None:
-        yield "round/seconds", (status.published_at - status.started_at).total_seconds()
+    if (seconds := seconds_between(status.started_at, status.published_at)) is not None:
+        yield "round/seconds", seconds
     states = Counter(p.state for p in status.participants)
     yield from _prefixed("round", {state.lower(): float(states[state]) for state in round_api.LOST})
     yield "round/accepted", float(len(accepted))

@@ -30,7 +30,7 @@ class ClusterCapacity:
     defaults: containers' default requests and limits from LimitRanges, by names like requests.cpu.
     classes: name of each StorageClass → whether it is the default.
     claims, priorities, runtimes: names of the existing claims, PriorityClasses and RuntimeClasses.
-    remarks: a sentence for each check that is skipped for lack of permission.
+    remarks: a message for each check that is skipped for lack of permission.
     """
 
     nodes: tuple[Amounts, ...] | None = None
@@ -44,7 +44,7 @@ class ClusterCapacity:
 
 
 def find_shortfalls(training: Training, needs: Forecast, cluster: ClusterCapacity) -> Iterator[str]:
-    """A sentence for each thing that the cluster lacks for the training, with the remedy."""
+    """One message, with a remedy, for each thing that the cluster lacks."""
     if cluster.nodes is not None:
         yield from _check_nodes(needs, cluster.nodes)
     yield from _check_claims(training, cluster)
