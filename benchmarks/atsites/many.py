@@ -74,7 +74,7 @@ def measure(folder: Path, sites: int) -> list[Row]:
     def listens() -> bool:
         if process.poll() is not None:
             raise ValueError(log.read_text())
-        return "the gateway listens" in log.read_text()
+        return "gateway listening on" in log.read_text()
 
     try:
         watching.until(listens, 120, "the start of `fedtrain run`")

@@ -128,7 +128,7 @@ def test_a_quota_of_limits_refuses_pods_that_have_none() -> None:
 def test_a_quota_of_jobs_counts_finished_jobs_too() -> None:
     quota = ("team", node(**{"count/jobs.batch": "4"}), node())
     (told,) = short(ClusterCapacity(quotas=(quota,)))
-    assert told.startswith("the quota team leaves 4 count/jobs.batch, and ")
+    assert told.startswith("quota team has 4 count/jobs.batch left, but ")
 
 
 def test_changes_compare_named_entries_by_name() -> None:
@@ -136,8 +136,8 @@ def test_changes_compare_named_entries_by_name() -> None:
     new = {"participants": [{"name": "b", "nodes": 2}, {"name": "c"}], "seed": True}
     told = [changes.format_change(*change) for change in changes.diff(old, new)]
     assert told == [
-        'spec.participants[a]: no longer {"name": "a"}',
+        'spec.participants[a]: removed (was {"name": "a"})',
         "spec.participants[b].nodes: 1 → 2",
-        'spec.participants[c]: now {"name": "c"}',
+        'spec.participants[c]: set to {"name": "c"}',
         "spec.seed: 1 → true",
     ]

@@ -144,7 +144,7 @@ def test_suspend_and_resume_say_what_will_happen(place: Place, capsys: Said) -> 
     assert stored["spec"]["suspend"] is False
     place.status(phase="Succeeded")
     assert place.fedtrain("suspend", "digits") == 1
-    assert "has succeeded already" in capsys.readouterr().err
+    assert "has already succeeded" in capsys.readouterr().err
 
 
 def test_describe_models_and_diff_show_the_rounds(place: Place, capsys: Said) -> None:

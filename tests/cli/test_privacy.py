@@ -41,12 +41,12 @@ def federation(tmp_path: Path) -> Path:
 @pytest.mark.thorough
 def test_a_plan_has_the_noise_that_a_participant_would_choose(federation, capsys) -> None:
     assert main.main(["plan", str(federation)]) == 0
-    line = "privacy     each patient: epsilon 3 at delta 1e-05 after 50 rounds; "
-    assert f"{line}--patients gives the noise\n" in capsys.readouterr().out
+    line = "privacy     epsilon 3 per patient at delta 1e-05 over 50 rounds; "
+    assert f"{line}pass --patients to compute the noise\n" in capsys.readouterr().out
     more = ["--patients", "2000", "--batch", "50"]
     assert main.main(["plan", str(federation), *more]) == 0
     private = accounting.plan(BUDGETED, 2000, 50, 1)
-    noise = f"noise {private.noise:.3g} in each of 40 steps a round"
+    noise = f"noise multiplier {private.noise:.3g}, 40 steps per round"
     assert f"{line}{noise}\n" in capsys.readouterr().out
     assert main.main(["plan", str(federation), *more, "-o", "json"]) == 0
     assert json.loads(capsys.readouterr().out)["privacy"]["noise"] == private.noise
@@ -112,7 +112,7 @@ def test_a_limit_holds_for_all_trainings_together(tmp_path, capsys) -> None:
 
 def test_a_wrong_folder_or_limit_writes_nothing(tmp_path, capsys) -> None:
     for epsilon, folder, sentence in (
-        ("8", tmp_path / "none", "none is not a folder"),
+        ("8", tmp_path / "none", "none is not a directory"),
         ("8", tmp_path / "site" / "scratch", "start the agent once"),
         ("0", tmp_path, "the limit was not written: epsilon is 0.0; it must be a number above 0"),
     ):

@@ -105,5 +105,5 @@ def test_a_training_created_again_is_printed_from_its_first_round(capsys: Said) 
     follower.update(a_training(phase="Training", round=2))
     follower.update(a_training(uid="2", phase="Training", round=2))
     said = capsys.readouterr().out
-    assert "digits was deleted and created again" in said
+    assert "digits was deleted and recreated" in said
     assert said.count("round 1/30") == 2

@@ -105,7 +105,7 @@ def test_a_run_s_folder_stands_for_its_last_model(a_training, tmp_path, capsys):
     assert (tmp_path / "out" / "model.safetensors").exists()
     (run / "status.yaml").write_text("phase: Pending\n")
     assert main.main(["export", str(run), str(tmp_path / "other")]) == 1
-    assert "names no global model yet" in capsys.readouterr().err
+    assert "has no global model yet" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(

@@ -57,5 +57,5 @@ def test_the_tensors_on_the_exchange_stay_fixed() -> None:
         participant["scratch"] = {"claimName": f"{participant['name']}-scratch"}
     old = started(document)
     del document["spec"]["exchange"]
-    with pytest.raises(UsageError, match=r"(?s)^spec\.exchange: .*\nuse another --out"):
+    with pytest.raises(UsageError, match=r"(?s)^spec\.exchange: .*\nuse a different --out"):
         validation.validate_training(document, old)

@@ -189,7 +189,7 @@ def test_the_same_values_are_the_same_bytes_in_any_order() -> None:
 def test_the_page_of_a_training_that_has_not_begun_says_so() -> None:
     found = read(a_training())
     assert "Pending 0 of 3 rounds, 3 participants, FedAvg" in found.words
-    assert "No round has begun." in found.words
+    assert "No round has started yet." in found.words
     assert found.figures["rounds"] == []
 
 
@@ -256,4 +256,4 @@ def test_a_page_holds_only_the_last_rounds() -> None:
     records = repeated(a_round(1, accepted("north")), page_data.MAX_ROUNDS + 2)
     found = read(a_training(), records)
     assert found.figures["trained"][0] == 3
-    assert "Left out: 2 earlier rounds" in found.words
+    assert "Not shown: 2 earlier rounds" in found.words

@@ -73,7 +73,7 @@ def test_a_file_that_something_else_has_damaged_is_refused_with_the_remedy(tmp_p
     file = tmp_path / "digits-01234567" / FILE
     whole = file.read_bytes()
     file.write_bytes(whole[:-30] + bytes(26) + whole[-4:])
-    with pytest.raises(TrackerRejected, match="is damaged; move it away"):
+    with pytest.raises(TrackerRejected, match="is damaged; move it aside"):
         TensorBoardTracker(tmp_path, per_namespace=False).begin(RUN)
     file.rename(tmp_path / "away")
     assert board.begin(RUN) == 0

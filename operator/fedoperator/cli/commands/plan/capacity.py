@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any
 
 from fedoperator.api.field_types import parse_quantity
 from fedoperator.api.training import Training
-from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import format_bytes, join_first
 from fedoperator.forecast import estimate
 from fedoperator.forecast.estimate import Forecast
@@ -206,13 +205,15 @@ def format_amount(resource: str, amount: Decimal) -> str:
 
 def read_cluster(server: "KubeClient") -> ClusterCapacity:
     """Read whatever the user may list, with a remark for each missing permission."""
+    from fedoperator.client.kube import ApiError
+
     remarks: list[str] = []
 
     def listed(path: str, what: str) -> list[dict[str, Any]] | None:
         try:
             return server.list(path)
-        except UsageError as error:
-            if " 403 " not in str(error):
+        except ApiError as error:
+            if error.status != 403:
                 raise
             remarks.append(f"no permission to list {what}; skipping this check")
             return None
