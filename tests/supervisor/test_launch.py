@@ -227,6 +227,12 @@ def test_a_task_of_another_version_is_fatal(exchange: Any) -> None:
     assert (ended.code, ended.message.reason) == (64, "BadTask")
 
 
+def test_a_task_without_a_role_is_fatal(exchange: Any) -> None:
+    env = {"FEDTRAIN_TASK": '{"kind":"ParticipantTask"}'}
+    ended = exchange.run(["true"], exchange.train(), env=env)
+    assert (ended.code, ended.message.reason) == (64, "BadTask")
+
+
 def test_sigterm_reaches_the_command_and_what_it_started(exchange: Any, tmp_path: Path) -> None:
     script = f"""\
 import os, signal, subprocess, sys, time

@@ -12,6 +12,8 @@ def read_task() -> ParticipantTask | None:
         return None
     try:
         task = decode_task(os.environ[TASK_ENV])
+    except KeyError as error:
+        raise ContractError("BadTask", f"{TASK_ENV} has no {error.args[0]}") from None
     except ValueError as error:
         raise ContractError("BadTask", str(error)) from error
     if not isinstance(task, ParticipantTask):
