@@ -64,5 +64,5 @@ def _asked(page: pathlib.Path) -> Iterator[tuple[str, str, str]]:
 if __name__ == "__main__":
     if len(sys.argv) != 3:
         sys.exit(__doc__)
-    for expression in expressions(*sys.argv[1:]):
+    for expression in expressions(sys.argv[1], sys.argv[2]):
         print(expression.text)

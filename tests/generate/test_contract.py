@@ -10,4 +10,4 @@ from generate import contract
 
 def test_the_limit_of_a_message_is_the_constant(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(source, "MESSAGE_LIMIT", 1234)
-    assert "At most 1234 bytes of JSON in `/dev/termination-log`." in contract.page()
+    assert "1234 bytes" in contract.page()

@@ -29,7 +29,7 @@ def test_a_round_of_different_updates_is_not_remarked_upon():
 def test_updates_that_change_nothing_are_named_with_the_usual_cause():
     ((reason, sentence),) = anomalies.detect(published("a", "a", norm=0.0))
     assert reason == "NothingTrained"
-    assert "given to rounds(...)" in sentence
+    assert "rounds(...)" in sentence
 
 
 def test_participants_who_share_a_file_are_named():

@@ -182,7 +182,7 @@ def test_an_unmeasured_metric_is_reported_with_a_suggestion(spec, said):
     (event,) = [e for e in cluster.events if e.reason == "MetricMissing"]
     assert event.warning
     assert event.message.startswith(said)
-    assert event.message.endswith("in round 1, only accuracy; did you mean accuracy?")
+    assert event.message.endswith("(got: accuracy); did you mean accuracy?")
 
 
 def test_a_metric_that_was_measured_is_not_complained_about():

@@ -98,7 +98,7 @@ class Site:
         if failure is not None:
             trouble = Problem(reason="ValueError", message="patient Ada is missing")
             self.ended = replace(
-                self.ended, state=WorkloadState.FAILED, failure=failure, trouble=trouble
+                self.ended, state=WorkloadState.FAILED, failure=failure, problem=trouble
             )
 
     def to_the_end(self) -> "Site":
