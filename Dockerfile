@@ -24,8 +24,8 @@ WORKDIR /workspace
 FROM ${BASE} AS kernel
 RUN apt-get update -q \
  && apt-get install -q -y --no-install-recommends gcc libc6-dev
-COPY trainer/fedtrain/aggregation/kernel.c trainer/fedtrain/aggregation/compiling.py /kernel/
-RUN CC=gcc python3 /kernel/compiling.py
+COPY trainer/fedtrain/aggregation/kernel.c trainer/fedtrain/aggregation/kernel_build.py /kernel/
+RUN CC=gcc python3 /kernel/kernel_build.py
 
 
 FROM common AS controller

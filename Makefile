@@ -71,7 +71,7 @@ ALONE = not apiserver and not cluster and not nightly
 
 # The aggregator's compiled kernel; without a C compiler, numpy computes the sums.
 KERNEL = trainer/fedtrain/aggregation/libkernel.so
-$(KERNEL): trainer/fedtrain/aggregation/kernel.c trainer/fedtrain/aggregation/compiling.py
+$(KERNEL): trainer/fedtrain/aggregation/kernel.c trainer/fedtrain/aggregation/kernel_build.py
 	-$(RUN) python -m fedtrain.aggregation.kernel
 
 .PHONY: check

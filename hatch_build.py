@@ -21,8 +21,8 @@ FOLDER = "trainer/fedtrain/aggregation"
 
 class KernelHook(BuildHookInterface[Any]):
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
-        # The build has no numpy, so it runs compiling.py, which needs none
-        compiling = runpy.run_path(str(Path(self.root, FOLDER, "compiling.py")))
+        # The build has no numpy, so it runs kernel_build.py, which needs none
+        compiling = runpy.run_path(str(Path(self.root, FOLDER, "kernel_build.py")))
         try:
             compiling["compile_library"]()
         except (OSError, subprocess.CalledProcessError) as error:

@@ -20,7 +20,7 @@ ANSWERS = 5.0
 class Replica:
     """An operator process, started by the constructor. root: the checkout with the operator's code.
 
-    settings: environment variables of `fedoperator.controller.settings` without their prefix. log: a file to
+    settings: environment variables of the operator without their prefix. log: a file to
     which the operator's output is appended.
     """
 

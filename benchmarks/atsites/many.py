@@ -22,7 +22,7 @@ from benchmarks.operated.figures import percentile
 from benchmarks.operated.process import processor
 from benchmarks.page import Row
 from fedoperator.api import API_VERSION
-from fedoperator.runtime import machine
+from fedoperator.runtime import local_commands
 from fedoperator.sites import keys
 
 MIB = 2**20
@@ -65,7 +65,7 @@ def measure(folder: Path, sites: int) -> list[Row]:
     """Run a training with `sites` simulated sites."""
     known = {f"site-{number:03}": keys.generate_key() for number in range(sites)}
     silent = list(known)[::10]
-    port, out, log = machine.free_port(), folder / "out", folder / "run.log"
+    port, out, log = local_commands.free_port(), folder / "out", folder / "run.log"
     (folder / "train.py").write_text(SCRIPT)
     (folder / "many.yaml").write_text(yaml.safe_dump_all(training(known)))
     command = [sys.executable, "-m", "fedoperator.cli", "run", "many.yaml", f"--out={out}"]

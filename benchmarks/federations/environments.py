@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 
 from benchmarks.federations.tasks import Task
-from fedoperator.runtime.machine import inherited_env
+from fedoperator.runtime.local_commands import inherited_env
 
 REQUIREMENTS = Path(__file__).parent / "requirements.txt"
 

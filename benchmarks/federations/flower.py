@@ -9,7 +9,7 @@ from pathlib import Path
 
 from benchmarks.federations import environments, watching
 from benchmarks.federations.tasks import Marks, Measured, Task, measured
-from fedoperator.runtime.machine import free_port
+from fedoperator.runtime.local_commands import free_port
 
 HERE = Path(__file__).parent / "flower_app"
 PROJECT = """

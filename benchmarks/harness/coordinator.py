@@ -30,7 +30,7 @@ from fedoperator.runtime import run_directory
 from fedoperator.sites import keys
 from fedtrain import contract
 from fedtrain.contract import ModelRef, ParticipantTask, Role
-from fedtrain.files import text_files
+from fedtrain.files import model_config
 from fedtrain.files.manifest import Accepted, Manifest, Rejected
 from fedtrain.files.publication import Publication
 from fedtrain.files.schema import Schema, TensorSpec
@@ -228,7 +228,7 @@ def global_model(
             rejected=(rejected,) if strategy else (),
             counters={"samples": 4711} if strategy else {},
             last_accepted={"south": (number, 1)} if strategy else {},
-            files=text_files.compute_digests(texts),
+            files=model_config.compute_digests(texts),
         )
         spec = TensorSpec(name="w", dtype="F32", shape=(size,))
         new.commit(

@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fedtrain.aggregation.pass_report import Claim, PassReport
+from fedtrain.aggregation.shard_report import Claim, PassReport
 from fedtrain.aggregation.sharding import file_peers
 from fedtrain.aggregation.sharding.file_peers import FilePeers
 from fedtrain.aggregation.sharding.partition import assign_tensors

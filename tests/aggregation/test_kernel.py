@@ -110,12 +110,12 @@ def test_a_named_library_is_used(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 def test_processors_with_shorter_vectors_give_the_same_bits(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, missing: list[str]
 ) -> None:
-    text = kernels.compiling.SOURCE.read_text()
+    text = kernels.kernel_build.SOURCE.read_text()
     for name in missing:
         assert f'__builtin_cpu_supports("{name}")' in text
         text = text.replace(f'__builtin_cpu_supports("{name}")', "0")
     (tmp_path / "kernel.c").write_text(text)
-    monkeypatch.setattr(kernels.compiling, "SOURCE", tmp_path / "kernel.c")
+    monkeypatch.setattr(kernels.kernel_build, "SOURCE", tmp_path / "kernel.c")
     build(tmp_path / "libkernel.so")  # compares the bits with numpy's
     assert (tmp_path / "libkernel.so").exists()
 
@@ -126,11 +126,11 @@ def test_a_kernel_with_other_bits_is_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, product: str
 ) -> None:
     other = tmp_path / "kernel.c"
-    source = kernels.compiling.SOURCE.read_text()
+    source = kernels.kernel_build.SOURCE.read_text()
     text = source.replace(f"+= {product}", f"+= {product} * 2")
-    assert text != kernels.compiling.SOURCE.read_text()
+    assert text != kernels.kernel_build.SOURCE.read_text()
     other.write_text(text)
-    monkeypatch.setattr(kernels.compiling, "SOURCE", other)
+    monkeypatch.setattr(kernels.kernel_build, "SOURCE", other)
     with pytest.raises(ValueError, match="numpy's bits"):
         build(tmp_path / "libkernel.so")
     assert list(tmp_path.iterdir()) == [other]

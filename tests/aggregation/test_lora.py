@@ -12,7 +12,7 @@ from fedtrain.aggregation.sharding.file_peers import FilePeers
 from fedtrain.aggregation.sharding.partition import assign_tensors
 from fedtrain.contract import MODEL_INDEX_FILE, global_folder
 from fedtrain.errors import ContractError
-from fedtrain.files import text_files
+from fedtrain.files import model_config
 from fedtrain.files.manifest import Manifest
 from fedtrain.files.modelfiles import open_model
 from fedtrain.files.schema import Schema, TensorSpec
@@ -303,13 +303,13 @@ def test_text_files_are_copied_from_model_to_model(a_round, adapter):
     path = folder / "manifest.json"
     manifest = dataclasses.replace(
         Manifest.from_json(path.read_text()),
-        files=text_files.compute_digests(texts),
+        files=model_config.compute_digests(texts),
         base_model="sha256:1",
     )
     path.write_text(manifest.to_json())
     a_round.aggregate(adapters=product_of(**RANKS))
     after = a_round.root / global_folder(1, 1)
     assert {name: (after / name).read_text(encoding="utf-8") for name in texts} == texts
-    assert a_round.manifest().files == text_files.compute_digests(texts)
+    assert a_round.manifest().files == model_config.compute_digests(texts)
     assert a_round.manifest().base_model == "sha256:1"
     assert read_tensors(after / "model.safetensors").keys() == adapter.keys()

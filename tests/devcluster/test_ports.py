@@ -7,10 +7,12 @@ from pathlib import Path
 import pytest
 
 from devcluster import ports
-from fedoperator.runtime import machine
+from fedoperator.runtime import local_commands
 
 
-@pytest.fixture(params=[lambda: ports.free_ports(1)[0], machine.free_port], ids=["tests", "run"])
+@pytest.fixture(
+    params=[lambda: ports.free_ports(1)[0], local_commands.free_port], ids=["tests", "run"]
+)
 def free_port(request):
     return request.param
 
@@ -30,7 +32,7 @@ def test_tests_with_the_same_seed_find_different_ports(free_port) -> None:
 
 def test_a_port_in_use_is_skipped(free_port, monkeypatch) -> None:
     (port,) = ports.free_ports(1)
-    for module in (ports, machine):
+    for module in (ports, local_commands):
         monkeypatch.setattr(module, "_PORTS", range(port, port + 10))
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", port))

@@ -13,7 +13,7 @@ import pytest
 from devcluster import cluster, stack
 from fedoperator.resources.jobs import CONTAINER_SECURITY_CONTEXT, POD_SECURITY_CONTEXT
 from fedtrain import contract
-from fedtrain.files import hf_hub
+from fedtrain.files import hub_download
 from fedtrain.files.base_model import compute_digest
 from tests.support import hf_mirror
 from tests.support.e2e import (
@@ -157,7 +157,7 @@ def test_the_recipe_fine_tunes_a_pretrained_model_and_its_merged_export_opens(
     patterns = list(contract.BASE_FILES)
     snapshot = Path(huggingface_hub.snapshot_download(SMOL, allow_patterns=patterns))
     (tmp_path / SMOL).mkdir(parents=True)
-    for name in hf_hub.list_files(snapshot):
+    for name in hub_download.list_files(snapshot):
         shutil.copyfile(snapshot / name, tmp_path / SMOL / name)
     upload((tmp_path / SMOL).parent, "/models/")
     for name, rows in DIAGNOSES.items():

@@ -13,7 +13,7 @@ import torch
 from fedoperator.cli import main
 from fedtrain import export
 from fedtrain.errors import ContractError
-from fedtrain.files import text_files
+from fedtrain.files import model_config
 from fedtrain.files.manifest import Manifest
 from tests.support.aggregation.federation import read_tensors
 from tests.support.models.language_model import TOKENS, a_language_model, moved
@@ -179,7 +179,7 @@ def test_an_import_takes_the_files_beside_the_checkpoint(tmp_path):
     folder = tmp_path / "global/0/1"
     manifest = Manifest.from_json((folder / "manifest.json").read_text())
     assert sorted(manifest.files) == ["config.json", "generation_config.json"]
-    assert text_files.read(folder, manifest.files)["config.json"].startswith("{")
+    assert model_config.read(folder, manifest.files)["config.json"].startswith("{")
 
 
 def test_the_export_needs_no_torch(tmp_path):

@@ -7,7 +7,7 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from fedoperator.kube import json_depth, kopf_response
+from fedoperator.kube import json_depth, response_sanitizer
 
 
 def nested(levels: int, begin: str = '{"a":', end: str = "}") -> str:
@@ -55,7 +55,7 @@ async def test_kopf_gets_no_deep_values_and_no_large_fields_of_a_list():
     try:
         await web.TCPSite(runner, "127.0.0.1", 0).start()
         url = f"http://127.0.0.1:{runner.addresses[0][1]}/"
-        async with aiohttp.ClientSession(response_class=kopf_response.Response) as session:
+        async with aiohttp.ClientSession(response_class=response_sanitizer.Response) as session:
             async with session.get(url) as listed:
                 found = await listed.json()
             async with session.get(url, params={"watch": "true"}) as watched:

@@ -13,7 +13,7 @@ from fedoperator.api.training import Security, TrainingSpec
 from fedoperator.resources import jobs
 from fedoperator.resources.site_protocol import Offer
 from fedoperator.rounds.workloads import Workload
-from fedoperator.runtime.machine import Machine
+from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent.runner import workloads
 from fedtrain import launch

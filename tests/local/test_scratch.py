@@ -6,7 +6,7 @@ import pytest
 
 from fedoperator.api.training import TrainingSpec
 from fedoperator.runtime import scratch
-from fedoperator.runtime.machine import Machine
+from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import RunDir
 from fedtrain.privacy import ledger
 from tests.support.privacy.ledger_entries import LINE

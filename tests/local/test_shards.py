@@ -12,7 +12,7 @@ import pytest
 from fedoperator.rounds.observed import Failure, WorkloadState, WorkloadStatus
 from fedoperator.rounds.workloads import Workload
 from fedoperator.runtime.executor import Executor
-from fedoperator.runtime.machine import Machine
+from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.processes import Command
 from fedoperator.runtime.run_directory import RunDir
 from fedtrain.contract import MESSAGE_ENV, Exit, Message, Role

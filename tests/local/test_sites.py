@@ -18,7 +18,7 @@ import yaml
 
 from benchmarks.harness.certificates import a_certificate
 from fedoperator.cli import main
-from fedoperator.runtime import machine, processes
+from fedoperator.runtime import local_commands, processes
 from fedoperator.sites import keys
 
 pytestmark = pytest.mark.processes
@@ -33,7 +33,7 @@ class AtSites:
     def __init__(self, federation: Any) -> None:
         self.federation = federation
         self.key = keys.generate_key()
-        self.port = machine.free_port()
+        self.port = local_commands.free_port()
         self.listen = ("--listen", f"127.0.0.1:{self.port}")
         self.write()
 

@@ -12,7 +12,7 @@ from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training
 from fedoperator.common.errors import UsageError
 from fedoperator.local import validation
-from fedoperator.runtime.machine import Machine
+from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import RunDir
 
 FIRST = Path(__file__).parents[2] / "examples" / "00-first" / "federation.yaml"

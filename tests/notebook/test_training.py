@@ -16,7 +16,7 @@ from fedoperator.api.codegen import crd
 from fedoperator.api.training import Data, Participant, Quorum, TrainingSpec
 from fedoperator.api.validation import validate
 from fedoperator.notebook import FederatedTraining, Invalid
-from fedoperator.notebook.document import to_plain
+from fedoperator.notebook.plain_values import to_plain
 from tests.support.api.mistakes.catalog import MISTAKES
 
 EXAMPLES = sorted((Path(__file__).parents[2] / "examples").glob("*/federation.yaml"))

@@ -18,7 +18,7 @@ import pytest
 
 from fedtrain import rounds
 from fedtrain.contract import SCRATCH_ENV, TASK_ENV, ModelRef
-from fedtrain.distributed.sync_steps import SyncMessage, SyncSteps, check_same_step
+from fedtrain.distributed.checkpoint_sync import SyncMessage, SyncSteps, check_same_step
 from fedtrain.errors import ContractError
 from fedtrain.files.tensorfile import TensorFile
 from tests.support.nightly import nightly

@@ -36,7 +36,7 @@ from fedtrain.participant import exchange_store
 from fedtrain.participant.exchange_store import Submission
 from fedtrain.participant.local_layers import LocalLayers
 from fedtrain.participant.session import Session
-from fedtrain.participant.submission import check_submissions, clean_metrics
+from fedtrain.participant.submit_checks import check_submissions, clean_metrics
 from tests.support.digests import digest_file
 from tests.support.participant.thread_ranks import Threads
 

@@ -133,7 +133,7 @@ def test_the_limit_of_a_site_ends_a_training_in_the_middle_and_the_next_one_at_o
     with pytest.raises(DataError, match="the limit for all trainings") as raised:
         hospital.train(2)
     assert raised.value.reason == "BudgetSpent"
-    with pytest.raises(DataError, match="limit of .* for all trainings") as raised:
+    with pytest.raises(DataError, match=r"limit of .* for all trainings") as raised:
         hospital.train(1, 3, changes={"training": "another", "uid": "9999-0000"})
     assert raised.value.reason == "BudgetSpent"
     assert len(hospital.ledger.lines) == 1

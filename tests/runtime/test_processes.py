@@ -10,7 +10,7 @@ from pathlib import Path
 from fedoperator.rounds.workloads import Workload
 from fedoperator.runtime import processes
 from fedoperator.runtime.executor import Executor
-from fedoperator.runtime.machine import Machine
+from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import RunDir
 from fedtrain.contract import Role
 from tests.support.resources.jobs import workloads_of

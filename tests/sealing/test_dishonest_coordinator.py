@@ -28,7 +28,7 @@ from fedtrain.identity.keys import KeyInvalid
 from fedtrain.sealing import fixed_point, masks
 from fedtrain.sealing.key_holder import build_statement
 from fedtrain.sealing.keystreams import SEED_BYTES, Keystream
-from fedtrain.sealing.update_set import UpdateSet
+from fedtrain.sealing.summed_updates import UpdateSet
 
 NAMES, SIZE = ["north", "south", "east", "west"], 4096
 SHAPES = {"w": (SIZE,)}

@@ -24,7 +24,7 @@ from fedtrain.contract import (
 from fedtrain.errors import DataError
 from fedtrain.files.schema import Schema
 from fedtrain.participant import seeds
-from fedtrain.sealing.update_set import UpdateSet
+from fedtrain.sealing.summed_updates import UpdateSet
 
 NAMES, SHAPES = ["north", "south", "west"], {"w": (8,)}
 

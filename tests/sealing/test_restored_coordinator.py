@@ -10,7 +10,7 @@ import yaml
 from safetensors.numpy import load_file
 
 from benchmarks.harness.coordinator import until
-from fedoperator.runtime import machine
+from fedoperator.runtime import local_commands
 from fedoperator.sites import keys as site_keys
 from fedtrain.identity.credentials import ParticipantIdentity, write_identity
 from fedtrain.identity.keys import SecretKey
@@ -112,7 +112,7 @@ def test_key_holders_at_sites_tell_a_restored_coordinator_that_the_set_has_chang
         site["spec"] = {"keys": [site_keys.hash_key(key)]}
         with (tmp_path / "federation.yaml").open("a") as file:
             file.write("---\n" + yaml.safe_dump(site))
-    address, started = f"127.0.0.1:{machine.free_port()}", []
+    address, started = f"127.0.0.1:{local_commands.free_port()}", []
 
     def start(name, *words):
         with (tmp_path / f"{name}.log").open("a") as log:

@@ -5,7 +5,7 @@ import subprocess
 import pytest
 import yaml
 
-from fedoperator.runtime import machine
+from fedoperator.runtime import local_commands
 from fedoperator.sites import keys
 from fedtrain.identity.credentials import ParticipantIdentity, write_identity
 from fedtrain.identity.keys import SecretKey
@@ -60,7 +60,7 @@ def training(request, tmp_path):
 
 
 def test_hospitals_here_and_at_sites_seal_updates_and_open_the_sum(training):
-    port, agents = machine.free_port(), []
+    port, agents = local_commands.free_port(), []
     run = ("run", "federation.yaml", "--out", "out", f"--secret=own={HERE}.identity")
     code, said = ended(training, *run)
     assert code == 1

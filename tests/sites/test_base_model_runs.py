@@ -15,7 +15,7 @@ import yaml
 
 from benchmarks.harness.coordinator import PATHS, until
 from benchmarks.harness.relay import Relay
-from fedoperator.runtime import machine, processes
+from fedoperator.runtime import local_commands, processes
 from fedoperator.sites import keys
 from tests.support.hf_mirror import MODEL, OLD, OTHERS, Mirror
 from tests.support.local.federation import SCRIPT
@@ -63,7 +63,7 @@ class Consortium:
     """The sites north and south, and a coordinator that runs one training after the other."""
 
     def __init__(self, folder: Path, stack: contextlib.ExitStack) -> None:
-        self.folder, self.port = folder, machine.free_port()
+        self.folder, self.port = folder, local_commands.free_port()
         self.hub = stack.enter_context(NoHub(0))
         self.sites = [Site(folder / n, self.port, self.hub, stack) for n in ("north", "south")]
 

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from fedtrain.optim.round_length import RoundLength
+from fedtrain.optim.effective_steps import RoundLength
 from fedtrain.strategies import Array, create_strategy
 from tests.support.strategies import naive
 from tests.support.strategies.rounds_in_memory import facts_of, initial, reduced, updates

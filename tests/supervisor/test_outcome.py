@@ -58,7 +58,7 @@ def test_a_killed_command_is_known_directly_and_through_a_shell(code: int) -> No
 
 
 def test_a_command_that_was_asked_to_stop_does_not_count_as_failed() -> None:
-    verdict = decide_verdict(ended(code=-15, received=signal.SIGTERM, outcomes=(lost(),)))
+    verdict = decide_verdict(ended(code=-15, forwarded_signal=signal.SIGTERM, outcomes=(lost(),)))
     assert (verdict.exit, verdict.message.reason) == (Exit.TRY_AGAIN, "Terminated")
 
 

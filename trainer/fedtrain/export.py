@@ -17,7 +17,7 @@ from typing import Any
 import numpy as np
 
 from fedtrain.contract import MANIFEST_FILE, MODEL_FILE, SCHEMA_FILE, split_digest
-from fedtrain.files import adapter_config, sbert_layout, text_files
+from fedtrain.files import adapter_config, model_config, sbert_layout
 from fedtrain.files.codecs import BFloat16
 from fedtrain.files.digest import algorithm_of
 from fedtrain.files.layout import FLOATING, numpy_dtype, plan
@@ -47,7 +47,7 @@ def export(folder: Path, out: Path, dtype: str = "fp32", base: str | None = None
         OSError: A file cannot be read or written.
     """
     manifest = Manifest.from_json(read_text(folder / MANIFEST_FILE))
-    texts = text_files.read(folder, manifest.files)
+    texts = model_config.read(folder, manifest.files)
     is_adapter, narrow = CONFIG_FILE in texts, dtype == "bf16"
     if base is not None:
         if not is_adapter:
@@ -103,7 +103,7 @@ def _write_tensors(model: ModelFiles, sources: Mapping[str, str], path: Path, na
 
 def _set_dtype(text: str, dtype: str) -> str:
     """Set the dtype in config.json, which Transformers uses, to the exported tensors' dtype."""
-    config = text_files.parse_object(text)
+    config = model_config.parse_object(text)
     changed = {name: dtype for name in ("dtype", "torch_dtype") if name in config}
     return json.dumps({**config, **changed}, indent=2, sort_keys=True) + "\n" if changed else text
 

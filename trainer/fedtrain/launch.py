@@ -39,12 +39,12 @@ from fedtrain.contract import (
     parse_result,
 )
 from fedtrain.errors import ContractError, FedtrainError, TryAgain
-from fedtrain.files import hf_hub, publication
+from fedtrain.files import hub_download, publication
 from fedtrain.log import log
 from fedtrain.supervisor.hang_detection import HangWatchdog
 from fedtrain.supervisor.outcome import CommandResult, Verdict, decide_verdict
 from fedtrain.supervisor.process import ProcessGroup
-from fedtrain.supervisor.task import read_task
+from fedtrain.supervisor.task_reader import read_task
 
 LINGER_SECONDS = 15.0
 RESOLVE_SECONDS = 60.0
@@ -171,11 +171,11 @@ def hide_other_files(environment: MutableMapping[str, str]) -> Iterator[None]:
     cover them, so the script must not load them: FEDTRAIN_BASE becomes a folder of links.
     """
     copy = environment.get(BASE_ENV)
-    if not (copy and environment.get(BASE_NAME_ENV) and hf_hub.has_other_files(Path(copy))):
+    if not (copy and environment.get(BASE_NAME_ENV) and hub_download.has_other_files(Path(copy))):
         yield
         return
     with tempfile.TemporaryDirectory(prefix="fedtrain-base-") as links:
-        hf_hub.link_files(Path(copy).absolute(), Path(links))
+        hub_download.link_files(Path(copy).absolute(), Path(links))
         environment[BASE_ENV] = links
         yield
 

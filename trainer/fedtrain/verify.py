@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from fedtrain.contract import MANIFEST_FILE, SERVER_FILE, join_digest, split_digest
-from fedtrain.files import text_files
+from fedtrain.files import model_config
 from fedtrain.files.digest import Digest, algorithm_of, new_hash, tensor_tiles
 from fedtrain.files.layout import TensorFileError
 from fedtrain.files.manifest import Manifest
@@ -27,7 +27,7 @@ def verify_model(folder: Path, expected: str | None = None) -> str:
     Raises ValueError if a digest differs, and OSError if a file cannot be read.
     """
     manifest = Manifest.from_json(read_text(folder / MANIFEST_FILE))
-    text_files.read(folder, manifest.files)  # `read` raises ValueError if a text was changed
+    model_config.read(folder, manifest.files)  # `read` raises ValueError if a text was changed
     digests = {}
     for what, wanted in (
         ("the manifest says", manifest.digest),

@@ -30,7 +30,7 @@ from fedoperator.api.field_types import (
     is_reserved_env,
 )
 from fedoperator.api.privacy import Budget
-from fedoperator.api.secure_aggregation import Fingerprint, PartyIdentity
+from fedoperator.api.secagg_rules import Fingerprint, PartyIdentity
 from fedoperator.api.site import IMAGE_PATTERN
 from fedoperator.api.trainer import Labels, PullSecret, Toleration
 from fedoperator.api.training import Data, Patterns, Scratch

@@ -9,7 +9,7 @@ from pydantic import Field
 
 from fedoperator.api.base import ConditionalRule, Model, Rule
 from fedoperator.api.field_types import ALL_HAVE_SCRATCH
-from fedoperator.api.secure_aggregation import Fingerprint, KeyHolders
+from fedoperator.api.secagg_rules import Fingerprint, KeyHolders
 from fedoperator.api.strategy import COUNTING
 
 

@@ -13,7 +13,7 @@ from fedoperator.api.base import (
     ShortText,
     StatusModel,
 )
-from fedoperator.api.baselines import Baselines
+from fedoperator.api.baseline_status import Baselines
 
 MAX_ABANDONED = 100
 """A training fails once it has abandoned this many rounds."""

@@ -23,7 +23,7 @@ from fedoperator.api.base import (
     StatusModel,
     parse_duration,
 )
-from fedoperator.api.baselines import Baseline
+from fedoperator.api.baseline_status import Baseline
 from fedoperator.api.field_types import (
     MetricName,
     MountPath,
@@ -37,7 +37,7 @@ from fedoperator.api.personalization import Ditto, FineTune, Personalization
 from fedoperator.api.privacy import Budget, Privacy
 from fedoperator.api.recipe import COMMAND, Recipe, RecipeOverride
 from fedoperator.api.scheduling import Scheduling
-from fedoperator.api.secure_aggregation import PartyIdentity
+from fedoperator.api.secagg_rules import PartyIdentity
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.strategy import StrategySpec
 from fedoperator.api.tracking import Tracking

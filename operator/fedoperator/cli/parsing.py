@@ -68,7 +68,7 @@ def add_cluster_flags(parser: argparse.ArgumentParser) -> None:
 
 
 def add_training_name(parser: argparse.ArgumentParser, nargs: str | None = None) -> None:
-    """Add the argument NAME, which `fedoperator.client.source.resolve` interprets."""
+    """Add the argument NAME, which `fedoperator.client.training_reader.resolve` interprets."""
     text = "training name on the cluster, or the --out directory of a local run"
     parser.add_argument("name", metavar="NAME", nargs=nargs, help=text)
 

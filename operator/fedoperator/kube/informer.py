@@ -19,7 +19,7 @@ import aiohttp
 import kopf
 from kubernetes.aio import client as kubernetes
 
-from fedoperator.kube import kopf_response, rest
+from fedoperator.kube import response_sanitizer, rest
 
 SERVER_TIMEOUT = 300
 """Seconds after which the API server ends a watch; kopf then opens the next one."""
@@ -158,7 +158,7 @@ class Informer:
             headers={"User-Agent": "fedtrain-operator"},
             proxy=configuration.proxy,
             middlewares=(authorize,),
-            response_class=kopf_response.Response,
+            response_class=response_sanitizer.Response,
         )
         return kopf.AiohttpSession(server=configuration.host, aiohttp_session=session)
 

@@ -15,7 +15,7 @@ from fedoperator.api.training import Training
 from fedoperator.common.errors import UsageError
 from fedoperator.runtime.run_directory import RunDir
 from fedtrain import contract
-from fedtrain.files import hf_hub
+from fedtrain.files import hub_download
 
 _FIELD = "spec.model.base"
 
@@ -32,8 +32,8 @@ def fetch_and_link(
     snapshot = _download(base.hub, recorded.commit if recorded else base.revision, quiet=quiet)
     digest = _link_files(snapshot, folder.base())
     try:
-        hf_hub.check_digest(base.hub, snapshot.name, digest, base.digest)
-    except hf_hub.FetchError as error:
+        hub_download.check_digest(base.hub, snapshot.name, digest, base.digest)
+    except hub_download.FetchError as error:
         raise UsageError(str(error)) from error
     if recorded is not None and recorded.digest != digest:
         raise UsageError(
@@ -63,16 +63,16 @@ def _download(name: str, revision: str | None, *, quiet: bool) -> Path:
     if quiet:
         disable_progress_bars()
     try:
-        return hf_hub.download(name, revision)
+        return hub_download.download(name, revision)
     except OSError as error:
         remedy = "set HF_HUB_CACHE to another folder"
         raise UsageError(f"{_FIELD}.hub: {name} cannot be cached ({error}); {remedy}") from error
-    except hf_hub.FetchError as error:
+    except hub_download.FetchError as error:
         login = "run `hf auth login` or set HF_TOKEN"
         remedies = {
-            hf_hub.GATED: f"; ask for access at {constants.ENDPOINT}/{name}, then {login}",
-            hf_hub.NOT_FOUND: f"; check the name, or if it is private, {login}",
-            hf_hub.FAILED: (
+            hub_download.GATED: f"; ask for access at {constants.ENDPOINT}/{name}, then {login}",
+            hub_download.NOT_FOUND: f"; check the name, or if it is private, {login}",
+            hub_download.FAILED: (
                 f"; it is not in the cache, and the hub is {constants.ENDPOINT}; check the name, "
                 "your network, HF_ENDPOINT, HF_TOKEN and HF_HUB_OFFLINE, or use a local copy "
                 "with claimName and --claim"
@@ -87,7 +87,7 @@ def _link_files(source: Path, target: Path) -> str:
     try:
         if target.exists():
             shutil.rmtree(target)
-        for name in hf_hub.link_files(source, target):
+        for name in hub_download.link_files(source, target):
             with (target / name).open("rb") as file:
                 hashes[name] = hashlib.file_digest(file, "sha256").hexdigest()
     except OSError as error:

@@ -22,7 +22,7 @@ from fedoperator.rounds.plan import Event, Plan
 from fedoperator.runtime import site_offers
 from fedoperator.runtime.executor import Executor
 from fedoperator.runtime.gateway_process import GatewayAddress, GatewayProcess
-from fedoperator.runtime.machine import Machine
+from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.runtime.signals import Signals
 from fedtrain.contract import Role

@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 from fedoperator.api.training import Training
 from fedoperator.local.console import Console
-from fedoperator.runtime import machine, processes
+from fedoperator.runtime import local_commands, processes
 from fedoperator.runtime.log_tail import LogTail
 from fedoperator.runtime.run_directory import RunDir
 
@@ -34,7 +34,7 @@ class TrackerProcess:
             self._process = processes.start(
                 processes.Command(
                     arguments=command,
-                    environment=machine.inherited_env(),
+                    environment=local_commands.inherited_env(),
                     folder=folder.root,
                     log=log,
                 ),

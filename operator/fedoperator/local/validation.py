@@ -9,7 +9,7 @@ from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.api.validation import validate
 from fedoperator.api.validation.immutability import IMMUTABLE
 from fedoperator.common.errors import UsageError
-from fedoperator.runtime.machine import NO_IMAGE
+from fedoperator.runtime.local_commands import NO_IMAGE
 from fedoperator.runtime.run_directory import NAMESPACE
 
 

@@ -8,7 +8,7 @@ from typing import Any, Self
 from fedoperator.api.base import GlobalModel
 from fedoperator.client import apply
 from fedoperator.client.kube import KubeClient
-from fedoperator.client.source import ClusterSource
+from fedoperator.client.training_reader import ClusterSource
 from fedoperator.common.errors import UsageError
 from fedoperator.notebook.run import Run
 

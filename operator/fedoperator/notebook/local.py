@@ -15,18 +15,18 @@ from typing import IO, Any, Self
 from fedoperator.api.base import GlobalModel
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training
-from fedoperator.client.source import LocalSource
+from fedoperator.client.training_reader import LocalSource
 from fedoperator.common.errors import UsageError
 from fedoperator.notebook.rounds import Round
 from fedoperator.notebook.run import Failed, Run
-from fedoperator.runtime import machine, processes
+from fedoperator.runtime import local_commands, processes
 from fedoperator.runtime.run_directory import RunDir
 
 _POLL_INTERVAL = 0.02
 """Seconds between two checks whether files in the run's folder have changed."""
 _MAX_WAIT = 1.0
 """Reread the run at least this often, because coarse mtimes can hide a change."""
-_STOP_TIMEOUT = machine.GRACE_SECONDS + 10.0
+_STOP_TIMEOUT = local_commands.GRACE_SECONDS + 10.0
 
 
 class LocalRun(Run):

@@ -10,7 +10,7 @@ from fedoperator.api.base import GlobalModel
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training
-from fedoperator.client.source import Source
+from fedoperator.client.training_reader import Source
 from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import format_metrics, format_seconds
 from fedoperator.local import console

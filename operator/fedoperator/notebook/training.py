@@ -13,8 +13,8 @@ from fedoperator.client import manifest
 from fedoperator.common.errors import UsageError
 from fedoperator.common.yaml_text import dump_yaml
 from fedoperator.notebook import html
-from fedoperator.notebook.document import to_plain
 from fedoperator.notebook.local import LocalRun
+from fedoperator.notebook.plain_values import to_plain
 
 if TYPE_CHECKING:
     from fedoperator.notebook.cluster import ClusterRun

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from fedoperator.api.baselines import COLUMNS, Baselines, Scores
+from fedoperator.api.baseline_status import COLUMNS, Baselines, Scores
 from fedoperator.api.training import Training
 
 MEAN = "(mean)"

@@ -9,7 +9,7 @@ from fedoperator.common.formatting import format_bytes, format_duration, plurali
 from fedoperator.report import markup
 from fedoperator.report.markup import Code, Exact
 from fedoperator.report.page_data import ReportData
-from fedoperator.rounds import anomalies
+from fedoperator.rounds import round_warnings
 
 _MAX_PARAMETERS = 12
 """Maximum number of entries of spec.parameters that the report's page shows."""
@@ -66,8 +66,8 @@ def _list_remarks(figures: ReportData) -> Iterator[str]:
     for record in figures.trained:
         if (cause := record.status.abandoned) is not None:
             yield f"round {record.spec.round} was abandoned: {cause.reason}: {cause.message}"
-    if (published := anomalies.find_newest(figures.trained)) is not None:
-        for _, message in anomalies.detect(published.status):
+    if (published := round_warnings.find_newest(figures.trained)) is not None:
+        for _, message in round_warnings.detect(published.status):
             yield f"round {published.spec.round}: {message}"
 
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from fedoperator.api.baselines import COLUMNS, Baselines, ParticipantScores, Scores
+from fedoperator.api.baseline_status import COLUMNS, Baselines, ParticipantScores, Scores
 from fedoperator.api.round import FederatedRound, Rounds, TaskStatus, any_open
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.rounds import evaluation, result_parsing, size_limit

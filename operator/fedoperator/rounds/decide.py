@@ -17,13 +17,13 @@ from fedoperator.rounds import (
     baseline_alone,
     deadline,
     events,
+    exchange_setup,
     job_results,
     model_fetch,
     phases,
-    preparation,
     privacy_budget,
-    quorum_pinning,
     resident_pods,
+    secagg_quorum,
     size_limit,
     task_transitions,
     time_accounting,
@@ -67,7 +67,7 @@ def decide(
 
     before = {rnd.spec.round: rnd for rnd in stored}
     rounds = _sync_rounds(context, before)
-    context = replace(context, prepared=preparation.is_done(context, rounds.values()))
+    context = replace(context, prepared=exchange_setup.is_done(context, rounds.values()))
     rounds = _advance_rounds(context, rounds)
     rounds = _request_preparation(context, rounds)
     status, rounds = _compute_status(context, rounds)
@@ -92,7 +92,7 @@ def _sync_rounds(context: Context, stored: Rounds) -> Rounds:
 def _sync_round(context: Context, rnd: FederatedRound) -> FederatedRound:
     """Apply the Jobs' results, expired back-offs and edits of the spec to a round's tasks."""
     rnd = job_results.collect(context, rnd)
-    rnd = quorum_pinning.pin_quorum(context.spec, rnd)
+    rnd = secagg_quorum.pin_quorum(context.spec, rnd)
     rnd = model_fetch.record_commit(context, rnd)
     return rnd.replace(status=rnd.status.map_tasks(partial(task_transitions.advance_task, context)))
 
@@ -118,7 +118,7 @@ def _request_preparation(context: Context, rounds: Rounds) -> Rounds:
     if context.prepared:
         return rounds
     newest = max(rounds)
-    return {**rounds, newest: preparation.request(context, rounds[newest], rounds.values())}
+    return {**rounds, newest: exchange_setup.request(context, rounds[newest], rounds.values())}
 
 
 def _compute_status(context: Context, rounds: Rounds) -> tuple[TrainingStatus, Rounds]:

@@ -7,7 +7,7 @@ from fedoperator.api.round import FederatedRound, Rounds, RoundStatus, TaskStatu
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import TrainingSpec
 from fedoperator.common.formatting import pluralize
-from fedoperator.rounds import abandonment, anomalies, privacy_budget, quarantine
+from fedoperator.rounds import abandonment, privacy_budget, quarantine, round_warnings
 from fedoperator.rounds.plan import Event
 
 _WARNING_STATES = frozenset({"Retrying", "Failed", "Late", "Rejected"})
@@ -94,8 +94,10 @@ def _round_events(
         text = f"round {number} published {after.global_model.digest}"
         text += f" from {pluralize(accepted, 'update')}" if number > 0 else ", the initial model"
         yield Event(reason="RoundPublished", message=text)
-        repeated = anomalies.NORM_BOUND_REASONS.intersection(dict(anomalies.detect(previous)))
-        for reason, message in anomalies.detect(after):
+        repeated = round_warnings.NORM_BOUND_REASONS.intersection(
+            dict(round_warnings.detect(previous))
+        )
+        for reason, message in round_warnings.detect(after):
             if reason not in repeated:
                 yield Event(reason=reason, message=f"round {number}: {message}", warning=True)
     if after.metrics and not before.metrics:

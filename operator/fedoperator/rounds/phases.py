@@ -22,10 +22,10 @@ from fedoperator.rounds import (
     deadline,
     early_stopping,
     evaluation,
+    exchange_setup,
     job_results,
     metric_spread,
     personalization,
-    preparation,
     privacy_budget,
     quarantine,
     quorum,
@@ -91,8 +91,8 @@ def init_status(context: Context, rnd: FederatedRound) -> FederatedRound:
     return rnd.with_status(
         started_at=context.now,
         participants=[TaskStatus(name=name) for name in rnd.spec.invited if number > 0],
-        prepare=preparation.find_orphan(context, Role.PREPARE, number),
-        aggregation=preparation.find_orphan(context, Role.AGGREGATE, number),
+        prepare=exchange_setup.find_orphan(context, Role.PREPARE, number),
+        aggregation=exchange_setup.find_orphan(context, Role.AGGREGATE, number),
     )
 
 

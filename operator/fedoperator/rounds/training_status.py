@@ -14,9 +14,9 @@ from fedoperator.rounds import (
     baselines,
     early_stopping,
     evaluation,
+    exchange_setup,
     model_fetch,
     personalization,
-    preparation,
     privacy_budget,
     quarantine,
     quorum,
@@ -103,9 +103,9 @@ def restore(training: Training, rnd: FederatedRound) -> Training:
 
 def _folder_fields(training: Training, rounds: Iterable[FederatedRound]) -> dict[str, object]:
     """The status fields that say that all participants have folders; empty if one is missing."""
-    if not preparation.has_folders(training, rounds):
+    if not exchange_setup.has_folders(training, rounds):
         return {}
-    names = preparation.hash_participants(training.spec)
+    names = exchange_setup.hash_participants(training.spec)
     return {"folders": names, "prepared_generation": training.generation}
 
 

@@ -20,9 +20,9 @@ from fedoperator.hub_client import HubClient
 from fedoperator.rounds.observed import Observed, WorkloadState, WorkloadStatus
 from fedoperator.rounds.plan import Plan
 from fedoperator.rounds.workloads import Workload
-from fedoperator.runtime import machine, processes, site_offers, status_file
+from fedoperator.runtime import local_commands, processes, site_offers, status_file
 from fedoperator.runtime.gateway_process import GatewayProcess
-from fedoperator.runtime.machine import Machine
+from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import RunDir
 from fedtrain.contract import Exit, Role
 
@@ -100,7 +100,7 @@ class Executor:
 
     def create(self, workload: Workload, machine: Machine | None = None) -> None:
         """Queue the workload or offer it to its site. Idempotent, because a name identifies one
-        attempt. Pass `machine` if the workload needs directories of its own."""
+        attempt. Pass `local_commands` if the workload needs directories of its own."""
         name = workload.name
         known = (self._queued, self._running, self._remote, self._finished)
         if any(name in workloads for workloads in known):
@@ -195,7 +195,7 @@ class Executor:
         (self._run_dir.children / child.name).mkdir(parents=True)
         nodes: list[subprocess.Popen[bytes]] = []
         running = RunningWorkload(
-            status=child, nodes=nodes, ranks=ranks, grace=machine.grace_period(workload)
+            status=child, nodes=nodes, ranks=ranks, grace=local_commands.grace_period(workload)
         )
         self._running[child.name] = running
         try:

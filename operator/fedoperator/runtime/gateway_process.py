@@ -18,7 +18,7 @@ from pathlib import Path
 
 from fedoperator.common.errors import UsageError
 from fedoperator.common.files import write_atomic
-from fedoperator.runtime import machine, processes
+from fedoperator.runtime import local_commands, processes
 from fedoperator.runtime.log_tail import LogTail
 from fedoperator.runtime.run_directory import RunDir
 
@@ -130,7 +130,7 @@ class GatewayProcess:
         files = ["--tls-cert", str(tls[0]), "--tls-key", str(tls[1])] if tls else []
         command = processes.Command(
             arguments=[sys.executable, *module, *files],
-            environment=machine.inherited_env(),
+            environment=local_commands.inherited_env(),
             folder=self._run_dir.root,
             log=self._log,
         )

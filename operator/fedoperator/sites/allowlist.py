@@ -11,7 +11,7 @@ from fedoperator.api import consent as consent_api
 from fedoperator.api.allowlist import KIND, NAME, AllowlistSpec, Entry
 from fedoperator.api.consent import ConsentSpec
 from fedoperator.resources.metadata import Object
-from fedoperator.sites import consent
+from fedoperator.sites import consent_check
 
 _LISTS = ("readOnlyClaims", "writableClaims", "secrets", "imagePullSecrets")
 
@@ -21,7 +21,7 @@ def derive_entries(consents: Iterable[Object], now: datetime) -> list[Entry]:
     entries = []
     for document in consents:
         metadata = document["metadata"]
-        spec = consent.parse_consent(metadata["name"], document)[
+        spec = consent_check.parse_consent(metadata["name"], document)[
             0
         ].spec  # empty if it has a mistake
         if spec.allow is None or spec.allow.image == "none" or "deletionTimestamp" in metadata:

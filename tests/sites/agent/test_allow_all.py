@@ -5,7 +5,7 @@ from pathlib import Path
 
 from fedoperator.sites.agent.consent import prompt
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
-from fedoperator.sites.consent import consent_name
+from fedoperator.sites.consent_check import consent_name
 from tests.support.sites.offers import an_offer
 
 

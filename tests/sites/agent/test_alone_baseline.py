@@ -8,7 +8,7 @@ import yaml
 
 from fedoperator.resources.site_protocol import Offer
 from fedoperator.sites.agent.consent import prompt
-from fedoperator.sites.consent import find_violations
+from fedoperator.sites.consent_check import find_violations
 from fedtrain.contract import Role, alone_folder
 from tests.support.sites.example import Example
 from tests.support.sites.offers import NOW, a_consent, an_offer

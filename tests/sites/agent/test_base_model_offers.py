@@ -9,7 +9,7 @@ from fedoperator.resources.site_protocol import InvalidOffer, Offer
 from fedoperator.sites.agent import offer_list
 from fedoperator.sites.agent.consent import prompt
 from fedoperator.sites.agent.consent.base import check_base_copy
-from fedoperator.sites.consent import Consent, build_request, find_violations
+from fedoperator.sites.consent_check import Consent, build_request, find_violations
 from tests.support.sites.offers import BASE, NOW, a_consent, an_offer
 
 

@@ -28,7 +28,7 @@ from fedoperator.sites.agent.transport.errors import (
     KeyRefused,
     RequestCancelled,
 )
-from fedoperator.sites.agent.transport.pacing import Pacer
+from fedoperator.sites.agent.transport.retry_pacing import Pacer
 
 pytestmark = pytest.mark.processes
 SITE = "idle"

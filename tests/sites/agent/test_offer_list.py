@@ -7,7 +7,7 @@ import pytest
 
 from fedoperator.resources.site_protocol import Offer
 from fedoperator.rounds.observed import Problem
-from fedoperator.sites.agent import offer_list, output
+from fedoperator.sites.agent import offer_list, outgoing_files
 from fedtrain.contract import Receipt
 from tests.support.sites.agent_storage import training
 
@@ -87,6 +87,6 @@ def test_metrics_that_the_owner_does_not_name_are_removed_from_a_receipt() -> No
         metrics={"loss": 0.5, "ages": 63.0},
         before={"loss": 0.7, "ages": 64.0},
     )
-    text = output.filter_metrics(receipt.to_json(), ["loss"])
+    text = outgoing_files.filter_metrics(receipt.to_json(), ["loss"])
     assert Receipt.from_json(text) == replace(receipt, metrics={"loss": 0.5}, before={"loss": 0.7})
-    assert output.filter_metrics(receipt.to_json(), None) == receipt.to_json()
+    assert outgoing_files.filter_metrics(receipt.to_json(), None) == receipt.to_json()

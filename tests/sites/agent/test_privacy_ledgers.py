@@ -20,7 +20,7 @@ from fedoperator.sites.agent import privacy_ledgers
 from fedoperator.sites.agent.consent import prompt
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.agent.runner.workloads import build_pod_workload
-from fedoperator.sites.consent import Consent
+from fedoperator.sites.consent_check import Consent
 from fedtrain import contract
 from fedtrain.contract import Role
 from fedtrain.privacy import ledger

@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent.output import Output
+from fedoperator.sites.agent.outgoing_files import Output
 from fedtrain.contract import Receipt, Role
 from fedtrain.privacy import ledger
 from tests.support.privacy.ledger_entries import LINE

@@ -6,7 +6,7 @@ import pytest
 
 from fedoperator.common.errors import UsageError
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
-from fedoperator.sites.consent import consent_name
+from fedoperator.sites.consent_check import consent_name
 from tests.support.sites.offers import NOW, an_offer
 
 NAME = consent_name(an_offer())

@@ -15,7 +15,7 @@ from fedoperator.resources.site_protocol import Offer
 from fedoperator.runtime import status_file
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent import nofollow, storage
-from fedoperator.sites.agent.output import Output
+from fedoperator.sites.agent.outgoing_files import Output
 from fedtrain.contract import Role
 from tests.support.sites.agent_storage import done, training
 from tests.support.sites.workload_status import CHILD

@@ -12,7 +12,7 @@ import pytest
 
 from benchmarks.harness.coordinator import Coordinator, receipt_of, until
 from benchmarks.harness.relay import Noise, Proxy, Relay
-from fedoperator.sites.agent.output import Output
+from fedoperator.sites.agent.outgoing_files import Output
 from fedoperator.sites.agent.transport import upload
 from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.agent.transport.errors import GatewayRejected, KeyRefused, RequestCancelled

@@ -17,7 +17,7 @@ from fedoperator.api.training import Security
 from fedoperator.cli import main
 from fedoperator.client.kube import ApiError, KubeClient
 from fedoperator.resources.site_protocol import Offer
-from fedoperator.sites import allowlist, consent
+from fedoperator.sites import allowlist, consent_check
 from fedoperator.sites.agent.runner.kube_jobs import JobRunner
 from tests.support.chart.documents import CHART, Document
 from tests.support.kubectl import Kubectl
@@ -98,7 +98,7 @@ class Hospital:
 
     def write_consent(self, name: str = NAME, give: Any = GIVE, **allow: Any) -> None:
         """Write a consent as an owner does with kubectl, without updating the allowlist."""
-        spec = {"allow": consent.build_request(an_offer()).to_dict() | allow, "give": give}
+        spec = {"allow": consent_check.build_request(an_offer()).to_dict() | allow, "give": give}
         document = {"apiVersion": API_VERSION, "kind": KIND, "metadata": {"name": name}}
         self.owner.post(self.owner.resource_path(PLURAL), {**document, "spec": spec})
 
@@ -125,7 +125,7 @@ class Hospital:
             answer_to=lambda *_, **__: None,
         )
         jobs = JobRunner(namespace, "hospital-a", Security(fs_group=65532))
-        jobs.start(offer or an_offer(), consent.parse_consent(name, document)[0])
+        jobs.start(offer or an_offer(), consent_check.parse_consent(name, document)[0])
         return json.loads(json.dumps(made[0]))
 
     def wait_for_policies(self, job: Document) -> None:

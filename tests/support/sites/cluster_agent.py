@@ -15,7 +15,7 @@ from fedoperator.cli.commands.consent.cluster_store import ClusterConsentStore
 from fedoperator.client.kube import KubeClient
 from fedoperator.kube import errors
 from fedoperator.resources.site_protocol import Offer, Progress
-from fedoperator.sites import consent
+from fedoperator.sites import consent_check
 from fedoperator.sites.agent.consent import prompt
 from tests.support.controller import rbac
 from tests.support.controller.harness import ControllerHarness, Object
@@ -91,7 +91,7 @@ class ClusterAgent:
 
     async def allow(self, offer: Offer) -> None:
         """Give consent to what an offer requests, as `fedtrain consent` does."""
-        wanted = consent.build_request(offer).to_dict()
+        wanted = consent_check.build_request(offer).to_dict()
 
         async def is_asked() -> bool:
             return bool((await self.consent()).get("status", {}).get("asked") == wanted)

@@ -1,7 +1,7 @@
 /* The kernel adds several values to a weighted sum, and reads each value and the sum once; numpy
  * needs two passes over the sum for each fp32 value and three for bf16, and gives the same bits.
  * Values are added elementwise, in order, and each product is rounded before it is added: compile
- * with -ffp-contract=off. compiling.py does so, and kernel.py tests each library that it loads. The
+ * with -ffp-contract=off. kernel_build.py does so, and kernel.py tests each library that it loads. The
  * code is C11 with vectors of gcc and clang. On x86-64, functions exist for several widths. */
 
 #include <stddef.h>

@@ -17,8 +17,8 @@ from pathlib import Path
 
 import numpy as np
 
-from fedtrain.aggregation import compiling
-from fedtrain.aggregation.compiling import LIBRARY
+from fedtrain.aggregation import kernel_build
+from fedtrain.aggregation.kernel_build import LIBRARY
 from fedtrain.common.job_log import log
 from fedtrain.files.layout import Array
 
@@ -108,7 +108,7 @@ def build(library: Path = LIBRARY) -> None:
     Raises OSError or CalledProcessError if the compilation fails, and ValueError if the new
     library's sums are wrong. After an error, the old library stays in place.
     """
-    compiling.compile_library(library, check=Kernel)
+    kernel_build.compile_library(library, check=Kernel)
 
 
 def main() -> None:

@@ -10,11 +10,11 @@ from pathlib import Path
 import numpy as np
 
 from fedtrain.aggregation.manifest_builder import RoundResult, build_manifest
-from fedtrain.aggregation.pass_report import Rejection
 from fedtrain.aggregation.reduce.passes import UnitPass
 from fedtrain.aggregation.reduce.report_builder import ReportBuilder
 from fedtrain.aggregation.reduce.update_reader import BufferPool, UnitReader, Update
 from fedtrain.aggregation.round import PIECE
+from fedtrain.aggregation.shard_report import Rejection
 from fedtrain.aggregation.sharding.peers import SingleShard
 from fedtrain.aggregation.storage import prune
 from fedtrain.aggregation.storage.reader import GlobalModel, open_global_model
@@ -40,7 +40,7 @@ from fedtrain.files.publication import Publication, read_receipt
 from fedtrain.files.schema import describe_tensors
 from fedtrain.files.tensorfile import TensorWriter
 from fedtrain.sealing import fixed_point
-from fedtrain.sealing.update_set import Member, UpdateSet
+from fedtrain.sealing.summed_updates import Member, UpdateSet
 
 
 class MaskedSumPass(UnitPass):

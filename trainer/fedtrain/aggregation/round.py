@@ -9,7 +9,6 @@ from fedtrain.aggregation import task_options
 from fedtrain.aggregation.lora import svd
 from fedtrain.aggregation.lora.factors import Factors, ProductPass, ResidualPass
 from fedtrain.aggregation.manifest_builder import RoundResult, build_manifest
-from fedtrain.aggregation.pass_report import PassReport, Rejection, merge_reports
 from fedtrain.aggregation.reduce import weighting
 from fedtrain.aggregation.reduce.frozen import copy_frozen
 from fedtrain.aggregation.reduce.norms import MeasurePass
@@ -17,6 +16,7 @@ from fedtrain.aggregation.reduce.report_builder import ReportBuilder
 from fedtrain.aggregation.reduce.stream import ReducePass, ServerStep
 from fedtrain.aggregation.reduce.update_reader import Update
 from fedtrain.aggregation.reduce.weighting import WeightingInputs
+from fedtrain.aggregation.shard_report import PassReport, Rejection, merge_reports
 from fedtrain.aggregation.sharding import partition
 from fedtrain.aggregation.sharding.peers import Peers, UnpublishedFolder
 from fedtrain.aggregation.storage.reader import open_global_model

@@ -15,12 +15,12 @@ from pathlib import Path
 import numpy as np
 
 from fedtrain.aggregation.manifest_builder import RoundResult
-from fedtrain.aggregation.pass_report import Claim, PassReport, Rejection
 from fedtrain.aggregation.reduce.report_builder import ReportBuilder
 from fedtrain.aggregation.reduce.stream import ReducePass
 from fedtrain.aggregation.reduce.update_reader import BufferPool, UnitReader, Update
 from fedtrain.aggregation.reduce.weighting import WeightingInputs, compute_weighting
 from fedtrain.aggregation.round import PIECE, AggregationRound
+from fedtrain.aggregation.shard_report import Claim, PassReport, Rejection
 from fedtrain.aggregation.sharding.peers import SingleShard
 from fedtrain.aggregation.storage.tile_hashes import TileHasher, digest_from_tiles
 from fedtrain.aggregation.storage.writer import ModelWriter
@@ -42,7 +42,7 @@ from fedtrain.files.schema import Schema, describe_tensors
 from fedtrain.files.tensorfile import TensorFile, bytes_of, open_regular, read_text
 from fedtrain.identity.statements import seeds_digest
 from fedtrain.sealing import fixed_point
-from fedtrain.sealing.update_set import UpdateSet, digest_update_set
+from fedtrain.sealing.summed_updates import UpdateSet, digest_update_set
 
 TOLERANCE = 1.001
 """Factor by which rounding may lengthen the mean update beyond the norm bound."""

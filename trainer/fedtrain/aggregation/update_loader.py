@@ -4,8 +4,8 @@ import os
 from collections.abc import Iterable
 from contextlib import ExitStack
 
-from fedtrain.aggregation.pass_report import PassReport, Rejection, merge_reports
 from fedtrain.aggregation.reduce.update_reader import Update
+from fedtrain.aggregation.shard_report import PassReport, Rejection, merge_reports
 from fedtrain.aggregation.sharding.peers import Peers
 from fedtrain.aggregation.validate import headers
 from fedtrain.aggregation.validate.acceptance import Candidates, reject_and_log

@@ -5,7 +5,7 @@ import os
 from pathlib import Path
 
 from fedtrain.contract import BASE_ENV, BASE_NAME_ENV, BASE_REVISION_ENV
-from fedtrain.files.text_files import parse_object
+from fedtrain.files.model_config import parse_object
 
 BASE_CONFIG_FILE = "base_config.json"
 """The base model's config.json beside an adapter, under a name that Transformers ignores."""

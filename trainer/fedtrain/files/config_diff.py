@@ -7,7 +7,7 @@ checkpoint. Texts are compared by meaning, because Transformers rewrites every f
 from collections.abc import Mapping
 from typing import Any
 
-from fedtrain.files import sbert_layout, text_files
+from fedtrain.files import model_config, sbert_layout
 
 Texts = Mapping[str, str]
 
@@ -98,4 +98,4 @@ def _get_tokens(texts: Texts) -> dict[str, int]:
 
 
 def _load(texts: Texts, name: str) -> dict[str, Any]:
-    return text_files.parse_object(texts.get(name, "{}"))
+    return model_config.parse_object(texts.get(name, "{}"))

@@ -17,7 +17,7 @@ from dataclasses import asdict, dataclass
 from posixpath import join
 
 from fedtrain.contract import MODEL_FILE
-from fedtrain.files import text_files
+from fedtrain.files import model_config
 
 FILE = "subfolders.json"
 _PATH = re.compile(r"\w{0,100}")
@@ -61,7 +61,7 @@ def unpack(
     for name in texts.keys() - {FILE}:
         owner = next((one for one in folders if name.startswith(one.texts)), None)
         plain = name if owner is None else name.removeprefix(owner.texts)
-        text_files.check({plain: ""})
+        model_config.check({plain: ""})
         placed[plain if owner is None else join(owner.path, plain)] = texts[name]
     return files, placed
 

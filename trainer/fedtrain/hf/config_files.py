@@ -11,7 +11,7 @@ from typing import Any
 
 from transformers import PreTrainedModel, Trainer
 
-from fedtrain.files import sbert_layout, text_files
+from fedtrain.files import model_config, sbert_layout
 from fedtrain.files.adapter_config import BASE_CONFIG_FILE
 from fedtrain.log import log
 from fedtrain.models.peft_adapter import find_peft_model
@@ -43,7 +43,9 @@ def _capture(save: Callable[[str], object]) -> dict[str, str]:
     """The text files that `save` writes into a folder."""
     with tempfile.TemporaryDirectory() as folder:
         save(folder)
-        files = (f for f in sorted(Path(folder).iterdir()) if f.name.endswith(text_files.SUFFIXES))
+        files = (
+            f for f in sorted(Path(folder).iterdir()) if f.name.endswith(model_config.SUFFIXES)
+        )
         return {file.name: file.read_text(encoding="utf-8") for file in files}
 
 

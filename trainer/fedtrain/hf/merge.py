@@ -24,7 +24,7 @@ from peft.utils.integrations import dequantize_module_weight
 from fedtrain import export
 from fedtrain.contract import MANIFEST_FILE, SCHEMA_FILE
 from fedtrain.distributed.collective import SingleRank
-from fedtrain.files import base_fingerprint, base_model, git_lfs, hf_hub
+from fedtrain.files import base_fingerprint, base_model, git_lfs, hub_download
 from fedtrain.files.adapter_config import BASE_CONFIG_FILE
 from fedtrain.files.lora_pairs import CONFIG_FILE
 from fedtrain.files.manifest import Manifest
@@ -147,10 +147,10 @@ def _check_base(name: str, manifest: Manifest) -> None:
 
 def _hash_fetched_files(folder: Path) -> str | None:
     """The digest that `folder` has as a copy of `model.base.hub`, if it has other files too."""
-    if not hf_hub.has_other_files(folder):
+    if not hub_download.has_other_files(folder):
         return None
     with tempfile.TemporaryDirectory(prefix="fedtrain-base-") as links:
-        hf_hub.link_files(folder.absolute(), Path(links))
+        hub_download.link_files(folder.absolute(), Path(links))
         return base_model.compute_digest(Path(links))
 
 

@@ -14,7 +14,7 @@ from transformers import PrinterCallback, ProgressCallback, Trainer, TrainerCall
 from fedtrain.checkpoint import round_state
 from fedtrain.contract import ParticipantTask
 from fedtrain.errors import ContractError
-from fedtrain.supervisor.task import read_task
+from fedtrain.supervisor.task_reader import read_task
 
 LOG_FILE = "trainer-log.jsonl"
 

@@ -17,8 +17,8 @@ import numpy as np
 
 from fedtrain.contract import STEP_LENGTH_RANGE, strategy_info
 from fedtrain.errors import ContractError, DataError
+from fedtrain.optim.effective_steps import RoundLength
 from fedtrain.optim.proximal import Proximal
-from fedtrain.optim.round_length import RoundLength
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -22,7 +22,7 @@ from fedtrain.optim.correction import (
     momentum_error,
     summarize_steps,
 )
-from fedtrain.optim.round_length import RoundLength
+from fedtrain.optim.effective_steps import RoundLength
 
 
 class TensorTerm(Protocol):

@@ -6,7 +6,7 @@ A checkpoint holds the model, the optimizers, the script's other objects, every 
 generators, and the last progress given to `rnd.step`. It belongs to a round and its global model,
 so every attempt at that round may use it. It is only a cache, and may be missing or damaged.
 
-All ranks save after the same step, which `fedtrain.distributed.sync_steps` chooses.
+All ranks save after the same step, which `fedtrain.distributed.checkpoint_sync` chooses.
 """
 
 import contextlib
@@ -26,8 +26,8 @@ from fedtrain.checkpoint.contents import CheckpointContents
 from fedtrain.checkpoint.storage import Checkpoint, CheckpointError
 from fedtrain.contract import Exit, ParticipantTask
 from fedtrain.distributed import collective
+from fedtrain.distributed.checkpoint_sync import SyncSteps
 from fedtrain.distributed.error_sync import SyncedRanks
-from fedtrain.distributed.sync_steps import SyncSteps
 from fedtrain.errors import ContractError
 from fedtrain.files import publication
 from fedtrain.identity.statements import digest_task

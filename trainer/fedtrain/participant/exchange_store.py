@@ -34,7 +34,7 @@ from fedtrain.contract import (
 from fedtrain.distributed.collective import Ranks, SingleRank
 from fedtrain.distributed.shared_file import SharedPublication, SharedWriter
 from fedtrain.errors import ContractError, DataError, ExchangeError, TryAgain, is_disk_full
-from fedtrain.files import adapter_config, base_model, codecs, page_cache, publication, text_files
+from fedtrain.files import adapter_config, base_model, codecs, model_config, page_cache, publication
 from fedtrain.files.base_fingerprint import Fingerprint, add_to_schema, read_from_schema
 from fedtrain.files.digest import algorithm_of
 from fedtrain.files.layout import Array
@@ -61,7 +61,7 @@ class Submission:
     """The result that a script submits for a round.
 
     seconds: time from the start of the loop's body to `submit`. steps, learning_rate, norm: the
-    round's optimizer steps, see `fedtrain.optim.round_length`; the last two are None unless the
+    round's optimizer steps, see `fedtrain.optim.effective_steps`; the last two are None unless the
     strategy needs them. epsilon: what this training has spent of the privacy budget, if it has one.
     """
 
@@ -75,7 +75,7 @@ class Submission:
 
     @property
     def length(self) -> float:
-        """The round's length η ‖a‖₁, as `fedtrain.optim.round_length` defines it."""
+        """The round's length η ‖a‖₁, as `fedtrain.optim.effective_steps` defines it."""
         assert self.learning_rate is not None, "counted"
         assert self.norm is not None, "counted"
         return self.learning_rate * self.norm
@@ -172,7 +172,7 @@ class Store:
                 base=None,
                 digest=digest,
                 size=file.size,
-                files=text_files.compute_digests(files),
+                files=model_config.compute_digests(files),
                 base_model=base_model,
             )
             return new.commit(manifest.to_json(), {SCHEMA_FILE: text, **files})
@@ -388,7 +388,7 @@ class Store:
         if CONFIG_FILE in files and self.averages_products:
             files[CONFIG_FILE] = unscale_config(files[CONFIG_FILE])
         try:
-            text_files.check(files)
+            model_config.check(files)
         except ValueError as error:
             raise ContractError("BadFiles", f"rounds(model, files=...): {error}") from error
         if CONFIG_FILE in files:

@@ -22,7 +22,7 @@ from fedtrain.participant.exchange_store import Store
 from fedtrain.participant.local_layers import LocalLayers
 from fedtrain.participant.round import Round
 from fedtrain.participant.session import Evaluate, Session
-from fedtrain.participant.submission import (
+from fedtrain.participant.submit_checks import (
     check_submissions,
     format_metrics,
     parse_evaluation,
@@ -30,7 +30,7 @@ from fedtrain.participant.submission import (
 )
 from fedtrain.participant.task_source import TaskSource
 from fedtrain.supervisor import outcome
-from fedtrain.supervisor.task import read_task
+from fedtrain.supervisor.task_reader import read_task
 
 if TYPE_CHECKING:
     from fedtrain.participant.frozen_base import FrozenBase

@@ -16,7 +16,7 @@ from fedtrain.optim.proximal import Proximal
 from fedtrain.participant.checkpointing import DEFAULT_EVERY, Checkpointer
 from fedtrain.participant.ditto import PersonalModel
 from fedtrain.participant.exchange_store import Submission
-from fedtrain.participant.submission import clean_metrics, parse_samples
+from fedtrain.participant.submit_checks import clean_metrics, parse_samples
 
 if TYPE_CHECKING:
     from fedtrain.privacy.private_round import PrivateRound
@@ -153,10 +153,10 @@ class Round:
             raise ContractError("BadSteps", f"{message}, and cannot be combined with epochs=")
         length: dict[str, Any] = {"batch": batch, "epochs": epochs, "steps": steps}
         if self._private is None:
-            from fedtrain.privacy import non_private
+            from fedtrain.privacy import plain_loader
 
             ranks = self._checkpointer.ranks
-            return non_private.wrap(model, optimizer, data, seed=self.seed, ranks=ranks, **length)
+            return plain_loader.wrap(model, optimizer, data, seed=self.seed, ranks=ranks, **length)
         wrapped = self._private.wrap(
             model, optimizer, data, patients=patients, microbatch=microbatch, **length
         )

@@ -8,7 +8,7 @@ In a round the participant trains a copy y of the global model x. Each step is y
 The aggregator saves the server's control variate c in a file beside the global model, and
 `rnd.submit` saves c_i with `rnd.state`. The saved c_i always belongs to the last accepted update,
 so c stays the mean of all c_i. The participant sends only its update, because the server can
-compute the change of c_i from it and the round's length K η (`fedtrain.optim.round_length`).
+compute the change of c_i from it and the round's length K η (`fedtrain.optim.effective_steps`).
 """
 
 import contextlib

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from fedtrain.checkpoint.optimizer_state import OptimizerState
 from fedtrain.checkpoint.user_state import State
 from fedtrain.contract import ParticipantTask, Role, strategy_info
-from fedtrain.distributed import sync_steps
+from fedtrain.distributed import checkpoint_sync
 from fedtrain.distributed.error_sync import SyncedRanks
 from fedtrain.errors import ContractError, FedtrainError
 from fedtrain.files.layout import Tiles
@@ -22,7 +22,7 @@ from fedtrain.participant.exchange_store import Store, Submission
 from fedtrain.participant.local_layers import LocalLayers
 from fedtrain.participant.round import Round, Submit
 from fedtrain.participant.scaffold import ControlVariates, has_saved_control
-from fedtrain.participant.submission import (
+from fedtrain.participant.submit_checks import (
     check_submissions,
     clean_metrics,
     parse_evaluation,
@@ -242,7 +242,7 @@ class Session:
             raise submitted_twice_error()
         self.submitted = True
         results = self.ranks.gather(result)
-        sync_steps.check_same_step(results)
+        checkpoint_sync.check_same_step(results)
         submission = check_submissions(results, self.ranks.rank, private=self.private is not None)
         if self.frozen is not None:
             self.frozen.check_unchanged()

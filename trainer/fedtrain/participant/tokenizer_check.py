@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 
 from fedtrain.errors import ContractError
-from fedtrain.files import config_diff, text_files
+from fedtrain.files import config_diff, model_config
 from fedtrain.log import log
 from fedtrain.participant.exchange_store import Store
 from fedtrain.participant.global_model import model_errors
@@ -28,7 +28,7 @@ def check_exported_files(store: Store, files: Mapping[str, str] | None) -> None:
     if manifest is None:
         return
     with model_errors(task.model):
-        published = text_files.read(store.root / task.model.path, manifest.files)
+        published = model_config.read(store.root / task.model.path, manifest.files)
     if files == published:
         return
     conflict = config_diff.find_conflict(files, published)

@@ -18,8 +18,8 @@ from torch.utils.data import DataLoader, IterableDataset
 
 from fedtrain.distributed.collective import Ranks
 from fedtrain.errors import ContractError
-from fedtrain.privacy.gradients import Gradients
 from fedtrain.privacy.patients import Patients
+from fedtrain.privacy.record_gradients import Gradients
 
 
 @dataclass(frozen=True, slots=True)

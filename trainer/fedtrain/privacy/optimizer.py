@@ -23,9 +23,9 @@ from fedtrain.distributed.collective import Ranks
 from fedtrain.errors import ContractError
 from fedtrain.privacy import randomness
 from fedtrain.privacy.accounting import CLIP
-from fedtrain.privacy.gradients import Gradients
 from fedtrain.privacy.loader import Schedule
 from fedtrain.privacy.mutation_check import MutationCheck
+from fedtrain.privacy.record_gradients import Gradients
 
 
 class PrivateOptimizer(torch.optim.Optimizer):

@@ -16,8 +16,8 @@ from torch import Tensor, nn
 from torch.nn.modules.batchnorm import _BatchNorm
 
 from fedtrain.errors import ContractError
-from fedtrain.privacy.gradients import RunningStatsCheck
 from fedtrain.privacy.loss_check import LossCheck
+from fedtrain.privacy.record_gradients import RunningStatsCheck
 
 _root = logging.getLogger()
 _log = list(_root.handlers), _root.level

@@ -14,12 +14,12 @@ from torch import Tensor, nn
 from fedtrain.distributed.error_sync import SyncedRanks
 from fedtrain.errors import ContractError
 from fedtrain.privacy.budget import AttemptBudget
-from fedtrain.privacy.gradients import Gradients, SingleRecordGradients
 from fedtrain.privacy.ledger import LedgerLine
 from fedtrain.privacy.loader import PrivateLoader, Schedule, as_data_loader
 from fedtrain.privacy.mutation_check import MutationCheck
 from fedtrain.privacy.optimizer import PrivateOptimizer
 from fedtrain.privacy.patients import Patients
+from fedtrain.privacy.record_gradients import Gradients, SingleRecordGradients
 
 
 class PrivateRound:

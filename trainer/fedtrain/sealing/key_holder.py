@@ -41,7 +41,7 @@ from fedtrain.identity.statements import Statement, seeds_digest
 from fedtrain.sealing import fixed_point
 from fedtrain.sealing.keystreams import PIECE, SEED_BYTES, Keystream
 from fedtrain.sealing.masks import masks_known_to, seed_context
-from fedtrain.sealing.update_set import Member, UpdateSet, digest_update_set
+from fedtrain.sealing.summed_updates import Member, UpdateSet, digest_update_set
 
 
 class UnsignedUpdates(FedtrainError):

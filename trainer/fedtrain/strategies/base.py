@@ -32,7 +32,7 @@ class UpdateStats:
     Attributes:
         weights: The updates' weights n_k / n, (K,), which sum to 1.
         products: Their inner products, (K, K), plus a last row and column for a `center` slot.
-        lengths: Each η ‖a‖₁ (`fedtrain.optim.round_length`), (K,), if the strategy `counts_steps`.
+        lengths: Each η ‖a‖₁ (see `effective_steps`), (K,), if the strategy `counts_steps`.
         population: The number of participants in the training.
     """
 

@@ -14,7 +14,7 @@ from fedoperator.api import (
     privacy,
     recipe,
     scheduling,
-    secure_aggregation,
+    secagg_rules,
     site,
 )
 from fedoperator.api.base import NAME_LIMIT, NAME_PATTERN, ConditionalRule, Rule
@@ -187,7 +187,7 @@ SPEC_RULES = (
     *evaluation.RULES,
     *personalization.RULES,
     *privacy.RULES,
-    *secure_aggregation.RULES,
+    *secagg_rules.RULES,
     *scheduling.RULES,
     *site.RULES,
 )

@@ -10,7 +10,7 @@ from fedoperator.api.round import FederatedRound, TaskStatus
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.cli import parsing, table
-from fedoperator.client import source
+from fedoperator.client import training_reader
 from fedoperator.common import escape
 from fedoperator.common.formatting import (
     format_metrics,
@@ -19,7 +19,7 @@ from fedoperator.common.formatting import (
     seconds_between,
 )
 from fedoperator.report import baselines_table
-from fedoperator.rounds import abandonment, anomalies, privacy_budget, quarantine
+from fedoperator.rounds import abandonment, privacy_budget, quarantine, round_warnings
 from fedoperator.runtime.run_directory import NAMESPACE
 from fedtrain.contract import Role
 
@@ -50,7 +50,7 @@ def add_parser(commands: parsing.Commands) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    found = source.resolve(options.name, options)
+    found = training_reader.resolve(options.name, options)
     training = found.get_training()
     records, events = found.list_rounds(training), found.list_events()
     if options.output == "json":
@@ -161,12 +161,12 @@ def _describe_budget(spec: TrainingSpec, last: FederatedRound) -> Iterator[tuple
 def _describe_problems(
     status: TrainingStatus, records: Sequence[FederatedRound]
 ) -> Iterator[tuple[str, str]]:
-    if (published := anomalies.find_newest(records)) is not None:
+    if (published := round_warnings.find_newest(records)) is not None:
         number, stats = published.spec.round, published.status.measured
         if stats is not None and stats.mean_norm is not None and stats.norm_bound:
             share = f"{100 * stats.mean_norm / stats.norm_bound:.3g}% of the bound"
             yield "Mean update", f"norm {stats.mean_norm:.3g} in round {number}, {share}"
-        for _, message in anomalies.detect(published.status):
+        for _, message in round_warnings.detect(published.status):
             yield "Warning", f"round {number}: {message}"
     causes = [(r.spec.round, r.status.abandoned) for r in records if r.status.abandoned]
     for number, cause in causes[-_MAX_ABANDONED:]:

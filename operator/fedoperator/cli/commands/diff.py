@@ -9,7 +9,7 @@ from typing import Any
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import TrainingSpec
 from fedoperator.cli import parsing, table
-from fedoperator.client import changes, manifest, source
+from fedoperator.client import changes, manifest, training_reader
 from fedoperator.common.formatting import seconds_between
 
 DESCRIPTION = """\
@@ -69,10 +69,10 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _load_side(given: str, options: argparse.Namespace) -> Side:
-    if not source.is_run_dir(given) and _is_file(given):
+    if not training_reader.is_run_dir(given) and _is_file(given):
         document = manifest.load_valid(given).training
         return Side(TrainingSpec.model_validate(document["spec"]).to_dict(), {})
-    found = source.resolve(given, options)
+    found = training_reader.resolve(given, options)
     training = found.get_training()
     return Side(training.spec.to_dict(), {r.spec.round: r for r in found.list_rounds(training)})
 

@@ -11,8 +11,8 @@ from typing import Any
 
 from fedoperator.api.training import Training
 from fedoperator.cli import parsing
-from fedoperator.client import source
-from fedoperator.client.source import ClusterSource, LocalSource, Source
+from fedoperator.client import training_reader
+from fedoperator.client.training_reader import ClusterSource, LocalSource, Source
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedoperator.common.files import open_regular
@@ -61,7 +61,7 @@ def add_parser(commands: parsing.Commands) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    found = source.resolve(options.name, options)
+    found = training_reader.resolve(options.name, options)
     training = found.get_training()
     if options.participant is not None and training.spec.party(options.participant) is None:
         names = ", ".join(party.name for party in training.spec.parties[:10])

@@ -5,7 +5,7 @@ import sys
 from pathlib import Path
 
 from fedoperator.cli import parsing
-from fedoperator.client import source
+from fedoperator.client import training_reader
 from fedoperator.common.errors import UsageError
 
 DESCRIPTION = """\
@@ -32,7 +32,7 @@ def add_parser(commands: parsing.Commands) -> None:
 def run(options: argparse.Namespace) -> int:
     from fedoperator.report import page
 
-    found = source.resolve(options.name, options)
+    found = training_reader.resolve(options.name, options)
     training = found.get_training()
     # JSON text can contain lone surrogates, which UTF-8 cannot encode.
     text = page.render(training, found.list_rounds(training)).encode("utf-8", "replace")

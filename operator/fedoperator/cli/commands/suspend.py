@@ -3,7 +3,7 @@
 import argparse
 
 from fedoperator.cli import parsing
-from fedoperator.client import source
+from fedoperator.client import training_reader
 from fedoperator.common.errors import UsageError
 
 SUSPEND = """\
@@ -30,8 +30,8 @@ def add_parser(commands: parsing.Commands) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    found = source.resolve(options.name, options)
-    if not isinstance(found, source.ClusterSource):
+    found = training_reader.resolve(options.name, options)
+    if not isinstance(found, training_reader.ClusterSource):
         how = "stop it with Ctrl-C, and rerun `fedtrain run` to resume"
         raise UsageError(f"{options.name} is a local run; {how}")
     training = found.get_training()

@@ -25,7 +25,7 @@ from fedoperator.runtime.signals import Signals
 from fedoperator.sites.agent import nofollow, offer_list, privacy_ledgers, storage
 from fedoperator.sites.agent.consent.base import ConsentDecision, ConsentStore
 from fedoperator.sites.agent.offer_list import OfferedTask
-from fedoperator.sites.agent.output import Output
+from fedoperator.sites.agent.outgoing_files import Output
 from fedoperator.sites.agent.pending_requests import PendingRequests
 from fedoperator.sites.agent.runner.base import Runner
 from fedoperator.sites.agent.status_lines import format_status, format_title
@@ -42,7 +42,7 @@ from fedoperator.sites.agent.transport.errors import (
 )
 from fedoperator.sites.agent.transport.responses import Response, read_json
 from fedoperator.sites.agent.transport.transfers import Transfers
-from fedoperator.sites.consent import Consent, consent_name
+from fedoperator.sites.consent_check import Consent, consent_name
 from fedtrain.contract import Role
 
 POLL_INTERVAL = 1.0

@@ -15,7 +15,7 @@ from fedoperator.api.consent import DEFAULT_LEDGER, LEDGERS_LIMIT, SiteSettings
 from fedoperator.resources.site_protocol import Offer
 from fedoperator.rounds.observed import Problem
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.consent import Consent
+from fedoperator.sites.consent_check import Consent
 from fedtrain.contract import BUDGET_SPENT, Role
 from fedtrain.privacy import ledger
 from fedtrain.privacy.ledger import Ledger, LedgerError

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from fedoperator.common.errors import UsageError
 from fedoperator.runtime.executor import Executor
-from fedoperator.runtime.machine import Machine
+from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.runtime.signals import Signals
 from fedoperator.sites import keys

@@ -4,8 +4,8 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from fedtrain.aggregation.pass_report import PassReport
 from fedtrain.aggregation.reduce.report_builder import ReportBuilder
+from fedtrain.aggregation.shard_report import PassReport
 from fedtrain.aggregation.storage.reader import GlobalModel
 from fedtrain.aggregation.storage.tile_hashes import TileHasher
 from fedtrain.files.layout import numpy_dtype

@@ -11,9 +11,9 @@ from typing import Generic, TypeVar
 
 import numpy as np
 
-from fedtrain.aggregation.pass_report import PassReport
 from fedtrain.aggregation.reduce.report_builder import ReportBuilder
 from fedtrain.aggregation.reduce.update_reader import BufferPool, Update
+from fedtrain.aggregation.shard_report import PassReport
 from fedtrain.aggregation.work_units import EncodedTensor, Unit, split_units
 
 J = TypeVar("J")

@@ -9,7 +9,7 @@ from typing import TypeVar
 
 import numpy as np
 
-from fedtrain.aggregation.pass_report import PassReport, Rejection
+from fedtrain.aggregation.shard_report import PassReport, Rejection
 from fedtrain.aggregation.work_units import Unit
 from fedtrain.files.layout import Array
 

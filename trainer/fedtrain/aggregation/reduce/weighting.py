@@ -5,9 +5,9 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from fedtrain.aggregation.pass_report import PassReport
 from fedtrain.aggregation.reduce.stream import Weighting
 from fedtrain.aggregation.reduce.sums import fixed_point_exponent
+from fedtrain.aggregation.shard_report import PassReport
 from fedtrain.contract import AggregateTask
 from fedtrain.files.layout import Array
 from fedtrain.files.schema import Schema

@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Self
 
-from fedtrain.aggregation.pass_report import PassReport
+from fedtrain.aggregation.shard_report import PassReport
 from fedtrain.aggregation.sharding.merge import MergedPublication
 from fedtrain.aggregation.sharding.peers import AlreadyPublished, UnpublishedFolder
 from fedtrain.common import atomic, backoff

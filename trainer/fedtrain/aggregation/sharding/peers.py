@@ -4,7 +4,7 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Protocol, Self
 
-from fedtrain.aggregation.pass_report import PassReport
+from fedtrain.aggregation.shard_report import PassReport
 from fedtrain.contract import MANIFEST_FILE, AggregateTask
 from fedtrain.files.publication import Publication
 

@@ -13,7 +13,7 @@ from fedtrain.aggregation.storage import checkpoint_formats
 from fedtrain.common.job_log import Stopwatch, log
 from fedtrain.contract import MANIFEST_FILE, MODEL_FILE, SCHEMA_FILE, ImportTask, Message
 from fedtrain.errors import DataError
-from fedtrain.files import codecs, name_patterns, text_files
+from fedtrain.files import codecs, model_config, name_patterns
 from fedtrain.files.layout import FLOATING, Array, TensorFileError, TensorInfo, numpy_dtype
 from fedtrain.files.manifest import Manifest
 from fedtrain.files.modelfiles import ModelFiles, open_model
@@ -56,7 +56,7 @@ def _publish(task: ImportTask, folder: Path, algorithm: str) -> str:
             if not any(spec.kind == "parameter" for spec in schema.tensors):
                 what = "" if len(schema.tensors) == len(model.tensors) else " that is exchanged"
                 raise TensorFileError("NoParameters", f"it holds no floating tensor{what}")
-            files = text_files.read_from_checkpoint(Path(task.source))
+            files = model_config.read_from_checkpoint(Path(task.source))
             with Publication(folder, MANIFEST_FILE) as publication:
                 path = publication.path / MODEL_FILE
                 layout, metadata = schema.layout(), {"format": "pt"}
@@ -124,5 +124,5 @@ def _build_manifest(
             "elements": sum(info.count for info in schema.layout()),
             "tensors": len(schema.tensors),
         },
-        files=text_files.compute_digests(files),
+        files=model_config.compute_digests(files),
     )

@@ -15,7 +15,7 @@ from fedtrain import contract
 from fedtrain.common.job_log import log
 from fedtrain.contract import FetchTask, Message
 from fedtrain.errors import ContractError, FedtrainError, TryAgain
-from fedtrain.files import hf_hub, publication
+from fedtrain.files import hub_download, publication
 
 RECEIPT = ".receipt.json"
 """Commit and digest of the published model. It is hidden, so the digest does not cover it."""
@@ -35,8 +35,8 @@ def fetch_model(task: FetchTask, root: Path, environment: Mapping[str, str]) -> 
         _check_secret(task, environment)
         log(f"fetching {task.hub} at {task.revision or 'main'}")
         try:
-            receipt = _publish(task, hf_hub.download(task.hub, task.revision, cache), folder)
-        except hf_hub.FetchError as error:
+            receipt = _publish(task, hub_download.download(task.hub, task.revision, cache), folder)
+        except hub_download.FetchError as error:
             raise _add_remedy(error, task.secret) from error
     publication.remove(cache)
     result = json.loads(receipt)
@@ -55,9 +55,9 @@ def _check_secret(task: FetchTask, environment: Mapping[str, str]) -> None:
 
 def _publish(task: FetchTask, snapshot: Path, folder: Path) -> str:
     with publication.Publication(folder, RECEIPT) as new:
-        names = hf_hub.list_files(snapshot)
+        names = hub_download.list_files(snapshot)
         digest = contract.base_digest({n: _store_file(snapshot / n, new.path / n) for n in names})
-        hf_hub.check_digest(task.hub, snapshot.name, digest, task.digest)
+        hub_download.check_digest(task.hub, snapshot.name, digest, task.digest)
         return new.commit(json.dumps({"commit": snapshot.name, "digest": digest}))
 
 
@@ -74,8 +74,8 @@ def _store_file(source: Path, target: Path) -> str:
         return hashlib.file_digest(file, "sha256").hexdigest()
 
 
-def _add_remedy(error: hf_hub.FetchError, secret: str | None) -> FedtrainError:
-    if error.reason == hf_hub.FAILED:
+def _add_remedy(error: hub_download.FetchError, secret: str | None) -> FedtrainError:
+    if error.reason == hub_download.FAILED:
         remedy = (
             f"check HF_ENDPOINT, HF_TOKEN and the proxy in the Secret {secret}"
             if secret
@@ -88,8 +88,8 @@ def _add_remedy(error: hf_hub.FetchError, secret: str | None) -> FedtrainError:
         )
         return TryAgain(error.reason, f"{error}; {remedy}; {network}")
     first = {
-        hf_hub.GATED: "ask for access on its page, then",
-        hf_hub.NOT_FOUND: "check the name, or if it is private,",
+        hub_download.GATED: "ask for access on its page, then",
+        hub_download.NOT_FOUND: "check the name, or if it is private,",
     }.get(error.reason)
     if first is None:
         return ContractError(error.reason, str(error))

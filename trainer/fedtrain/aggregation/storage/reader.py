@@ -7,7 +7,7 @@ from pathlib import Path
 
 from fedtrain.contract import MANIFEST_FILE, SCHEMA_FILE, AggregateTask, split_digest
 from fedtrain.errors import TryAgain
-from fedtrain.files import text_files
+from fedtrain.files import model_config
 from fedtrain.files.digest import algorithm_of
 from fedtrain.files.layout import FLOATING, Array, TensorFileError
 from fedtrain.files.manifest import Manifest
@@ -50,7 +50,7 @@ def open_global_model(task: AggregateTask, root: Path, opened: ExitStack) -> Glo
         schema = Schema.from_json(text)
         manifest_text = read_text(folder / MANIFEST_FILE)
         manifest = Manifest.from_json(manifest_text)
-        files = text_files.read(folder, manifest.files)
+        files = model_config.read(folder, manifest.files)
     except ValueError as error:
         raise TryAgain("BaseUnreadable", f"{task.model.path}: {error}") from error
     difference = schema.find_difference(file.tensors.values())

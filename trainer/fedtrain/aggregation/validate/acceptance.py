@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Self
 
-from fedtrain.aggregation.pass_report import Claim, PassReport, Rejection
+from fedtrain.aggregation.shard_report import Claim, PassReport, Rejection
 from fedtrain.aggregation.storage.tile_hashes import digest_from_tiles
 from fedtrain.aggregation.validate.verdicts import Verdicts, VerdictsError
 from fedtrain.common.job_log import log

@@ -16,7 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Self
 
-from fedtrain.aggregation.pass_report import Claim
+from fedtrain.aggregation.shard_report import Claim
 from fedtrain.aggregation.validate.subprocesses import Crashed, run_in_subprocesses
 from fedtrain.aggregation.validate.values import InvalidUpdate
 from fedtrain.aggregation.work_units import EncodedTensor

@@ -4,7 +4,7 @@ import unicodedata
 from collections.abc import Mapping, Sequence
 
 from fedtrain.errors import DataError
-from fedtrain.recipes.data.records import Location
+from fedtrain.recipes.data.record_types import Location
 
 # The required and the optional columns of each shape. The first that fits wins, because published
 # data sets often have a column `text` or `prompt` beside the ones that matter.

@@ -5,7 +5,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 
 from fedtrain.errors import DataError
-from fedtrain.recipes.data.records import Location, UnusableRecord
+from fedtrain.recipes.data.record_types import Location, UnusableRecord
 
 POSITION = re.compile(r" at character \d+")
 

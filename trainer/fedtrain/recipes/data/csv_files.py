@@ -9,7 +9,7 @@ from pathlib import Path
 from fedtrain.recipes.data import tables
 from fedtrain.recipes.data.columns import Columns
 from fedtrain.recipes.data.decoding import BLOCK, open_text, read_lines
-from fedtrain.recipes.data.records import (
+from fedtrain.recipes.data.record_types import (
     MAX_RECORD_CHARACTERS,
     Location,
     Record,

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import TextIO
 
-from fedtrain.recipes.data.records import (
+from fedtrain.recipes.data.record_types import (
     MAX_RECORD_CHARACTERS,
     Location,
     too_large_error,

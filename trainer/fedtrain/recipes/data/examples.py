@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from fedtrain.recipes.data.columns import Columns
 from fedtrain.recipes.data.decoding import UNDECODED
 from fedtrain.recipes.data.json_files import parse_json
-from fedtrain.recipes.data.records import UnusableRecord
+from fedtrain.recipes.data.record_types import UnusableRecord
 
 SPEAKERS = {
     "system": "system",

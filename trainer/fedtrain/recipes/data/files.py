@@ -8,7 +8,7 @@ from fedtrain.errors import DataError
 from fedtrain.recipes.data import csv_files, json_files, parquet_excel
 from fedtrain.recipes.data.columns import Columns
 from fedtrain.recipes.data.decoding import WINDOWS, detect_encoding, open_text
-from fedtrain.recipes.data.records import (
+from fedtrain.recipes.data.record_types import (
     MAX_RECORD_CHARACTERS,
     Location,
     Record,

@@ -8,7 +8,7 @@ from typing import TextIO
 
 from fedtrain.recipes.data.columns import Columns, normalize_name
 from fedtrain.recipes.data.decoding import BLOCK, open_text, read_lines
-from fedtrain.recipes.data.records import (
+from fedtrain.recipes.data.record_types import (
     MAX_RECORD_CHARACTERS,
     Location,
     Record,

@@ -13,7 +13,7 @@ from typing import Any
 
 from fedtrain.recipes.data import tables
 from fedtrain.recipes.data.columns import Columns, normalize_name
-from fedtrain.recipes.data.records import (
+from fedtrain.recipes.data.record_types import (
     MAX_RECORD_CHARACTERS,
     Location,
     Record,

@@ -19,7 +19,7 @@ from fedtrain.recipes.data.examples import add_system_prompt, build_example, rea
 from fedtrain.recipes.data.files import find_files, read_file
 from fedtrain.recipes.data.holdout import hash_patient, is_held_out
 from fedtrain.recipes.data.options import DataOptions
-from fedtrain.recipes.data.records import Location, Record, UnusableRecord, unreadable_error
+from fedtrain.recipes.data.record_types import Location, Record, UnusableRecord, unreadable_error
 from fedtrain.recipes.data.tokens import Encoder, Tokenizer, Tokens
 
 FILES, TEST_FILES = "recipe.data.files", "recipe.data.testFiles"

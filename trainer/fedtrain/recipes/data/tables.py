@@ -4,7 +4,7 @@ import sys
 from collections.abc import Iterable, Iterator, Sequence
 
 from fedtrain.recipes.data.columns import Columns
-from fedtrain.recipes.data.records import Location, Record, UnusableRecord, unreadable_error
+from fedtrain.recipes.data.record_types import Location, Record, UnusableRecord, unreadable_error
 
 MAX_TITLE_ROWS = 50
 

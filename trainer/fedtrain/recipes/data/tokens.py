@@ -12,7 +12,7 @@ from numpy.typing import NDArray
 
 from fedtrain.errors import ContractError
 from fedtrain.recipes.data.examples import Example, Turn
-from fedtrain.recipes.data.records import UnusableRecord
+from fedtrain.recipes.data.record_types import UnusableRecord
 
 Tokenizer = Any  # one of Transformers, which this package does not import
 Span = tuple[int, int]

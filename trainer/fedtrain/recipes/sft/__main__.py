@@ -28,7 +28,7 @@ from fedtrain.recipes.sft.private import PrivateRecipeTrainer, prepare_privately
 from fedtrain.recipes.sft.settings import parse_arguments, read_tuning
 from fedtrain.recipes.sft.trainer import RecipeTrainer
 from fedtrain.supervisor import outcome
-from fedtrain.supervisor.task import read_task
+from fedtrain.supervisor.task_reader import read_task
 
 
 def main(argv: Sequence[str] | None = None) -> None:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from fedoperator.api.adapters import BaseCopy
 from fedoperator.api.base import NAME_LIMIT as NAME_LIMIT
 from fedoperator.api.base import NAME_PATTERN as NAME_PATTERN
-from fedoperator.api.secure_aggregation import PartyIdentity
+from fedoperator.api.secagg_rules import PartyIdentity
 from fedoperator.api.training import Data, Scratch
 from fedoperator.cli import parsing
 from fedoperator.common import escape

@@ -6,8 +6,8 @@ from fedoperator.api.consent import PLURAL, ConsentSpec
 from fedoperator.cli.commands.allowlist import sync
 from fedoperator.client.kube import ApiError, Document, KubeClient
 from fedoperator.common.errors import UsageError
-from fedoperator.sites import consent
-from fedoperator.sites.consent import Consent
+from fedoperator.sites import consent_check
+from fedoperator.sites.consent_check import Consent
 
 
 class ClusterConsentStore:
@@ -29,7 +29,7 @@ class ClusterConsentStore:
                 f"namespace {namespace} has no request {name!r}; its requests: {known}"
             )
         self._document = found
-        read, problems = consent.parse_consent(name, found)
+        read, problems = consent_check.parse_consent(name, found)
         if problems:
             raise UsageError("\n".join(map(str, problems)))
         return read

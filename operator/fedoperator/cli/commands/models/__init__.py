@@ -12,9 +12,9 @@ from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import Training
 from fedoperator.cli import parsing, table
 from fedoperator.cli.commands import export
-from fedoperator.cli.commands.models import base_model
-from fedoperator.client import source
-from fedoperator.client.source import ClusterSource, LocalSource, Source
+from fedoperator.cli.commands.models import download_base
+from fedoperator.client import training_reader
+from fedoperator.client.training_reader import ClusterSource, LocalSource, Source
 from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import format_metrics
 from fedoperator.local import console as console
@@ -104,7 +104,7 @@ def add_parser(commands: parsing.Commands) -> None:
 
 
 def _list(options: argparse.Namespace) -> int:
-    found = source.resolve(options.name, options)
+    found = training_reader.resolve(options.name, options)
     training = found.get_training()
     rows = list(list_models(training, found.list_rounds(training), found))
     if options.output == "json":
@@ -147,17 +147,17 @@ def list_models(
 
 
 def _download(options: argparse.Namespace) -> int:
-    found = source.resolve(options.name, options)
+    found = training_reader.resolve(options.name, options)
     if options.base_out is not None:
-        base_model.check(found.get_training(), options.base_out)
+        download_base.check(found.get_training(), options.base_out)
     code = fetch_model(found, options, options.out)
     if code == 0 and options.base_out is not None:
-        base_model.copy(found, options.base_out, options.image)
+        download_base.copy(found, options.base_out, options.image)
     return code
 
 
 def _push(options: argparse.Namespace) -> int:
-    found = source.resolve(options.name, options)
+    found = training_reader.resolve(options.name, options)
     if isinstance(found, LocalSource):
         folder = _local_model_folder(found, _select_model(found, options.round))
         return export.export(folder, options, found.get_training())
@@ -168,7 +168,7 @@ def _push(options: argparse.Namespace) -> int:
         if options.merge and options.base is None and training.status.base is not None:
             # This machine may have no access to the hub or mirror that the cluster has used.
             base = Path(temporary) / "base"
-            base_model.copy(found, base, options.image)
+            download_base.copy(found, base, options.image)
         return export.export(folder, options, training, base)
 
 

@@ -20,7 +20,7 @@ import websocket
 from fedoperator.api.base import GlobalModel
 from fedoperator.api.training import Training
 from fedoperator.client.kube import KubeClient, translate_errors
-from fedoperator.client.source import ClusterSource
+from fedoperator.client.training_reader import ClusterSource
 from fedoperator.common.errors import UsageError
 from fedoperator.resources import jobs, volumes
 from fedoperator.resources.labels import ROLE_LABEL, TRAINING_LABEL

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from fedoperator.api.base import UID_PATTERN
 from fedoperator.cli import parsing, table
-from fedoperator.cli.commands.privacy import ledger_folder
+from fedoperator.cli.commands.privacy import ledger_check
 from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import format_ranges
 from fedtrain.privacy import ledger
@@ -104,7 +104,7 @@ def add_parser(commands: parsing.Commands) -> None:
 
 def _show(options: argparse.Namespace) -> int:
     with _as_usage_errors():
-        known = ledger.read(ledger_folder.resolve_existing(options.folder))
+        known = ledger.read(ledger_check.resolve_existing(options.folder))
     if options.output == "json":
         parsing.print_json(_to_json(known))
         return 0
@@ -123,7 +123,7 @@ def _show(options: argparse.Namespace) -> int:
 
 def _limit(options: argparse.Namespace) -> int:
     with _as_usage_errors():
-        folder = ledger_folder.resolve_for_limit(options.folder, is_claim=options.claim)
+        folder = ledger_check.resolve_for_limit(options.folder, is_claim=options.claim)
         try:
             ledger.set_limit(folder, options.epsilon, options.delta)
         except (ValueError, OSError) as error:
@@ -137,7 +137,7 @@ def _allow(options: argparse.Namespace) -> int:
         return known.with_unbounded(options.uid, allowed=True)
 
     with _as_usage_errors():
-        folder = ledger_folder.resolve_existing(options.folder)
+        folder = ledger_check.resolve_existing(options.folder)
         if not ledger.read(folder).owner_limits:
             raise UsageError(
                 f"the ledger in {options.folder} has no limit, so no exemption is needed"
@@ -164,7 +164,7 @@ def _recover(options: argparse.Namespace) -> int:
         return dataclasses.replace(known, lines=(*known.lines, *missing))
 
     with _as_usage_errors():
-        known = ledger.update(ledger_folder.resolve_existing(options.folder), recovered)
+        known = ledger.update(ledger_check.resolve_existing(options.folder), recovered)
     print("\n".join(_summarize(known)))
     return 0
 

@@ -17,7 +17,7 @@ from typing import Any
 from fedoperator.api import training as training_api
 from fedoperator.cli.commands.track import one_training
 from fedoperator.client import kube
-from fedoperator.client.source import ClusterSource, TrainingNotFoundError
+from fedoperator.client.training_reader import ClusterSource, TrainingNotFoundError
 from fedoperator.common import logfmt
 from fedoperator.common.errors import UsageError
 from fedoperator.kube import rest

@@ -9,7 +9,7 @@ import sys
 import time
 
 from fedoperator.api.training import Training
-from fedoperator.client import source
+from fedoperator.client import training_reader
 from fedoperator.common.errors import UsageError
 from fedoperator.tracking.mlflow import MlflowTracker, redact
 from fedoperator.tracking.retrying import Output, RetryingTracker
@@ -43,7 +43,7 @@ def silence_client_logs() -> None:
 
 def _follow(options: argparse.Namespace) -> int:
     """Send a training's rounds to its trackers, once or until the training is over."""
-    found = source.resolve(options.name, options)
+    found = training_reader.resolve(options.name, options)
     training = found.get_training()
     trackers = _create_trackers(options, training, found)
     signals: list[int] = []
@@ -72,10 +72,10 @@ def _follow(options: argparse.Namespace) -> int:
 
 
 def _create_trackers(
-    options: argparse.Namespace, training: Training, found: source.Source
+    options: argparse.Namespace, training: Training, found: training_reader.Source
 ) -> list[RetryingTracker]:
     """The trackers given by flags, or else those in spec.tracking."""
-    per_namespace = isinstance(found, source.ClusterSource)
+    per_namespace = isinstance(found, training_reader.ClusterSource)
     uri, logdir, experiment = options.mlflow, options.tensorboard, options.experiment
     missing = []
     if uri is None and logdir is None:
@@ -87,7 +87,7 @@ def _create_trackers(
         if configured.mlflow is not None:
             uri = os.environ.get(URI_ENV)
             missing += [] if uri else [f"spec.tracking.mlflow: no server configured; set {URI_ENV}"]
-        if configured.tensorboard is not None and isinstance(found, source.LocalSource):
+        if configured.tensorboard is not None and isinstance(found, training_reader.LocalSource):
             logdir = found.folder.root / "tensorboard"
         elif configured.tensorboard is not None:
             missing.append("spec.tracking.tensorboard: no log directory; add --tensorboard DIR")

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from fedoperator.cli import parsing
 from fedoperator.cli.commands.watch.render import ProgressPrinter
-from fedoperator.client import source
+from fedoperator.client import training_reader
 from fedoperator.local import console
 
 _POLL_INTERVAL = 0.5
@@ -34,9 +34,12 @@ def add_parser(commands: parsing.Commands) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    found, output = source.resolve(options.name, options), console.create(quiet=False, clock=True)
+    found, output = (
+        training_reader.resolve(options.name, options),
+        console.create(quiet=False, clock=True),
+    )
     try:
-        if isinstance(found, source.ClusterSource):
+        if isinstance(found, training_reader.ClusterSource):
             from fedoperator.cli.commands.watch import stream
 
             remedy = "check the namespace (-n), or wait for it with --until-done"

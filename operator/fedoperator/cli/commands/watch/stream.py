@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from fedoperator.api.training import Training
 from fedoperator.cli.commands.watch.render import ProgressPrinter
 from fedoperator.client import kube
-from fedoperator.client.source import ClusterSource, TrainingNotFoundError
+from fedoperator.client.training_reader import ClusterSource, TrainingNotFoundError
 from fedoperator.common import backoff
 from fedoperator.common.errors import UsageError
 from fedoperator.local.console import Console

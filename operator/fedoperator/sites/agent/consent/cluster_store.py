@@ -8,13 +8,13 @@ from fedoperator.api.consent import KIND, ConsentSpec, ConsentStatus
 from fedoperator.common.errors import UsageError
 from fedoperator.resources.metadata import Object, is_deleting
 from fedoperator.resources.site_protocol import InvalidOffer, Offer
-from fedoperator.runtime.machine import NO_IMAGE
+from fedoperator.runtime.local_commands import NO_IMAGE
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites import allowlist
 from fedoperator.sites.agent import privacy_ledgers
 from fedoperator.sites.agent.consent.base import ConsentDecision, check_base_copy
 from fedoperator.sites.agent.namespace_cache import NamespaceCache
-from fedoperator.sites.consent import consent_name, find_violations, parse_consent
+from fedoperator.sites.consent_check import consent_name, find_violations, parse_consent
 from fedtrain.contract import Role
 
 

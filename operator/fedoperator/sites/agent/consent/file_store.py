@@ -21,7 +21,7 @@ from fedoperator.sites.agent import privacy_ledgers
 from fedoperator.sites.agent.consent import prompt, yaml_file
 from fedoperator.sites.agent.consent.base import ConsentDecision, check_base_copy
 from fedoperator.sites.agent.consent.yaml_file import ConsentFile
-from fedoperator.sites.consent import Consent, consent_name, find_violations
+from fedoperator.sites.consent_check import Consent, consent_name, find_violations
 
 EDIT_GRACE = 2.0
 """Seconds until a file counts as deleted or invalid, because editors save in several steps."""

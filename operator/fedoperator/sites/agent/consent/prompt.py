@@ -11,7 +11,7 @@ from fedoperator.api.consent import DEFAULT_LEDGER, ConsentSpec, Permissions
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import format_bytes
-from fedoperator.sites.consent import Consent
+from fedoperator.sites.consent_check import Consent
 
 DEFAULT_VALIDITY = timedelta(days=365)
 """How long a consent lasts unless the owner chooses otherwise."""

@@ -13,7 +13,7 @@ from fedoperator.common import yaml_text
 from fedoperator.common.errors import UsageError
 from fedoperator.common.files import open_regular, write_atomic
 from fedoperator.common.yaml_text import UnreadableError, dump_yaml
-from fedoperator.sites.consent import Consent, parse_consent
+from fedoperator.sites.consent_check import Consent, parse_consent
 
 SIZE_LIMIT = 2**22
 """Size limit of a consent file in bytes. It repeats the offer, which has a few hundred KiB."""

@@ -7,7 +7,7 @@ from typing import Protocol
 from fedoperator.resources.site_protocol import Offer
 from fedoperator.rounds.observed import WorkloadStatus
 from fedoperator.sites.agent.consent.base import ConsentStore
-from fedoperator.sites.consent import Consent
+from fedoperator.sites.consent_check import Consent
 
 
 class Runner(Protocol):

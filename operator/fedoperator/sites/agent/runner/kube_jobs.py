@@ -18,7 +18,7 @@ from fedoperator.rounds.observed import WorkloadStatus
 from fedoperator.sites.agent.consent.base import ConsentStore
 from fedoperator.sites.agent.namespace_cache import NamespaceCache
 from fedoperator.sites.agent.runner.workloads import build_pod_workload
-from fedoperator.sites.consent import Consent, parse_consent
+from fedoperator.sites.consent_check import Consent, parse_consent
 
 
 class JobRunner:

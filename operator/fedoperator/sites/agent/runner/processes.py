@@ -7,10 +7,10 @@ from datetime import datetime
 from fedoperator.resources.site_protocol import Offer
 from fedoperator.rounds.observed import WorkloadState, WorkloadStatus
 from fedoperator.runtime.executor import Executor
-from fedoperator.runtime.machine import Machine
+from fedoperator.runtime.local_commands import Machine
 from fedoperator.sites.agent.consent.base import ConsentStore
 from fedoperator.sites.agent.runner import workloads
-from fedoperator.sites.consent import Consent
+from fedoperator.sites.consent_check import Consent
 
 
 class ProcessRunner:

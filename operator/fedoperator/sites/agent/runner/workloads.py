@@ -10,7 +10,7 @@ from fedoperator.api.trainer import EnvVar, TrainerFields
 from fedoperator.api.training import Security, Training, TrainingSpec
 from fedoperator.resources.site_protocol import Offer
 from fedoperator.rounds.workloads import Workload, strip_script
-from fedoperator.runtime.machine import Machine
+from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import NAMESPACE
 from fedoperator.sites.agent import privacy_ledgers
 from fedoperator.sites.agent.transport import base_models

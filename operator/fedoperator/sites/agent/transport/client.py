@@ -26,8 +26,8 @@ from fedoperator.sites.agent.transport.errors import (
     GatewayUnavailable,
     RequestCancelled,
 )
-from fedoperator.sites.agent.transport.pacing import MAX_DELAY, Pacer
 from fedoperator.sites.agent.transport.responses import Response, parse_error, read_json
+from fedoperator.sites.agent.transport.retry_pacing import MAX_DELAY, Pacer
 from fedtrain import contract
 
 T = TypeVar("T")

@@ -9,7 +9,7 @@ from fedoperator.resources.site_protocol import InvalidOffer, Offer
 from fedoperator.rounds.observed import Problem
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent import nofollow, storage
-from fedoperator.sites.agent.output import Output
+from fedoperator.sites.agent.outgoing_files import Output
 from fedoperator.sites.agent.transport import base_models, download, upload
 from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.agent.transport.errors import GatewayError

@@ -11,10 +11,10 @@ from pathlib import Path
 
 from fedoperator.common import backoff
 from fedoperator.sites import chunks
-from fedoperator.sites.agent.output import Output
+from fedoperator.sites.agent.outgoing_files import Output
 from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.agent.transport.errors import GatewayRejected, GatewayUnavailable
-from fedoperator.sites.agent.transport.pacing import MAX_DELAY, MIN_CHUNK_BYTES
+from fedoperator.sites.agent.transport.retry_pacing import MAX_DELAY, MIN_CHUNK_BYTES
 from fedoperator.sites.agent.transport.upload_state import UploadState
 from fedoperator.sites.chunks import Chunk
 

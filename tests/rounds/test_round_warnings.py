@@ -7,7 +7,7 @@ import pytest
 
 from fedoperator.api.round import AggregationStats, Range, RoundStatus, TaskStatus
 from fedoperator.cli.commands import describe
-from fedoperator.rounds import anomalies
+from fedoperator.rounds import round_warnings
 from fedtrain.contract import Role
 from fedtrain.sealing import fixed_point
 from tests.support.rounds.simulator import a_cluster, sealed
@@ -23,23 +23,23 @@ def published(*digests: str, norm: float = 1.0) -> RoundStatus:
 
 
 def test_a_round_of_different_updates_is_not_remarked_upon():
-    assert list(anomalies.detect(published("a", "b", "c"))) == []
+    assert list(round_warnings.detect(published("a", "b", "c"))) == []
 
 
 def test_updates_that_change_nothing_are_named_with_the_usual_cause():
-    ((reason, sentence),) = anomalies.detect(published("a", "a", norm=0.0))
+    ((reason, sentence),) = round_warnings.detect(published("a", "a", norm=0.0))
     assert reason == "NothingTrained"
     assert "rounds(...)" in sentence
 
 
 def test_participants_who_share_a_file_are_named():
-    ((reason, sentence),) = anomalies.detect(published("a", "b", "a"))
+    ((reason, sentence),) = round_warnings.detect(published("a", "b", "a"))
     assert reason == "SameUpdates"
     assert sentence.startswith("p0 and p2 submitted the same update")
 
 
 def test_a_thousand_equal_problems_give_one_short_message():
-    ((_, sentence),) = anomalies.detect(published(*["a"] * 1000))
+    ((_, sentence),) = round_warnings.detect(published(*["a"] * 1000))
     assert "p4 and 995 more" in sentence
 
 

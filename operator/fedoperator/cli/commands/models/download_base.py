@@ -5,7 +5,7 @@ import shutil
 from pathlib import Path
 
 from fedoperator.api.training import Training
-from fedoperator.client.source import ClusterSource, LocalSource, Source
+from fedoperator.client.training_reader import ClusterSource, LocalSource, Source
 from fedoperator.common.errors import UsageError
 from fedtrain import contract
 

@@ -7,7 +7,7 @@ import torch
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from fedtrain.optim.round_length import RoundLength
+from fedtrain.optim.effective_steps import RoundLength
 
 RATES = st.lists(st.floats(1e-3, 0.3), min_size=1, max_size=12)
 

@@ -39,7 +39,7 @@ class Claim:
 
     Attributes:
         size: Size of the update's file in bytes.
-        length: Learning rate times norm (see `fedtrain.optim.round_length`), if needed.
+        length: Learning rate times norm (see `fedtrain.optim.effective_steps`), if needed.
         epsilon: The privacy budget that the participant's patients have spent, if there is one.
         signed: The fields of a signed receipt that the manifest keeps.
         boxes: The seeds of a sealed update's masks, encrypted for each key holder.

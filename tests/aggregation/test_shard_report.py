@@ -7,7 +7,7 @@ import json
 import numpy as np
 import pytest
 
-from fedtrain.aggregation.pass_report import Claim, PassReport, Rejection, merge_reports
+from fedtrain.aggregation.shard_report import Claim, PassReport, Rejection, merge_reports
 
 ONE = PassReport(
     complete=False,

@@ -2,7 +2,7 @@ import numpy as np
 import pytest
 
 from fedtrain.errors import ContractError
-from fedtrain.participant.submission import clean_metrics, parse_samples
+from fedtrain.participant.submit_checks import clean_metrics, parse_samples
 
 
 @pytest.mark.parametrize("samples", [8, 8.0, np.float32(8), np.int64(8)])
