@@ -18,7 +18,7 @@ def test_three_terminals_train_the_model_of_one_machine(tmp_path: Path) -> None:
     with example.agent("hospital-a") as a, example.agent("hospital-b") as b:
         for agent in (a, b):
             example.add_site(agent)
-            agent.shows("does not answer")
+            agent.shows("is not responding")
         with example.coordinator() as coordinator:
             for agent in (a, b):
                 agent.shows("Allow? [y/N]")

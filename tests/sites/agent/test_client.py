@@ -114,16 +114,16 @@ def test_an_absent_gateway_is_named_with_the_time_of_its_last_answer(
 @pytest.mark.parametrize(
     ("answer", "error", "sentence"),
     [
-        (b"HTTP/1.1 502 Bad Gateway", GatewayAway, "answers 502 Bad Gateway"),
-        (b"HTTP/1.1 404 Not Found", GatewayAway, "answers 404 Not Found"),
+        (b"HTTP/1.1 502 Bad Gateway", GatewayAway, "responded with 502 Bad Gateway"),
+        (b"HTTP/1.1 404 Not Found", GatewayAway, "responded with 404 Not Found"),
         (b"HTTP/1.1 200 OK", GatewayAway, "is not a fedtrain gateway"),
-        (b"HTTP/1.1 302 Found\r\nLocation: /login", GatewayAway, "answers 302 Found"),
+        (b"HTTP/1.1 302 Found\r\nLocation: /login", GatewayAway, "responded with 302 Found"),
         (
             b"HTTP/1.1 403 Forbidden",
             GatewayRejected,
             "a proxy in front of .* responded with 403 Forbidden",
         ),
-        (b"\x15\x03\x01", GatewayAway, "does not answer: "),
+        (b"\x15\x03\x01", GatewayAway, "is not responding: "),
     ],
 )
 def test_a_page_of_a_proxy_is_no_answer_of_the_gateway(
