@@ -30,7 +30,7 @@ WRONG = pytest.mark.parametrize(
             "spec.keys[0] in body should match",
         ),
         (a_site(keys=[]), "spec.keys: 0 entries; use 1 or more", "should have at least 1 items"),
-        (a_site(keys=[KEY, KEY]), "is given in spec.keys[0] already", "Duplicate"),
+        (a_site(keys=[KEY, KEY]), "is already used in spec.keys[0]", "Duplicate"),
         (
             a_site(url="x"),
             "spec.url: no such field; remove it, or use one of keys",

@@ -66,14 +66,17 @@ def test_with_several_trainings_each_line_names_its_training(judge, a_training) 
     [
         ("", "is empty; write a FederatedTraining into it"),
         ("# later\n---\n", "is empty; write a FederatedTraining into it"),
-        ("a: [1,", "is not YAML in line 1, column 7: expected the node content"),
-        ("a: 1\nb: 2\na: 3\n", "is not YAML in line 3, column 1: a is given twice; "),
-        ("\ta: 1", "is not YAML in line 1, column 1: a tab; indent with spaces"),
-        ("kind: a\nspec:\n\trounds: 3\n", "is not YAML in line 3, column 1: a tab; indent with"),
+        ("a: [1,", "is not valid YAML at line 1, column 7: expected the node content"),
+        ("a: 1\nb: 2\na: 3\n", "is not valid YAML at line 3, column 1: a is given twice; "),
+        ("\ta: 1", "is not valid YAML at line 1, column 1: a tab; indent with spaces"),
+        (
+            "kind: a\nspec:\n\trounds: 3\n",
+            "is not valid YAML at line 3, column 1: a tab; indent with",
+        ),
         ("- a\n- b\n", "is not a Kubernetes resource; "),
         ("a: &x [*x]\n", "apiVersion: is missing; "),
-        ("a: !!python/none x", "is not YAML in line 1, column 4: could not determine"),
-        ("? [a]\n: b\n", "is not YAML in line 1, column 3: found unhashable key"),
+        ("a: !!python/none x", "is not valid YAML at line 1, column 4: could not determine"),
+        ("? [a]\n: b\n", "is not valid YAML at line 1, column 3: found unhashable key"),
         ("kind: Pod\napiVersion: v1\n", 'apiVersion: "v1" is not fedtrain.dev/v1alpha1; '),
         (
             "kind: FederatedTraining\napiVersion: fedtrain.dev/v1\n",

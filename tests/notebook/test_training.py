@@ -160,7 +160,7 @@ def test_yaml_goes_in_and_comes_out(path: Path) -> None:
     ("source", "sentence"),
     [
         ("nowhere.yaml", "nowhere.yaml cannot be read: No such file or directory; check the path"),
-        ("a: [\n", "the text is not YAML in line 2, column 1"),
+        ("a: [\n", "the text is not valid YAML at line 2, column 1"),
         ("{}", "apiVersion: is missing; write fedtrain.dev/v1alpha1"),
     ],
 )

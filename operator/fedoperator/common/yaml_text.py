@@ -90,13 +90,15 @@ def read(text: str) -> list[Any]:
         ) from error
     except yaml.MarkedYAMLError as error:
         mark = error.problem_mark
-        where = f" in line {mark.line + 1}, column {mark.column + 1}" if mark else ""
+        where = f" at line {mark.line + 1}, column {mark.column + 1}" if mark else ""
         what = f"{error.problem}; correct it there or just before"
         if "found character '\\t'" in what:
             what = "a tab; indent with spaces"
-        raise UnreadableError(f"is not YAML{where}: {what}") from error
+        raise UnreadableError(f"is not valid YAML{where}: {what}") from error
     except (yaml.YAMLError, RecursionError, ValueError) as error:
-        raise UnreadableError(f"is not YAML: {' '.join(str(error).split())}; correct it") from error
+        raise UnreadableError(
+            f"is not valid YAML: {' '.join(str(error).split())}; correct it"
+        ) from error
     if any(_count_nodes(document, {}) > _MAX_NODES for document in found):
         raise UnreadableError(
             "contains too many values, because aliases refer to aliases; write the values out"

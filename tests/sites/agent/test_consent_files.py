@@ -104,9 +104,13 @@ def test_comments_of_the_owner_stay(consents: FileConsentStore) -> None:
     [
         ("spec: {}", "spec: {alow: {}}", "line 8: spec.alow: no such field; did you mean allow?"),
         ("spec: {}", "spec:\n  give:\n    env: {HOME: x}", "line 10: spec.give.env: "),
-        ("spec: {}", "spec:\n\tgive: {}", "is not YAML in line 9, column 1: a tab; indent with"),
+        (
+            "spec: {}",
+            "spec:\n\tgive: {}",
+            "is not valid YAML at line 9, column 1: a tab; indent with",
+        ),
         ("kind: FederatedConsent", "kind: Consent", 'line 5: kind: "Consent" is not Federated'),
-        ("spec: {}", "spec: {refuse: 4f0c1d2e}\nspec: {}", "in line 9, column 1: spec is given"),
+        ("spec: {}", "spec: {refuse: 4f0c1d2e}\nspec: {}", "at line 9, column 1: spec is given"),
     ],
 )
 def test_a_mistake_is_named_with_its_line(

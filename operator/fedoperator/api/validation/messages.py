@@ -14,7 +14,7 @@ Schema = dict[str, Any]
 _KINDS = {
     "integer": "whole number",
     "number": "number",
-    "string": "text",
+    "string": "string",
     "boolean": "true or false",
     "array": "list",
     "object": "mapping",
@@ -106,7 +106,8 @@ def _describe_fault(kind: str, schema: Schema) -> str:
 
 def _describe_type(schema: Schema) -> str:
     if "enum" in schema:
-        return " or ".join(str(member) or '""' for member in schema["enum"])
+        *others, last = (str(member) or '""' for member in schema["enum"])
+        return f"{', '.join(others)} or {last}" if others else last
     noun = schema.get("title") or _KINDS[schema["type"]]
     article = "" if schema["type"] == "boolean" else "an " if noun[0] in "aeio" else "a "
     return f"{article}{noun}"

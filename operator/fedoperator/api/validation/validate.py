@@ -169,7 +169,7 @@ def _check_duplicates(value: Any, schema: openapi.Schema, path: Path) -> Iterato
             before = first.setdefault(name, index)
             if before != index:
                 here = (*path, index, "name") if kind == "map" else (*path, index)
-                remedy = f"is given in {format_path((*path, before))} already; remove one of them"
+                remedy = f"is already used in {format_path((*path, before))}; remove one of them"
                 yield FieldProblem(format_path(here), name, f"{format_value(name)} {remedy}")
         yield from _check_duplicates(item, schema.get("items", {}), (*path, index))
 

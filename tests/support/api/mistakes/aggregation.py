@@ -148,7 +148,10 @@ OF_THE_AGGREGATION = (
     Mistake(
         "an unknown strategy",
         {"strategy": {"name": "fedadam"}},
-        (f'spec.strategy.name: "fedadam" is not {" or ".join(NAMES)}; did you mean FedAdam?',),
+        (
+            f'spec.strategy.name: "fedadam" is not {", ".join(NAMES[:-1])} or {NAMES[-1]}; '
+            "did you mean FedAdam?",
+        ),
         theirs='spec.strategy.name: Unsupported value: "fedadam"',
     ),
     Mistake(
@@ -215,7 +218,7 @@ OF_THE_AGGREGATION = (
     Mistake(
         "a compression without a codec",
         {"compression": {"block": 256}},
-        ("spec.compression.codec: is missing; give BFloat16 or Int8 or TopK",),
+        ("spec.compression.codec: is missing; give BFloat16, Int8 or TopK",),
         theirs="spec.compression.codec: Required value",
     ),
     Mistake(

@@ -39,8 +39,8 @@ MISTAKES = (
         "a strategy in small letters",
         {"strategy": {"name": "scaffold"}},
         (
-            f'spec.strategy.name: "scaffold" is not {" or ".join(strategy.NAMES)}; '
-            "did you mean SCAFFOLD?",
+            f'spec.strategy.name: "scaffold" is not {", ".join(strategy.NAMES[:-1])} '
+            f"or {strategy.NAMES[-1]}; did you mean SCAFFOLD?",
         ),
         theirs='spec.strategy.name: Unsupported value: "scaffold"',
     ),
@@ -121,7 +121,7 @@ MISTAKES = (
         "a participant twice",
         {"participants": [{"name": "north"}, {"name": "south"}, {"name": "north"}]},
         (
-            'spec.participants[2].name: "north" is given in spec.participants[0] already; remove '
+            'spec.participants[2].name: "north" is already used in spec.participants[0]; remove '
             "one of them",
         ),
         theirs="spec.participants[2]: Duplicate value",
@@ -130,8 +130,8 @@ MISTAKES = (
         "an access mode twice",
         {"exchange": {"size": "1Gi", "accessModes": ["ReadWriteMany", "ReadWriteMany"]}},
         (
-            'spec.exchange.accessModes[1]: "ReadWriteMany" is given in '
-            "spec.exchange.accessModes[0] already; remove one of them",
+            'spec.exchange.accessModes[1]: "ReadWriteMany" is already used in '
+            "spec.exchange.accessModes[0]; remove one of them",
         ),
         theirs="spec.exchange.accessModes[1]: Duplicate value",
     ),
@@ -310,7 +310,7 @@ MISTAKES = (
         "an environment variable twice",
         a_trainer(env=[{"name": "A", "value": "1"}, {"name": "A", "value": "2"}]),
         (
-            'spec.trainer.env[1].name: "A" is given in spec.trainer.env[0] already; remove one of '
+            'spec.trainer.env[1].name: "A" is already used in spec.trainer.env[0]; remove one of '
             "them",
         ),
         theirs="spec.trainer.env[1]: Duplicate value",
