@@ -134,7 +134,7 @@ def test_models_are_listed_copied_verified_and_written_for_others(
     assert rows[1]["digest"] in capfd.readouterr().out
     assert main.main(["models", "verify", str(copy)]) == 0
     assert main.main(["models", "verify", out]) == 0
-    assert f"{undisturbed.digest} matches the manifest\n" in capfd.readouterr().out
+    assert f"{undisturbed.digest}\n" in capfd.readouterr().out
     assert main.main(["models", "download", out, str(copy)]) == 1
     assert "exists and is not empty" in capfd.readouterr().err
     assert main.main(["models", "push", out, str(tmp_path / "pushed")]) == 0

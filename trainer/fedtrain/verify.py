@@ -84,8 +84,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return 1
     try:
         digest = verify_model(options.folder, options.digest)
-        expected = " and the expected digest" if options.digest else ""
-        print(f"{options.folder}: {digest} matches the manifest{expected}")
+        print(f"{options.folder}: {digest}")
     except (ValueError, OSError) as error:
         print(f"{options.folder} failed verification: {error}", file=sys.stderr)
         return 1
