@@ -42,7 +42,9 @@ from torch import nn
 import torch.distributed as dist
 from torch.distributed.fsdp import fully_shard
 from torch.distributed.tensor import Shard
-from fedtrain import rounds, session, store, checkpoint
+from fedtrain import rounds
+from fedtrain.models import torch_module
+from fedtrain.participant import exchange_store, session
 
 way, layers, width, folder = sys.argv[1], int(sys.argv[2]), int(sys.argv[3]), Path(sys.argv[4])
 if way != "plain":

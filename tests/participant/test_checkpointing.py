@@ -184,7 +184,7 @@ import torch
 import torch.distributed as dist
 from torch import nn
 from torch.distributed.fsdp import fully_shard
-from fedtrain.participant import checkpointing as midround
+from fedtrain.participant.checkpointing import Checkpointer
 from fedtrain.distributed import collective
 from fedtrain.contract import decode_task
 
@@ -196,13 +196,13 @@ if os.environ["SHARD"] == "1":
     fully_shard(model, mesh=dist.init_device_mesh("cpu", (int(os.environ["WORLD_SIZE"]),)))
 optimizer = torch.optim.AdamW(model.parameters(), lr=0.1)
 task, ranks = decode_task(os.environ["FEDTRAIN_TASK"]), collective.join(torch_model=True)
-middle = midround.create_checkpointer(task, model, ranks, lambda: None)
-progress = middle.resume(2, {"optimizer": optimizer})
+checkpointer = Checkpointer(task, model, ranks)
+progress = checkpointer.resume(2, {"optimizer": optimizer})
 if not progress:
     for step in (1, 2):
         model(torch.ones(3, 5, dtype=torch.bfloat16)).sum().backward()
         optimizer.step()
-        middle.step({"step": step})
+        checkpointer.step({"step": step})
 states = [s for p in model.parameters() for s in optimizer.state[p].values()]
 full = [t.full_tensor() if hasattr(t, "full_tensor") else t for t in (*model.parameters(), *states)]
 values = repr([[str(t.dtype), t.double().flatten().tolist()] for t in full]).encode()

@@ -122,7 +122,7 @@ class Hospital:
             name=self.namespace,
             consents={name: document},
             cluster=SimpleNamespace(create=lambda job, _: made.append(job)),
-            answer_to=lambda *_, **__: None,
+            call=lambda *_, **__: None,
         )
         jobs = JobRunner(namespace, "hospital-a", Security(fs_group=65532))
         jobs.start(offer or an_offer(), consent_check.parse_consent(name, document)[0])
