@@ -43,7 +43,7 @@ finetune: .venv/finetune ## Fine-tune a pretrained language model at three hospi
 	@rm -rf runs/specialties-model
 	.venv/bin/fedtrain export runs/specialties runs/specialties-model --merge
 	.venv/bin/python $(FINETUNE)/ask.py runs/specialties-model runs/data/north/test.csv
-	@echo "docs:   docs/tutorial/finetune.md goes on to your own model and data"
+	@echo "docs:   docs/tutorial/finetune.md shows how to use your own model and data"
 
 .venv/finetune: .venv/ready
 	@echo "== adding torch, Transformers and PEFT to .venv: a few gigabytes"

@@ -71,7 +71,7 @@ def test_a_direction_that_nobody_has_keeps_its_row_of_the_previous_a():
 
 
 def test_the_whole_matrix_is_never_formed():
-    """The whole 200,000 × 200,000 matrix would need 320 GB, so this test fails if `lowrank` builds
+    """The whole 200,000 × 200,000 matrix would need 320 GB, so this test fails if `svd` builds
     it.
     """
     rng = np.random.default_rng(0)

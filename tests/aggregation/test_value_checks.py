@@ -12,7 +12,7 @@ from fedtrain.aggregation.work_units import ROW
 
 
 def looked_at(values: np.ndarray, cut: int) -> float:
-    """The sum of the squares of `values`, which `squares_of` computes in pieces of `cut` rows."""
+    """The sum of the squares of `values`, computed in pieces of `cut` rows."""
     total = 0.0
     with np.errstate(over="ignore", invalid="ignore"):
         for start in range(0, values.size, cut * ROW):

@@ -1,4 +1,4 @@
-"""`yamltext` changes one field of a YAML text, and keeps all other text as a person wrote it."""
+"""`yaml_text` changes one field of a YAML text, and keeps all other text as a person wrote it."""
 
 import pytest
 from hypothesis import given

@@ -74,8 +74,8 @@ def test_rules_that_the_server_does_not_know_all_of_prove_nothing():
 
 
 async def after_one_question(answer, watched="hospitals") -> tuple[RbacCheck, list[str]]:
-    """Check the operator's permissions once; return the `Rights`, and the namespaces for which the
-    operator asked the API server.
+    """Check the operator's permissions once; return the `RbacCheck`, and the namespaces for which
+    the operator asked the API server.
 
     answer: a function that returns the status of the API server's review for a namespace, or raises
     an error.

@@ -28,8 +28,8 @@ TOKEN = "of the operator, of nobody else"
 
 @contextlib.contextmanager
 def linked() -> Iterator[tuple[HubClient, Callable[[], End]]]:
-    """The operator's `Link` to a hub, and a function that accepts the link's next connection in
-    place of the hub.
+    """The operator's `HubClient` to a hub, and a function that accepts the link's next connection
+    in place of the hub.
     """
     with socket.create_server(("127.0.0.1", 0)) as there, contextlib.ExitStack() as lines:
         there.settimeout(PATIENCE)
@@ -43,9 +43,9 @@ def linked() -> Iterator[tuple[HubClient, Callable[[], End]]]:
 
 
 def sealed_line(number: bytes = b"2") -> tuple[Authenticator, Authenticator]:
-    """The two `Seal` objects that sign a connection's messages: the caller's and the hub's. number:
-    the random number in the hub's greeting, which makes the signatures of each connection
-    different.
+    """The two `Authenticator` objects that sign a connection's messages: the caller's and the
+    hub's. number: the random number in the hub's greeting, which makes the signatures of each
+    connection different.
     """
     token = TOKEN.encode()
     return Authenticator(token, b"1", number, is_hub=False), Authenticator(

@@ -39,7 +39,7 @@ class Site:
         self.model = nn.Sequential(nn.Linear(3, 4), nn.Linear(4, 1, dtype=torch.float32))
         options = {"momentum": 0.9} if kind == "SGD" else {}
         self.optimizer = getattr(torch.optim, kind)(self.model.parameters(), lr=0.1, **options)
-        # A resident process makes its `KeptOptimizer` only once, before the first round.
+        # A resident process makes its `OptimizerState` only once, before the first round.
         self.kept = OptimizerState(self.model, self.optimizer, SingleRank()) if resident else None
 
     def enter(self, number: int, attempt: int = 1) -> Iterator[Any]:

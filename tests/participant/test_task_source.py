@@ -29,7 +29,7 @@ MEASURED = replace(FIRST, role=Role.EVALUATE, round=2)
 
 @pytest.fixture
 def begun(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., TaskSource]]:
-    """A function that makes the `Work` of a rank; a simulated hub sends it the given tasks."""
+    """A function that makes a rank's `TaskSource`; a simulated hub sends it the given tasks."""
     token = tmp_path / "updates" / "a" / HUB_FILE
     token.parent.mkdir(parents=True)
     token.write_text(TOKEN)

@@ -36,7 +36,7 @@ def cel_lacks_trait(trait: str, spec: str = "self") -> str:
     return " && ".join(f"{spec}.strategy.name != '{name}'" for name in names)
 
 
-def _bounded(parameter: str) -> Any:
+def _bounds(parameter: str) -> Any:
     """The pydantic constraints of a parameter."""
     bounds = PARAMETER_BOUNDS[parameter]
     ge = None if parameter in LOWER_BOUNDS else bounds.ge
@@ -112,48 +112,48 @@ class StrategySpec(Model):
     norm_bound: Annotated[float, Field(gt=0, le=1e15, allow_inf_nan=False)] | None = None
     """L2 norm to which larger updates are clipped. Not available with SCAFFOLD and FedNova."""
 
-    mu: Annotated[float, _bounded("mu")] | None = None
+    mu: Annotated[float, _bounds("mu")] | None = None
     """FedProx, FedNova: weight of the proximal term. Default: 0.01 for FedProx, 0.0 for FedNova."""
 
-    learning_rate: Annotated[float, _bounded("learning_rate")] | None = None
+    learning_rate: Annotated[float, _bounds("learning_rate")] | None = None
     """FedAvgM, FedAdam, FedYogi, FedAdagrad, DiLoCo, SCAFFOLD: server learning rate. Default: 1.0
     for FedAvgM and SCAFFOLD, 0.7 for DiLoCo, 0.01 for the others."""
 
-    momentum: Annotated[float, _bounded("momentum")] | None = None
+    momentum: Annotated[float, _bounds("momentum")] | None = None
     """FedAvgM, DiLoCo: momentum of the server optimizer. Default: 0.9."""
 
-    beta1: Annotated[float, _bounded("beta1")] | None = None
+    beta1: Annotated[float, _bounds("beta1")] | None = None
     """FedAdam, FedYogi, FedAdagrad: decay of the first moment. Default: beta1 is 0.0 for
     FedAdagrad, and 0.9 for FedAdam and FedYogi."""
 
-    beta2: Annotated[float, _bounded("beta2")] | None = None
+    beta2: Annotated[float, _bounds("beta2")] | None = None
     """FedAdam, FedYogi: decay of the second moment. Default: 0.99."""
 
-    tau: Annotated[float, _bounded("tau")] | None = None
+    tau: Annotated[float, _bounds("tau")] | None = None
     """FedAdam, FedYogi, FedAdagrad: degree of adaptivity, added to the root of the second moment.
     Default: 0.001."""
 
-    trim: Annotated[int, _bounded("trim")] | None = None
+    trim: Annotated[int, _bounds("trim")] | None = None
     """TrimmedMean: for each coordinate, the number of largest values and of smallest values that
     the aggregator removes. quorum.minimum must be 2·trim + 1 or more. Default: 1."""
 
-    byzantine: Annotated[int, _bounded("byzantine")] | None = None
+    byzantine: Annotated[int, _bounds("byzantine")] | None = None
     """Krum, MultiKrum, Bulyan: number of participants that may be malicious. quorum.minimum must be
     2·byzantine + 3 or more, for Bulyan 4·byzantine + 3. Default: 1."""
 
-    selected: Annotated[int, _bounded("selected")] | None = None
+    selected: Annotated[int, _bounds("selected")] | None = None
     """MultiKrum: number of updates that the aggregator averages. Default: MultiKrum averages all
     accepted updates except `byzantine` of them."""
 
-    iterations: Annotated[int, _bounded("iterations")] | None = None
+    iterations: Annotated[int, _bounds("iterations")] | None = None
     """GeometricMedian, CenteredClipping: number of steps that improve the estimated center of the
     updates. Default: 100 steps for GeometricMedian, 1 step for CenteredClipping."""
 
-    epsilon: Annotated[float, _bounded("epsilon")] | None = None
+    epsilon: Annotated[float, _bounds("epsilon")] | None = None
     """GeometricMedian: lower limit for an update's distance from the center, by which the update's
     weight is divided. Default: 1e-06."""
 
-    radius: Annotated[float, _bounded("radius")] | None = None
+    radius: Annotated[float, _bounds("radius")] | None = None
     """CenteredClipping: distance from the center at which an update is clipped. Default: 10.0."""
 
     @property

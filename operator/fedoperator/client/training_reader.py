@@ -46,7 +46,7 @@ class Source(abc.ABC):
 
     @abc.abstractmethod
     def get_training(self) -> Training:
-        """The training as it is now: identity, spec and status. Raises Missing."""
+        """The training as it is now: identity, spec and status. Raises TrainingNotFoundError."""
 
     @abc.abstractmethod
     def get_round(self, training: Training, number: int) -> FederatedRound | None:

@@ -97,7 +97,7 @@ class _Simulation:
         """Call `decide` and carry out its plan; all tasks succeed before the next call."""
         number = self.training.status.round
         near = [self.rounds[n] for n in range(number - 1, number + 2) if n in self.rounds]
-        plan = decide(self.training, near, self._observed(), self.now)
+        plan = decide(self.training, near, self._observe(), self.now)
         changed = plan.status != self.training.status or bool(plan.rounds or plan.create)
         for rnd in plan.rounds:
             version = str(int(rnd.resource_version or 0) + 1)
@@ -115,7 +115,7 @@ class _Simulation:
         self.now += _STEP
         return changed or bool(plan.dispatch)
 
-    def _observed(self) -> Observed:
+    def _observe(self) -> Observed:
         return Observed(
             workloads=tuple(self.workloads.values()),
             reports=tuple(self.reports.values()),

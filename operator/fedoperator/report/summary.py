@@ -46,8 +46,8 @@ def _terms(figures: ReportData) -> Iterator[tuple[str, str, str]]:
     training = figures.training
     status = training.status
     yield "how-far", "Progress", _progress(training)
-    of = status.evaluated_round
-    term = "Metrics" if of is None else f"Metrics (round {of})"
+    evaluated = status.evaluated_round
+    term = "Metrics" if evaluated is None else f"Metrics (round {evaluated})"
     yield "how-good", term, _metrics(figures)
     if status.phase != "Succeeded" and (status.reason or status.message):
         detail = escape(f"{status.reason}: {status.message}" if status.reason else status.message)
@@ -113,8 +113,8 @@ def _model(training: Training) -> str:
 
 def _privacy(training: Training, budget: Budget) -> str:
     spent = training.status.epsilon.partition(" / ")[0] or "nothing"
-    of = f"of epsilon {budget.epsilon:g} at delta {budget.delta:g}"
-    return f"each patient has spent {escape(spent)} {of}"
+    limit = f"epsilon {budget.epsilon:g} at delta {budget.delta:g}"
+    return f"each patient has spent {escape(spent)} of {limit}"
 
 
 def _participants(figures: ReportData) -> str:

@@ -32,7 +32,7 @@ def count_succeeded(pods: Iterable[View], role: Role) -> int:
 
 def read_success(pods: Sequence[View]) -> TaskResult:
     """The result in the first termination message that has one."""
-    messages = map(_decode, _terminated(sorted(pods, key=_completion_index)))
+    messages = map(_decode, _exit_states(sorted(pods, key=_completion_index)))
     result = next((m.result for m in messages if m is not None and m.result), None)
     problem = _detect_truncated_result(pods) if result is None else None
     return TaskResult(WorkloadState.SUCCEEDED, problem, result)
@@ -126,7 +126,7 @@ def _explain_unschedulable(pod: View) -> Problem | None:
 def _detect_truncated_result(pods: Iterable[View]) -> Problem | None:
     """The kubelet keeps only 12 KiB of termination messages for all containers of a pod."""
     for pod in pods:
-        undecodable = (state for state in _terminated([pod]) if _decode(state) is None)
+        undecodable = (state for state in _exit_states([pod]) if _decode(state) is None)
         if any((state.get("message") or "").startswith('{"') for state in undecodable):
             kinds = ("containers", "initContainers", "ephemeralContainers")
             count = sum(len((pod.get("spec") or {}).get(kind) or []) for kind in kinds)
@@ -145,14 +145,14 @@ def _first_failure(pods: Iterable[View], code: int | None) -> View | None:
         message = _decode(state)
         return state.get("finishedAt") or "", message is not None and message.reason == "Terminated"
 
-    failed = (s for s in _terminated(pods) if s.get("exitCode") and code in (None, s["exitCode"]))
+    failed = (s for s in _exit_states(pods) if s.get("exitCode") and code in (None, s["exitCode"]))
     return min(failed, key=order, default=None)
 
 
 def _read_kubelet_failure(pods: Sequence[View], role: Role) -> TaskResult | None:
     """Why a kubelet rejected or lost a pod, or evicted it for exceeding its storage limit."""
     for pod in pods:
-        status, ended = pod.get("status") or {}, _terminated([pod])
+        status, ended = pod.get("status") or {}, _exit_states([pod])
         if status.get("phase") != "Failed":
             continue
         evicted = status.get("reason") == "Evicted"  # an evicted pod may have no ended containers
@@ -187,7 +187,7 @@ def _state(container: View, name: str) -> View:
     return (container.get("state") or {}).get(name) or {}
 
 
-def _terminated(pods: Iterable[View]) -> list[View]:
+def _exit_states(pods: Iterable[View]) -> list[View]:
     return [state for pod in pods for c in _containers(pod) if (state := _state(c, "terminated"))]
 
 

@@ -109,12 +109,12 @@ def _folder_fields(training: Training, rounds: Iterable[FederatedRound]) -> dict
     return {"folders": names, "prepared_generation": training.generation}
 
 
-def _published(rounds: Rounds) -> list[FederatedRound]:
+def _published_rounds(rounds: Rounds) -> list[FederatedRound]:
     return [r for _, r in sorted(rounds.items()) if r.status.global_model is not None]
 
 
 def _newest_model(training: Training, rounds: Rounds) -> GlobalModel | None:
-    published = _published(rounds)
+    published = _published_rounds(rounds)
     return published[-1].status.global_model if published else training.status.global_model
 
 
@@ -130,7 +130,7 @@ def _metric_fields(training: Training, rounds: Rounds) -> dict[str, object]:
     kept = early_stopping.rank_best(training, rounds)
     found: dict[str, object] = {"best": best, "since_best": since_best, "kept": kept}
     found["baselines"] = baselines.compare(training, rounds)
-    evaluated = [r for r in _published(rounds) if r.status.metrics and r.spec.round > 0]
+    evaluated = [r for r in _published_rounds(rounds) if r.status.metrics and r.spec.round > 0]
     # A round that was deleted and recreated has no metrics, so keep those in the status.
     if evaluated and evaluated[-1].spec.round >= (training.status.evaluated_round or 0):
         found["evaluated_round"] = evaluated[-1].spec.round

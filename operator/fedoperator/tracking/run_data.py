@@ -114,21 +114,21 @@ def build_step(training: Training, record: FederatedRound) -> Step:
 
 def _values(training: Training, record: FederatedRound) -> Iterator[tuple[str, float]]:
     status, spec = record.status, training.spec
-    yield from _prefixed("global", status.metrics)
-    yield from _prefixed("worst", {name: s.worst.value for name, s in status.spread.items()})
-    yield from _prefixed("best", {name: s.best.value for name, s in status.spread.items()})
+    yield from _add_prefix("global", status.metrics)
+    yield from _add_prefix("worst", {name: s.worst.value for name, s in status.spread.items()})
+    yield from _add_prefix("best", {name: s.best.value for name, s in status.spread.items()})
     accepted = [p for p in status.participants if p.state == "Accepted"]
     reported = {name for p in accepted for name in p.metrics}
     trained = {name: status.training_metric(name) for name in reported}
-    yield from _prefixed("train", {name: v for name, v in trained.items() if v is not None})
+    yield from _add_prefix("train", {name: v for name, v in trained.items() if v is not None})
     if len(spec.participants) <= MAX_PARTICIPANTS:
         for p in status.participants:
             yield from _participant_values(p)
         for e in status.evaluation:
-            yield from _prefixed(f"evaluation/{e.name}", e.metrics)
+            yield from _add_prefix(f"evaluation/{e.name}", e.metrics)
     for name, tuned in status.personalized.items():
         ends = {"worst": tuned.worst.value, "best": tuned.best.value}
-        yield from _prefixed(
+        yield from _add_prefix(
             f"personalized/{name}", {"before": tuned.before, "after": tuned.after, **ends}
         )
     if status.measured is not None:
@@ -143,7 +143,9 @@ def _values(training: Training, record: FederatedRound) -> Iterator[tuple[str, f
     if (seconds := seconds_between(status.started_at, status.published_at)) is not None:
         yield "round/seconds", seconds
     states = Counter(p.state for p in status.participants)
-    yield from _prefixed("round", {state.lower(): float(states[state]) for state in round_api.LOST})
+    yield from _add_prefix(
+        "round", {state.lower(): float(states[state]) for state in round_api.LOST}
+    )
     yield "round/accepted", float(len(accepted))
     yield "round/samples", float(sum(p.samples or 0 for p in accepted))
     yield "round/failures", float(sum(p.failures for p in status.participants))
@@ -155,7 +157,7 @@ def _values(training: Training, record: FederatedRound) -> Iterator[tuple[str, f
 
 
 def _participant_values(p: TaskStatus) -> Iterator[tuple[str, float]]:
-    yield from _prefixed(f"participant/{p.name}", p.metrics)
+    yield from _add_prefix(f"participant/{p.name}", p.metrics)
     yield f"accepted/{p.name}", float(p.state == "Accepted")
     for name in ("samples", "weight", "seconds", "epsilon"):
         value = getattr(p, name)
@@ -163,7 +165,7 @@ def _participant_values(p: TaskStatus) -> Iterator[tuple[str, float]]:
             yield f"{name}/{p.name}", float(value)
 
 
-def _prefixed(subject: str, values: Mapping[str, float]) -> Iterator[tuple[str, float]]:
+def _add_prefix(subject: str, values: Mapping[str, float]) -> Iterator[tuple[str, float]]:
     for name, value in sorted(values.items()):
         yield f"{subject}/{name}", value
 

@@ -1,6 +1,6 @@
 """Checks pods by the Pod Security Standard *restricted* (kubernetes.io/docs/concepts/security).
 
-`test_restricted` compares the checks of this module with the API server's own admission.
+`test_pod_security` compares the checks of this module with the API server's own admission.
 """
 
 from collections.abc import Iterator

@@ -1,6 +1,6 @@
 """Ends TLS for a gateway, and passes all connections on, as an ingress controller does.
 
-    python entrance.py SOCKET CERTIFICATE KEY HOST PORT
+    python tls_proxy.py SOCKET CERTIFICATE KEY HOST PORT
 
 SOCKET: the file descriptor of the listening socket. HOST and PORT: the gateway's address.
 """

@@ -44,7 +44,7 @@ def facts_of(
     slots: Mapping[str, Array] | None = None,
     lengths: Sequence[float] | None = None,
 ) -> UpdateStats:
-    """The `Facts` about a round's updates, which the aggregator measures.
+    """The `UpdateStats` about a round's updates, which the aggregator measures.
 
     samples, lengths: equal for all participants by default. slots: the tensors that the strategy
     keeps between rounds; by default, their initial values.

@@ -1,6 +1,6 @@
 """Compiles kernel.c, which sums updates, into a shared library.
 
-    python3 compiling.py        # write libkernel.so next to this file, with $CC or cc
+    python3 kernel_build.py     # write libkernel.so next to this file, with $CC or cc
 
 It needs only the standard library, because hatch_build.py and the Dockerfile run it without numpy.
 """

@@ -39,8 +39,8 @@ def trace_lineage(folder: Path, roster: Roster) -> Iterator[LineageStep]:
 
     Round numbers may have gaps, because an abandoned round leaves no model.
 
-    folder: the model's folder, global/<round>/<n>. Raises Broken if a manifest is missing, changed
-    or not signed, and OSError if a file cannot be read.
+    folder: the model's folder, global/<round>/<n>. Raises LineageError if a manifest is missing,
+    changed or not signed, and OSError if a file cannot be read.
     """
     models = folder.absolute().parent.parent
     files = _list_manifests(models)

@@ -126,12 +126,12 @@ class TensorCorrection(Correction):
         return (args[0],), {**kwargs, "closure": self._wrap_closure(closure, optimizer)}
 
     def _wrap_closure(self, closure: Callable[[], Any], optimizer: Any) -> Callable[[], Any]:
-        def corrected() -> Any:
+        def corrected_closure() -> Any:
             loss = closure()
             self._add_to_gradients(optimizer)
             return loss
 
-        return corrected
+        return corrected_closure
 
     def _count_step(self, optimizer: Any) -> None:
         if not self._traits.counts_steps:

@@ -66,11 +66,11 @@ def calibrate_noise(
     Raises ValueError if no noise in `NOISE_LEVELS` suffices.
     """
 
-    def saved(thousandths: int) -> float:
+    def negative_epsilon(thousandths: int) -> float:
         return -_epsilon([*spent, (thousandths / 1000, rate, steps)], delta)
 
     # More noise gives a lower epsilon, so a binary search finds the least sufficient noise.
-    index = bisect.bisect_left(NOISE_LEVELS, -epsilon, key=saved)
+    index = bisect.bisect_left(NOISE_LEVELS, -epsilon, key=negative_epsilon)
     if index == len(NOISE_LEVELS):
         message = f"epsilon {epsilon:g} at delta {delta:g} is too small for {steps} steps"
         raise ValueError(f"{message}; raise epsilon, or train fewer rounds or epochs")

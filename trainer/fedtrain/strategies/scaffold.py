@@ -20,9 +20,9 @@ class Scaffold(Strategy):
     S is the set of accepted participants, and N the number of all participants. A participant's own
     steps are y ← y − η (g − c_i + c), see `fedtrain.participant.scaffold`. In option II a control
     variate changes by c_i⁺ − c_i = −c − d_i / (K_i η). The server computes c_i⁺ − c_i itself, so
-    participants send only their updates d_i. `Facts.lengths` holds K_i η for each participant. As
-    in the paper, sample weights do not count: with weights, the corrections c − c_i would not sum
-    to zero.
+    participants send only their updates d_i. `UpdateStats.lengths` holds K_i η for each
+    participant. As in the paper, sample weights do not count: with weights, the corrections c − c_i
+    would not sum to zero.
     """
 
     name: ClassVar[str] = "SCAFFOLD"

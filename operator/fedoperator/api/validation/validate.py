@@ -179,7 +179,7 @@ def _coerce_integers(value: Any, schema: openapi.Schema) -> Any:
     if isinstance(value, dict):
         properties, others = schema.get("properties", {}), schema.get("additionalProperties")
         known = ((key, child, properties.get(key, others)) for key, child in value.items())
-        return {key: _coerce_integers(v, of) if of else v for key, v, of in known}
+        return {key: _coerce_integers(v, sub) if sub else v for key, v, sub in known}
     if isinstance(value, list) and "items" in schema:
         return [_coerce_integers(item, schema["items"]) for item in value]
     whole = schema.get("type") == "integer" or schema.get("x-kubernetes-int-or-string")

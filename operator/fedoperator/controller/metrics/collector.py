@@ -187,8 +187,8 @@ def _aggregator_stats_samples(measured: AggregationStats, accepted: int) -> Iter
     if accepted:
         yield "aggregation_update_bytes", (), measured.bytes / accepted
     for name, found in (("norm", measured.norms), ("cosine", measured.cosines)):
-        for of in Range.model_fields if found is not None else ():
-            yield f"aggregation_update_{name}", (of,), getattr(found, of)
+        for stat in Range.model_fields if found is not None else ():
+            yield f"aggregation_update_{name}", (stat,), getattr(found, stat)
     if measured.exchange_free is not None:
         yield "exchange_free_bytes", (), measured.exchange_free
     if measured.exchange_size is not None:

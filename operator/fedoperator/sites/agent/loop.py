@@ -266,7 +266,7 @@ class Agent:
     def _fetch_model(self, offer: Offer, files: Mapping[str, int]) -> None:
         """Download the global model, unless another task is already doing so."""
 
-        def fetched(_: None) -> None:
+        def on_fetched(_: None) -> None:
             self.problems.pop(offer.id, None)
             self.fetched |= waiting
 
@@ -277,14 +277,16 @@ class Agent:
             size = format_bytes(sum(files.values()))
             what = "the list of updates" if offer.task.role is Role.OPEN else "the global model"
             self.terminal.log(f"{format_title(offer)} is downloading {what} ({size})")
-            self._track_request(name, self.transfers.fetch_model(offer, files), fetched, offer.id)
+            self._track_request(
+                name, self.transfers.fetch_model(offer, files), on_fetched, offer.id
+            )
 
     def _ensure_base_model(self, offer: Offer, files: Mapping[str, int]) -> None:
         """Verify or download the base model, unless another task is already doing so."""
         base, title = offer.base, format_title(offer)
         assert base is not None
 
-        def provided(stats: base_models.FileStats | None) -> None:
+        def on_provided(stats: base_models.FileStats | None) -> None:
             self.problems.pop(offer.id, None)
             if stats is None:
                 self.terminal.log(f"{title} removed a damaged copy of {base.hub}")
@@ -296,11 +298,13 @@ class Agent:
             return
         if (self.folder.root / name).exists():
             self.terminal.log(f"{title} is verifying the cached base model {base.hub}")
-            self._track_request(name, self.transfers.verify_base(base), provided, offer.id)
+            self._track_request(name, self.transfers.verify_base(base), on_provided, offer.id)
         else:
             size = format_bytes(base.size)
             self.terminal.log(f"{title} is downloading the base model {base.hub} ({size})")
-            self._track_request(name, self.transfers.fetch_base(offer, files), provided, offer.id)
+            self._track_request(
+                name, self.transfers.fetch_base(offer, files), on_provided, offer.id
+            )
 
     def _upload_output(self, offer: Offer, spec: ConsentSpec) -> None:
         """Record the upload in the consent's status, and only then start it."""
@@ -333,14 +337,14 @@ class Agent:
     def _prompt_owner(self, offer: Offer) -> None:
         """Ask the data owner on the terminal, and hold back other output until they answer."""
 
-        def answered(_: None) -> None:
+        def on_answered(_: None) -> None:
             self.terminal.release()
             self.requests.delay(_QUESTION, POLL_INTERVAL)
 
         if self.terminal.is_interactive and self.requests.can_start(_QUESTION):
             self.terminal.hold()
             question = self.client.run_in_thread(functools.partial(self.consents.prompt, offer))
-            self._track_request(_QUESTION, question, answered)
+            self._track_request(_QUESTION, question, on_answered)
 
     def _log(self, text: str) -> None:
         self.terminal.log(escape.line(text))

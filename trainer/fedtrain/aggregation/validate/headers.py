@@ -186,7 +186,7 @@ def open_folder(root: Path, relative: str) -> int:
     """Open a folder under `root` and return its descriptor; no part of the path may be a link.
 
     A participant writes its own folder, and could place links in it that lead to another
-    participant's folder. Raises UnsoundUpdate if the folder is missing (ReceiptMissing) or may not
+    participant's folder. Raises InvalidUpdate if the folder is missing (ReceiptMissing) or may not
     be read (FileForbidden), and OSError if the exchange volume fails.
     """
     flags = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC

@@ -36,7 +36,7 @@ class InvalidUpdate(ValueError):
 def check_and_sum_squares(piece: Array, name: str, running: float) -> float:
     """Check flat fp32 values of an update, and return `running` plus the sum of their squares.
 
-    Raises UnsoundUpdate if a value is not finite (NotFinite) or too large (TooLarge). The caller of
+    Raises InvalidUpdate if a value is not finite (NotFinite) or too large (TooLarge). The caller of
     `check_and_sum_squares` must disable numpy's warnings about overflows.
     """
     whole = piece.size // ROW * ROW

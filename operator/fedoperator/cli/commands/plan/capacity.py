@@ -209,7 +209,7 @@ def read_cluster(server: "KubeClient") -> ClusterCapacity:
 
     remarks: list[str] = []
 
-    def listed(path: str, what: str) -> list[dict[str, Any]] | None:
+    def try_list(path: str, what: str) -> list[dict[str, Any]] | None:
         try:
             return server.list(path)
         except ApiError as error:
@@ -218,13 +218,13 @@ def read_cluster(server: "KubeClient") -> ClusterCapacity:
             remarks.append(f"no permission to list {what}; skipping this check")
             return None
 
-    nodes = listed("/api/v1/nodes", "nodes")
-    claims = listed(server.core_path("persistentvolumeclaims"), "claims")
-    classes = listed("/apis/storage.k8s.io/v1/storageclasses", "storage classes")
-    quotas = listed(server.core_path("resourcequotas"), "quotas")
-    ranges = listed(server.core_path("limitranges"), "limit ranges")
-    priorities = listed("/apis/scheduling.k8s.io/v1/priorityclasses", "priority classes")
-    runtimes = listed("/apis/node.k8s.io/v1/runtimeclasses", "runtime classes")
+    nodes = try_list("/api/v1/nodes", "nodes")
+    claims = try_list(server.core_path("persistentvolumeclaims"), "claims")
+    classes = try_list("/apis/storage.k8s.io/v1/storageclasses", "storage classes")
+    quotas = try_list(server.core_path("resourcequotas"), "quotas")
+    ranges = try_list(server.core_path("limitranges"), "limit ranges")
+    priorities = try_list("/apis/scheduling.k8s.io/v1/priorityclasses", "priority classes")
+    runtimes = try_list("/apis/node.k8s.io/v1/runtimeclasses", "runtime classes")
     return ClusterCapacity(
         nodes=None
         if nodes is None

@@ -133,7 +133,7 @@ def _limit(options: argparse.Namespace) -> int:
 
 
 def _allow(options: argparse.Namespace) -> int:
-    def allowed(known: Ledger) -> Ledger:
+    def add_allowance(known: Ledger) -> Ledger:
         return known.with_unbounded(options.uid, allowed=True)
 
     with _as_usage_errors():
@@ -142,7 +142,7 @@ def _allow(options: argparse.Namespace) -> int:
             raise UsageError(
                 f"the ledger in {options.folder} has no limit, so no exemption is needed"
             )
-        ledger.update(folder, allowed)
+        ledger.update(folder, add_allowance)
     print(
         f"Training {options.uid} may now run without a budget; there is no bound on what it "
         "reveals."
@@ -151,7 +151,7 @@ def _allow(options: argparse.Namespace) -> int:
 
 
 def _recover(options: argparse.Namespace) -> int:
-    def recovered(known: Ledger) -> Ledger:
+    def recover_entries(known: Ledger) -> Ledger:
         lines = known.lines_of(options.uid)
         if not lines:
             message = f"the ledger in {options.folder} has no round of the training {options.uid}"
@@ -164,7 +164,7 @@ def _recover(options: argparse.Namespace) -> int:
         return dataclasses.replace(known, lines=(*known.lines, *missing))
 
     with _as_usage_errors():
-        known = ledger.update(ledger_check.resolve_existing(options.folder), recovered)
+        known = ledger.update(ledger_check.resolve_existing(options.folder), recover_entries)
     print("\n".join(_summarize(known)))
     return 0
 

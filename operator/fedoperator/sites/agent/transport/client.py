@@ -102,7 +102,7 @@ class GatewayClient:
             "body": body if isinstance(body, bytes | None) else self._until_cancelled(body),
         }
 
-        def paced() -> T:
+        def send_in_turn() -> T:
             began = self.pacer.wait_for_turn()
             if self._stopped:
                 raise RequestCancelled
@@ -117,7 +117,7 @@ class GatewayClient:
             self.pacer.record_response()
             return answer
 
-        return self.run_in_thread(paced)
+        return self.run_in_thread(send_in_turn)
 
     def run_in_thread(self, function: Callable[[], T]) -> Future[T]:
         """Run a function in a thread. `stop` cancels the future, but not the thread."""
