@@ -80,7 +80,7 @@ def test_a_reader_finds_the_figures_of_the_status_and_chooses_rounds(
         assert lineage == [r["status"]["globalModel"]["digest"] for r in records]
 
         page.select_option("#chosen", "2")
-        assert "2 of 3 accepted" in page.locator("#told").inner_text()
+        assert "2 of 3 accepted" in page.locator("#round-summary").inner_text()
         by_name = {row[0]: row for row in cells(page, "table-round")}
         second = {p["name"]: p for p in records[2]["status"]["participants"]}
         assert by_name["c"][1:3] == ["Failed", "ScriptFailed"]

@@ -52,7 +52,7 @@ def test_the_term_of_a_bf16_module_is_summed_in_fp32() -> None:
     proximal = create_weights(model).proximal(2.0)
     with torch.no_grad():
         model.weight.zero_()
-    begun = proximal._begin[0].double()
+    begun = proximal._anchors[0].double()
     assert proximal.term().dtype == torch.float32
     assert proximal.term().item() == pytest.approx(begun.square().sum().item(), rel=1e-3)
 
@@ -60,10 +60,10 @@ def test_the_term_of_a_bf16_module_is_summed_in_fp32() -> None:
 def test_without_mu_nothing_is_copied_and_the_term_is_zero() -> None:
     module, arrays = create_weights(nn.Linear(2, 2)), {"w": np.ones(3), "n": np.array([1])}
     proximal = module.proximal(0.0)
-    assert (proximal.term().item(), proximal._begin) == (0, [])
+    assert (proximal.term().item(), proximal._anchors) == (0, [])
     plain = create_weights(arrays).proximal(0.0)
     assert plain.gradients()["w"].tolist() == [0, 0, 0]
-    assert plain._begin == {}
+    assert plain._anchors == {}
 
 
 def test_gradients_for_arrays_are_returned_by_name() -> None:

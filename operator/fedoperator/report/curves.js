@@ -74,9 +74,9 @@ function drawCurve(figure) {
   labels(svg, shown, right + 4, 8, bottom);
   const cursor = put(svg, "line", { y1: 4, y2: bottom, class: "chosen" });
   const nearest = (px) => rounds.reduce((best, r, n) => (Math.abs(x(r) - px) < Math.abs(x(rounds[best]) - px) ? n : best), 0);
-  point(svg, (px, py) => told(curve, nearest(px), close(lines, nearest(px), py)));
+  point(svg, (px, py) => tooltipLines(curve, nearest(px), close(lines, nearest(px), py)));
   svg.addEventListener("click", (event) => choose(rounds[nearest(event.clientX - svg.getBoundingClientRect().left)]));
-  walk(svg, (n) => told(curve, n, -1), (n) => x(rounds[n]));
+  walk(svg, (n) => tooltipLines(curve, n, -1), (n) => x(rounds[n]));
   figure.follow = (round) => {
     const shownHere = rounds.includes(round);
     cursor.style.display = shownHere ? "" : "none";
@@ -95,7 +95,7 @@ function close(lines, n, py) {
   return best;
 }
 
-function told(curve, n, marked) {
+function tooltipLines(curve, n, marked) {
   const lines = [`round ${found.trained[n]}`];
   if (curve.centre[n] !== null) lines.push(`${curve.centreName}: ${curve.centre[n]}`);
   if (marked >= 0) lines.push(`${curve.own[marked][0]}: ${curve.own[marked][1][n]}`);
@@ -126,6 +126,6 @@ function walk(svg, lines, place) {
     const n = Math.min(rounds.length - 1, Math.max(0, here + step));
     choose(rounds[n]);
     const box = svg.getBoundingClientRect();
-    tell(box.left + place(n), box.top + 20, lines(n));
+    showTooltip(box.left + place(n), box.top + 20, lines(n));
   });
 }

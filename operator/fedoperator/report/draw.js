@@ -60,7 +60,7 @@ function path(points) {
 const tip = document.getElementById("tip");
 
 /** Shows lines in the tooltip beside a point of the window, and keeps it within the window. */
-function tell(x, y, lines) {
+function showTooltip(x, y, lines) {
   tip.textContent = lines.join("\n");
   tip.hidden = false;
   const { width, height } = tip.getBoundingClientRect();
@@ -69,17 +69,17 @@ function tell(x, y, lines) {
   tip.style.top = `${Math.max(4, Math.min(y + 14, innerHeight - height - 4))}px`;
 }
 
-const hush = () => { tip.hidden = true; };
+const hideTooltip = () => { tip.hidden = true; };
 
 /** Shows a tooltip under the pointer. lines(x, y) gives its text, or nothing, in units of the drawing. */
 function point(svg, lines) {
   svg.addEventListener("pointermove", (event) => {
     const box = svg.getBoundingClientRect();
-    const told = lines(event.clientX - box.left, event.clientY - box.top);
-    if (told) tell(event.clientX, event.clientY, told); else hush();
+    const text = lines(event.clientX - box.left, event.clientY - box.top);
+    if (text) showTooltip(event.clientX, event.clientY, text); else hideTooltip();
   });
-  svg.addEventListener("pointerleave", hush);
-  svg.addEventListener("blur", hush);
+  svg.addEventListener("pointerleave", hideTooltip);
+  svg.addEventListener("blur", hideTooltip);
 }
 
 /** Adds an entry to a legend: a small drawing and words. */

@@ -52,7 +52,7 @@ function drawTiming() {
     const n = Math.min(rounds.length - 1, Math.max(0, rounds.findIndex((r) => r.round === chosen()) + move));
     choose(rounds[n].round);
     const box = svg.getBoundingClientRect();
-    tell(box.left + width / 2, box.top + n * step, lines(rounds[n]));
+    showTooltip(box.left + width / 2, box.top + n * step, lines(rounds[n]));
   });
   figure.follow = (round) => {
     const n = rounds.findIndex((r) => r.round === round);

@@ -57,7 +57,7 @@ if (found.rounds.length) {
   document.getElementById("earlier").addEventListener("click", () => move(-1));
   document.getElementById("later").addEventListener("click", () => move(1));
   for (const input of document.querySelectorAll("[name=clock]")) input.addEventListener("change", () => { drawTiming(); choose(chosen()); });
-  document.addEventListener("keydown", (event) => { if (event.key === "Escape") hush(); });
+  document.addEventListener("keydown", (event) => { if (event.key === "Escape") hideTooltip(); });
   draw();
   drawStrips();
   let width = innerWidth, waiting = 0;

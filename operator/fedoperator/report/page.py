@@ -89,7 +89,7 @@ published. Evaluating overlaps the next round. Click a round to see its details 
 _ROUND = """<div class="chooser"><button type="button" id="earlier" aria-label="Previous round">
 &larr;</button> <label>Round <select id="chosen"></select></label>
 <button type="button" id="later" aria-label="Next round">&rarr;</button>
-<span id="told"></span></div>
+<span id="round-summary"></span></div>
 <figure id="contributions"><figcaption><p>Each bar starts when all of the attempt's pods were
 ready and shows the training time measured by the process, excluding startup.</p></figcaption>
 <div class="legend"></div><div class="plot"></div></figure>

@@ -45,14 +45,14 @@ function writeRound(round, undrawn) {
   const measured = keys(([, e]) => Object.keys((e && e.metrics) || {}));
   const inspected = ["norm", "cosine", "epsilon"].filter((key) => listed.some(([p]) => p && p[key] !== undefined));
   const numeric = (words) => ({ exact: words });
-  const why = listed.some(([p, e]) => (p || e).reason), said = listed.some(([p, e]) => (p || e).message);
+  const why = listed.some(([p, e]) => (p || e).reason), hasMessages = listed.some(([p, e]) => (p || e).message);
   const only = (wanted, cell) => (wanted ? [cell] : []);
   const caption = table.createCaption();
   caption.textContent = `Contributions to round ${round.round}`;
   addRow(table.createTHead(), [
     "participant", "state", ...only(why, "reason"), ...["attempt", "samples", "weight", "seconds"].map(numeric),
     ...trained.map((m) => numeric(`${m}, training`)), ...measured.map((m) => numeric(`${m}, model`)),
-    ...inspected.map(numeric), ...only(said, "message"), "digest",
+    ...inspected.map(numeric), ...only(hasMessages, "message"), "digest",
   ], true);
   const body = table.createTBody();
   for (const [p, e] of listed) {
@@ -62,16 +62,16 @@ function writeRound(round, undrawn) {
     const row = addRow(body, [
       w.name, p ? w.state : `${w.state} (evaluation)`, ...only(why, w.reason), { exact: w.attempt }, { exact: p ? w.samples : undefined },
       { exact: w.weight }, { exact: w.seconds }, ...trained.map((m) => of(p, m)), ...measured.map((m) => of(e, m)),
-      ...inspected.map((key) => ({ exact: w[key] })), ...only(said, w.message), w.digest ? { code: w.digest } : "",
+      ...inspected.map((key) => ({ exact: w[key] })), ...only(hasMessages, w.message), w.digest ? { code: w.digest } : "",
     ]);
-    if (w.message) row.children[row.children.length - 2].className = "said";
+    if (w.message) row.children[row.children.length - 2].className = "message";
     if (["Failed", "Late", "Rejected", "Dropped"].includes(w.state)) row.children[1].className = "failed";
   }
   const left = [];
   if (round.leftOut) left.push(`${round.leftOut} of ${round.invited} participants are not shown; they were accepted and faster than these.`);
   if (undrawn > 0) left.push(`${undrawn} of these rows are not drawn above.`);
   document.getElementById("round-note").textContent = left.join(" ");
-  document.getElementById("told").textContent = round.invited
+  document.getElementById("round-summary").textContent = round.invited
     ? `${round.phase}, ${round.accepted} of ${round.invited} accepted` : round.phase;
 }
 
@@ -99,8 +99,8 @@ function drawStrips() {
       if (SHAPES[letter]) paths[letter] = (paths[letter] || "") + SHAPES[letter](n * pitch, 0, pitch - gap);
     });
     for (const [letter, d] of Object.entries(paths)) put(svg, "path", { d, class: letter });
-    const said = Object.entries(totals).map(([letter, n]) => `${n} ${found.words[letter]}`).join(", ");
-    svg.setAttribute("aria-label", `${name}: ${said}`);
+    const summary = Object.entries(totals).map(([letter, n]) => `${n} ${found.words[letter]}`).join(", ");
+    svg.setAttribute("aria-label", `${name}: ${summary}`);
     place.replaceChildren(svg);
     const at = (px) => Math.min(count - 1, Math.max(0, Math.floor(px / pitch)));
     point(svg, (px) => [name, `round ${found.trained[at(px)]}: ${found.words[strip[at(px)]]}`]);
