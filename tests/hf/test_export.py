@@ -137,7 +137,7 @@ def test_a_failed_export_prints_one_line(a_training, tmp_path, capsys, prepare, 
         ({"config.json": b"{}"}, "holds a bytes; use its text"),
         ({"config.json": "\ud800"}, "text that UTF-8 cannot encode"),
         ({f"{n}.json": "" for n in range(33)}, "33 are too many"),
-        ({"a.json": "x" * (40 << 20), "b.json": "x" * (40 << 20)}, "bytes are too much"),
+        ({"a.json": "x" * (40 << 20), "b.json": "x" * (40 << 20)}, "bytes are too many"),
     ],
 )
 def test_files_that_may_not_be_published_are_refused(a_training, files, says):

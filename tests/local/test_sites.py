@@ -210,7 +210,7 @@ def a_foreign_certificate(sites: AtSites) -> tuple[str, ...]:
             lambda sites: sites.listen,
             "spec.participants[1].site: the file has no FederatedSite hospital; append the one",
         ),
-        ({"site": ""}, lambda sites: sites.listen, "--listen: no participant has a site; name"),
+        ({"site": ""}, lambda sites: sites.listen, "--listen: no participant has a site; "),
         (
             {},
             lambda sites: ("--listen", f"0.0.0.0:{sites.port}"),

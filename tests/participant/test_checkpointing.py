@@ -185,7 +185,7 @@ import torch.distributed as dist
 from torch import nn
 from torch.distributed.fsdp import fully_shard
 from fedtrain.participant.checkpointing import Checkpointer
-from fedtrain.distributed import collective
+from fedtrain.distributed import collective, error_sync
 from fedtrain.contract import decode_task
 
 if os.environ["SHARD"] == "1":
@@ -196,7 +196,7 @@ if os.environ["SHARD"] == "1":
     fully_shard(model, mesh=dist.init_device_mesh("cpu", (int(os.environ["WORLD_SIZE"]),)))
 optimizer = torch.optim.AdamW(model.parameters(), lr=0.1)
 task, ranks = decode_task(os.environ["FEDTRAIN_TASK"]), collective.join(torch_model=True)
-checkpointer = Checkpointer(task, model, ranks)
+checkpointer = Checkpointer(task, model, error_sync.SyncedRanks(ranks))
 progress = checkpointer.resume(2, {"optimizer": optimizer})
 if not progress:
     for step in (1, 2):

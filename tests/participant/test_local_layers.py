@@ -241,7 +241,7 @@ def test_kept_tensors_come_back_bit_for_bit(
     LocalTensors(create_weights(before), names, "layers.safetensors").write(folder)
 
     class Kept:
-        def tensors(self, file: str) -> Any:
+        def open_tensors(self, file: str) -> Any:
             from fedtrain.files.tensorfile import TensorFile
 
             return TensorFile.open(folder / file)
@@ -313,7 +313,7 @@ def test_a_mask_that_an_earlier_version_kept_is_passed_over(tmp_path: Path) -> N
         file.write("mask", 0, np.full(2, -np.inf, np.float32))
 
     class Kept:
-        def tensors(self, name: str) -> Any:
+        def open_tensors(self, name: str) -> Any:
             return TensorFile.open(tmp_path / name)
 
         def read(self, file: Any, name: str, start: int, stop: int) -> Array:

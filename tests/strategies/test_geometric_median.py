@@ -39,19 +39,19 @@ def total_distance(deltas: Array, weights: Array, v: Array) -> float:
     seed=SEEDS,
     samples=st.lists(st.integers(1, 1000), min_size=1, max_size=12),
     iterations=st.integers(1, 20),
-    epsilon=st.sampled_from([1e-6, 0.1, 3.0]),
+    epsilon=st.sampled_from([1e-6, 0.025, 0.75]),
 )
 def test_it_takes_the_same_steps_as_in_coordinates(
     seed: int, samples: list[int], iterations: int, epsilon: float
 ) -> None:
-    deltas = updates(seed, len(samples))
+    deltas = updates(seed, len(samples)) / 4  # so that some distances are below epsilon
     weights = np.array(samples) / sum(samples)
     document = {"name": "GeometricMedian", "iterations": iterations, "epsilon": epsilon}
     expected = naive.weiszfeld(
         deltas, weights, start(deltas, weights, epsilon), epsilon, iterations
     )
     result = reduce_by(document, deltas, samples=samples)
-    assert np.allclose(result, expected, rtol=1e-5, atol=2e-6)
+    assert np.allclose(result, expected, rtol=1e-5, atol=5e-7)
 
 
 @settings(deadline=None, max_examples=10)

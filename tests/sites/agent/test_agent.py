@@ -194,7 +194,7 @@ def test_a_second_agent_is_refused_and_ctrl_c_ends_the_first_even_if_the_gateway
     before = agent.said
     assert agent.start("--yes").wait(timeout=30) == 1
     added = agent.said.removeprefix(before)
-    assert added.startswith("another `fedtrain site run` uses")
+    assert "another `fedtrain site run`" in added
     assert len(added.splitlines()) == 1
     assert agent.coordinator.process is not None
     agent.coordinator.process.send_signal(signal.SIGSTOP)

@@ -151,7 +151,9 @@ def test_an_upload_stops_while_its_key_is_unknown(coordinator: Coordinator, tmp_
     coordinator.know(forget=update.site)
     coordinator.start()
     with pytest.raises(KeyRefused):
-        client.request("GET", "offers")
+        update.client().request("GET", "offers")  # `client` would queue behind its upload
+    failures = client.pacer._failures
+    until(lambda: client.pacer._failures > failures)
     assert not sending.done()
     coordinator.know()
     update.arrived(sending)
