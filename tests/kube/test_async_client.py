@@ -404,7 +404,7 @@ async def test_a_network_policy_with_another_owner_stops_the_training(harness):
 @apiserver
 async def test_only_ranges_of_addresses_are_egress(harness):
     for cidr in ("10.20.0.1/16", "example.com", "10.0.0.1"):
-        with pytest.raises(errors.RequestRejected, match="not a range of addresses"):
+        with pytest.raises(errors.RequestRejected, match="not a CIDR range"):
             await harness.apply(a_training(network={"egress": [{"cidr": cidr}]}))
 
 

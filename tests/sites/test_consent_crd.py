@@ -58,8 +58,8 @@ def test_a_consent_is_stored_and_shown_in_a_table(kubectl) -> None:
     ("change", "sentence"),
     [
         ({"refuse": "4f0c1d2e-0000"}, "allow and refuse are mutually exclusive"),
-        ({"give": {"env": {"FEDTRAIN_ROOT": "/"}}}, "fedtrain sets the variable itself"),
-        ({"give": {"env": {"1st": "x"}}}, "is not one of an environment variable"),
+        ({"give": {"env": {"FEDTRAIN_ROOT": "/"}}}, "reserved by fedtrain"),
+        ({"give": {"env": {"1st": "x"}}}, "name is invalid"),
         ({"give": {"trainer": {"command": ["sh"]}}}, 'unknown field "spec.give.trainer.command"'),
         ({"allow": {**SPEC["allow"], "image": "digits:latest"}}, "should match"),
     ],
