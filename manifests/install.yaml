@@ -4799,25 +4799,28 @@ spec:
                 type: object
                 default: {}
               compression:
-                description: How participants encode their updates for the aggregator; fp32 if left
-                  out.
+                description: How updates and the global model are encoded for transfer; in fp32 if
+                  left out.
                 properties:
                   codec:
-                    description: 'BFloat16: half the size of fp32. Int8: a quarter, as integers with
-                      one scale per block. TopK: only the largest values of each block; every participant
-                      needs a scratch volume. Int8 and TopK add the compression error of one update
-                      to a later one (error feedback).'
                     enum:
                     - BFloat16
                     - Int8
+                    - Int4
+                    - Int2
                     - TopK
                     type: string
+                    description: How participants encode their updates; in fp32 (4 bytes per weight)
+                      if left out. BFloat16 takes 2 bytes per weight, Int8 1.02, Int4 0.52 and Int2
+                      0.27, and TopK sends only the largest values of each block. All but BFloat16
+                      add the compression error of one update to the next (error feedback). Int4,
+                      Int2 and TopK need a scratch volume at every participant to store it.
                   block:
                     maximum: 65536
                     minimum: 64
                     type: integer
-                    description: Number of values that are encoded together. Int8 takes a power of
-                      two from 64 to 4096 (default 256), and TopK 1024 to 65536 (default 65536).
+                    description: Number of values that `codec` encodes together. Int8 takes a power
+                      of two from 64 to 4096 (default 256), and TopK 1024 to 65536 (default 65536).
                   fraction:
                     exclusiveMinimum: true
                     maximum: 1
@@ -4825,24 +4828,44 @@ spec:
                     description: 'TopK: share of the model''s values that a participant sends in an
                       update. Default: 0.01.'
                     minimum: 0
-                required:
-                - codec
+                  download:
+                    enum:
+                    - BFloat16
+                    - Int8
+                    - Int4
+                    - Int2
+                    type: string
+                    description: How the aggregator encodes each round's change of the global model.
+                      A site that has the previous model downloads only this patch, and rebuilds the
+                      new model bit for bit. What the encoding leaves out is added to the next round's
+                      change. If left out, sites download the whole model in fp32. Works with privacy
+                      budgets and sealed updates, but not with SCAFFOLD or the adapter aggregation
+                      Product.
                 type: object
                 x-kubernetes-validations:
+                - message: is empty; set codec, download, or both
+                  rule: has(self.codec) || has(self.download) || has(self.block) || has(self.fraction)
                 - fieldPath: .block
-                  message: is not a parameter of BFloat16, which has none; remove it
-                  rule: '!has(self.block) || self.codec != ''BFloat16'''
+                  message: is a parameter of codec, which is missing; remove it, or set codec
+                  rule: '!has(self.block) || has(self.codec)'
+                - fieldPath: .fraction
+                  message: is a parameter of codec, which is missing; remove it, or set codec
+                  rule: '!has(self.fraction) || has(self.codec)'
+                - fieldPath: .block
+                  messageExpression: '"is not a parameter of %s, which has none; remove it".format([self.codec])'
+                  rule: '!has(self.codec) || !has(self.block) || self.codec in [''Int8'', ''TopK'']'
                 - fieldPath: .fraction
                   messageExpression: '"is not a parameter of %s; remove it, or set codec to TopK".format([self.codec])'
-                  rule: '!has(self.fraction) || self.codec == ''TopK'''
+                  rule: '!has(self.codec) || !has(self.fraction) || self.codec == ''TopK'''
                 - fieldPath: .block
                   messageExpression: '"%s is not a block size of Int8; use a power of two from 64
                     to 4096".format([self.block])'
-                  rule: '!has(self.block) || self.codec != ''Int8'' || self.block in [64, 128, 256,
-                    512, 1024, 2048, 4096]'
+                  rule: '!has(self.codec) || !has(self.block) || self.codec != ''Int8'' || self.block
+                    in [64, 128, 256, 512, 1024, 2048, 4096]'
                 - fieldPath: .block
                   messageExpression: '"%s is not a block size of TopK; use 1024 to 65536".format([self.block])'
-                  rule: '!has(self.block) || self.codec != ''TopK'' || self.block >= 1024'
+                  rule: '!has(self.codec) || !has(self.block) || self.codec != ''TopK'' || self.block
+                    >= 1024'
               adapters:
                 description: How the aggregator combines LoRA adapters, whose layers each have two
                   factors, A and B.
@@ -5892,11 +5915,16 @@ spec:
                 remove it, or use the adapter aggregation FrozenA
               fieldPath: .strategy.normBound
             - rule: '!has(self.adapters) || self.adapters.aggregation != ''Product'' || !has(self.compression)
-                || self.compression.codec == ''BFloat16'''
+                || !has(self.compression.codec) || self.compression.codec == ''BFloat16'''
               messageExpression: '"%s does not work with the adapter aggregation Product, which changes
                 the basis of A and B every round: values from earlier updates (error feedback) no
                 longer fit; use BFloat16, or remove compression".format([self.compression.codec])'
               fieldPath: .compression.codec
+            - rule: '!has(self.adapters) || self.adapters.aggregation != ''Product'' || !has(self.compression)
+                || !has(self.compression.download)'
+              message: patches do not work with the adapter aggregation Product, which changes the
+                basis of A and B every round; remove it, or use the adapter aggregation FrozenA
+              fieldPath: .compression.download
             - rule: '!has(self.adapters) || self.adapters.aggregation != ''Product'' || self.aggregation.precision
                 != ''Exact'''
               message: Exact works only for sums, and the adapter aggregation Product also factorises
@@ -6052,15 +6080,15 @@ spec:
               message: Keep does not work with FedNova, which counts only this round's steps and not
                 the momentum of earlier rounds; use Reset
               fieldPath: .optimizerState
-            - rule: '!has(self.compression) || self.compression.codec == ''BFloat16'' || self.strategy.name
-                != ''FedNova'''
+            - rule: '!has(self.compression) || !has(self.compression.codec) || self.compression.codec
+                == ''BFloat16'' || self.strategy.name != ''FedNova'''
               messageExpression: '"%s adds values of earlier updates to this one (error feedback),
                 but FedNova normalises by this round''s steps alone; use BFloat16, or remove compression".format([self.compression.codec])'
               fieldPath: .compression.codec
-            - rule: '!has(self.compression) || self.compression.codec != ''TopK'' || self.participants.all(p,
-                has(p.scratch) || has(p.site))'
-              message: TopK stores the values that an update leaves out for later rounds (error feedback);
-                add a scratch volume to every participant, or use Int8
+            - rule: '!has(self.compression) || !has(self.compression.codec) || self.compression.codec
+                in [''BFloat16'', ''Int8''] || self.participants.all(p, has(p.scratch) || has(p.site))'
+              messageExpression: '"%s stores the values that an update leaves out for later rounds
+                (error feedback); add a scratch volume to every participant, or use Int8".format([self.compression.codec])'
               fieldPath: .compression.codec
             - rule: '!(has(self.evaluation) && has(self.evaluation.baselines) && ''Alone'' in self.evaluation.baselines)
                 || (self.evaluation.by == ''Participants'' && !has(self.evaluation.evaluator))'
@@ -6170,9 +6198,11 @@ spec:
                 3'
               message: key holders do not open a sum of fewer than 3 updates; use 3 or more
               fieldPath: .quorum.minimum
-            - rule: '!has(self.privacy) || !has(self.privacy.keyHolders) || !has(self.compression)'
-              message: sealed updates are masked, so they cannot be compressed; remove it
-              fieldPath: .compression
+            - rule: '!has(self.privacy) || !has(self.privacy.keyHolders) || !has(self.compression)
+                || !has(self.compression.codec)'
+              message: sealed updates are masked, so they cannot be compressed; remove it, and compress
+                only the download
+              fieldPath: .compression.codec
             - rule: '!has(self.privacy) || !has(self.privacy.keyHolders) || self.aggregation.shards
                 == 1'
               message: sealed updates are added by one process; use 1

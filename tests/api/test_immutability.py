@@ -252,6 +252,7 @@ COMPRESSIONS = (
     ({"codec": "Int8"}, {"codec": "Int8", "block": 512}),
     ({"codec": "Int8"}, None),
     (None, {"codec": "Int8"}),
+    ({"codec": "Int8"}, {"codec": "Int8", "download": "Int2"}),
 )
 
 

@@ -10,7 +10,17 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from fedtrain.files.codecs import BFloat16, Codec, Int8, TopK, create_codec, to_fp32, update_schema
+from fedtrain.files.codecs import (
+    BFloat16,
+    Codec,
+    Int2,
+    Int4,
+    Int8,
+    TopK,
+    create_codec,
+    to_fp32,
+    update_schema,
+)
 from fedtrain.files.layout import numpy_dtype
 from fedtrain.files.schema import Schema, TensorSpec
 
@@ -19,6 +29,8 @@ CODECS: list[Codec] = [
     Int8(64),
     Int8(),
     Int8(4096),
+    Int4(),
+    Int2(),
     TopK(0.01, 1024),
     TopK(0.07, 3000),
     TopK(1.0, 2048),

@@ -191,3 +191,14 @@ def test_a_shard_knows_which_one_it_is_from_kubernetes():
     workload = workloads_of(everything(aggregation={"shards": 2}))[Role.AGGREGATE]
     assert "JOB_COMPLETION_INDEX" not in environment_of(workload)
     assert INDEX_ANNOTATION == "batch.kubernetes.io/job-completion-index"
+
+
+def test_only_the_aggregator_learns_of_patches():
+    plain = workloads_of(everything())
+    patched = workloads_of(everything(compression={"download": "Int8"}))
+    task = patched[Role.AGGREGATE].task
+    assert (task.codec, task.download) == (None, {"name": "Int8", "block": 256})
+    assert decode_task(encode_task(task)) == task
+    assert "download" not in encode_task(plain[Role.AGGREGATE].task)
+    for role in plain.keys() - {Role.AGGREGATE}:
+        assert encode_task(patched[role].task) == encode_task(plain[role].task)

@@ -159,11 +159,19 @@ RULES = (
     ),
     _with_product(
         "compression.codec",
-        "!has(self.compression) || self.compression.codec == 'BFloat16'",
-        lambda spec: spec.compression is None or spec.compression.codec == "BFloat16",
+        "!has(self.compression) || !has(self.compression.codec) || "
+        "self.compression.codec == 'BFloat16'",
+        lambda spec: spec.compression is None or spec.compression.codec in (None, "BFloat16"),
         "{0} does not work with " + _PRODUCT + ": values from earlier updates (error feedback) no "
         "longer fit; use BFloat16, or remove compression",
         "self.compression.codec",
+    ),
+    _with_product(
+        "compression.download",
+        "!has(self.compression) || !has(self.compression.download)",
+        lambda spec: spec.download_codec is None,
+        "patches do not work with " + _PRODUCT + "; remove it, or use the adapter aggregation "
+        "FrozenA",
     ),
     _with_product(
         "aggregation.precision",

@@ -4,7 +4,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from fedoperator.api.base import Model, Rule
+from fedoperator.api.base import ConditionalRule, Model, Rule
 from fedoperator.api.trainer import Resources
 from fedtrain.contract import CodecSettings
 
@@ -31,60 +31,105 @@ class Aggregation(Model):
     limits."""
 
 
+_with_codec = ConditionalRule(
+    "!has(self.codec) || {}", lambda compression: compression.codec is None
+)
+
+
+def _needs_codec(field: str) -> Rule:
+    return Rule(
+        field=field,
+        cel=f"!has(self.{field}) || has(self.codec)",
+        check=lambda given: getattr(given, field) is None or given.codec is not None,
+        message="is a parameter of codec, which is missing; remove it, or set codec",
+    )
+
+
 class Compression(Model):
-    """How participants encode their updates for the aggregator; fp32 if left out."""
+    """How updates and the global model are encoded for transfer; in fp32 if left out."""
 
     rules = (
         Rule(
-            field="block",
-            cel="!has(self.block) || self.codec != 'BFloat16'",
-            check=lambda compression: compression.block is None or compression.codec != "BFloat16",
-            message="is not a parameter of BFloat16, which has none; remove it",
+            cel="has(self.codec) || has(self.download) || has(self.block) || has(self.fraction)",
+            check=lambda compression: bool(compression.to_dict()),
+            message="is empty; set codec, download, or both",
         ),
-        Rule(
-            field="fraction",
-            cel="!has(self.fraction) || self.codec == 'TopK'",
-            check=lambda compression: compression.fraction is None or compression.codec == "TopK",
-            message="is not a parameter of {0}; remove it, or set codec to TopK",
-            values=("self.codec",),
+        _needs_codec("block"),
+        _needs_codec("fraction"),
+        _with_codec(
+            "block",
+            "!has(self.block) || self.codec in ['Int8', 'TopK']",
+            lambda compression: compression.block is None or compression.codec in ("Int8", "TopK"),
+            "is not a parameter of {0}, which has none; remove it",
+            "self.codec",
         ),
-        Rule(
-            field="block",
-            cel=f"!has(self.block) || self.codec != 'Int8' || self.block in {INT8_BLOCKS}",
-            check=lambda compression: (
+        _with_codec(
+            "fraction",
+            "!has(self.fraction) || self.codec == 'TopK'",
+            lambda compression: compression.fraction is None or compression.codec == "TopK",
+            "is not a parameter of {0}; remove it, or set codec to TopK",
+            "self.codec",
+        ),
+        _with_codec(
+            "block",
+            f"!has(self.block) || self.codec != 'Int8' || self.block in {INT8_BLOCKS}",
+            lambda compression: (
                 compression.codec != "Int8" or (compression.block or 256) in INT8_BLOCKS
             ),
-            message="{0} is not a block size of Int8; use a power of two from 64 to 4096",
-            values=("self.block",),
+            "{0} is not a block size of Int8; use a power of two from 64 to 4096",
+            "self.block",
         ),
-        Rule(
-            field="block",
-            cel=f"!has(self.block) || self.codec != 'TopK' || self.block >= {TOPK_BLOCKS[0]}",
-            check=lambda compression: (
+        _with_codec(
+            "block",
+            f"!has(self.block) || self.codec != 'TopK' || self.block >= {TOPK_BLOCKS[0]}",
+            lambda compression: (
                 compression.codec != "TopK" or (compression.block or 65536) >= TOPK_BLOCKS[0]
             ),
-            message="{0} is not a block size of TopK; use 1024 to 65536",
-            values=("self.block",),
+            "{0} is not a block size of TopK; use 1024 to 65536",
+            "self.block",
         ),
     )
 
-    codec: Literal["BFloat16", "Int8", "TopK"]
-    """BFloat16: half the size of fp32. Int8: a quarter, as integers with one scale per block. TopK:
-    only the largest values of each block; every participant needs a scratch volume. Int8 and TopK
-    add the compression error of one update to a later one (error feedback)."""
+    codec: Literal["BFloat16", "Int8", "Int4", "Int2", "TopK"] | None = None
+    """How participants encode their updates; in fp32 (4 bytes per weight) if left out. BFloat16
+    takes 2 bytes per weight, Int8 1.02, Int4 0.52 and Int2 0.27, and TopK sends only the largest
+    values of each block. All but BFloat16 add the compression error of one update to the next
+    (error feedback). Int4, Int2 and TopK need a scratch volume at every participant to store it."""
 
     block: Annotated[int, Field(ge=INT8_BLOCKS[0], le=TOPK_BLOCKS[1])] | None = None
-    """Number of values that are encoded together. Int8 takes a power of two from 64 to 4096
+    """Number of values that `codec` encodes together. Int8 takes a power of two from 64 to 4096
     (default 256), and TopK 1024 to 65536 (default 65536)."""
 
     fraction: Annotated[float, Field(gt=0, le=1, allow_inf_nan=False)] | None = None
     """TopK: share of the model's values that a participant sends in an update. Default: 0.01."""
 
-    def to_task(self) -> CodecSettings:
-        """The codec's name and all its parameters, as a task carries them."""
-        if self.codec == "Int8":
-            return {"name": "Int8", "block": self.block or INT8_BLOCKS[2]}
-        if self.codec == "TopK":
-            fraction = 0.01 if self.fraction is None else self.fraction
-            return {"name": "TopK", "fraction": fraction, "block": self.block or TOPK_BLOCKS[1]}
-        return {"name": self.codec}
+    download: Literal["BFloat16", "Int8", "Int4", "Int2"] | None = None
+    """How the aggregator encodes each round's change of the global model. A site that has the
+    previous model downloads only this patch, and rebuilds the new model bit for bit. What the
+    encoding leaves out is added to the next round's change. If left out, sites download the whole
+    model in fp32. Works with privacy budgets and sealed updates, but not with SCAFFOLD or the
+    adapter aggregation Product."""
+
+    def to_task(self) -> CodecSettings | None:
+        """The name and all parameters of the updates' codec, as a task carries them."""
+        if self.codec is None:
+            return None
+        return codec_settings(self.codec, self.block, self.fraction)
+
+
+def codec_settings(
+    name: str, block: int | None = None, fraction: float | None = None
+) -> CodecSettings:
+    """A codec's name and all its parameters, with the defaults filled in."""
+    if name == "Int8":
+        return {"name": name, "block": block or INT8_BLOCKS[2]}
+    if name == "TopK":
+        return {"name": name, "fraction": fraction or 0.01, "block": block or TOPK_BLOCKS[1]}
+    return {"name": name}
+
+
+with_upload_codec = ConditionalRule(
+    "!has(self.compression) || !has(self.compression.codec) || {}",
+    lambda spec: spec.upload_codec is None,
+)
+"""Makes rules of the spec that apply only if updates are encoded."""

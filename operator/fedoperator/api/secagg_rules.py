@@ -90,10 +90,11 @@ RULES = (
         "more",
     ),
     _sealed(
-        "compression",
-        "!has(self.compression)",
-        lambda spec: spec.compression is None,
-        "sealed updates are masked, so they cannot be compressed; remove it",
+        "compression.codec",
+        "!has(self.compression) || !has(self.compression.codec)",
+        lambda spec: spec.upload_codec is None,
+        "sealed updates are masked, so they cannot be compressed; remove it, and compress only "
+        "the download",
     ),
     _sealed(
         "aggregation.shards",

@@ -10,7 +10,7 @@ from pydantic.alias_generators import to_camel
 
 from fedoperator.api import site
 from fedoperator.api.adapters import Adapters, BaseCopy, BaseModel, Rank
-from fedoperator.api.aggregation import Aggregation, Compression
+from fedoperator.api.aggregation import Aggregation, Compression, codec_settings
 from fedoperator.api.base import (
     ATOMIC,
     KEYED_BY_NAME,
@@ -42,6 +42,7 @@ from fedoperator.api.status import TrainingStatus
 from fedoperator.api.strategy import StrategySpec
 from fedoperator.api.tracking import Tracking
 from fedoperator.api.trainer import Trainer, TrainerFields, TrainerOverride, merge_trainers
+from fedtrain.contract import CodecSettings
 
 KIND = "FederatedTraining"
 PLURAL = "federatedtrainings"
@@ -467,6 +468,17 @@ class TrainingSpec(Model):
     @property
     def all_have_scratch(self) -> bool:
         return all(participant.has_scratch for participant in self.participants)
+
+    @property
+    def upload_codec(self) -> CodecSettings | None:
+        """How updates are encoded, or None for fp32."""
+        return self.compression.to_task() if self.compression else None
+
+    @property
+    def download_codec(self) -> CodecSettings | None:
+        """How patches are encoded, or None if sites download whole models."""
+        name = self.compression.download if self.compression else None
+        return None if name is None else codec_settings(name)
 
     @property
     def budget(self) -> Budget | None:

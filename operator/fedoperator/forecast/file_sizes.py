@@ -16,6 +16,9 @@ FLOATING = frozenset({"F64", "F32", "F16", "BF16"})
 _ITEM_SIZE = {"F64": 8, "I64": 8, "F32": 4, "I32": 4, "F16": 2, "BF16": 2, "I16": 2}
 _ITEM_SIZE |= {"I8": 1, "U8": 1, "BOOL": 1}
 _BUFFERS = ("running_mean", "running_var")
+_PACKED = {"Int4": (2, "BF16"), "Int2": (4, "I16")}
+"""For the codecs that pack several values into a byte: how many, and the type of their scales."""
+_PACKED_BLOCK = 128
 
 
 RECEIPT_BYTES = 640
@@ -166,14 +169,18 @@ def _truncate_rank(tensor: Tensor, rank: int) -> Tensor:
 
 def _encoded_tensors(tensor: Tensor, spec: TrainingSpec) -> list[Tensor]:
     """The tensors in an update for one tensor of the model: the tensor or its compressed parts."""
-    if spec.compression is None or tensor.kind != "parameter":
+    given, name, count = spec.upload_codec, tensor.name, tensor.count
+    if given is None or tensor.kind != "parameter":
         return [tensor]
-    given, name, count = spec.compression.to_task(), tensor.name, tensor.count
     if given["name"] == "BFloat16":
         return [Tensor(name, "BF16", tensor.shape)]
     if given["name"] == "Int8":
         scales = Tensor(f"{name}:scales", "F32", (-(-count // given["block"]),))
         return [Tensor(name, "I8", tensor.shape), scales]
+    if given["name"] in _PACKED:
+        per_byte, dtype = _PACKED[given["name"]]
+        scales = Tensor(f"{name}:scales", dtype, (-(-count // _PACKED_BLOCK),))
+        return [Tensor(name, "U8", (-(-count // per_byte),)), scales]
     whole, rest = divmod(count, given["block"])
     lengths = (given["block"], rest)
     each = [min(length, math.ceil(given["fraction"] * length)) for length in lengths]

@@ -143,8 +143,10 @@ def _settings(training: Training) -> str:
     words.append(f"quorum of {spec.quorum.minimum}")
     if spec.quorum.deadline:
         words.append(f"deadline {spec.quorum.deadline}")
-    if spec.compression is not None:
-        words.append(f"updates as {spec.compression.codec}")
+    if spec.upload_codec is not None:
+        words.append(f"updates as {spec.upload_codec['name']}")
+    if spec.download_codec is not None:
+        words.append(f"patches as {spec.download_codec['name']}")
     if spec.stop is not None:
         words.append(f"early stopping on {spec.stop.metric}")
     parameters = [f"{name} {value}" for name, value in sorted(spec.script_parameters.items())]

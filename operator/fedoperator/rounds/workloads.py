@@ -215,7 +215,7 @@ def _participant_task(
     parameters = spec.script_parameters
     if role is Role.PERSONALIZE and spec.fine_tune is not None:
         parameters = {**parameters, **spec.fine_tune.parameters}
-    codec = spec.compression.to_task() if spec.compression is not None and trains else None
+    codec = spec.upload_codec if trains else None
     adapters = None
     if spec.adapters is not None:
         # The initial adapter has the global adapter's rank, whichever participant makes it.
@@ -295,7 +295,8 @@ def _aggregate_task(
         population=len(spec.participants),
         strategy=spec.strategy.to_task(),
         norm_bound=spec.strategy.norm_bound,
-        codec=None if spec.compression is None else spec.compression.to_task(),
+        codec=spec.upload_codec,
+        download=spec.download_codec,
         precision=spec.aggregation.precision,
         shards=spec.aggregation.shards,
         weight=spec.weight.by,

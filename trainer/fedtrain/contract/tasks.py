@@ -39,7 +39,7 @@ class ModelRef:
 
 
 class CodecSettings(TypedDict):
-    """spec.compression, with the defaults filled in; see `fedtrain.files.codecs`."""
+    """A codec of spec.compression, with the defaults filled in; see `fedtrain.files.codecs`."""
 
     name: str
     block: NotRequired[int]
@@ -208,6 +208,7 @@ class AggregateTask:
         strategy: the strategy's name and all its parameters, spelled as in the API.
         norm_bound: the L2 norm to which larger updates are scaled down, or None.
         codec: how updates are encoded, or None for fp32.
+        download: how the global model's step is encoded in a patch, or None for no patches.
         precision: the arithmetic of the sum, "Float32", "Float64" or "Exact".
         shards: number of processes that share the work, indexed by JOB_COMPLETION_INDEX.
         weight, weight_max: "Samples", "Tokens" or "Uniform", and the most that one update counts.
@@ -231,6 +232,7 @@ class AggregateTask:
     strategy: Mapping[str, Any] = field(default_factory=lambda: {"name": "FedAvg"})
     norm_bound: float | None = None
     codec: CodecSettings | None = None
+    download: CodecSettings | None = None
     precision: str = "Float32"
     shards: int = 1
     weight: str = "Samples"
@@ -269,6 +271,7 @@ def parse_task_id(text: str) -> tuple[Role, int, str, int]:
 
 _OMITTED_IF_NONE = frozenset(
     {"budget", "epsilon", "roster", "seeds", "bound", "signature", "sealing", "task", "fetches"}
+    | {"download"}
 )
 """Optional fields of tasks and receipts that version 0.1 does not know. It rejects unknown fields,
 so they are left out when None, and images with that SDK keep working with a newer operator."""

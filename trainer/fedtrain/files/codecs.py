@@ -1,4 +1,4 @@
-"""The codecs BFloat16, Int8 and TopK, which encode an update's parameters in fewer bytes.
+"""The codecs BFloat16, Int8, Int4, Int2 and TopK, which encode parameters in fewer bytes.
 
 An update's receipt holds the codec's name and settings, and so says how to decode the update. A
 codec encodes each parameter as one or more tensors (`Part`). The shapes of an encoded parameter's
@@ -11,12 +11,13 @@ only. An update may contain anything: `decode` raises ValueError for data that n
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Any, ClassVar, Protocol
 
 import numpy as np
 
 from fedtrain.files.layout import FLOATING, Array
 from fedtrain.files.schema import Schema, TensorSpec
+from fedtrain.kernel import quantize
 
 INT8_BLOCKS = (64, 4096)
 """Fewest and most values in a block of Int8; powers of two, so that blocks do not cross tiles."""
@@ -157,6 +158,95 @@ class Int8:
 
 
 @dataclass(frozen=True, slots=True)
+class _Packed:
+    """What Int4 and Int2 share: several codes in a byte, and a 16-bit scale for 128 values.
+
+    A block whose values are all below 2**-100 has the scale 0, and decodes to zeros. Decoded values
+    are always finite. `fedtrain.kernel.quantize` defines the bits.
+    """
+
+    _per_byte: ClassVar[int]
+    _scale_dtype: ClassVar[str]
+    _scale_bounds: ClassVar[tuple[int, int]]
+
+    @property
+    def unit(self) -> int | None:
+        return quantize.BLOCK
+
+    @property
+    def feedback(self) -> bool:
+        return True
+
+    def parts(self, shape: tuple[int, ...]) -> tuple[Part, ...]:
+        codes, scales = (self.part_range(part, 0, math.prod(shape))[1] for part in range(2))
+        return Part("", "U8", (codes,)), Part(":scales", self._scale_dtype, (scales,))
+
+    def part_range(self, part: int, start: int, stop: int) -> tuple[int, int]:
+        each = self._per_byte if part == 0 else quantize.BLOCK
+        return -(-start // each), -(-stop // each)
+
+    def _check_parts(self, parts: tuple[Array, ...], count: int) -> tuple[Array, Array]:
+        """Check the sizes, the scales and the unused bits; return the codes and scales."""
+        codes, scales = parts[0], parts[1].view(np.uint16)
+        _check_size(codes, -(-count // self._per_byte), "bytes of values")
+        _check_size(scales, -(-count // quantize.BLOCK), "scales")
+        least, most = self._scale_bounds
+        if ((scales > most) | ((scales < least) & (scales != 0))).any():
+            raise ValueError("a scale is negative, too small, too large or not finite")
+        used = count % self._per_byte * (8 // self._per_byte)
+        if used and int(codes[-1]) >> used:
+            raise ValueError("the bits after the last value are not zero")
+        return codes, scales
+
+
+@dataclass(frozen=True, slots=True)
+class Int4(_Packed):
+    """A codec of whole numbers from -7 to 7, with a bf16 scale for each block: absmax / 7.
+
+    It needs 0.516 bytes a value. The error is at most half a scale, and zeros stay zero.
+    """
+
+    _per_byte = 2
+    _scale_dtype = "BF16"
+    _scale_bounds = quantize.INT4_SCALES
+
+    @property
+    def document(self) -> Mapping[str, Any]:
+        return {"name": "Int4"}
+
+    def encode(self, values: Array) -> tuple[Array, ...]:
+        return quantize.encode_int4(np.ascontiguousarray(values, np.float32))
+
+    def decode(self, parts: tuple[Array, ...], count: int) -> Array:
+        return quantize.decode_int4(*self._check_parts(parts, count), count)
+
+
+@dataclass(frozen=True, slots=True)
+class Int2(_Packed):
+    """A codec of a sign and one of two magnitudes, which are fitted to each block.
+
+    It needs 0.266 bytes a value. Each magnitude is the mean of those that it stands for, so the
+    error is smaller than the block in the L2 norm, which keeps error feedback bounded (Karimireddy
+    et al. 2019). An outlier gets the larger magnitude to itself, and the smaller one can be zero.
+    """
+
+    _per_byte = 4
+    _scale_dtype = "I16"  # some safetensors readers lack U16
+    _scale_bounds = quantize.INT2_SCALES
+
+    @property
+    def document(self) -> Mapping[str, Any]:
+        return {"name": "Int2"}
+
+    def encode(self, values: Array) -> tuple[Array, ...]:
+        codes, scales = quantize.encode_int2(np.ascontiguousarray(values, np.float32))
+        return codes, scales.view(np.int16)
+
+    def decode(self, parts: tuple[Array, ...], count: int) -> Array:
+        return quantize.decode_int2(*self._check_parts(parts, count), count)
+
+
+@dataclass(frozen=True, slots=True)
 class TopK:
     """Keeps the ceil(fraction * length) values of largest magnitude in each block, in fp32.
 
@@ -253,13 +343,20 @@ def create_codec(document: Mapping[str, Any] | None) -> Codec | None:
         if block & (block - 1):
             raise ValueError(f"codec Int8: block {block} is not a power of two")
         made = Int8(block)
+    elif name == "Int4":
+        made = Int4()
+    elif name == "Int2":
+        made = Int2()
     elif name == "TopK":
         fraction = given.pop("fraction", 0.01)
         if type(fraction) not in (int, float) or not 0 < fraction <= 1:
             raise ValueError(f"codec TopK: fraction {fraction!r} is not above 0 and at most 1")
         made = TopK(float(fraction), _check_block(name, given.pop("block", 65536), TOPK_BLOCKS))
     else:
-        raise ValueError(f"{name!r} is not a codec; use BFloat16, Int8 or TopK")
+        raise ValueError(
+            f"{name!r} is not a codec that this version of fedtrain knows; upgrade it, or use "
+            "BFloat16, Int8, Int4, Int2 or TopK"
+        )
     if given:
         raise ValueError(f"codec {name} has no parameter {min(map(str, given))!r}")
     return made

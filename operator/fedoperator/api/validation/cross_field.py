@@ -17,6 +17,7 @@ from fedoperator.api import (
     secagg_rules,
     site,
 )
+from fedoperator.api.aggregation import with_upload_codec
 from fedoperator.api.base import NAME_LIMIT, NAME_PATTERN, ConditionalRule, Rule
 from fedoperator.api.field_types import ALL_HAVE_SCRATCH
 from fedoperator.api.strategy import COORDINATEWISE, COUNTING, cel_lacks_trait
@@ -169,7 +170,7 @@ SPEC_RULES = (
             "momentum of earlier rounds; use Reset"
         ),
     ),
-    _with_compression(
+    with_upload_codec(
         "compression.codec",
         f"self.compression.codec == 'BFloat16' || {cel_lacks_trait('normalizes')}",
         lambda spec: spec.compression.codec == "BFloat16" or not spec.strategy.info.normalizes,
@@ -177,12 +178,13 @@ SPEC_RULES = (
         "by this round's steps alone; use BFloat16, or remove compression",
         "self.compression.codec",
     ),
-    _with_compression(
+    with_upload_codec(
         "compression.codec",
-        f"self.compression.codec != 'TopK' || {ALL_HAVE_SCRATCH}",
-        lambda spec: spec.compression.codec != "TopK" or spec.all_have_scratch,
-        "TopK stores the values that an update leaves out for later rounds (error feedback); add "
+        f"self.compression.codec in ['BFloat16', 'Int8'] || {ALL_HAVE_SCRATCH}",
+        lambda spec: spec.compression.codec in ("BFloat16", "Int8") or spec.all_have_scratch,
+        "{0} stores the values that an update leaves out for later rounds (error feedback); add "
         "a scratch volume to every participant, or use Int8",
+        "self.compression.codec",
     ),
     *evaluation.RULES,
     *personalization.RULES,

@@ -51,6 +51,14 @@ OF_ADAPTERS = (
         ),
     ),
     Mistake(
+        "products of factors with patches",
+        {**PRODUCT, "compression": {"download": "BFloat16"}},
+        (
+            f"spec.compression.download: patches do not work with {TURNS}; remove it, or use the "
+            "adapter aggregation FrozenA",
+        ),
+    ),
+    Mistake(
         "products of factors in exact sums",
         {**PRODUCT, "aggregation": {"precision": "Exact"}},
         (

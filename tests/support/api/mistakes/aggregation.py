@@ -116,17 +116,20 @@ OF_THE_AGGREGATION = (
             "scratch volume to every participant, or use FedProx",
         ),
     ),
-    Mistake(
-        "SCAFFOLD with compression",
-        {
-            "strategy": {"name": "SCAFFOLD"},
-            "compression": {"codec": "BFloat16"},
-            **participants({"scratch": {"claimName": "n"}}, {"scratch": {"claimName": "s"}}),
-        },
-        (
-            "spec.compression: does not work with SCAFFOLD: compression loses precision, and the "
-            "control variates would drift apart; remove it",
-        ),
+    *(
+        Mistake(
+            f"SCAFFOLD with compression.{field}",
+            {
+                "strategy": {"name": "SCAFFOLD"},
+                "compression": {field: "BFloat16"},
+                **participants({"scratch": {"claimName": "n"}}, {"scratch": {"claimName": "s"}}),
+            },
+            (
+                "spec.compression: does not work with SCAFFOLD: compression loses precision, and "
+                "the control variates would drift apart; remove it",
+            ),
+        )
+        for field in ("codec", "download")
     ),
     Mistake(
         "FedNova with momentum of earlier rounds",
@@ -216,15 +219,31 @@ OF_THE_AGGREGATION = (
         theirs="spec.aggregation.shards in body should be less than or equal to 64",
     ),
     Mistake(
-        "a compression without a codec",
-        {"compression": {"block": 256}},
-        ("spec.compression.codec: is missing; give BFloat16, Int8 or TopK",),
-        theirs="spec.compression.codec: Required value",
+        "an empty compression",
+        {"compression": {}},
+        ("spec.compression: is empty; set codec, download, or both",),
     ),
-    Mistake(
-        "a block for BFloat16",
-        {"compression": {"codec": "BFloat16", "block": 256}},
-        ("spec.compression.block: is not a parameter of BFloat16, which has none; remove it",),
+    *(
+        Mistake(
+            f"a {field} without a codec",
+            {"compression": {"download": "Int8", field: value}},
+            (
+                f"spec.compression.{field}: is a parameter of codec, which is missing; remove it, "
+                "or set codec",
+            ),
+        )
+        for field, value in (("block", 256), ("fraction", 0.1))
+    ),
+    *(
+        Mistake(
+            f"a block for {codec}",
+            {
+                "compression": {"codec": codec, "block": 256},
+                **participants({"scratch": {"claimName": "n"}}, {"scratch": {"claimName": "s"}}),
+            },
+            (f"spec.compression.block: is not a parameter of {codec}, which has none; remove it",),
+        )
+        for codec in ("BFloat16", "Int2")
     ),
     Mistake(
         "a fraction for Int8",
@@ -256,13 +275,17 @@ OF_THE_AGGREGATION = (
         },
         ("spec.compression.block: 512 is not a block size of TopK; use 1024 to 65536",),
     ),
-    Mistake(
-        "TopK without a scratch at one participant",
-        {"compression": {"codec": "TopK"}, **participants({"scratch": {"claimName": "n"}}, {})},
-        (
-            "spec.compression.codec: TopK stores the values that an update leaves out for later "
-            "rounds (error feedback); add a scratch volume to every participant, or use Int8",
-        ),
+    *(
+        Mistake(
+            f"{codec} without a scratch at one participant",
+            {"compression": {"codec": codec}, **participants({"scratch": {"claimName": "n"}}, {})},
+            (
+                f"spec.compression.codec: {codec} stores the values that an update leaves out for "
+                "later rounds (error feedback); add a scratch volume to every participant, or use "
+                "Int8",
+            ),
+        )
+        for codec in ("Int4", "Int2", "TopK")
     ),
     Mistake(
         "the exchange as a participant's scratch",

@@ -84,7 +84,8 @@ OF_SEALING = (
             "spec.weight.by: sealed updates must have equal weights; use Uniform",
             "spec.quorum.minimum: key holders do not open a sum of fewer than 3 updates; use 3 or "
             "more",
-            "spec.compression: sealed updates are masked, so they cannot be compressed; remove it",
+            "spec.compression.codec: sealed updates are masked, so they cannot be compressed; "
+            "remove it, and compress only the download",
             "spec.aggregation.shards: sealed updates are added by one process; use 1",
         ),
     ),

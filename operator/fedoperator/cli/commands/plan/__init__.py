@@ -170,7 +170,7 @@ def _format_sizes(training: Training, needs: Forecast, rate: float) -> Iterator[
     assert needs.peak is not None
     assert needs.end is not None
     spec = training.spec
-    codec = f" as {spec.compression.codec}" if spec.compression else ""
+    codec = f" as {spec.upload_codec['name']}" if spec.upload_codec else ""
     model, update = format_bytes(needs.model_bytes), format_bytes(needs.update_bytes)
     yield f"model       {model} global model, {update} per update{codec}"
     for what, moved in (("read", needs.moved.read), ("written", needs.moved.written)):

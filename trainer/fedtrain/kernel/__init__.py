@@ -1,0 +1,1 @@
+"""The inner loops of sums and codecs, compiled from C, with the same bits as numpy gives."""
