@@ -47,3 +47,16 @@ def test_arrived_and_missing_pieces_are_the_whole_file(total: int, size: int, se
     places = [place for piece in [*arrived, *left] for place in range(piece.start, piece.stop)]
     assert sorted(places) == list(range(total))
     assert not list(chunks.missing_chunks(total, [*arrived, *left], size))
+
+
+@pytest.mark.parametrize("piece", [Chunk(0, 0, 0), Chunk(0, 1, 1), Chunk(7, 9, 10**17)])
+def test_a_query_is_read_as_it_was_written(piece: Chunk) -> None:
+    assert Chunk.from_query(piece.query) == piece
+
+
+@pytest.mark.parametrize(
+    "numbers", ["", "0 1", "5 5 9", "5 4 9", "0 10 9", "-1 4 9", "0 0 9", "0 4 1e3", "0 ٤ 9"]
+)
+def test_a_query_outside_its_file_is_refused(numbers: str) -> None:
+    with pytest.raises(ValueError, match=r"whole numbers|not a part"):
+        Chunk.from_query(dict(zip(("start", "stop", "total"), numbers.split(), strict=False)))

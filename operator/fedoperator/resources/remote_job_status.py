@@ -16,7 +16,7 @@ SUCCEEDED, FAILED = "SuccessCriteriaMet", "FailureTarget"
 """Types of the condition that a Job gets first when it succeeds or fails."""
 
 WAITING = "fedtrain.dev/Waits"
-"""Condition that says why the site is not running the task."""
+"""Condition that says why the site is not running the task, or how far its transfer is."""
 
 SITE_REPORT = "fedtrain.dev/Ready"
 """Condition that keeps the site's last report while the gateway has the task on hold."""
@@ -57,10 +57,10 @@ def build_status(job: View, progress: Progress, now: datetime) -> Object:
             found = Message(result=progress.result).encode().decode()
             status["conditions"].append(condition(RESULT, reason, found))
         return {**status, "failed": 1}
-    if progress.state == "Ready":
-        return {**status, "active": 1, "ready": 1}
     if reason:
         status["conditions"].append(condition(WAITING, reason, message))
+    if progress.state == "Ready":
+        return {**status, "active": 1, "ready": 1}
     if progress.own is not None:
         own = Progress.from_document(progress.own)
         ready = "True" if own.state == "Ready" else "False"
@@ -92,7 +92,7 @@ def read_progress(job: View) -> Progress:
         message = failed.message.removeprefix(_exit_prefix(code))
         return replace(failed, exit=int(code), message=message)
     if status.get("ready"):
-        return Progress(state="Ready")
+        return read(WAITING, "Ready")
     if SITE_REPORT in conditions:
         state = "Ready" if conditions[SITE_REPORT]["status"] == "True" else "Pending"
         return replace(read(WAITING), own=read(SITE_REPORT, state).to_document())

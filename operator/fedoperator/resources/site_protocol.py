@@ -18,7 +18,7 @@ from fedoperator.api.consent import HubBaseModel
 from fedoperator.api.privacy import Budget
 from fedoperator.api.site import SENT_TRAINER_FIELDS
 from fedoperator.api.trainer import TrainerFields
-from fedoperator.rounds.observed import AttemptKey
+from fedoperator.rounds.observed import DOWNLOADING, UPLOADING, AttemptKey
 from fedoperator.rounds.workloads import Workload, workload_name
 from fedtrain import contract
 from fedtrain.contract import Exit, ParticipantTask, Role
@@ -237,7 +237,7 @@ class Progress:
 
     Args:
         state: Pending, Ready, Failed or Succeeded. Only the gateway reports Succeeded.
-        reason, message: Why the task is waiting or has failed.
+        reason, message: Why the task is waiting or has failed, or how far its transfer is.
         exit: The script's exit code, or `Exit.EXCHANGE` for a failure that costs no retry.
         result: As in a termination message. For a failed key holder, only the field `unsigned`.
         own: The site's last report, while the gateway has the task on hold because the site is
@@ -268,6 +268,13 @@ class Progress:
     def to_document(self) -> dict[str, Any]:
         return asdict(self)
 
+    def to_report(self) -> dict[str, Any]:
+        """The document that a site sends. A transfer that is moving has a key of its own, because
+        an older coordinator takes every `reason` for something that blocks the task."""
+        if self.reason in (DOWNLOADING, UPLOADING):
+            return {**asdict(self), "reason": "", "transfer": self.reason}
+        return asdict(self)
+
     @classmethod
     def from_document(cls, document: Any, *, from_site: bool = False) -> Self:
         """Parse a report; one `from_site` cannot claim success. Raises ValueError."""
@@ -281,10 +288,11 @@ class Progress:
         if from_site:
             result = extract_unsigned(result) if code == Exit.VERDICTS else None
         own = None if from_site else document.get("own")
+        reason = str(document.get("reason") or document.get("transfer") or "")
         message = str(document.get("message") or "")[:2000]
         return cls(
             state=state,
-            reason=re.sub("[^A-Za-z0-9]", "", str(document.get("reason") or ""))[:80],
+            reason=re.sub("[^A-Za-z0-9]", "", reason)[:80],
             # Replace halves of surrogate pairs, which JSON allows and UTF-8 cannot encode.
             message=message.encode("utf-8", "replace").decode(),
             exit=code if type(code) is int and 0 <= code < 256 else None,

@@ -4,6 +4,9 @@ Its time starts when all of its pods are ready, so waiting in a queue or for a n
 Once the quorum has reported, a participant that has not started gets one more `quorum.deadline` to
 do so. No deadline runs while the training is suspended, and tasks that have not started are never
 late while a participant's folder or the hub is missing.
+
+A site that is still uploading at its deadline gets an extension while the round has to wait anyway,
+because another attempt would only train again and then meet the same line.
 """
 
 from datetime import datetime, timedelta
@@ -12,12 +15,21 @@ from fedoperator.api.base import parse_duration
 from fedoperator.api.round import RoundStatus, TaskStatus, any_open
 from fedoperator.api.training import Quorum
 from fedoperator.rounds.context import Context
-from fedoperator.rounds.observed import Failure
+from fedoperator.rounds.observed import DOWNLOADING, UPLOAD_FAILING, UPLOADING, Failure
 from fedtrain.contract import Role
 
 OPENING_TIMEOUT = timedelta(minutes=30)
 """Time limit for the task of a key holder if the training has no quorum.deadline."""
 
+UPLOAD_OVERDUE = "UploadOverdue"
+"""Reason of a task whose upload continues after its deadline."""
+
+MAX_DEADLINES = 10
+"""How many deadlines a task with an extension may take in all, if the round could do without it.
+Otherwise a site could hold up the round forever by claiming to upload."""
+
+_MOVING = (UPLOADING, UPLOAD_OVERDUE)
+_SLOW_LINE_REMEDY = "raise spec.quorum.deadline, or set spec.compression"
 _LONGEST = timedelta(days=36500)  # keeps the sum of many deadlines within the range of datetime
 
 
@@ -42,6 +54,14 @@ def due_at(role: Role, task: TaskStatus, status: RoundStatus, quorum: Quorum) ->
     return None if start is None else start + limit
 
 
+def extension_ends_at(role: Role, task: TaskStatus, quorum: Quorum) -> datetime | None:
+    """Until when the upload of a task may continue, or None if no such upload is moving."""
+    limit = _time_limit(role, quorum)
+    if limit is None or task.started_at is None or task.reason not in _MOVING:
+        return None
+    return task.started_at + min(limit, _LONGEST) * MAX_DEADLINES
+
+
 def _time_limit(role: Role, quorum: Quorum) -> timedelta | None:
     """The time limit of a task. Key holders always have a time limit, so that the round asks a late
     one again, or asks the third key holder instead."""
@@ -53,14 +73,42 @@ def _time_limit(role: Role, quorum: Quorum) -> timedelta | None:
 def enforce(context: Context, status: RoundStatus) -> RoundStatus:
     """Mark a round's late tasks, and record when the deadline of its waiting tasks started."""
 
-    def in_time(role: Role, task: TaskStatus) -> TaskStatus:
+    def is_overdue(role: Role, task: TaskStatus) -> bool:
         at = due_at(role, task, clocked, context.spec.quorum)
-        return task if at is None or context.now < at else _mark_late(context, role, task)
+        return at is not None and context.now >= at
+
+    def in_time(role: Role, task: TaskStatus) -> TaskStatus:
+        if not is_overdue(role, task):
+            return task
+        is_awaited = role is Role.OPEN or (role is Role.TRAIN and must_wait)
+        if is_awaited and _has_extension(context, role, task):
+            return _mark_overdue(task)
+        return _mark_late(context, role, task)
 
     clocked = _update_clocks(context, status)
     if context.spec.suspend:
         return clocked
+    must_wait = clocked.quorum_at is None or any(
+        p.is_open and not is_overdue(Role.TRAIN, p) for p in clocked.participants
+    )
     return _update_clocks(context, clocked.map_tasks(in_time))
+
+
+def _has_extension(context: Context, role: Role, task: TaskStatus) -> bool:
+    """Whether an overdue task may continue to upload, given that its round has to wait."""
+    spec = context.spec
+    needs_everybody = spec.quorum.minimum >= len(spec.participants)
+    if role is Role.TRAIN and needs_everybody and spec.quorum.on_miss == "Retry":
+        return task.state == "Running" and task.reason in (*_MOVING, UPLOAD_FAILING)
+    ends_at = extension_ends_at(role, task, spec.quorum)
+    return ends_at is not None and context.now < ends_at
+
+
+def _mark_overdue(task: TaskStatus) -> TaskStatus:
+    if task.reason != UPLOADING:
+        return task
+    text = f"{task.message}; the deadline has passed, but the round is still waiting for updates"
+    return task.with_state(task.state, UPLOAD_OVERDUE, text)
 
 
 def _update_clocks(context: Context, status: RoundStatus) -> RoundStatus:
@@ -93,11 +141,14 @@ def _mark_late(context: Context, role: Role, task: TaskStatus) -> TaskStatus:
         text += " for each round and the evaluation"
     if role is Role.OPEN:
         text = f"not opened within {_time_limit(role, context.spec.quorum)}"
-    if task.reason:
+    is_slow = task.reason in (DOWNLOADING, *_MOVING)
+    if is_slow:
+        text += f": {task.message.partition(';')[0]}; {_SLOW_LINE_REMEDY}"
+    elif task.reason:
         text += f": {task.reason}: {task.message}"
     # A late task that waits for its next attempt keeps the failure class of its last attempt.
     failure = task.failure
     if task.state != "Retrying":
         # A participant is not at fault for time in a queue or on a lost node.
-        failure = Failure.COUNTED if ran and not task.reason else Failure.FREE
+        failure = Failure.COUNTED if ran and (is_slow or not task.reason) else Failure.FREE
     return task.with_state("Late", "Late", text, not_before=None, failure=str(failure))

@@ -252,6 +252,7 @@ def _next_wake_up(
             if not spec.suspend:
                 retries_at = task.not_before if task.state == "Retrying" else None
                 moments += [retries_at, deadline.due_at(role, task, status, spec.quorum)]
+                moments.append(deadline.extension_ends_at(role, task, spec.quorum))
             # A pod that was ready and is not ready any more may be unable to terminate.
             is_pending = job is not None and job.state is WorkloadState.PENDING
             if task.state == "Invited" or (task.state == "Running" and is_pending):

@@ -7,7 +7,7 @@ from fedoperator.api.round import FederatedRound, Rounds, RoundStatus, TaskStatu
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import TrainingSpec
 from fedoperator.common.formatting import pluralize
-from fedoperator.rounds import abandonment, privacy_budget, quarantine, round_warnings
+from fedoperator.rounds import abandonment, deadline, privacy_budget, quarantine, round_warnings
 from fedoperator.rounds.plan import Event
 
 _WARNING_STATES = frozenset({"Retrying", "Failed", "Late", "Rejected"})
@@ -77,6 +77,9 @@ def _round_events(
         if privacy_budget.is_spent(p) and not privacy_budget.is_spent(old):
             text = f"round {number} continues without {p.name}: {p.message}"
             yield Event(reason=p.reason, message=text)
+        if p.reason == deadline.UPLOAD_OVERDUE != old.reason:
+            text = f"round {number}, participant {p.name}: {p.message}"
+            yield Event(reason=p.reason, message=text, warning=True)
         if p.state not in _WARNING_STATES:
             continue
         if (p.state, p.attempt) != (old.state, old.attempt):

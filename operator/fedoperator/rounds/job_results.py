@@ -16,6 +16,7 @@ from fedoperator.rounds.context import Context
 from fedoperator.rounds.observed import (
     RESULT_LOST,
     STARTUP_GRACE,
+    UPLOADING,
     AttemptKey,
     Failure,
     Problem,
@@ -98,6 +99,8 @@ def _update_task(context: Context, role: Role, number: int, task: TaskStatus) ->
     if job.state is WorkloadState.READY:
         running = task.state == "Running"
         since = context.clamp(task.started_at if running else None)
+        if job.problem is not None and job.problem.reason == UPLOADING:
+            return task.with_state("Running", UPLOADING, job.problem.message, started_at=since)
         return task.with_state("Running", started_at=since)
     if task.started_at is not None and job.created_at - task.started_at > STARTUP_GRACE:
         # A Job this much younger than its attempt replaces a deleted one; a smaller difference

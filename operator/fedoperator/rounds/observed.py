@@ -18,6 +18,12 @@ SIDECAR_RUNS = "SidecarRuns"
 SITE_AWAY = "SiteAway"
 """Reason of a task whose site's agent no longer answers; its pods may still be running."""
 
+DOWNLOADING, UPLOADING = "Downloading", "Uploading"
+"""Reasons of a task whose transfer to or from its site is making progress."""
+
+DOWNLOAD_FAILING, UPLOAD_FAILING = "DownloadFailing", "UploadFailing"
+"""Reasons of a task whose transfer keeps failing; the site's agent keeps trying."""
+
 
 class Failure(enum.StrEnum):
     """The classes of failures; a failure's class decides whether it counts against spec.retries."""

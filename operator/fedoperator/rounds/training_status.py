@@ -12,6 +12,7 @@ from fedoperator.rounds import (
     abandonment,
     baseline_alone,
     baselines,
+    deadline,
     early_stopping,
     evaluation,
     exchange_setup,
@@ -24,7 +25,14 @@ from fedoperator.rounds import (
     secagg,
 )
 from fedoperator.rounds.context import Context
-from fedoperator.rounds.observed import SIDECAR_RUNS, SITE_AWAY, AttemptKey, Problem
+from fedoperator.rounds.observed import (
+    DOWNLOADING,
+    SIDECAR_RUNS,
+    SITE_AWAY,
+    UPLOAD_FAILING,
+    AttemptKey,
+    Problem,
+)
 from fedoperator.rounds.quorum import QuorumState
 from fedtrain.contract import Role
 
@@ -35,7 +43,7 @@ _WAITING_FOR_CAPACITY = frozenset({"Queued", "Unschedulable", "FailedCreate"})
 """Reasons of pods that wait for resources, which other pods may free when they end."""
 
 _CANNOT_FINISH = frozenset(
-    {SIDECAR_RUNS, SITE_AWAY, "ConsentWithdrawn", "ExchangeFull", "ExchangeFailed"}
+    {SIDECAR_RUNS, SITE_AWAY, UPLOAD_FAILING, "ConsentWithdrawn", "ExchangeFull", "ExchangeFailed"}
 )
 """Reasons why a task that has run cannot end. A full exchange volume holds up only tasks at sites,
 because the gateway cannot store their output."""
@@ -312,6 +320,9 @@ def _find_blocker(context: Context, rounds: Rounds) -> tuple[Problem, bool]:
             )
             problem = Problem(reason=worst.reason, message=text)
             return problem, able < needed or endless
+    for _, task in current.tasks():
+        if task.reason == deadline.UPLOAD_OVERDUE:
+            return Problem(reason=task.reason, message=_describe_task(task)), False
     return _NO_PROBLEM, False
 
 
@@ -327,7 +338,8 @@ def _is_stuck(role: Role, task: TaskStatus) -> bool:
         return task.reason in _CANNOT_FINISH
     if task.state == "Retrying" and role not in retry.UNLIMITED_ROLES and task.failure != "Free":
         return False
-    return task.state in ("Retrying", "Invited") and task.reason not in {"", *_TRANSIENT}
+    harmless = {"", DOWNLOADING, *_TRANSIENT}
+    return task.state in ("Retrying", "Invited") and task.reason not in harmless
 
 
 def _describe_task(task: TaskStatus) -> str:

@@ -1,12 +1,13 @@
 """Which files travel between a site and the gateway, and how uploads are split into chunks.
 
-A chunk is a byte range of a file, sent in one request with the headers `Content-Range` and
-`Fedtrain-CRC32`. Chunks may arrive in any order and more than once.
+A chunk is a byte range of a file, sent in one request with the header `Fedtrain-CRC32`. A POST has
+the range in its query, and a PUT in `Content-Range`. Chunks may arrive in any order and more than
+once.
 """
 
 import re
 import zlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Self
 
@@ -43,6 +44,21 @@ class Chunk:
     def content_range(self) -> str:
         """The value of `Content-Range`; the only chunk of an empty file is `bytes */0`."""
         return f"bytes {self.start}-{self.stop - 1}/{self.total}" if self.total else _EMPTY
+
+    @property
+    def query(self) -> dict[str, str]:
+        return {"start": str(self.start), "stop": str(self.stop), "total": str(self.total)}
+
+    @classmethod
+    def from_query(cls, query: Mapping[str, str]) -> Self:
+        """Read the range in a request's query. Raises ValueError."""
+        texts = [query.get(name, "") for name in ("start", "stop", "total")]
+        if not all(re.fullmatch("[0-9]{1,18}", text) for text in texts):
+            raise ValueError("the query needs the whole numbers start, stop and total")
+        start, stop, total = map(int, texts)
+        if not (start < stop <= total or start == stop == total == 0):
+            raise ValueError(f"bytes {start} to {stop} are not a part of a file of {total} bytes")
+        return cls(start, stop, total)
 
     @classmethod
     def from_content_range(cls, header: str) -> Self:

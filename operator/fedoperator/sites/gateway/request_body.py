@@ -41,7 +41,8 @@ async def receive_chunk(request: web.Request, file: FileIO, chunk: Chunk) -> int
         offset += len(batch)
     if offset != chunk.stop:
         raise damaged_chunk_error(f"the chunk has {offset - chunk.start} bytes, not {chunk.size}")
-    await asyncio.to_thread(lambda: os.fdatasync(file.fileno()))
+    sync = getattr(os, "fdatasync", os.fsync)  # macOS has no fdatasync
+    await asyncio.to_thread(lambda: sync(file.fileno()))
     return crc
 
 

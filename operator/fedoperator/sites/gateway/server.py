@@ -1,11 +1,14 @@
 """The gateway's HTTP API.
 
-    GET  /v1/offers?after=MARK      lists the site's tasks, after a change or 25 s.
-    PUT  /v1/offers/ID              stores the progress that the site reports.
+    GET  /v1/offers?after=MARK      lists the site's tasks, after a change or 10 s.
+    POST /v1/offers/ID              stores the progress that the site reports.
     GET  /v1/offers/ID/model/FILE   returns a file of the task's global model.
     GET  /v1/offers/ID/base/FILE    returns a file of the task's base model.
     POST /v1/offers/ID/output       creates a staging folder for the task's output.
-    PUT  /v1/offers/ID/output/FILE  stores a chunk of the output; the receipt publishes it.
+    POST /v1/offers/ID/output/FILE  stores a chunk of the output; the receipt publishes it.
+
+Reports, chunks and receipts may also come by PUT, which older agents use, and which web application
+firewalls reject by default.
 
 Every request carries the site's key in `Authorization`; see `sites.keys`. A site sees only its own
 tasks, and cannot find out whether others have any. `Fedtrain-Agent-Id` tells two agents with one
@@ -29,7 +32,7 @@ from aiohttp import web
 from fedoperator.common import escape
 from fedoperator.resources.metadata import format_time
 from fedoperator.resources.site_protocol import Offer, Progress
-from fedoperator.rounds.observed import SITE_AWAY
+from fedoperator.rounds.observed import SITE_AWAY, UPLOAD_FAILING, UPLOADING
 from fedoperator.sites import keys
 from fedoperator.sites.gateway import request_body
 from fedoperator.sites.gateway.base_models import BaseModels
@@ -38,11 +41,15 @@ from fedoperator.sites.gateway.errors import RequestError, error_middleware
 from fedoperator.sites.gateway.liveness import DEFAULT_TIMEOUT, SiteLiveness
 from fedoperator.sites.gateway.model_files import find_model
 from fedoperator.sites.gateway.task_store import SiteTask, TaskStore, get_task, update_progress
-from fedoperator.sites.gateway.transfer_handlers import TransferHandlers
+from fedoperator.sites.gateway.transfer_handlers import (
+    EXCHANGE_FAILED,
+    EXCHANGE_FULL,
+    TransferHandlers,
+)
 from fedoperator.sites.gateway.upload_validation import RECEIPT_LIMIT
 
-LONG_POLL_TIMEOUT = 25.0
-"""Seconds that a request for offers waits for a change; load balancers cut it off after 60."""
+LONG_POLL_TIMEOUT = 10.0
+"""Seconds that a request for offers waits for a change; Envoy cuts it off after 15."""
 
 _log = logging.getLogger(__name__)
 
@@ -79,10 +86,12 @@ class Gateway:
         application.add_routes(
             [
                 web.get("/v1/offers", self._require_auth(self._handle_list)),
+                web.post(offer, self._require_auth(self._handle_progress)),
                 web.put(offer, self._require_auth(self._handle_progress)),
                 web.get(f"{offer}/model/{{file}}", self._require_auth(transfer.send_model_file)),
                 web.get(f"{offer}/base/{{file:.+}}", self._require_auth(transfer.send_base_file)),
                 web.post(f"{offer}/output", self._require_auth(transfer.start_upload)),
+                web.post(f"{offer}/output/{{file}}", self._require_auth(transfer.receive_file)),
                 web.put(f"{offer}/output/{{file}}", self._require_auth(transfer.receive_file)),
             ]
         )
@@ -195,6 +204,11 @@ class Gateway:
             progress = Progress.from_document(document, from_site=True)
         except (ValueError, RecursionError) as error:
             raise RequestError(400, "ProgressInvalid", str(error)[:300]) from error
+        current = get_task(self._store, site, task.offer.id).progress
+        is_held = current.reason in (EXCHANGE_FULL, EXCHANGE_FAILED)
+        if is_held and progress.reason in (UPLOADING, UPLOAD_FAILING):
+            # The gateway knows better than the site what stops this upload.
+            progress = progress.with_hold(current.reason, current.message)
         await update_progress(self._store, task, progress)
         return web.Response(status=204)
 

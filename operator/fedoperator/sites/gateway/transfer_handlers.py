@@ -77,7 +77,7 @@ class TransferHandlers:
             async with self._handle_storage_errors(task):
                 receipt = await asyncio.to_thread(output.publish, folder, text)
                 return await self._report_success(task, receipt)
-        chunk, crc = _parse_chunk_headers(request)
+        chunk, crc = _parse_chunk(request)
         model = await self._find_model(task)
         upload_validation.check_file(task.offer.task.role, file, chunk.total, model.tensor_bytes)
         async with self._handle_storage_errors(task):
@@ -131,10 +131,13 @@ class TransferHandlers:
             await update_progress(self._store, current, current.progress.without_hold())
 
 
-def _parse_chunk_headers(request: web.Request) -> tuple[Chunk, str]:
+def _parse_chunk(request: web.Request) -> tuple[Chunk, str]:
     """The chunk that a request carries, and its CRC-32. Raises RequestError."""
     try:
-        chunk = Chunk.from_content_range(request.headers.get("Content-Range", ""))
+        if request.method == "POST":
+            chunk = Chunk.from_query(request.query)
+        else:
+            chunk = Chunk.from_content_range(request.headers.get("Content-Range", ""))
     except ValueError as error:
         raise RequestError(400, "PieceInvalid", str(error)) from error
     crc = request.headers.get(CRC_HEADER, "")
