@@ -90,3 +90,12 @@ def test_metrics_that_the_owner_does_not_name_are_removed_from_a_receipt() -> No
     text = outgoing_files.filter_metrics(receipt.to_json(), ["loss"])
     assert Receipt.from_json(text) == replace(receipt, metrics={"loss": 0.5}, before={"loss": 0.7})
     assert outgoing_files.filter_metrics(receipt.to_json(), None) == receipt.to_json()
+
+
+@pytest.mark.parametrize("patches", [None, [1], "x", {"global/1/1": -1}, {"global/1/1": "5"}])
+def test_unreadable_patches_leave_the_whole_model(patches: Any) -> None:
+    offer = training(3)
+    document = answer(offer)
+    document["work"][offer.id]["patches"] = patches
+    task = offer_list.parse(document)[1][offer.id]
+    assert (task.offer, task.patches) == (offer, {})

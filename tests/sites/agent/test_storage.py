@@ -2,10 +2,12 @@
 
 import os
 import time
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
 
+from fedoperator.rounds.observed import WorkloadState, WorkloadStatus
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent import storage
 from fedtrain import contract
@@ -76,3 +78,44 @@ def test_a_model_with_another_digest_is_not_the_model_of_the_work(folder: RunDir
     assert storage.has_model(folder, training(1, digest=f"{DIGEST}+sha256:{'1' * 64}"))
     assert not storage.has_model(folder, training(1, digest=f"sha256:{'2' * 64}"))
     assert not storage.has_model(folder, training(2))
+
+
+def test_the_latest_model_stays_beside_a_later_set_of_updates(folder: RunDir) -> None:
+    done(folder, training(2))
+    (storage.training_folder(folder, training(2)) / contract.gathered_folder(2, 1)).mkdir(
+        parents=True
+    )
+    storage.remove_unneeded(folder, [])
+    assert left(folder) == {"model 1/1"}
+
+
+def test_patches_stay_only_while_a_task_needs_their_model(folder: RunDir) -> None:
+    needed, unneeded = (storage.patching_folder(folder, training(number)) for number in (2, 3))
+    for path in (needed, unneeded):
+        path.mkdir(parents=True)
+    storage.remove_unneeded(folder, [training(2)])
+    assert list(needed.parent.iterdir()) == [needed]
+
+
+@pytest.mark.parametrize(
+    ("hours", "state", "stays"),
+    [
+        (23, None, True),
+        (25, None, False),
+        (25, WorkloadState.READY, True),
+        (25, WorkloadState.SUCCEEDED, False),
+    ],
+)
+def test_an_unused_model_goes_after_a_day_although_the_gateway_is_gone(
+    folder: RunDir, hours: int, state: WorkloadState | None, stays: bool
+) -> None:
+    offer = training(2)
+    done(folder, offer)
+    then = time.time() - hours * 3600
+    os.utime(storage.training_folder(folder, offer), (then, then))
+    workloads = {}
+    if state is not None:
+        now = datetime.now(UTC)
+        workloads[offer.id] = WorkloadStatus(key=offer.key, name="", state=state, created_at=now)
+    storage.remove_idle_models(folder, workloads)
+    assert left(folder) == {"output 2/1", *["model 1/1"] * stays}

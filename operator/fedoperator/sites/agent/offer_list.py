@@ -16,11 +16,13 @@ class OfferedTask:
     """A task as the gateway lists it: either an `offer`, or why it is `invalid`.
 
     `files` and `base_files` give the size of each file of the global model and of the base model.
+    `patches` gives the bytes that it takes to rebuild the global model from each earlier one.
     """
 
     offer: Offer | None = None
     files: Mapping[str, int] = field(default_factory=dict)
     base_files: Mapping[str, int] = field(default_factory=dict)
+    patches: Mapping[str, int] = field(default_factory=dict)
     state: str = "Pending"
     invalid: Problem | None = None
 
@@ -49,7 +51,17 @@ def _parse_entry(name: str, entry: Mapping[str, Any]) -> OfferedTask:
         base_files = {} if offer.base is None else _read_base_files(entry, offer.base.size)
     except InvalidOffer as error:
         return OfferedTask(state=state, invalid=Problem(reason=error.reason, message=str(error)))
-    return OfferedTask(offer=offer, files=files, base_files=base_files, state=state)
+    patches = _read_patches(entry.get("patches"))
+    return OfferedTask(
+        offer=offer, files=files, base_files=base_files, patches=patches, state=state
+    )
+
+
+def _read_patches(announced: object) -> dict[str, int]:
+    """The valid entries of `patches`. Others are no error, because the whole model will do."""
+    if not isinstance(announced, dict):
+        return {}
+    return {base: size for base, size in announced.items() if type(size) is int and size > 0}
 
 
 def _read_base_files(entry: Mapping[str, Any], total: int) -> dict[str, int]:

@@ -8,10 +8,11 @@ exchange volume, and `sent/<offer id>` the state of an upload. Scripts can write
 import json
 import os
 import time
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
 
 from fedoperator.resources.site_protocol import Offer
+from fedoperator.rounds.observed import WorkloadStatus
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent import nofollow
 from fedtrain import contract
@@ -26,6 +27,7 @@ DAMAGED_MODEL_REASONS = frozenset(
 """Failure reasons that mean that the site's copy of a model or update set is damaged."""
 
 _STAGING = ".downloads"
+_PATCHING_PREFIX = ".patches-"
 _MANIFEST_LIMIT = 2**25
 
 
@@ -64,6 +66,47 @@ def staging_folder(folder: RunDir, offer: Offer) -> Path:
     return folder.exchange / _STAGING / model_name(offer).replace("/", ".")
 
 
+def patching_folder(folder: RunDir, offer: Offer) -> Path:
+    """The folder in which the agent collects patches, and rebuilds the task's model from them."""
+    staging = staging_folder(folder, offer)
+    return staging.with_name(_PATCHING_PREFIX + staging.name)
+
+
+def has_download(folder: RunDir, offer: Offer) -> bool:
+    """Whether a download of the task's whole model has begun."""
+    staging = staging_folder(folder, offer)
+    return os.path.lexists(staging) or os.path.lexists(_unfinished(staging))
+
+
+def begin_download(folder: RunDir, offer: Offer) -> None:
+    """Make the folder in which the task's whole model arrives."""
+    nofollow.make_folder(folder.exchange, _unfinished(staging_folder(folder, offer)))
+
+
+def _unfinished(staging: Path) -> Path:
+    return staging.with_name(contract.TEMPORARY_PREFIX + staging.name)
+
+
+def list_models(folder: RunDir, training: Path) -> list[Path]:
+    """The folders of a training's global models, oldest first; a script may have changed them."""
+    rounds = nofollow.list_folder(folder.exchange, training / "global")
+    return [
+        path
+        for one in sorted(rounds, key=_round_number)
+        for path in nofollow.list_folder(folder.exchange, one)
+        if one.name.isdecimal() and path.name.isdecimal()
+    ]
+
+
+def read_digest(folder: RunDir, model: Path) -> str | None:
+    """The digest of a model's tensors according to its manifest, or None if that is unreadable."""
+    try:
+        text = nofollow.read_text(folder.exchange, model / contract.MANIFEST_FILE, _MANIFEST_LIMIT)
+        return contract.split_digest(str(json.loads(text)["digest"]))[0]
+    except (OSError, ValueError, KeyError, TypeError, RecursionError):
+        return None
+
+
 def has_model(folder: RunDir, offer: Offer) -> bool:
     """Whether the global model that the task needs is at the site, or the task needs none."""
     path = model_folder(folder, offer)
@@ -71,14 +114,16 @@ def has_model(folder: RunDir, offer: Offer) -> bool:
         return True
     if offer.task.role is Role.OPEN:
         return bool(nofollow.list_folder(folder.exchange, path))
-    try:
-        text = nofollow.read_text(folder.exchange, path / contract.MANIFEST_FILE, _MANIFEST_LIMIT)
-        wanted, _ = contract.split_digest(offer.task.model.digest)
-        found, _ = contract.split_digest(str(json.loads(text)["digest"]))
-    except (OSError, ValueError, KeyError, TypeError, RecursionError):
-        return False
     # Only the first part counts: the second covers the strategy's state, which few sites get.
-    return found == wanted
+    return read_digest(folder, path) == contract.split_digest(offer.task.model.digest)[0]
+
+
+def replace_model(folder: RunDir, offer: Offer, verified: Path) -> None:
+    """Move a verified model to where the task reads it. Raises NotRegular and OSError."""
+    path = model_folder(folder, offer)
+    assert path is not None
+    nofollow.remove(folder.exchange, path)  # it may have another digest
+    nofollow.move(verified, folder.exchange, path)
 
 
 def remove_model(folder: RunDir, offer: Offer) -> None:
@@ -105,8 +150,8 @@ def make_folders(folder: RunDir, offer: Offer) -> None:
 def remove_unneeded(folder: RunDir, offers: Collection[Offer]) -> None:
     """Delete the models and outputs of all rounds in which the site has no task.
 
-    A training's latest global model stays, because the next task may need it. After a day without a
-    task, all its files go, except what its participants have saved for later.
+    A training's latest global model stays, because the next task may need it or a patch for it.
+    After a day without a task, all its files go, except what its participants have saved for later.
     """
     names = {offer.id for offer in offers}
     for path in (folder.root / "sent").iterdir():
@@ -117,19 +162,45 @@ def remove_unneeded(folder: RunDir, offers: Collection[Offer]) -> None:
     exchange = folder.exchange
     staged = {staging_folder(folder, offer).name for offer in offers}
     for path in nofollow.list_folder(exchange, exchange / _STAGING):
-        if path.name.removeprefix(contract.TEMPORARY_PREFIX) not in staged:
+        name = path.name.removeprefix(contract.TEMPORARY_PREFIX).removeprefix(_PATCHING_PREFIX)
+        if name not in staged:
             nofollow.remove(exchange, path)
     for training in set(exchange.iterdir()) - {exchange / _STAGING}:
         if training in used:
             os.utime(training, follow_symlinks=False)
-        elif time.time() - training.lstat().st_mtime > UNUSED_RETENTION:
+        elif _is_idle(training):
             _remove_training(folder, training)
-        models = sorted(nofollow.list_folder(exchange, training / "global"), key=_round_number)
+        # The highest round need not have a model: a key holder gets the round's set of updates.
+        latest = [path.parent for path in list_models(folder, training)[-1:]]
+        rounds = nofollow.list_folder(exchange, training / "global")
+        models = [path for path in rounds if path not in (latest or [training / "global" / "0"])]
         participants = nofollow.list_folder(exchange, training / "updates")
         outputs = [path for one in participants for path in nofollow.list_folder(exchange, one)]
-        for round_folder in (*models[:-1], *outputs):
+        for round_folder in (*models, *outputs):
             if round_folder not in needed:
                 nofollow.remove(exchange, round_folder)
+
+
+def remove_idle_models(folder: RunDir, workloads: Mapping[str, WorkloadStatus]) -> None:
+    """Delete the global models of trainings that the gateway has not listed for a day.
+
+    `remove_unneeded` needs a list of offers, but a coordinator that has finished may never send one
+    again. Outputs stay, because it may also come back for them. So do the models of trainings
+    whose `workloads`, keyed by offer id, still run or have made an initial model.
+    """
+    uids = {
+        offer_id[:8]
+        for offer_id, workload in workloads.items()
+        if not workload.finished or workload.key.role is Role.INIT
+    }
+    for training in nofollow.list_folder(folder.exchange, folder.exchange):
+        if training.name[-8:] not in uids and _is_idle(training):
+            for path in nofollow.list_folder(folder.exchange, training / "global"):
+                nofollow.remove(folder.exchange, path)
+
+
+def _is_idle(training: Path) -> bool:
+    return time.time() - training.lstat().st_mtime > UNUSED_RETENTION
 
 
 def _round_number(path: Path) -> int:
