@@ -223,7 +223,6 @@ def test_a_request_goes_through_the_proxy_of_a_company(
             monkeypatch.setenv("https_proxy", f"anna:p%40ss@{proxy}")
             monkeypatch.setenv("no_proxy", "intern.test")
             address = connection.parse_address("https://fed.test")
-            assert connection.find_proxy(address) == f"http://anna:p%40ss@{proxy}"
             client = a_client(coordinator, address.url, certificate)
             assert client.request("GET", "offers")["work"] == {}
             with pytest.raises(GatewayUntrusted, match=f"issued by '{CA}'"):
@@ -233,15 +232,6 @@ def test_a_request_goes_through_the_proxy_of_a_company(
         assert tunnel.heads[0].startswith("CONNECT fed.test:443 HTTP/1.")
         assert "Basic YW5uYTpwQHNz" in tunnel.heads[0]  # anna:p@ss
         assert keys.authorization_header(SITE, coordinator.keys[SITE]) not in "".join(tunnel.heads)
-
-
-@pytest.mark.parametrize("url", ["https://fed.intern.test", "https://localhost", "https://[::1]"])
-def test_addresses_of_no_proxy_and_of_this_machine_need_no_proxy(
-    monkeypatch: pytest.MonkeyPatch, url: str
-) -> None:
-    monkeypatch.setenv("https_proxy", "http://127.0.0.1:1")
-    monkeypatch.setenv("no_proxy", "intern.test")
-    assert connection.find_proxy(connection.parse_address(url)) is None
 
 
 def test_the_agents_transfers_load_neither_numpy_nor_aiohttp() -> None:

@@ -64,7 +64,7 @@ class Agent:
     """Runs the tasks of one site. The collections below are keyed by offer id.
 
     Args:
-        registration_hint: How to register an unknown site; emptied once it has been printed.
+        on_key_refused: Called if the gateway rejects the key; returns a message to print, if any.
         cursor: Identifies the last list of offers, so that the gateway can wait for a change.
         tasks: That list. Until it arrives, the agent only stops tasks that have lost their consent.
         reported: The last progress that the gateway has confirmed.
@@ -81,7 +81,7 @@ class Agent:
     terminal: Terminal
     requests: PendingRequests
     transfers: Transfers
-    registration_hint: str = ""
+    on_key_refused: Callable[[], str] = str
     cursor: str = ""
     tasks: dict[str, OfferedTask] | None = None
     reported: dict[str, Progress] = field(default_factory=dict)
@@ -365,9 +365,8 @@ class Agent:
             self.duplicate_error = str(error)
         elif isinstance(error, GatewayUnavailable):  # the client delays the next request
             self.terminal.set_status(_GATEWAY, f"{error}; retrying")
-            if isinstance(error, KeyRefused) and self.registration_hint:
-                self.terminal.log(self.registration_hint)
-                self.registration_hint = ""
+            if isinstance(error, KeyRefused) and (message := self.on_key_refused()):
+                self.terminal.log(message)
         elif is_gone and self.tasks is not None:
             self.tasks.pop(transfer_of or name, None)
         elif transfer_of:

@@ -12,6 +12,7 @@ from fedoperator.runtime.signals import Signals
 from fedoperator.sites import keys
 from fedoperator.sites.agent import key_file, storage
 from fedoperator.sites.agent.consent.cluster_store import ClusterConsentStore
+from fedoperator.sites.agent.key_rotation import KeyRotation
 from fedoperator.sites.agent.loop import Agent
 from fedoperator.sites.agent.namespace_cache import NamespaceCache
 from fedoperator.sites.agent.pending_requests import PendingRequests
@@ -19,6 +20,7 @@ from fedoperator.sites.agent.runner.kube_jobs import JobRunner
 from fedoperator.sites.agent.terminal import Terminal
 from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.agent.transport.transfers import Transfers
+from fedoperator.sites.agent.transport.trust import Trust
 
 _log = logging.getLogger(__name__)
 
@@ -49,18 +51,29 @@ class LogTerminal(Terminal):
         _log.info(text)
 
 
+def _format_hint(name: str, key: str) -> str:
+    command = f"fedtrain site add {name} --key {keys.hash_key(key)}"
+    return f"to register this site, the coordinator must run: {command}"
+
+
 def run(options: ClusterOptions) -> None:
     """Run the site's tasks until a signal arrives. Raises UsageError."""
     folder = RunDir(options.folder)
     with folder.lock("agent"), Signals() as signals:
         storage.prepare(folder)
         remedy = "write 64 random hexadecimal digits into `key` of the site's Secret"
-        key, ca = key_file.read(options.secret / "key", remedy), options.secret / "ca.crt"
+        key = key_file.read(options.secret / "key", remedy)
         if key is None:
             raise UsageError(f"{options.secret}/key does not exist; {remedy}")
-        client = GatewayClient(options.url, options.name, key, ca if ca.exists() else None)
+        trust = Trust(options.secret / "ca.crt", is_in_secret=True)
+        client = GatewayClient(options.url, options.name, key, trust)
         namespace = NamespaceCache(options.namespace, options.name)
-        add_command = f"fedtrain site add {options.name} --key {keys.hash_key(key)}"
+        rotation = KeyRotation(
+            path=options.secret / "key",
+            key=key,
+            use_key=client.use_key,
+            format_hint=lambda key: _format_hint(options.name, key),
+        )
         agent = Agent(
             folder=folder,
             runner=JobRunner(namespace, options.name, options.security),
@@ -69,7 +82,7 @@ def run(options: ClusterOptions) -> None:
             terminal=LogTerminal(),
             requests=PendingRequests(signals.wake),
             transfers=Transfers(client, folder),
-            registration_hint=f"to register this site, the coordinator must run: {add_command}",
+            on_key_refused=rotation.handle_refusal,
         )
         try:
             agent.run(signals)

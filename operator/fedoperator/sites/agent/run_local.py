@@ -16,6 +16,7 @@ from fedoperator.runtime.signals import Signals
 from fedoperator.sites import keys
 from fedoperator.sites.agent import key_file, storage
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
+from fedoperator.sites.agent.key_rotation import KeyRotation
 from fedoperator.sites.agent.loop import Agent
 from fedoperator.sites.agent.pending_requests import PendingRequests
 from fedoperator.sites.agent.runner.processes import ProcessRunner
@@ -63,11 +64,16 @@ def run(options: SiteOptions) -> int:
         known = key_file.read(folder.root / "key", "remove it to have a new one generated")
         key = known or keys.generate_key()
         client = GatewayClient(options.url, options.name, key, options.ca)
-        hint = f"add this site to the training's file:\n{key_file.site_manifest(options.name, key)}"
+        rotation = KeyRotation(
+            path=folder.root / "key",
+            key=key,
+            use_key=client.use_key,
+            format_hint=lambda key: _format_hint(options.name, key),
+        )
         if known is None:
             key_file.write(folder.root / "key", key)
-            terminal.log(hint)
-            hint = ""
+            rotation.last_message = _format_hint(options.name, key)
+            terminal.log(rotation.last_message)
         own = {} if options.identity is None else {IDENTITY_SECRET: options.identity.resolve()}
         machine = Machine(
             folder=folder,
@@ -92,7 +98,7 @@ def run(options: SiteOptions) -> int:
                 terminal=terminal,
                 requests=PendingRequests(signals.wake),
                 transfers=Transfers(client, folder),
-                registration_hint=hint,
+                on_key_refused=rotation.handle_refusal,
             )
             try:
                 agent.run(signals)
@@ -107,6 +113,10 @@ def run(options: SiteOptions) -> int:
             name = signal.Signals(signals.received[0]).name
             terminal.log(f"stopped by {name}; run the same command again to resume")
             return 128 + signals.received[0]
+
+
+def _format_hint(name: str, key: str) -> str:
+    return f"add this site to the training's file:\n{key_file.site_manifest(name, key)}"
 
 
 def _roster_fingerprint(identity: Path) -> str:

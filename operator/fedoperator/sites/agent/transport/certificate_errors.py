@@ -1,89 +1,82 @@
-"""Explains why the gateway's certificate was rejected: who issued it, or when it expired.
-
-Python decodes only certificates that it has verified, so the agent connects twice without sending a
-request: first to get the certificate, and then to verify exactly that one.
-"""
+"""Explains why the certificate of the gateway or a proxy was rejected, and who can fix that."""
 
 import ssl
+from collections.abc import Sequence
 from datetime import UTC, datetime
-from socket import socket
-from typing import Any
 
-import urllib3
-from urllib3.util import Url
-
-from fedoperator.sites.agent.transport.connection import create_pool
+from fedoperator.sites.agent.transport.certificate_chain import Certificate, fetch_chain
+from fedoperator.sites.agent.transport.connection import GatewayPool
 from fedoperator.sites.agent.transport.errors import (
     CertificateExpired,
     GatewayUnavailable,
     GatewayUntrusted,
 )
+from fedoperator.sites.agent.transport.trust import Trust
 
-_EXPIRED = 10  # X509_V_ERR_CERT_HAS_EXPIRED of OpenSSL
-_WRONG_NAME = 62, 64  # X509_V_ERR_HOSTNAME_MISMATCH, X509_V_ERR_IP_ADDRESS_MISMATCH
-_NO_CHECK_TIME = 0x200000  # X509_V_FLAG_NO_CHECK_TIME
+# OpenSSL's X509_V_ERR_* codes.
+_NOT_YET_VALID = 9
+_EXPIRED = 10
+_WRONG_NAME = 62, 64
+_UNKNOWN_ISSUER = 2, 7, 18, 19, 20, 21  # 7 is a trusted CA with the same name but another key
+
+_TIME = "%Y-%m-%d at %H:%M UTC"
 
 
-def explain(error: ssl.SSLCertVerificationError, address: Url) -> GatewayUnavailable:
+def explain(
+    error: ssl.SSLCertVerificationError, pool: GatewayPool, *, is_of_proxy: bool
+) -> GatewayUnavailable:
     """Turn a verification error into a message that says what to do."""
-    certificate = _fetch_certificate(address)
+    chain, now = fetch_chain(pool, is_of_proxy=is_of_proxy), datetime.now(UTC)
+    subject = f"the certificate of {pool.proxy if is_of_proxy else pool.address.netloc}"
     if error.verify_code == _EXPIRED:
-        when = certificate.get("notAfter")
-        at = when and datetime.fromtimestamp(ssl.cert_time_to_seconds(when), UTC)
-        since = f" on {at:%Y-%m-%d at %H:%M} UTC" if at else ""
-        message = f"the certificate of {address.netloc} expired{since}; its owner must renew it"
-        return CertificateExpired(message)
-    if error.verify_code in _WRONG_NAME:
-        names = ", ".join(name for _, name in certificate.get("subjectAltName", ()))
-        message = f"the certificate of {address.netloc} is for {names or 'another address'}"
-        return GatewayUntrusted(f"{message}; use the address in the certificate")
-    issuer = _format_issuer(certificate.get("issuer", ()))
-    message = f"the certificate of {address.netloc} was issued by {issuer}, which is not trusted"
-    return GatewayUntrusted(f"{message} ({error.verify_message}); name the CA's file with --ca")
+        what = _describe_expiry(chain, pool.trust, now)
+        return CertificateExpired(f"{subject} {what}, unless this machine's clock is ahead")
+    if error.verify_code == _NOT_YET_VALID:
+        what = f"{_describe_start(chain, now)}; check whether this machine's clock is behind"
+    elif error.verify_code in _WRONG_NAME:
+        what = _describe_names(chain)
+    elif error.verify_code in _UNKNOWN_ISSUER:
+        issuer = chain[0].issuer if chain else "an unknown CA"
+        remedy = _advise_on_issuer(chain, pool.trust)
+        what = f"was issued by {issuer}, which is not trusted ({error.verify_message}); {remedy}"
+    else:
+        what = f"is not valid ({error.verify_message}); its owner must replace it"
+    return GatewayUntrusted(f"{subject} {what}")
 
 
-def _format_issuer(issuer: Any) -> str:
-    """The common name and organization of an issuer from `getpeercert`."""
-    fields = {name: value for part in issuer for name, value in part}
-    names = [fields[name] for name in ("commonName", "organizationName") if name in fields]
-    return ", ".join(map(repr, names)) or "an unknown CA"
+def _describe_expiry(chain: Sequence[Certificate], trust: Trust, now: datetime) -> str:
+    """Which certificate of the chain has expired, and who must replace it."""
+    expired = next((one for one in chain if one.not_after <= now), None)
+    if expired is None:
+        return "or one of its CAs has expired; its owner must renew it"
+    when = f"expired on {expired.not_after:{_TIME}}"
+    if expired is chain[0]:
+        return f"{when}; its owner must renew it"
+    if expired is chain[-1]:  # the site's own copy of the CA that it trusts
+        remedy = f"put the CA's current certificate into {trust.find_file() or trust.setting}"
+    else:
+        remedy = "its owner must install a current chain"
+    return f"depends on the CA {expired.subject}, which {when}; {remedy}"
 
 
-def _fetch_certificate(address: Url) -> dict[str, Any]:
-    """The gateway's decoded certificate, or {} if the connection fails."""
-    try:
-        first = _probe(address, None)
-        return _probe(address, first.binary).decoded if first else {}
-    except urllib3.exceptions.HTTPError:
-        return {}
+def _describe_start(chain: Sequence[Certificate], now: datetime) -> str:
+    early = next((one for one in chain if one.not_before > now), None)
+    if early is None:
+        return "is not valid yet"
+    what = f"becomes valid on {early.not_before:{_TIME}}"
+    return what if early is chain[0] else f"depends on the CA {early.subject}, which {what}"
 
 
-class _PeerCertificate(Exception):
-    """Carries a certificate out of urllib3 before urllib3 sends a request."""
-
-    def __init__(self, connection: ssl.SSLSocket) -> None:
-        self.binary = connection.getpeercert(binary_form=True)
-        self.decoded: dict[str, Any] = connection.getpeercert() or {}
-
-
-class _ProbeContext(ssl.SSLContext):
-    """Makes a TLS connection, and raises _Seen instead of returning the connection."""
-
-    def wrap_socket(self, sock: socket, *args: Any, **options: Any) -> ssl.SSLSocket:
-        with super().wrap_socket(sock, *args, **options) as connection:
-            raise _PeerCertificate(connection)
+def _describe_names(chain: Sequence[Certificate]) -> str:
+    if chain and not chain[0].names:
+        return "has no subjectAltName; its owner must replace it with one that lists this address"
+    names = ", ".join(chain[0].names) if chain else "another address"
+    return f"is for {names}; use the address in the certificate"
 
 
-def _probe(address: Url, trusted: bytes | None) -> _PeerCertificate:
-    """Connect without sending a request, and accept only `trusted`, or anything for None."""
-    context = _ProbeContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False
-    if trusted is not None:
-        context.load_verify_locations(cadata=trusted)
-        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN | _NO_CHECK_TIME
-    cert_reqs = "CERT_NONE" if trusted is None else "CERT_REQUIRED"
-    try:
-        create_pool(address, context, cert_reqs).request("GET", address.url, retries=False)
-    except _PeerCertificate as certificate:
-        return certificate
-    raise AssertionError
+def _advise_on_issuer(chain: Sequence[Certificate], trust: Trust) -> str:
+    file = trust.find_file()
+    remedy = f"add that CA to {file}" if file else f"name the CA's file with {trust.setting}"
+    if len(chain) == 1 and chain[0].issuer != chain[0].subject:
+        return f"{remedy}, or, if it is an intermediate CA, have the server send the full chain"
+    return remedy

@@ -6,7 +6,6 @@ A request fails if no byte arrives for 60 s; it has no other time limit.
 import contextlib
 import copy
 import secrets
-import ssl
 import threading
 import time
 import urllib.parse
@@ -19,7 +18,7 @@ import urllib3
 
 from fedoperator.common import backoff
 from fedoperator.sites import keys
-from fedoperator.sites.agent.transport import certificate_errors, connection
+from fedoperator.sites.agent.transport import connection, connection_errors
 from fedoperator.sites.agent.transport.errors import (
     GatewayAway,
     GatewayRejected,
@@ -28,6 +27,7 @@ from fedoperator.sites.agent.transport.errors import (
 )
 from fedoperator.sites.agent.transport.responses import Response, parse_error, read_json
 from fedoperator.sites.agent.transport.retry_pacing import MAX_DELAY, Pacer
+from fedoperator.sites.agent.transport.trust import Trust
 from fedtrain import contract
 
 T = TypeVar("T")
@@ -42,12 +42,11 @@ class GatewayClient:
     Each request runs in its own thread, so that `stop` ends every wait at once.
     """
 
-    def __init__(self, url: str, site: str, key: str, ca: Path | None = None) -> None:
+    def __init__(self, url: str, site: str, key: str, ca: Path | Trust | None = None) -> None:
         self.site = site
         self._address = connection.parse_address(url)
         self._name = str(self._address.netloc)
-        context = connection.create_tls_context(ca) if self._address.scheme == "https" else None
-        self._pool = connection.create_pool(self._address, context)
+        self._pool = connection.GatewayPool(self._address, ca)
         self._headers = {
             "Authorization": keys.authorization_header(site, key),
             "Fedtrain-Agent": contract.VERSION,
@@ -58,6 +57,10 @@ class GatewayClient:
         self._lock = threading.Lock()
         self._running: set[Future[Any]] = set()
         self._stopped = False
+
+    def use_key(self, key: str) -> None:
+        """Send another key with later requests, including those of forks."""
+        self._headers["Authorization"] = keys.authorization_header(self.site, key)
 
     def request(self, method: str, *path: str, **options: Any) -> Any:
         """Make a request like `start_request`, and wait for its result."""
@@ -183,11 +186,8 @@ class GatewayClient:
                     raise parse_error(response, self._name, self.pacer.last_response_at)
                 return read(response)
         except urllib3.exceptions.HTTPError as error:
-            cause = connection.root_cause(error)
-            if isinstance(cause, ssl.SSLCertVerificationError):
-                raise certificate_errors.explain(cause, self._address) from error
-            detail = connection.describe_failure(cause)
-            raise self._unreachable_error(f"is not responding: {detail}") from error
+            last_seen = self.pacer.last_response_at
+            raise connection_errors.explain(error, self._pool, last_seen) from error
         except ValueError as error:
             raise self._unreachable_error(f"is not a fedtrain gateway: {error}") from error
 

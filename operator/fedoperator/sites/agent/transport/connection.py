@@ -1,16 +1,17 @@
 """Sets up connections to the gateway: address validation, proxy and TLS."""
 
-import ipaddress
-import ssl
-import urllib.parse
-import urllib.request
+import re
+import threading
 from pathlib import Path
 from typing import Any
 
 import urllib3
-from urllib3.util import Url, make_headers, parse_url
+from urllib3.util import Url, parse_url
 
 from fedoperator.common.errors import UsageError
+from fedoperator.sites.agent.transport.errors import GatewayUntrusted
+from fedoperator.sites.agent.transport.proxy_settings import Proxy, find_proxy, is_loopback
+from fedoperator.sites.agent.transport.trust import Trust
 
 TIMEOUT = 60.0
 """Seconds without a byte after which the agent gives up a request."""
@@ -26,56 +27,56 @@ def parse_address(url: str) -> Url:
     except urllib3.exceptions.LocationParseError:
         address = Url()
     if address.scheme not in ("http", "https") or not address.host or address.auth or address.query:
+        shown = re.sub(r"^(https?://)?.*@", r"\1***@", url, flags=re.DOTALL)
         raise UsageError(
-            f"{url!r} is not a valid gateway URL; use one like https://fed.example.org"
+            f"{shown!r} is not a valid gateway URL; use one like https://fed.example.org"
         )
     if address.scheme == "http" and not is_loopback(address.host):
         raise UsageError(f"{url} would send the key without encryption; use https")
     return address
 
 
-def is_loopback(host: str) -> bool:
-    """Whether `host` is this machine's loopback address, at which no other machine can listen."""
-    try:
-        return ipaddress.ip_address(host.strip("[]")).is_loopback
-    except ValueError:
-        return host == "localhost"
+class GatewayPool:
+    """Connections to the gateway, which are replaced whenever the trusted CAs change.
+
+    Raises UsageError for an unusable CA file or proxy setting.
+    """
+
+    def __init__(self, address: Url, ca: Path | Trust | None) -> None:
+        self.address = address
+        self.trust = ca if isinstance(ca, Trust) else Trust(ca)
+        self.proxy = find_proxy(address)
+        self._lock = threading.Lock()
+        self._stamp = self.trust.read_stamp()
+        self._pool = create_pool(address, self.trust, self.proxy)
+
+    def urlopen(self, method: str, url: str, **options: Any) -> urllib3.BaseHTTPResponse:
+        """Make a request like urllib3. Raises GatewayUntrusted while the CA file is unusable,
+        because its owner may have removed a CA on purpose."""
+        with self._lock:
+            if (stamp := self.trust.read_stamp()) != self._stamp:
+                try:
+                    self._pool = create_pool(self.address, self.trust, self.proxy)
+                except UsageError as error:
+                    raise GatewayUntrusted(str(error)) from error
+                self._stamp = stamp
+            pool = self._pool
+        return pool.urlopen(method, url, **options)
 
 
-def create_tls_context(ca: Path | None) -> ssl.SSLContext:
-    """Trust only the CAs in the file `ca`, or else the system's. Raises UsageError."""
-    try:
-        return ssl.create_default_context(cafile=ca)
-    except OSError as error:
-        why = "no certificates" if isinstance(error, ssl.SSLError) else error.strerror
-        raise UsageError(f"{ca}: {why}; name a PEM file with the CA's certificate") from error
-
-
-def find_proxy(address: Url) -> str | None:
-    """The proxy according to HTTPS_PROXY and NO_PROXY; never one for a loopback address."""
-    host = str(address.host)
-    if is_loopback(host) or urllib.request.proxy_bypass(str(address.netloc)):
-        return None
-    proxy = urllib.request.getproxies().get(str(address.scheme))
-    return proxy if proxy is None or "://" in proxy else f"http://{proxy}"
-
-
-def create_pool(
-    address: Url, context: ssl.SSLContext | None, cert_reqs: str = "CERT_REQUIRED"
-) -> urllib3.PoolManager:
-    """A pool of connections to the gateway, through a proxy if one is set."""
+def create_pool(address: Url, trust: Trust, proxy: Proxy | None) -> urllib3.PoolManager:
+    """A pool of connections to the gateway. Raises UsageError."""
     settings: dict[str, Any] = {
-        "ssl_context": context,
-        "cert_reqs": cert_reqs,
+        "ssl_context": trust.create_context() if address.scheme == "https" else None,
+        "cert_reqs": "CERT_REQUIRED",
         "maxsize": POOL_SIZE,
         "timeout": urllib3.Timeout(connect=TIMEOUT, read=TIMEOUT),
     }
-    proxy = find_proxy(address)
     if proxy is None:
         return urllib3.PoolManager(**settings)
-    user = parse_url(proxy).auth
-    headers = make_headers(proxy_basic_auth=urllib.parse.unquote(user)) if user else None
-    return urllib3.ProxyManager(proxy, proxy_headers=headers, **settings)
+    if proxy.address.scheme == "https":
+        settings["proxy_ssl_context"] = trust.create_proxy_context()
+    return urllib3.ProxyManager(proxy.address.url, proxy_headers=proxy.headers, **settings)
 
 
 def root_cause(error: BaseException) -> BaseException:
