@@ -29,7 +29,11 @@ WRONG = pytest.mark.parametrize(
             "is not a SHA-256 of a site's key; write it like sha256:",
             "spec.keys[0] in body should match",
         ),
-        (a_site(keys=[]), "spec.keys: 0 entries; use 1 or more", "should have at least 1 items"),
+        (
+            a_site(keys=[f"sha256:{digit * 64}" for digit in "123"]),
+            "spec.keys: 3 entries",
+            "must have at most 2 items",
+        ),
         (a_site(keys=[KEY, KEY]), "is already used in spec.keys[0]", "Duplicate"),
         (
             a_site(url="x"),
@@ -38,7 +42,7 @@ WRONG = pytest.mark.parametrize(
         ),
         (a_site(name="1a"), f'metadata.name: "1a" {NAME}', f"metadata.name: 1a {NAME}"),
     ],
-    ids=["a key without its kind", "no key", "a key twice", "an unknown field", "a name"],
+    ids=["a key without its kind", "three keys", "a key twice", "an unknown field", "a name"],
 )
 
 

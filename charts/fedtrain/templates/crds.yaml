@@ -6784,7 +6784,7 @@ spec:
               keys:
                 description: SHA-256 digests of the keys with which the site may connect; list two
                   while you rotate a key. Once you remove a digest, the gateway rejects the next request
-                  with that key.
+                  with that key. An empty list locks the site out.
                 items:
                   example: sha256:0000000000000000000000000000000000000000000000000000000000000000
                   maxLength: 71
@@ -6792,7 +6792,6 @@ spec:
                   title: SHA-256 of a site's key
                   type: string
                 maxItems: 2
-                minItems: 1
                 type: array
                 x-kubernetes-list-type: set
             required:

@@ -44,10 +44,11 @@ class SiteSpec(Model):
 
     keys: Annotated[
         list[Key],
-        Field(min_length=1, max_length=2, json_schema_extra={"x-kubernetes-list-type": "set"}),
+        Field(max_length=2, json_schema_extra={"x-kubernetes-list-type": "set"}),
     ]
     """SHA-256 digests of the keys with which the site may connect; list two while you rotate a key.
-    Once you remove a digest, the gateway rejects the next request with that key."""
+    Once you remove a digest, the gateway rejects the next request with that key. An empty list
+    locks the site out."""
 
 
 class SiteStatus(StatusModel):

@@ -15,6 +15,7 @@ from fedoperator.api.training import Training
 from fedoperator.common.errors import UsageError
 from fedoperator.local import base_model, console, validation
 from fedoperator.local.console import Console
+from fedoperator.local.site_keys import SiteKeyWatcher
 from fedoperator.local.tracker_process import TrackerProcess
 from fedoperator.rounds.decide import decide
 from fedoperator.rounds.observed import Failure
@@ -43,13 +44,14 @@ EXIT_UNFINISHED = 3
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunOptions:
     """The options of `fedtrain run`, as described by its --help. `document` and `sites` are the
-    unvalidated manifest, `scripts` is the trainers' working directory, and a `give_up_after` of
-    None means waiting forever."""
+    unvalidated manifest from `file`, `scripts` is the trainers' working directory, and a
+    `give_up_after` of None means waiting forever."""
 
     document: dict[str, Any]
     scripts: Path
     out: Path
     sites: Sequence[dict[str, Any]] = ()
+    file: Path | None = None
     gateway: GatewayAddress | None = None
     jobs: int | None = None
     quiet: bool = False
@@ -83,6 +85,8 @@ def run(options: RunOptions) -> int:
         output = console.create(quiet=options.quiet)
         if gateway is not None:
             gateway.info, gateway.warn = output.info, output.warn
+            if options.file is not None:
+                gateway.on_poll = SiteKeyWatcher(options.file, gateway).poll
         placement = site_offers.describe_placement(training.spec, options.gateway)
         for warning in (*placement, *machine.find_warnings(local_spec)):
             output.info(warning)

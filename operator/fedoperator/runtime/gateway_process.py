@@ -25,6 +25,11 @@ from fedoperator.runtime.run_directory import RunDir
 KEYS_FILE = "sites.json"
 """File with the digests of the keys of all sites, which the gateway reads."""
 
+SiteKeys = Mapping[str, Sequence[str]]
+"""The digests of each site's keys."""
+
+_POLL_INTERVAL = 1.0
+"""Maximum seconds until changed keys and new lines of the gateway's log are noticed."""
 _RESTART_DELAY = 5.0
 """Minimum seconds between two starts of the gateway."""
 _GRACE = 10.0
@@ -53,7 +58,7 @@ def listen(address: GatewayAddress) -> socket.socket:
         raise UsageError(f"--listen: cannot resolve {address.host}") from error
     family, _, _, _, sockaddr = found[0]
     if address.tls is not None:
-        _check_certificate(*address.tls)
+        load_certificate(*address.tls)
     elif not ipaddress.ip_address(str(sockaddr[0]).partition("%")[0]).is_loopback:
         what = "sites would send keys and updates without encryption"
         raise UsageError(f"--listen: {what}; add --tls-cert and --tls-key, or listen on 127.0.0.1")
@@ -66,35 +71,34 @@ def listen(address: GatewayAddress) -> socket.socket:
         raise UsageError(f"--listen: {why}") from error
 
 
-def _check_certificate(certificate: Path, key: Path) -> None:
-    """Raise UsageError if the gateway could not use the files of --tls-cert and --tls-key."""
+def load_certificate(certificate: Path, key: Path) -> ssl.SSLContext:
+    """A server's context with the files of --tls-cert and --tls-key. Raises UsageError."""
     for option, path in (("--tls-cert", certificate), ("--tls-key", key)):
         try:
             path.read_bytes()
         except OSError as error:
             raise UsageError(f"{option} {path}: {error.strerror}") from error
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     try:
         context.load_cert_chain(certificate, key, password="")
-    except ssl.SSLError as error:
+    except OSError as error:
         what = "does not match --tls-key"
         remedy = "use a matching PEM certificate and an unencrypted key"
         raise UsageError(f"--tls-cert {certificate}: {what}; {remedy}") from error
+    return context
 
 
 class GatewayProcess:
-    """Supervises the gateway, which `poll` starts. `keys` maps each site to its key digests. Raises
-    UsageError if `address` cannot be bound."""
+    """Supervises the gateway, which `poll` starts. Raises UsageError if `address` cannot be
+    bound."""
 
-    def __init__(
-        self, run_dir: RunDir, address: GatewayAddress, keys: Mapping[str, Sequence[str]]
-    ) -> None:
+    def __init__(self, run_dir: RunDir, address: GatewayAddress, keys: SiteKeys) -> None:
         self._run_dir = run_dir
         self._tls = address.tls
         self._marker = str(run_dir.root / "gateway")
         processes.kill(self._marker)  # an earlier run's gateway may still use the address
         self._socket = listen(address)
-        write_atomic(run_dir.root / KEYS_FILE, json.dumps(keys, indent=1) + "\n")
+        self.set_keys(keys)
         self._process: subprocess.Popen[bytes] | None = None
         self._started = -_RESTART_DELAY
         self._reported_codes: set[int] = set()
@@ -104,14 +108,22 @@ class GatewayProcess:
         self.info: Callable[[str], None] = print
         self.warn: Callable[[str], None] = print
         """Where the gateway's log lines and failures go; the runner connects its console."""
+        self.on_poll: Callable[[], None] = lambda: None
+        """Called at least once a second, to look for changed keys."""
+
+    def set_keys(self, keys: SiteKeys) -> None:
+        """Make the gateway accept exactly these keys."""
+        write_atomic(self._run_dir.root / KEYS_FILE, json.dumps(keys, indent=1) + "\n")
+        self.keys = keys
 
     @property
-    def next_poll_at(self) -> float | None:
-        """Time (monotonic clock) at which `poll` can start the gateway again, or None."""
-        return None if self._process is not None else self._started + _RESTART_DELAY
+    def next_poll_at(self) -> float:
+        """Time (monotonic clock) at which `poll` is due."""
+        return time.monotonic() + _POLL_INTERVAL
 
     def poll(self) -> None:
         """Forward the gateway's log, and (re)start it unless it was started moments ago."""
+        self.on_poll()
         for line in self._lines.read_new_lines():
             self.info(line)
         if self._process is not None and (code := self._process.poll()) is not None:

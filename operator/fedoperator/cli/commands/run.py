@@ -119,6 +119,7 @@ def run(options: argparse.Namespace) -> int:
             runner.RunOptions(
                 document=given.training,
                 sites=given.sites,
+                file=options.file,
                 gateway=gateway,
                 scripts=options.file.resolve().parent,
                 out=options.out,
@@ -143,7 +144,8 @@ def _gateway_address(options: argparse.Namespace) -> "GatewayAddress | None":
     """Combine --listen with the TLS flags. Raises UsageError if they are incomplete."""
     from fedoperator.runtime.gateway_process import GatewayAddress
 
-    files = [path.resolve() for path in (options.tls_cert, options.tls_key) if path is not None]
+    # Keep symbolic links, because certbot and the kubelet renew a certificate by moving them.
+    files = [path.absolute() for path in (options.tls_cert, options.tls_key) if path is not None]
     if files and (len(files) < 2 or options.listen is None):
         raise UsageError("--tls-cert and --tls-key must be used together, and require --listen")
     if options.listen is None:

@@ -19,8 +19,9 @@ from pathlib import Path
 
 from aiohttp import web
 
+from fedoperator.common.errors import UsageError
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.gateway import lifecycle, request_body
+from fedoperator.sites.gateway import certificate, lifecycle, request_body
 from fedoperator.sites.gateway.file_store import FileTaskStore
 from fedoperator.sites.gateway.liveness import DEFAULT_TIMEOUT
 from fedoperator.sites.gateway.server import Gateway
@@ -93,8 +94,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
     logging.basicConfig(format="%(message)s", level=logging.INFO)
     tls = None
     if options.tls_cert is not None:
-        tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-        tls.load_cert_chain(options.tls_cert, options.tls_key)
+        try:
+            tls = certificate.create_context(options.tls_cert, options.tls_key or options.tls_cert)
+        except UsageError as error:  # `fedtrain run` restarts the gateway until the files are valid
+            print(error, file=sys.stderr)
+            return 1
     asyncio.run(serve_local_run(options.out, socket.socket(fileno=options.fd), tls))
     return os.EX_OK
 

@@ -9,6 +9,7 @@ from aiohttp import web
 from prometheus_client.registry import CollectorRegistry
 
 from fedoperator.api.site import SiteStatus
+from fedoperator.sites.gateway import health
 
 STATES: tuple[str, ...] = get_args(SiteStatus.model_fields["state"].annotation)
 
@@ -47,6 +48,8 @@ class GatewayMetrics:
 
     async def on_response(self, request: web.BaseRequest, response: web.StreamResponse) -> None:
         """Count a request; aiohttp calls `on_response` before it sends the body of the response."""
+        if request.path in health.PATHS:
+            return
         self.count(response.status, request.content.total_bytes, response.content_length or 0)
 
     def count(self, code: int, received: int, sent: int) -> None:

@@ -10,7 +10,7 @@
 Reports, chunks and receipts may also come by PUT, which older agents use, and which web application
 firewalls reject by default.
 
-Every request carries the site's key in `Authorization`; see `sites.keys`. A site sees only its own
+Each of these carries the site's key in `Authorization`; see `sites.keys`. A site sees only its own
 tasks, and cannot find out whether others have any. `Fedtrain-Agent-Id` tells two agents with one
 key apart; see `duplicate_agents`.
 """
@@ -34,7 +34,7 @@ from fedoperator.resources.metadata import format_time
 from fedoperator.resources.site_protocol import Offer, Progress
 from fedoperator.rounds.observed import SITE_AWAY, UPLOAD_FAILING, UPLOADING
 from fedoperator.sites import keys
-from fedoperator.sites.gateway import request_body
+from fedoperator.sites.gateway import health, request_body
 from fedoperator.sites.gateway.base_models import BaseModels
 from fedoperator.sites.gateway.duplicate_agents import AgentSlot
 from fedoperator.sites.gateway.errors import RequestError, error_middleware
@@ -95,6 +95,7 @@ class Gateway:
                 web.put(f"{offer}/output/{{file}}", self._require_auth(transfer.receive_file)),
             ]
         )
+        health.add_routes(application, self._store)
         application.on_response_prepare.append(self._close_on_shutdown)
         return application
 
@@ -128,17 +129,20 @@ class Gateway:
         """Wrap a handler so that it gets the name of the authenticated site."""
 
         async def answer(request: web.Request) -> web.StreamResponse:
-            site = keys.authenticate(
-                request.headers.get("Authorization", ""), self._store.site_keys()
-            )
-            if site is None:
-                message = "the coordinator does not know this key; add it to the FederatedSite"
-                raise RequestError(401, "KeyUnknown", message)
+            site = self._authenticate(request)
             await self._admit_agent(request, site)
             await self._mark_connected(request, site)
             return await handler(request, site)
 
         return answer
+
+    def _authenticate(self, request: web.Request) -> str:
+        """The site that sent the request. Raises RequestError."""
+        site = keys.authenticate(request.headers.get("Authorization", ""), self._store.site_keys())
+        if site is None:
+            message = "the coordinator does not know this key; add it to the FederatedSite"
+            raise RequestError(401, "KeyUnknown", message)
+        return site
 
     async def _close_on_shutdown(self, _: web.Request, response: web.StreamResponse) -> None:
         if self._shutting_down.is_set():
@@ -185,6 +189,7 @@ class Gateway:
         listing = _add_second_agent(await self._list_offers(site), slot)
         if listing["mark"] == cursor and not slot.nonce:
             await _wait_for_any(events, LONG_POLL_TIMEOUT)
+            self._authenticate(request)  # the key may have been revoked meanwhile
             listing = _add_second_agent(await self._list_offers(site), slot)
         if agent and not _is_open(request):
             slot.release(agent, poll)

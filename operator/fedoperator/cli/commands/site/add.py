@@ -10,7 +10,7 @@ Register a site by creating the FederatedSite NAME with the digest of its key. T
 secret, and `helm install` prints the complete command for the site's owner.
 
 If the site already exists, the key is added to it. A site can have two keys, which lets you
-rotate them: add the new key, restart the agent, then remove the old key."""
+rotate them: add the new key, then remove the old one, and the agent switches by itself."""
 
 
 def add_parser(commands: parsing.Commands) -> None:
