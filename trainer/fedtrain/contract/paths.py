@@ -5,6 +5,7 @@ Every path in a task is relative to `FEDTRAIN_ROOT`, the training's folder on th
     base/hub/                                     the base model of spec.model.base.hub
     global/<round>/<n>/                           model.safetensors, schema.json, manifest.json
     global/<round>/gathered-<n>/                  sum.safetensors, set.json, schema, manifest
+    global/patches/<round>-<n>/                   patch.safetensors, patch.json
     updates/<participant>/<round>/
         <attempt>/, opening-<attempt>/            update.safetensors, receipt.json
         evaluation-<attempt>/, alone-<attempt>/   receipt.json
@@ -42,6 +43,15 @@ BASE_FOLDER = "base/hub"
 SERVER_FILE = "server.safetensors"
 """File with the tensors that a strategy keeps between rounds, beside the global model."""
 
+PATCHES_FOLDER = "global/patches"
+"""Folder with the patches of the latest global models, if `spec.compression.download` is set."""
+
+PATCH_FILE = "patch.safetensors"
+"""File with the encoded step from one global model to the next."""
+
+PATCH_DESCRIPTOR = "patch.json"
+"""File that says which model a patch applies to, and which model it gives."""
+
 UPDATE_FILE = "update.safetensors"
 RECEIPT_FILE = "receipt.json"
 SCHEMA_FILE = "schema.json"
@@ -78,6 +88,17 @@ GATHERED_LABEL = "gathered-"
 def global_folder(round_number: int, n: int) -> str:
     """Folder for a round's aggregation number `n`; `status.globalModel` names the valid folder."""
     return f"global/{round_number}/{n}"
+
+
+def parse_global_folder(folder: str) -> tuple[int, int]:
+    """The (round, n) of a result of `global_folder`. Raises ValueError for another path."""
+    _, round_number, n = folder.split("/")
+    return int(round_number), int(n)
+
+
+def patch_folder(round_number: int, n: int) -> str:
+    """Folder of the patch that gives the model in `global_folder(round_number, n)`."""
+    return f"{PATCHES_FOLDER}/{round_number}-{n}"
 
 
 def update_folder(participant: str, round_number: int, attempt: int) -> str:
