@@ -6,6 +6,7 @@ client's threads. All state is in files or Kubernetes objects, so a restarted ag
 
 import functools
 import json
+import time
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import Future
 from dataclasses import dataclass, field
@@ -31,7 +32,7 @@ from fedoperator.sites.agent.runner.base import Runner
 from fedoperator.sites.agent.status_lines import format_status, format_title
 from fedoperator.sites.agent.steps import UPLOADED, Action, TaskState, next_step
 from fedoperator.sites.agent.terminal import Terminal
-from fedoperator.sites.agent.transport import base_models, transfers
+from fedoperator.sites.agent.transport import base_models, patches, transfers
 from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.agent.transport.errors import (
     GatewayRejected,
@@ -49,6 +50,7 @@ POLL_INTERVAL = 1.0
 """Seconds between checks of the owner's consents."""
 RETRY_DELAY = 30.0
 """Seconds before repeating a request that was rejected or failed locally."""
+_SWEEP_INTERVAL = 600.0  # between searches for models that are no longer used
 _COUNT_RETRY_DELAY = 5.0  # before trying again to record an upload in the consent
 _BUSY_POLL_INTERVAL = 0.01  # while each poll starts or stops processes
 _GATEWAY, _QUESTION, _CLUSTER, _SECOND_AGENT = "gateway", "question", "cluster", "second agent"
@@ -72,6 +74,7 @@ class Agent:
         duplicate_error: The gateway's message that the site has another agent, if it does.
         fetched: The tasks for which this process has downloaded a model or an update set.
         verified: (training uid, base model digest) → the file stats when that digest last matched.
+        swept_at: When the agent started or last looked for unused models, in monotonic seconds.
     """
 
     folder: RunDir
@@ -89,6 +92,7 @@ class Agent:
     duplicate_error: str = ""
     fetched: set[str] = field(default_factory=set)
     verified: dict[tuple[str, str | None], base_models.FileStats] = field(default_factory=dict)
+    swept_at: float = field(default_factory=time.monotonic)
 
     def run(self, signals: Signals) -> None:
         """Poll until a signal arrives. Raises UsageError if the site has another agent."""
@@ -102,6 +106,7 @@ class Agent:
             self._request_offers()
             changed = self.runner.poll()
             self._stop_tasks_without_consent()
+            self._remove_idle_models()
             if self.duplicate_error:
                 self._exit_as_duplicate()
             if self.tasks is not None:
@@ -124,6 +129,12 @@ class Agent:
             if is_running and not self.runner.is_allowed(workload, self.consents, now):
                 self._log(f"stopping {offer_id}: the consent no longer allows it")
                 self.runner.stop(workload)
+
+    def _remove_idle_models(self) -> None:
+        """Delete the models of finished trainings, even if the gateway never responds again."""
+        if time.monotonic() - self.swept_at >= _SWEEP_INTERVAL:
+            storage.remove_idle_models(self.folder, self.runner.statuses())
+            self.swept_at = time.monotonic()
 
     def _exit_as_duplicate(self) -> NoReturn:
         """Stop all tasks and exit, because the site has another agent. Jobs would otherwise outlive
@@ -211,6 +222,8 @@ class Agent:
             return self._start_task(offer, decision.consent)
         if step.action is Action.FETCH and not has_base:
             self._ensure_base_model(offer, task.base_files)
+        elif step.action is Action.FETCH and (plan := patches.choose_patches(self.folder, task)):
+            self._patch_model(plan)
         elif step.action is Action.FETCH:
             self._fetch_model(offer, task.files)
         elif step.action is Action.SEND:
@@ -280,6 +293,20 @@ class Agent:
             self._track_request(
                 name, self.transfers.fetch_model(offer, files), on_fetched, offer.id
             )
+
+    def _patch_model(self, plan: patches.PatchPlan) -> None:
+        """Rebuild the global model from patches, unless another task is already getting it."""
+        offer, title = plan.offer, format_title(plan.offer)
+
+        def on_patched(fault: str) -> None:
+            self.problems.pop(offer.id, None)
+            if fault:
+                self._log(f"{title} cannot patch its model, and takes the whole one: {fault}")
+
+        name = storage.model_name(offer)
+        if self.requests.can_start(name):
+            self.terminal.log(f"{title} is patching the global model ({format_bytes(plan.size)})")
+            self._track_request(name, self.transfers.patch_model(plan), on_patched, offer.id)
 
     def _ensure_base_model(self, offer: Offer, files: Mapping[str, int]) -> None:
         """Verify or download the base model, unless another task is already doing so."""

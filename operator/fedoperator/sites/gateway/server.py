@@ -3,6 +3,8 @@
     GET  /v1/offers?after=MARK      lists the site's tasks, after a change or 10 s.
     POST /v1/offers/ID              stores the progress that the site reports.
     GET  /v1/offers/ID/model/FILE   returns a file of the task's global model.
+    GET  /v1/offers/ID/patches      lists the patches that lead to it from the model `?from=`.
+    GET  /v1/offers/ID/patches/R/F  returns the file F of the patch of round R.
     GET  /v1/offers/ID/base/FILE    returns a file of the task's base model.
     POST /v1/offers/ID/output       creates a staging folder for the task's output.
     POST /v1/offers/ID/output/FILE  stores a chunk of the output; the receipt publishes it.
@@ -40,6 +42,7 @@ from fedoperator.sites.gateway.duplicate_agents import AgentSlot
 from fedoperator.sites.gateway.errors import RequestError, error_middleware
 from fedoperator.sites.gateway.liveness import DEFAULT_TIMEOUT, SiteLiveness
 from fedoperator.sites.gateway.model_files import find_model
+from fedoperator.sites.gateway.patches import PatchHandlers, describe_patches
 from fedoperator.sites.gateway.task_store import SiteTask, TaskStore, get_task, update_progress
 from fedoperator.sites.gateway.transfer_handlers import (
     EXCHANGE_FAILED,
@@ -81,6 +84,7 @@ class Gateway:
 
     def build_app(self) -> web.Application:
         transfer = TransferHandlers(self._store, self._exchange, self._base_models)
+        patches = PatchHandlers(self._store, self._exchange)
         offer = "/v1/offers/{id}"
         application = web.Application(middlewares=[error_middleware], client_max_size=RECEIPT_LIMIT)
         application.add_routes(
@@ -89,6 +93,10 @@ class Gateway:
                 web.post(offer, self._require_auth(self._handle_progress)),
                 web.put(offer, self._require_auth(self._handle_progress)),
                 web.get(f"{offer}/model/{{file}}", self._require_auth(transfer.send_model_file)),
+                web.get(f"{offer}/patches", self._require_auth(patches.send_list)),
+                web.get(
+                    f"{offer}/patches/{{round}}/{{file}}", self._require_auth(patches.send_file)
+                ),
                 web.get(f"{offer}/base/{{file:.+}}", self._require_auth(transfer.send_base_file)),
                 web.post(f"{offer}/output", self._require_auth(transfer.start_upload)),
                 web.post(f"{offer}/output/{{file}}", self._require_auth(transfer.receive_file)),
@@ -259,6 +267,8 @@ def _build_offer_list(
             continue
         state = task.progress.state
         offers[name] = {"offer": task.offer.to_document(), "files": dict(sizes), "state": state}
+        if patches := describe_patches(task.offer.task, exchange):
+            offers[name]["patches"] = patches  # beside the offer, where older agents ignore it
         if task.offer.base is not None:
             offers[name] |= _describe_base(task.offer, base_models)
     text = json.dumps(offers, sort_keys=True)

@@ -10,7 +10,7 @@ from fedoperator.rounds.observed import Problem
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent import nofollow, storage
 from fedoperator.sites.agent.outgoing_files import Output
-from fedoperator.sites.agent.transport import base_models, download, upload
+from fedoperator.sites.agent.transport import base_models, download, patches, upload
 from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.agent.transport.errors import GatewayError
 from fedtrain.contract import Role
@@ -30,8 +30,7 @@ class Transfers:
 
     def fetch_model(self, offer: Offer, files: Mapping[str, int]) -> Future[None]:
         """Fetch the global model that the task needs. files: name → size of each file."""
-        path, model = storage.model_folder(self._folder, offer), offer.task.model
-        assert path is not None
+        model = offer.task.model
         assert model is not None
 
         def fetch() -> None:
@@ -40,10 +39,18 @@ class Transfers:
                 digest = None if offer.task.role is Role.OPEN else model.digest
                 staged = storage.staging_folder(self._folder, offer)
                 download.fetch_model(self._client, offer.id, files, staged, digest)
-                storage.remove_model(self._folder, offer)  # it may have another digest
-                nofollow.move(staged, self._folder.exchange, path)
+                storage.replace_model(self._folder, offer, staged)
 
         return self._client.run_in_thread(fetch)
+
+    def patch_model(self, plan: patches.PatchPlan) -> Future[str]:
+        """Rebuild the global model that a task needs. The result is "", or why that failed."""
+
+        def patch() -> str:
+            with self._slots:
+                return patches.patch_model(self._client, self._folder, plan)
+
+        return self._client.run_in_thread(patch)
 
     def fetch_base(self, offer: Offer, files: Mapping[str, int]) -> Future[base_models.FileStats]:
         """Fetch the base model that the offer names. files: name → size of each file."""

@@ -1,0 +1,177 @@
+"""Rebuilds a task's global model from an earlier one at the site and the gateway's patches.
+
+Patches only save time. Whatever goes wrong with them, or with the earlier model, which a script can
+have changed, the agent downloads the whole model instead.
+"""
+
+import secrets
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from http import HTTPStatus
+from pathlib import Path
+
+from fedoperator.resources.site_protocol import Offer
+from fedoperator.runtime.run_directory import RunDir
+from fedoperator.sites.agent import nofollow, storage
+from fedoperator.sites.agent.offer_list import OfferedTask
+from fedoperator.sites.agent.transport import download, programs
+from fedoperator.sites.agent.transport.client import GatewayClient
+from fedoperator.sites.agent.transport.errors import GatewayRejected, GatewayUnavailable
+from fedtrain import contract
+from fedtrain.contract import MANIFEST_FILE, Patch, PatchExit, Role
+
+ROUTE_TRIES = 3
+"""How often the patches' route may fail while the model's route works."""
+
+
+class PatchFailed(Exception):
+    """The patches or the earlier model are of no use."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PatchPlan:
+    """How a site can rebuild the model of an offer.
+
+    Args:
+        files: The size of each file of the whole model.
+        base: The folder of the earlier model, such as global/3/1.
+        size: The bytes of the patches that follow it.
+    """
+
+    offer: Offer
+    files: Mapping[str, int]
+    base: str
+    size: int
+
+
+def choose_patches(folder: RunDir, task: OfferedTask) -> PatchPlan | None:
+    """The cheapest way to rebuild the task's model, or None if it should be downloaded whole.
+
+    A whole download that has begun is never given up, so that a bad patch is not tried again after
+    a restart.
+    """
+    offer = task.offer
+    assert offer is not None
+    if not task.patches or offer.task.role is Role.OPEN or MANIFEST_FILE not in task.files:
+        return None
+    if storage.has_download(folder, offer):
+        return None
+    training = storage.training_folder(folder, offer)
+    kept = (path.relative_to(training).as_posix() for path in storage.list_models(folder, training))
+    ways = [(task.patches[base], base) for base in kept if base in task.patches]
+    if not ways or min(ways)[0] >= sum(task.files.values()):
+        return None
+    size, base = min(ways)
+    return PatchPlan(offer=offer, files=task.files, base=base, size=size)
+
+
+def patch_model(client: GatewayClient, folder: RunDir, plan: PatchPlan) -> str:
+    """Put the rebuilt and verified model in its place, and return "". If that fails, begin a whole
+    download, and return why.
+
+    Raises OSError, RequestCancelled, and GatewayRejected if the task has been withdrawn.
+    """
+    offer, work = plan.offer, storage.patching_folder(folder, plan.offer)
+    try:
+        patches = _fetch_list(client, plan)
+        _check_base(folder, plan, patches[0])
+        _fetch_patches(client, folder, plan, patches)
+        rebuilt = _apply_patches(client, folder, plan, patches)
+    except (PatchFailed, GatewayRejected, OSError) as error:
+        if isinstance(error, GatewayRejected) and error.status == HTTPStatus.GONE:
+            raise  # another task may need the same model, and resumes the download
+        nofollow.remove(folder.exchange, work)
+        storage.begin_download(folder, offer)
+        return str(error)
+    storage.replace_model(folder, offer, rebuilt)
+    nofollow.remove(folder.exchange, work)
+    return ""
+
+
+def _fetch_list(client: GatewayClient, plan: PatchPlan) -> list[Patch]:
+    """The descriptors of the plan's patches. Raises PatchFailed and GatewayRejected."""
+    document = _request_list(client, plan)
+    try:
+        patches = [Patch.from_dict(one) for one in document["patches"]]  # type: ignore[index]
+    except (KeyError, TypeError, ValueError) as error:
+        raise PatchFailed(f"the list of patches is invalid: {error}") from error
+    if not patches or sum(patch.size for patch in patches) != plan.size:
+        raise PatchFailed(f"the patches do not have the {plan.size} bytes that were announced")
+    return patches
+
+
+def _request_list(client: GatewayClient, plan: PatchPlan) -> object:
+    """Ask for the list of patches, and wait for a gateway that is away.
+
+    A proxy that filters by path and does not know this route responds as if the gateway were away,
+    and so the agent tries the model's route in between.
+    """
+    offer = ("offers", plan.offer.id)
+    for _ in range(ROUTE_TRIES):
+        try:
+            return client.request("GET", *offer, "patches", query={"from": plan.base})
+        except GatewayUnavailable as error:
+            problem = error
+        client.retry(lambda: client.request("GET", *offer, "model", MANIFEST_FILE))
+    raise PatchFailed(f"a proxy seems to block /v1/offers/ID/patches: {problem}")
+
+
+def _check_base(folder: RunDir, plan: PatchPlan, first: Patch) -> None:
+    """Raise PatchFailed, before any patch is downloaded, if the site holds another model under the
+    base's name, as it does after the coordinator was restored from a backup."""
+    path = storage.training_folder(folder, plan.offer) / plan.base
+    if storage.read_digest(folder, path) != first.base:
+        raise PatchFailed(f"the site's copy of {plan.base} is not the model {first.base}")
+
+
+def _fetch_patches(
+    client: GatewayClient, folder: RunDir, plan: PatchPlan, patches: Sequence[Patch]
+) -> None:
+    """Download each patch into a folder named after its round, resuming if possible."""
+    work = storage.patching_folder(folder, plan.offer)
+    nofollow.make_folder(folder.exchange, work)
+    descriptors = {work / str(patch.round): patch.to_json().encode() for patch in patches}
+    for path in nofollow.list_folder(folder.exchange, work):
+        if not _has_descriptor(path, descriptors.get(path)):
+            nofollow.remove(folder.exchange, path)
+    arrived = sum(path.stat().st_size for path in work.glob("*/*.safetensors"))
+    left = plan.size - arrived + sum(plan.files.values())
+    download.check_space(work, left, "patching the global model")
+    for patch in patches:
+        path = work / str(patch.round)
+        path.mkdir(exist_ok=True)
+        (path / contract.PATCH_DESCRIPTOR).write_bytes(descriptors[path])
+        for name, size in patch.files.items():
+            route = ("offers", plan.offer.id, "patches", str(patch.round), name)
+            download.fetch_file(client, route, path / name, size)
+
+
+def _has_descriptor(path: Path, descriptor: bytes | None) -> bool:
+    """Whether an earlier download into `path` was one of the same patch."""
+    try:
+        return (path / contract.PATCH_DESCRIPTOR).read_bytes() == descriptor
+    except OSError:
+        return False
+
+
+def _apply_patches(
+    client: GatewayClient, folder: RunDir, plan: PatchPlan, patches: Sequence[Patch]
+) -> Path:
+    """Return a new folder with the offer's model, whose digest `fedtrain.patch` has checked."""
+    offer, work = plan.offer, storage.patching_folder(folder, plan.offer)
+    assert offer.task.model is not None
+    # The process of a killed agent may still be writing, so no folder is used twice.
+    rebuilt = work / f"model-{secrets.token_hex(8)}"
+    rebuilt.mkdir()
+    route = ("offers", offer.id, "model", MANIFEST_FILE)
+    download.fetch_file(client, route, rebuilt / MANIFEST_FILE, plan.files[MANIFEST_FILE])
+    digest, _ = contract.split_digest(offer.task.model.digest)
+    base = storage.training_folder(folder, offer) / plan.base
+    with nofollow.open_folder(folder.exchange, base) as descriptor:
+        paths = [rebuilt, *(work / str(patch.round) for patch in patches)]
+        arguments = [".", *(str(path.absolute()) for path in paths), f"--digest={digest}"]
+        arguments.append(f"--base-fd={descriptor}")
+        code, line = programs.run_module(client, "fedtrain.patch", arguments, [descriptor])
+    if code != PatchExit.OK:
+        raise PatchFailed(line or f"fedtrain.patch ended with {code}")
+    return rebuilt
