@@ -14,7 +14,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -96,6 +96,8 @@ class Coordinator(GatewayProcess):
         attempt: int = 1,
         strategy: str = "FedAvg",
         base: HubBaseModel | None = None,
+        resident: bool = False,
+        idle_timeout: int | None = None,
         **trainer: Any,
     ) -> Offer:
         """Offer a task to a site, whose participant has the site's name. trainer: additional fields
@@ -120,6 +122,7 @@ class Coordinator(GatewayProcess):
         )
         requested = {"image": "none", "command": ["python", "train.py"], **trainer}
         offer = Offer(task=task, trainer=TrainerFields(**requested), base=base)
+        offer = replace(offer, resident=resident, idle_timeout=idle_timeout)
         home = self.home(offer)
         home.mkdir()
         document = {

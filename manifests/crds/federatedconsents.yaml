@@ -789,6 +789,16 @@ spec:
                 additionalProperties:
                   maxLength: 2048
                   type: string
+              resident:
+                example: 1h30m
+                maxLength: 24
+                minLength: 2
+                pattern: ^([0-9]{1,5}h)?([0-9]{1,6}m)?([0-9]{1,8}s)?$
+                title: duration
+                type: string
+                description: 'Without Kubernetes: how long the script of a training with resident
+                  pods may keep running after a task, as set by `fedtrain site run --resident`. If
+                  unset, it ends with each task.'
               sent:
                 description: Counters of the task outputs that have left the site. The agent counts
                   an output before it sends the first byte, and again if it continues the upload after

@@ -31,6 +31,23 @@ def test_a_site_gets_a_job_for_each_task_although_other_pods_are_resident():
     ]
 
 
+@pytest.mark.parametrize("pods", ["Resident", "PerRound"])
+def test_the_end_of_a_training_with_resident_pods_leaves_a_site_no_job(pods):
+    cluster = ResidentCluster(training=a_training(pods=pods)).run_to_end().settle()
+    assert any(key.participant == "north" for key in cluster.jobs) == (pods == "PerRound")
+
+
+def test_a_site_keeps_a_job_and_so_its_script_while_it_is_not_invited():
+    training = a_training(pods="Resident", rounds=30, selection={"fraction": 0.5})
+    cluster, longest = ResidentCluster(training=training), 0
+    for number in range(1, 30):
+        cluster.in_round(number)
+        rounds = [key.round for key in cluster.jobs if key.participant == "north"]
+        assert 1 <= len(rounds) <= 3
+        longest = max(longest, number - max(rounds))
+    assert longest > 2
+
+
 def test_accelerators_at_a_site_are_held_only_during_its_tasks():
     cluster = ResidentCluster(training=a_training(pods="Resident")).in_round(1)
     north = cluster.task("north", Role.TRAIN)

@@ -15,6 +15,7 @@ from fedoperator.api.adapters import BaseCopy, BaseDigest, HubName, Revision
 from fedoperator.api.base import (
     KEYED_BY_NAME,
     UID_PATTERN,
+    Duration,
     MessageText,
     Model,
     Name,
@@ -318,5 +319,9 @@ class ConsentStatus(StatusModel):
 
     ledgers: Annotated[dict[str, MessageText], Field(max_length=LEDGERS_LIMIT)] = {}
     """What each privacy ledger of the site had spent when the training last asked for work."""
+
+    resident: Duration | None = None
+    """Without Kubernetes: how long the script of a training with resident pods may keep running
+    after a task, as set by `fedtrain site run --resident`. If unset, it ends with each task."""
 
     sent: SentCounters = SentCounters()

@@ -13,7 +13,7 @@ from typing import Any, Self
 
 import pydantic
 
-from fedoperator.api.base import NAME_LIMIT, NAME_PATTERN, UID_PATTERN
+from fedoperator.api.base import NAME_LIMIT, NAME_PATTERN, UID_PATTERN, parse_duration
 from fedoperator.api.consent import HubBaseModel
 from fedoperator.api.privacy import Budget
 from fedoperator.api.site import SENT_TRAINER_FIELDS
@@ -70,12 +70,16 @@ class Offer:
 
     base: the base model from the hub, whose size is 0 until the gateway has measured its files.
     needs_copy: whether the base model is on a claim instead, so that the site needs its own copy.
+    resident: whether the site may keep the script running for later tasks, if its owner allows it.
+    idle_timeout: the training's limit in seconds for such a script's wait, if it has one.
     """
 
     task: ParticipantTask
     trainer: TrainerFields
     base: HubBaseModel | None = None
     needs_copy: bool = False
+    resident: bool = False
+    idle_timeout: int | None = None
 
     @classmethod
     def from_workload(cls, workload: Workload) -> Self:
@@ -85,11 +89,16 @@ class Offer:
         assert trainer is not None
         given = {name: getattr(trainer, name) for name in SENT_TRAINER_FIELDS}
         kept = TrainerFields(**{name: value for name, value in given.items() if value is not None})
-        training = workload.training
-        if (fetched := training.status.base) is None:
-            return cls(task=task, trainer=kept, needs_copy=training.spec.model.base is not None)
+        spec, offer = workload.training.spec, cls(task=task, trainer=kept)
+        if spec.pods == "Resident":
+            limit = spec.idle_timeout
+            seconds = None if limit is None else max(1, int(parse_duration(limit).total_seconds()))
+            offer = dataclasses.replace(offer, resident=True, idle_timeout=seconds)
+        if (fetched := workload.training.status.base) is None:
+            return dataclasses.replace(offer, needs_copy=spec.model.base is not None)
         base = HubBaseModel(hub=fetched.hub, commit=fetched.commit, digest=fetched.digest, size=0)
-        return cls(task=dataclasses.replace(task, base=base.digest), trainer=kept, base=base)
+        task = dataclasses.replace(task, base=base.digest)
+        return dataclasses.replace(offer, task=task, base=base)
 
     @property
     def key(self) -> AttemptKey:
@@ -124,6 +133,8 @@ class Offer:
         }
         if self.base is not None:
             document |= {"version": VERSION_WITH_BASE, "base": self.base.to_dict()}
+        if self.resident:  # older agents ignore this key, and start new processes for each task
+            document["resident"] = {"idleTimeout": self.idle_timeout}
         return {**document, "needsCopy": True} if self.needs_copy else document
 
     @classmethod
@@ -152,7 +163,10 @@ class Offer:
         if base is not None and task.base != base.digest:
             raise InvalidOffer("base: the task has another digest than the base model")
         needs_copy = base is None and (task.base is not None or bool(document.get("needsCopy")))
-        return cls(task=task, trainer=trainer, base=base, needs_copy=needs_copy)
+        offer = cls(task=task, trainer=trainer, base=base, needs_copy=needs_copy)
+        if (resident := document.get("resident")) is None:
+            return offer
+        return dataclasses.replace(offer, resident=True, idle_timeout=_read_idle_timeout(resident))
 
 
 def input_path(task: ParticipantTask) -> str | None:
@@ -160,6 +174,15 @@ def input_path(task: ParticipantTask) -> str | None:
     if task.role is Role.OPEN and task.sealing is not None:
         return str(task.sealing["gathered"])
     return None if task.model is None else task.model.path
+
+
+def _read_idle_timeout(resident: object) -> int | None:
+    if not isinstance(resident, Mapping):
+        raise InvalidOffer("resident: it is not a mapping")
+    seconds = resident.get("idleTimeout")
+    if seconds is None or (type(seconds) is int and seconds > 0):
+        return seconds
+    raise InvalidOffer(f"resident.idleTimeout: {str(seconds)[:60]!r} is not a number of seconds")
 
 
 def _validate_types(task: ParticipantTask) -> ParticipantTask:

@@ -196,7 +196,8 @@ def _jobs_to_delete(
     spec, working = context.spec, frozenset(live)
     keys = sorted((job.key for job in observed.workloads), key=lambda key: key.attempt)
     latest = {(key.role, key.round, key.participant): key.attempt for key in keys}
-    for job in (job for job in observed.workloads if not job.deleting):
+    kept = resident_pods.last_site_tasks(spec, observed.workloads)
+    for job in (job for job in observed.workloads if not job.deleting and job.key not in kept):
         key = job.key
         _, task = live.get(key, (None, None))
         if job.finished:
@@ -224,6 +225,9 @@ def _plan_shutdown(context: Context, observed: Observed) -> Plan:
         if job.resident and context.now < until
         if not resident_pods.should_delete(spec, context.resident_jobs, frozenset(), job)
     }
+    # A site stops its resident script once the training has no Job for it.
+    finished = (job for job in observed.workloads if job.finished and not job.deleting)
+    left += [job for job in finished if resident_pods.stays_at_site(spec, job.key)]
     return Plan(
         status=status,
         delete=tuple(job for job in left if job.uid not in staying),

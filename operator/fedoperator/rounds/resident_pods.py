@@ -62,10 +62,26 @@ class ResidentJob:
 def is_resident(spec: TrainingSpec, key: AttemptKey) -> bool:
     """Whether a task's pods stay for further tasks. Those that make the initial model do not,
     because they may write global models. Nor do aggregation shards, or pods at a site, which cannot
-    reach the hub."""
+    reach the hub; see `stays_at_site`."""
     if spec.pods != "Resident" or spec.site_for(key.participant) is not None:
         return False
     return key.role in (Role.PREPARE, Role.TRAIN, Role.EVALUATE, Role.PERSONALIZE)
+
+
+def stays_at_site(spec: TrainingSpec, key: AttemptKey) -> bool:
+    """Whether a task's site may keep the script running, although each task has its own Job.
+
+    The site does so for as long as the training has any Job for it, even a finished one.
+    """
+    return spec.pods == "Resident" and spec.site_for(key.participant) is not None
+
+
+def last_site_tasks(spec: TrainingSpec, jobs: Iterable[WorkloadStatus]) -> set[AttemptKey]:
+    """The last finished task of each participant whose script may stay at its site. Its Job is
+    kept, so that the script outlasts rounds to which the participant is not invited."""
+    keys = (j.key for j in jobs if j.finished and not j.deleting and stays_at_site(spec, j.key))
+    in_order = sorted(keys, key=lambda key: (key.round, key.attempt, key.role))
+    return set({key.participant: key for key in in_order}.values())
 
 
 def hash_spec(spec: TrainingSpec, key: AttemptKey) -> str:

@@ -118,15 +118,24 @@ class Executor:
         else:
             site_offers.write_offer(child, workload, self._run_dir)
             self._remote[name] = child
+            self._gateway.notify()
+
+    def record(self, child: WorkloadStatus) -> None:
+        """Keep the outcome of a task that had no processes of its own, like any finished one."""
+        (self._run_dir.children / child.name).mkdir(exist_ok=True)
+        status_file.write(child, self._run_dir)
+        self._finished[child.name] = child
 
     def delete(self, child: WorkloadStatus) -> None:
         """End the workload's processes without waiting for their end, and delete the workload."""
         self._queued.pop(child.name, None)
-        self._remote.pop(child.name, None)
+        is_remote = self._remote.pop(child.name, None) is not None
         running = self._running.get(child.name)
         if running is None:
             self._finished.pop(child.name, None)
             self._run_dir.remove_workload(child.name)
+            if is_remote and self._gateway is not None:
+                self._gateway.notify()
         elif not running.status.deleting:
             running.status = replace(running.status, deleting=True)
             self._terminate(running)
@@ -138,14 +147,25 @@ class Executor:
             changed |= self._reap(running)
         for queued in list(self._queued.values()):
             ranks = queued.workload.nodes * queued.workload.processes_per_node
-            non_resident = (r for r in self._running.values() if not r.status.resident)
-            busy = sum(running.ranks for running in non_resident)
-            if busy and busy + ranks > self._jobs and not queued.status.resident:
+            if not self._has_room(queued.status, ranks):
                 break  # small workloads must not delay a large workload for ever
             del self._queued[queued.status.name]
             self._start(queued, ranks)
             changed = True
         return changed
+
+    def _has_room(self, child: WorkloadStatus, ranks: int) -> bool:
+        """Whether --jobs lets a workload start now.
+
+        `fedtrain run` needs all its resident processes at once, so they do not count. At a site
+        they do, because they hold GPUs, except against a key holder's task, which needs none.
+        """
+        counts_resident = not self._machine.runs_whole_training and child.key.role is not Role.OPEN
+        if child.resident and not counts_resident:
+            return True
+        counted = (r for r in self._running.values() if counts_resident or not r.status.resident)
+        busy = sum(running.ranks for running in counted)
+        return not busy or busy + ranks <= self._jobs
 
     def _poll_sites(self) -> bool:
         """Keep the gateway running, and read the progress files that it writes."""

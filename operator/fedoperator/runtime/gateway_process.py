@@ -30,6 +30,9 @@ SiteKeys = Mapping[str, Sequence[str]]
 
 _POLL_INTERVAL = 1.0
 """Maximum seconds until changed keys and new lines of the gateway's log are noticed."""
+OFFERS_CHANGED = signal.SIGURG
+"""Tells the gateway to read the offers now. A gateway that is still starting ignores it."""
+
 _RESTART_DELAY = 5.0
 """Minimum seconds between two starts of the gateway."""
 _GRACE = 10.0
@@ -134,6 +137,11 @@ class GatewayProcess:
                 self.warn(f"the gateway exited with {how}; restarting it")
         if self._process is None and time.monotonic() >= self._started + _RESTART_DELAY:
             self._start()
+
+    def notify(self) -> None:
+        """Tell the gateway that an offer was written or withdrawn."""
+        if self._process is not None:
+            self._process.send_signal(OFFERS_CHANGED)
 
     def _start(self) -> None:
         self._started = time.monotonic()

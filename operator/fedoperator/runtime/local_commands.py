@@ -76,6 +76,8 @@ class Machine:
         if workload.resident:
             environment[contract.CARRIER_ENV] = uid
             environment[contract.HUB_ENV] = f"127.0.0.1:{self.hub.port}"
+            if not self.runs_whole_training:
+                environment[contract.SITE_HUB_ENV] = "1"
             if workload.key.role is contract.Role.PREPARE:
                 environment[contract.HUB_TOKEN_ENV] = self.hub.token
         environment[contract.GRACE_ENV] = f"{grace_period(workload):g}"

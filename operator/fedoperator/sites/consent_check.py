@@ -92,6 +92,11 @@ class Consent:
         status = self.status.model_copy(update={"ledgers": dict(ledgers)})
         return dataclasses.replace(self, status=status)
 
+    def with_resident(self, idle_limit: str | None) -> Self:
+        """The consent with a status that says how long the agent keeps a waiting script running."""
+        status = self.status.model_copy(update={"resident": idle_limit})
+        return dataclasses.replace(self, status=status)
+
     def status_after_upload(self, size: int, now: datetime) -> ConsentStatus:
         """The status after another output, of `size` bytes, has left the site."""
         old = self.status.sent

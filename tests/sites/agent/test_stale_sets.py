@@ -57,6 +57,7 @@ class Site:
             folder=self.folder,
             runner=Mock(
                 poll=lambda: False,
+                manage_idle=lambda *_: False,
                 statuses=lambda: dict(self.children),
                 start=self.start,
                 stop=lambda child: self.children.pop(child.id),
@@ -95,7 +96,7 @@ class Site:
         """Offer work besides the round's finished training, which keeps the round's folders."""
         work = {offer.id: OfferedTask(offer=offer) for offer in offers}
         work[TRAINING.id] = OfferedTask(offer=TRAINING, state="Succeeded")
-        self.agent._handle_offers(("mark", work, ""))
+        self.agent._handle_offers(("mark", work, "", frozenset()))
         for _ in range(3):
             self.agent.poll()
 
@@ -125,6 +126,8 @@ def test_an_output_is_sent_again_only_if_the_coordinator_has_forgotten_it(tmp_pa
     seen = []
     # The first answer left the gateway before the output arrived, and the last one after a restore.
     for state in ("Ready", "Succeeded", "Ready"):
-        agent._handle_offers(("mark", {TRAINING.id: OfferedTask(offer=TRAINING, state=state)}, ""))
+        agent._handle_offers(
+            ("mark", {TRAINING.id: OfferedTask(offer=TRAINING, state=state)}, "", frozenset())
+        )
         seen.append(agent.reported[TRAINING.id] == UPLOADED)
     assert seen == [True, True, False]

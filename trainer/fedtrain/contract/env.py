@@ -50,6 +50,9 @@ HUB_ENV = "FEDTRAIN_HUB"
 HUB_TOKEN_ENV = "FEDTRAIN_HUB_TOKEN"  # noqa: S105 - the string is a variable's name, not a token
 """Token that the operator and the hub share; only the hub's pod has this variable."""
 
+SITE_HUB_ENV = "FEDTRAIN_SITE_HUB"
+"""Set if the hub is a site's agent. Nothing replaces such a hub, so the script ends without it."""
+
 CARRIER_ENV = "FEDTRAIN_CARRIER"
 """UID of the Job that a resident pod belongs to; a later Job may have the same name."""
 

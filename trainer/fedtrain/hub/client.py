@@ -107,6 +107,10 @@ class HubClient(ABC):
     def on_disconnect(self, why: str) -> None:
         """Called with the error's text before each reconnect."""
 
+    def on_refused(self) -> bool:
+        """Called if nothing listens at the hub's address; return whether to keep trying."""
+        return True
+
     def send(self, messages: Sequence[Message], timeout: float = 0.0) -> None:
         """Set the messages for the hub, which are sent again after each reconnect.
 
@@ -137,6 +141,9 @@ class HubClient(ABC):
                         delays = backoff.delays(MIN_DELAY, MAX_DELAY)
                         self._receive_loop(connection, stream, auth)
             except (OSError, ValueError, RuntimeError) as error:
+                if isinstance(error, ConnectionRefusedError) and not self.on_refused():
+                    self.close()
+                    return
                 # Python raises RuntimeError if it cannot start a new thread.
                 self.on_disconnect(str(error))
             time.sleep(next(delays))

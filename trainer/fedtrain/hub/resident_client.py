@@ -16,6 +16,7 @@ from fedtrain.contract import (
     HUB_ENV,
     HUB_FILE,
     HUB_SILENCE,
+    SITE_HUB_ENV,
     ParticipantTask,
     decode_task,
     task_id,
@@ -73,6 +74,13 @@ class ResidentClient(HubClient):
         if why != self._last_error and not self._ended:
             self._last_error = why
             log(f"no connection to the hub at {self.address[0]}: {why}; retrying")
+
+    def on_refused(self) -> bool:
+        """Keep waiting for a new hub, unless the hub was a site's agent, which has been killed."""
+        if not os.environ.get(SITE_HUB_ENV):
+            return True
+        self._tasks.put(None)
+        return False
 
     def on_message(self, text: bytes) -> None:
         self._last_error = ""

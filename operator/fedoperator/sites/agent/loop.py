@@ -58,6 +58,8 @@ _GATEWAY, _QUESTION, _CLUSTER, _SECOND_AGENT = "gateway", "question", "cluster",
 
 _JSON = {"Content-Type": "application/json"}
 
+_Listing = tuple[str, dict[str, OfferedTask], str, frozenset[str]]
+
 T = TypeVar("T")
 
 
@@ -73,6 +75,7 @@ class Agent:
         problems: Why a transfer failed or a Job was rejected.
         duplicate_error: The gateway's message that the site has another agent, if it does.
         fetched: The tasks for which this process has downloaded a model or an update set.
+        resident: The uids of the trainings whose scripts may stay running between tasks.
         verified: (training uid, base model digest) → the file stats when that digest last matched.
         swept_at: When the agent started or last looked for unused models, in monotonic seconds.
     """
@@ -91,6 +94,7 @@ class Agent:
     problems: dict[str, Problem] = field(default_factory=dict)
     duplicate_error: str = ""
     fetched: set[str] = field(default_factory=set)
+    resident: frozenset[str] = frozenset()
     verified: dict[tuple[str, str | None], base_models.FileStats] = field(default_factory=dict)
     swept_at: float = field(default_factory=time.monotonic)
 
@@ -106,6 +110,7 @@ class Agent:
             self._request_offers()
             changed = self.runner.poll()
             self._stop_tasks_without_consent()
+            changed |= self.runner.manage_idle(self.consents, self.resident, datetime.now(UTC))
             self._remove_idle_models()
             if self.duplicate_error:
                 self._exit_as_duplicate()
@@ -152,10 +157,10 @@ class Agent:
             future = self.client.start_request("GET", "offers", query=query, read=_parse_offers)
             self._track_request(_GATEWAY, future, self._handle_offers)
 
-    def _handle_offers(self, response: tuple[str, dict[str, OfferedTask], str]) -> None:
+    def _handle_offers(self, response: _Listing) -> None:
         """Store the new list of offers, and delete the files and state of all other tasks."""
         finished = {name for name, task in (self.tasks or {}).items() if task.is_finished}
-        self.cursor, self.tasks, second_agent = response
+        self.cursor, self.tasks, second_agent, self.resident = response
         self.terminal.set_status(_GATEWAY, f"connected to the gateway as {self.client.site}")
         if second_agent:
             message = f"the gateway refused a second agent with this site's key at {second_agent}"
@@ -416,7 +421,10 @@ def _newest_offer_ids(tasks: Iterable[OfferedTask]) -> set[str]:
     return set({consent_name(offer): offer.id for offer in offers}.values())
 
 
-def _parse_offers(response: Response) -> tuple[str, dict[str, OfferedTask], str]:
-    """Return the cursor, the tasks, and when the gateway rejected a second agent, if it did."""
+def _parse_offers(response: Response) -> _Listing:
+    """Return the cursor, the tasks, when the gateway rejected a second agent (if it did), and the
+    trainings with resident scripts."""
     document = read_json(response)
-    return *offer_list.parse(document), str(document.get("secondAgent", ""))[:40]
+    cursor, tasks = offer_list.parse(document)
+    second_agent = str(document.get("secondAgent", ""))[:40]
+    return cursor, tasks, second_agent, offer_list.parse_resident(document)

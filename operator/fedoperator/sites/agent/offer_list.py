@@ -41,6 +41,14 @@ def parse(document: Any) -> tuple[str, dict[str, OfferedTask]]:
         raise ValueError("the response does not list this site's tasks") from error
 
 
+def parse_resident(document: Mapping[str, Any]) -> frozenset[str]:
+    """The uids of the trainings that want their scripts to stay. Raises ValueError."""
+    uids = document.get("resident", [])
+    if not isinstance(uids, list):
+        raise ValueError("the response does not list the trainings with resident pods")
+    return frozenset(map(str, uids))
+
+
 def _parse_entry(name: str, entry: Mapping[str, Any]) -> OfferedTask:
     state = str(entry.get("state"))
     try:

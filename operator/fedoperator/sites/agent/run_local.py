@@ -8,6 +8,7 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
+from fedoperator.api.base import parse_duration
 from fedoperator.common.errors import UsageError
 from fedoperator.runtime.executor import Executor
 from fedoperator.runtime.local_commands import Machine
@@ -20,6 +21,7 @@ from fedoperator.sites.agent.key_rotation import KeyRotation
 from fedoperator.sites.agent.loop import Agent
 from fedoperator.sites.agent.pending_requests import PendingRequests
 from fedoperator.sites.agent.runner.processes import ProcessRunner
+from fedoperator.sites.agent.runner.resident import ResidentRunner
 from fedoperator.sites.agent.runner.workloads import IDENTITY_SECRET
 from fedoperator.sites.agent.terminal import Terminal
 from fedoperator.sites.agent.transport.client import GatewayClient
@@ -37,6 +39,8 @@ class SiteOptions:
         ca: A file with the only CAs to trust, instead of the system's.
         jobs: How many ranks run at a time; by default one per core.
         identity: The folder with the site's signing key and the roster, if it signs its updates.
+        resident: How long a script may stay running without a task, such as 10m; by default, each
+            task gets new processes.
     """
 
     url: str
@@ -47,6 +51,7 @@ class SiteOptions:
     jobs: int | None = None
     allow_all: bool = False
     identity: Path | None = None
+    resident: str | None = None
 
 
 def run(options: SiteOptions) -> int:
@@ -85,15 +90,20 @@ def run(options: SiteOptions) -> int:
         executor = Executor(folder, machine, options.jobs or os.cpu_count() or 1)
         executor.recover()
         with Signals() as signals:
+            runner = ProcessRunner(machine, executor)
+            if options.resident is not None:
+                limit = parse_duration(options.resident).total_seconds()
+                runner = ResidentRunner(machine, executor, limit, signals.wake, terminal.log)
             agent = Agent(
                 folder=folder,
-                runner=ProcessRunner(machine, executor),
+                runner=runner,
                 client=client,
                 consents=FileConsentStore(
                     folder.root / "consents",
                     options.name,
                     allow_all=options.allow_all,
                     roster=roster,
+                    resident=options.resident,
                 ),
                 terminal=terminal,
                 requests=PendingRequests(signals.wake),
@@ -109,6 +119,7 @@ def run(options: SiteOptions) -> int:
                 raise UsageError(f"no space is left in {folder.root}; {remedy}") from error
             finally:
                 client.stop()
+                runner.close()
                 executor.stop(should_kill=lambda: len(signals.received) > 1)
             name = signal.Signals(signals.received[0]).name
             terminal.log(f"stopped by {name}; run the same command again to resume")

@@ -50,6 +50,11 @@ def upload_state_file(folder: RunDir, offer: Offer) -> Path:
     return folder.root / "sent" / offer.id
 
 
+def hub_token_file(folder: RunDir, offer: Offer) -> Path:
+    """The file from which the participant's resident script reads its hub's token."""
+    return training_folder(folder, offer) / "updates" / offer.task.participant / contract.HUB_FILE
+
+
 def model_folder(folder: RunDir, offer: Offer) -> Path | None:
     """The folder of the global model or update set that the task reads, if it reads one."""
     return None if offer.input_path is None else training_folder(folder, offer) / offer.input_path
@@ -177,7 +182,7 @@ def remove_unneeded(folder: RunDir, offers: Collection[Offer]) -> None:
         participants = nofollow.list_folder(exchange, training / "updates")
         outputs = [path for one in participants for path in nofollow.list_folder(exchange, one)]
         for round_folder in (*models, *outputs):
-            if round_folder not in needed:
+            if round_folder not in needed and round_folder.name != contract.HUB_FILE:
                 nofollow.remove(exchange, round_folder)
 
 

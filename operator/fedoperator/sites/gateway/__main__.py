@@ -20,6 +20,7 @@ from pathlib import Path
 from aiohttp import web
 
 from fedoperator.common.errors import UsageError
+from fedoperator.runtime.gateway_process import OFFERS_CHANGED
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.gateway import certificate, lifecycle, request_body
 from fedoperator.sites.gateway.file_store import FileTaskStore
@@ -44,6 +45,7 @@ async def serve_local_run(out: Path, listener: socket.socket, tls: ssl.SSLContex
         os.kill(os.getpid(), signal.SIGTERM)
 
     store = FileTaskStore(out, wake)
+    asyncio.get_running_loop().add_signal_handler(OFFERS_CHANGED, store.notify)
     await store.refresh()
     gateway = Gateway(store, out / "exchange", base=RunDir(out).base())
     if sys.platform == "linux":

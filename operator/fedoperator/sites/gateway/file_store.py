@@ -20,7 +20,7 @@ from fedoperator.runtime.site_offers import OFFER_FILE, STATE_FILE
 from fedoperator.sites.gateway.task_store import SiteTask, TaskWithdrawn
 
 POLL_INTERVAL = 0.2
-"""Seconds between checks for changed files."""
+"""Seconds between checks for files that changed without a call of `notify`."""
 
 
 class FileTaskStore:
@@ -34,6 +34,7 @@ class FileTaskStore:
         self._tasks: dict[Path, SiteTask] = {}
         self._by_site: dict[str, dict[str, SiteTask]] = {}
         self._changes: dict[str, asyncio.Event] = {}
+        self._notified = asyncio.Event()
 
     def site_keys(self) -> Mapping[str, list[str]]:
         return self._keys
@@ -53,10 +54,17 @@ class FileTaskStore:
             raise TaskWithdrawn(task.offer.id) from error
         self._update(offer, replace(task, progress=progress))
 
+    def notify(self) -> None:
+        """Have `run` refresh now, because an offer has changed."""
+        self._notified.set()
+
     async def run(self) -> None:
-        """Refresh periodically, until cancelled."""
+        """Refresh after each `notify`, and periodically, until cancelled."""
         while True:
-            await asyncio.sleep(POLL_INTERVAL)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(POLL_INTERVAL):
+                    await self._notified.wait()
+            self._notified.clear()
             await self.refresh()
 
     async def refresh(self) -> None:

@@ -271,8 +271,12 @@ def _build_offer_list(
             offers[name]["patches"] = patches  # beside the offer, where older agents ignore it
         if task.offer.base is not None:
             offers[name] |= _describe_base(task.offer, base_models)
-    text = json.dumps(offers, sort_keys=True)
-    return {"mark": hashlib.sha256(text.encode()).hexdigest()[:32], "work": offers}
+    listing: dict[str, Any] = {"work": offers}
+    # Count tasks whose model is gone too, so that a script stays while its site is not invited.
+    if resident := {task.offer.task.uid for task in tasks.values() if task.offer.resident}:
+        listing["resident"] = sorted(resident)
+    text = json.dumps(listing, sort_keys=True)
+    return {"mark": hashlib.sha256(text.encode()).hexdigest()[:32], **listing}
 
 
 def _describe_base(offer: Offer, base_models: BaseModels) -> dict[str, Any]:

@@ -1,8 +1,10 @@
 """`fedtrain site run URL --name SITE --scripts DIR --out OUT`: run the agent of a site."""
 
 import argparse
+import re
 from pathlib import Path
 
+from fedoperator.api import base
 from fedoperator.api.base import NAME_LIMIT as NAME_LIMIT
 from fedoperator.api.base import NAME_PATTERN as NAME_PATTERN
 from fedoperator.cli import parsing
@@ -62,6 +64,16 @@ def add_parser(commands: parsing.Commands) -> None:
         help="maximum number of concurrent ranks (default: the number of cores)",
     )
     run.add_argument(
+        "--resident",
+        metavar="DURATION",
+        type=_idle_limit,
+        help=(
+            "if a training has `pods: Resident`, keep its script running for up to DURATION after "
+            "each task, e.g. 10m; a waiting script keeps its data loaded and holds its GPUs "
+            "(default: start new processes for each task)"
+        ),
+    )
+    run.add_argument(
         "--identity",
         metavar="DIR",
         type=_folder,
@@ -88,6 +100,7 @@ def _run(options: argparse.Namespace) -> int:
             jobs=options.jobs,
             allow_all=options.yes,
             identity=options.identity,
+            resident=options.resident,
         )
     )
 
@@ -96,3 +109,10 @@ def _folder(text: str) -> Path:
     if not Path(text).is_dir():
         raise argparse.ArgumentTypeError(f"{text!r} is not a folder")
     return Path(text)
+
+
+def _idle_limit(text: str) -> str:
+    is_duration = len(text) <= 24 and re.fullmatch(base.DURATION_PATTERN, text)
+    if not (is_duration and base.parse_duration(text)):
+        raise argparse.ArgumentTypeError(f"{text!r} is not a duration; use a value like 90s or 10m")
+    return text

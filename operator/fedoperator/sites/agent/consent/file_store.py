@@ -34,6 +34,7 @@ class FileConsentStore:
     Args:
         site: The site's name in prompts.
         roster: The fingerprint of the roster that the site has accepted, if it signs its updates.
+        resident: The agent's --resident, which each request shows to the owner.
         _declined: The last declined request of each consent, which is not asked again.
     """
 
@@ -41,6 +42,7 @@ class FileConsentStore:
     site: str = "this site"
     allow_all: bool = False
     roster: str | None = None
+    resident: str | None = None
     _files: dict[str, ConsentFile] = field(default_factory=dict)
     _broken_since: dict[str, float] = field(default_factory=dict)
     _declined: dict[str, Permissions] = field(default_factory=dict)
@@ -68,6 +70,7 @@ class FileConsentStore:
                 unmet += privacy_ledgers.check_start(site, offer, give)
             consent = file.consent.with_request(offer, now, [*violations, *unmet])
             consent = consent.with_ledgers(privacy_ledgers.describe(site))
+            consent = consent.with_resident(self.resident)
         except InvalidOffer as invalid:
             return ConsentDecision(file.consent, [str(invalid)])
         has_new_status = is_newest and consent.status != file.consent.status

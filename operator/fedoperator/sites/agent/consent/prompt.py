@@ -21,6 +21,11 @@ _POLL_INTERVAL = 0.2  # seconds between checks for an answer given elsewhere
 
 _ALONE_NOTE = "Alone: the site may repeat all rounds on its own data and send the metrics."
 
+_RESIDENT_NOTE = (
+    "If the training asks for it, the script keeps running for up to {} after each task\n"
+    "(--resident), with your data loaded and its GPUs in use."
+)
+
 _IF_ABSENT = {
     "tensors": "all tensors of the model may leave the site",
     "budget": "no privacy budget protects the patients",
@@ -85,6 +90,8 @@ def format_request(consent: Consent, spec: ConsentSpec, site: str) -> list[str]:
         lines += ["", f"The site will download the base model ({size}) once and keep it."]
     if spec.allow.roster is not None:
         lines += ["", "Updates are signed. They are sealed only if this roster names key holders."]
+    if consent.status.resident is not None:
+        lines += ["", *_RESIDENT_NOTE.format(consent.status.resident).splitlines()]
     if consent.status.ledgers:
         ledger = spec.give.ledger or DEFAULT_LEDGER
         spent = consent.status.ledgers.get(ledger, "It does not exist until it has a limit.")

@@ -1,6 +1,6 @@
 """The interface through which the agent starts and stops tasks."""
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from datetime import datetime
 from typing import Protocol
 
@@ -27,3 +27,7 @@ class Runner(Protocol):
 
     def stop(self, workload: WorkloadStatus) -> None:
         """Stop a task without waiting for it, and forget its outcome."""
+
+    def manage_idle(self, consents: ConsentStore, trainings: Container[str], now: datetime) -> bool:
+        """Give waiting resident processes their next task, or end them, and return whether to poll
+        again right away. `trainings` has the uids of those that still want such processes."""

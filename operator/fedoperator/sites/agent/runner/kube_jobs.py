@@ -4,7 +4,7 @@ Each Job is owned by its FederatedConsent, so deleting the consent stops it even
 """
 
 import json
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from dataclasses import replace
 from datetime import UTC, datetime
 
@@ -77,6 +77,9 @@ class JobRunner:
                 if allow is not None and allow.training == training:
                     return allow.until is None or now < allow.until
         return False
+
+    def manage_idle(self, consents: ConsentStore, trainings: Container[str], now: datetime) -> bool:
+        return False  # nothing stays after its task
 
     def stop(self, workload: WorkloadStatus) -> None:
         cache = self._namespace

@@ -1,6 +1,6 @@
 """Runs a site's tasks as processes on this machine."""
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from dataclasses import replace
 from datetime import datetime
 
@@ -14,6 +14,8 @@ from fedoperator.sites.consent_check import Consent
 
 
 class ProcessRunner:
+    """Starts new processes for each task."""
+
     def __init__(self, machine: Machine, executor: Executor) -> None:
         self._machine = machine
         self._executor = executor
@@ -38,6 +40,12 @@ class ProcessRunner:
         # A new agent kills the processes of the last one, so it knows every unfinished offer.
         return not consents.check(self._offers[workload.name], now, is_newest=False).violations
 
+    def manage_idle(self, consents: ConsentStore, trainings: Container[str], now: datetime) -> bool:
+        return False  # nothing stays after its task
+
     def stop(self, workload: WorkloadStatus) -> None:
         self._offers.pop(workload.name, None)
         self._executor.delete(workload)
+
+    def close(self) -> None:
+        """Release what the runner holds besides the executor's processes."""

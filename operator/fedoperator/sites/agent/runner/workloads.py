@@ -30,13 +30,14 @@ IDENTITY_SECRET = "identity"  # noqa: S105 (the name of a Secret)
 
 class ProcessWorkload(Workload):
     """A task that runs as processes of this machine. Its name is the id of its offer, because a
-    site may work for several trainings of the same name."""
+    site may work for several trainings of the same name. Resident processes outlive that offer,
+    and add a suffix."""
 
     __slots__ = ()
 
     @property
     def name(self) -> str:
-        return f"{self.training.uid}.{super().name}"
+        return f"{self.training.uid}.{super().name}{'-resident' if self.resident else ''}"
 
 
 class PodWorkload(Workload):
