@@ -40,6 +40,7 @@ def aggregate(task: AggregateTask, root: Path, threads: int, peers: Peers | None
         return Message()
     manifest = Manifest.from_json(published)
     prune.remove_old_rounds(task, root)
+    prune.remove_old_patches(task, root, manifest)
     return _build_message(task, root, manifest, stopwatch)
 
 

@@ -7,7 +7,7 @@ from typing import Self
 
 from fedtrain.aggregation.storage.reader import GlobalModel
 from fedtrain.aggregation.validate.acceptance import Candidates, list_accepted, list_rejected
-from fedtrain.contract import AggregateTask, join_digest
+from fedtrain.contract import AggregateTask, Patch, join_digest
 from fedtrain.files.digest import digest_bytes
 from fedtrain.files.manifest import Manifest
 
@@ -21,6 +21,7 @@ class RoundResult:
         cosines: The cosine between each update and the combined update.
         residual: The relative error of the new model's LoRA adapters, if it was measured.
         mean_norm: The L2 norm of the unmasked mean, if the updates are sealed.
+        patch: The descriptor of the round's patch, if it has one.
     """
 
     candidates: Candidates
@@ -32,6 +33,7 @@ class RoundResult:
     size: int
     residual: float | None = None
     mean_norm: float | None = None
+    patch: Patch | None = None
 
     def with_sealed(self, candidates: Candidates) -> Self:
         """List sealed updates, which have equal weights and no measurements of their own."""

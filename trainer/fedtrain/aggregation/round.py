@@ -13,12 +13,14 @@ from fedtrain.aggregation.reduce import weighting
 from fedtrain.aggregation.reduce.frozen import copy_frozen
 from fedtrain.aggregation.reduce.norms import MeasurePass
 from fedtrain.aggregation.reduce.report_builder import ReportBuilder
+from fedtrain.aggregation.reduce.step_encoder import REMAINDER, PatchFile
 from fedtrain.aggregation.reduce.stream import ReducePass, ServerStep
 from fedtrain.aggregation.reduce.update_reader import Update
 from fedtrain.aggregation.reduce.weighting import WeightingInputs
 from fedtrain.aggregation.shard_report import PassReport, Rejection, merge_reports
 from fedtrain.aggregation.sharding import partition
 from fedtrain.aggregation.sharding.peers import Peers, UnpublishedFolder
+from fedtrain.aggregation.storage import patch_store
 from fedtrain.aggregation.storage.reader import open_global_model
 from fedtrain.aggregation.storage.strategy_state import StrategyState, describe_state
 from fedtrain.aggregation.storage.tile_hashes import digest_from_tiles
@@ -31,10 +33,11 @@ from fedtrain.aggregation.validate.acceptance import (
 from fedtrain.aggregation.validate.headers import Requirements
 from fedtrain.aggregation.work_units import plan_encoding
 from fedtrain.common.job_log import Stopwatch, log
-from fedtrain.contract import SCHEMA_FILE, AggregateTask, split_digest
+from fedtrain.contract import PATCH_FILE, SCHEMA_FILE, AggregateTask, Patch, split_digest
 from fedtrain.errors import ContractError, TryAgain
 from fedtrain.files.layout import TensorType
 from fedtrain.files.lora_pairs import find_pairs, narrow_schema
+from fedtrain.files.modelfiles import shard_name
 from fedtrain.files.schema import describe_tensors
 from fedtrain.strategies import Needs
 
@@ -62,10 +65,14 @@ class AggregationRound:
         self.opened = opened
         self.strategy, self.codec = task_options.load_strategy(task), task_options.load_codec(task)
         self._lora_mode, self._ranks = task_options.load_adapters(task)
+        self._download = task_options.load_download_codec(task)
+        self._slots = dict(self.strategy.slots)
+        if self._download is not None:
+            self._slots[REMAINDER] = 0.0
         self.base = open_global_model(task, root, opened)
         self.schema, self.algorithm = self.base.schema, self.base.algorithm
         _, state_digest = split_digest(task.model.digest)
-        self.state = StrategyState(root / task.model.path, self.strategy.slots, state_digest)
+        self.state = StrategyState(root / task.model.path, self._slots, state_digest)
         self.state.open(self.schema.tensors, opened)
         self.tensors = plan_encoding(self.schema, self.codec)
         self._specs = partition.assign_tensors(self.schema, peers.count, peers.index)
@@ -95,7 +102,7 @@ class AggregationRound:
     def combine_updates(self, candidates: Candidates, folder: Path) -> RoundResult:
         """Write the next model to `folder`. Raises VerdictsError if too few updates are valid."""
         with ExitStack() as files:
-            writer = ModelWriter(files, folder, self._specs, self.strategy.slots, self.algorithm)
+            writer = self.open_writer(files, folder)
             while True:
                 acceptance.check_quorum(self.task, self.strategy, candidates)
                 factors = self._collect_factors(candidates, writer)
@@ -116,12 +123,23 @@ class AggregationRound:
                 return self.build_result(candidates, factors.weights, report, written)
 
     def publish(self, result: RoundResult, output: UnpublishedFolder) -> str:
-        """Add the manifest and the text files to the model, publish it, and return the manifest."""
-        indexes = partition.build_indexes(self.schema, self.strategy.slots, self.peers.count)
+        """Publish the patch, if any, and then the model with its texts; return the manifest."""
+        if result.patch is not None:
+            patch_store.publish(result.patch, self.root, output.path)
+        indexes = partition.build_indexes(self.schema, self._slots, self.peers.count)
         files = {SCHEMA_FILE: self.base.schema_text, **indexes, **self.base.files}
         return output.commit(build_manifest(self.task, self.base, result).to_json(), files)
 
+    def open_writer(self, files: ExitStack, folder: Path) -> ModelWriter:
+        """Create this shard's files of the next model in `folder`."""
+        return ModelWriter(
+            files, folder, self._specs, self._slots, self.algorithm, download=self._download
+        )
+
     def make_server_step(self, writer: ModelWriter) -> ServerStep:
+        patch = None
+        if self._download is not None and writer.patch is not None:
+            patch = PatchFile(self._download, writer.patch)
         return ServerStep(
             strategy=self.strategy,
             precision=self.task.precision,
@@ -129,6 +147,7 @@ class AggregationRound:
             state=self.state,
             model_file=writer.model,
             state_file=writer.state,
+            patch=patch,
         )
 
     def complete_model(self, reports: Sequence[PassReport], writer: ModelWriter) -> PassReport:
@@ -157,7 +176,7 @@ class AggregationRound:
         written: PassReport,
     ) -> RoundResult:
         model, state = self._digest_model(report.hashes["model"]), None
-        if self.strategy.slots:
+        if self._slots:
             state = self._digest_state(report.hashes["server"])
             assert state is not None, "some shard wrote each tensor of the state"
         assert model is not None, "some shard wrote each tensor of the model"
@@ -170,7 +189,16 @@ class AggregationRound:
             state_digest=state,
             size=written.written["model"],
             residual=self._total_residual(written),
+            patch=self._describe_patch(model, written),
         )
+
+    def _describe_patch(self, digest: str, written: PassReport) -> Patch | None:
+        if self._download is None:
+            return None
+        count = self.peers.count
+        names = (shard_name(index, count, PATCH_FILE) for index in range(count))
+        files = {name: written.written[name] for name in names}
+        return patch_store.describe(self.task, self.base, digest, self._download.document, files)
 
     def _measure(self, candidates: Candidates, updates: Sequence[Update]) -> PassReport:
         stopwatch = Stopwatch()
@@ -267,5 +295,5 @@ class AggregationRound:
         return digest_from_tiles(self.algorithm, describe_tensors(self.schema.tensors), tiles)
 
     def _digest_state(self, tiles: Mapping[str, str]) -> str | None:
-        tensors = describe_state(self.strategy.slots, self.schema.tensors)
+        tensors = describe_state(self._slots, self.schema.tensors)
         return digest_from_tiles(self.algorithm, tensors, tiles)

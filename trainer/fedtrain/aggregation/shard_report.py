@@ -70,7 +70,8 @@ class PassReport:
         products: Tensor → inner products of the K updates, fp64 (K, K). Without sharding there is
             only their total, under the name "".
         residuals: A LoRA adapter's factor A → the result of `svd.residual_norms`.
-        written: Bytes that this shard wrote to the files "model" and "server".
+        written: Bytes that this shard wrote to the files "model" and "server", and to its file of
+            the patch, which is listed under its own name.
     """
 
     complete: bool = True

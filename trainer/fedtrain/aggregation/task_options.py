@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from fedtrain import strategies
 from fedtrain.contract import AggregateTask, strategy_info
 from fedtrain.errors import ContractError
-from fedtrain.files import codecs, lora_pairs
+from fedtrain.files import codecs, lora_pairs, patches
 
 
 def load_strategy(task: AggregateTask) -> strategies.Strategy:
@@ -25,6 +25,19 @@ def load_codec(task: AggregateTask) -> codecs.Codec | None:
         raise ContractError("CodecUnknown", str(error)) from error
 
 
+def load_download_codec(task: AggregateTask) -> codecs.Codec | None:
+    """Return the codec of the round's patch, or None if sites download whole models."""
+    if task.download is None:
+        return None
+    if strategy_info(name := task.strategy["name"]).control_variates:
+        message = f"compression.download does not work with {name}, whose state travels too"
+        raise ContractError("BadTask", message)
+    try:
+        return patches.create_patch_codec(task.download)
+    except ValueError as error:
+        raise ContractError("CodecUnknown", str(error)) from error
+
+
 def load_adapters(task: AggregateTask) -> tuple[str, Mapping[str, int]]:
     """Return how LoRA adapters are aggregated, and the ranks of the smaller adapters."""
     adapters = task.adapters or {"aggregation": "Factors"}
@@ -37,6 +50,7 @@ def load_adapters(task: AggregateTask) -> tuple[str, Mapping[str, int]]:
         (task.norm_bound is not None, "normBound"),
         (codec not in (None, "BFloat16"), codec),
         (task.precision == "Exact", "Exact"),
+        (task.download is not None, "compression.download"),
     ):
         if conflicts and mode == "Product":
             message = f"the adapter aggregation Product does not work with {option}; use Factors"

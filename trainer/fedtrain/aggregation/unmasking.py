@@ -23,7 +23,6 @@ from fedtrain.aggregation.round import PIECE, AggregationRound
 from fedtrain.aggregation.shard_report import Claim, PassReport, Rejection
 from fedtrain.aggregation.sharding.peers import SingleShard
 from fedtrain.aggregation.storage.tile_hashes import TileHasher, digest_from_tiles
-from fedtrain.aggregation.storage.writer import ModelWriter
 from fedtrain.aggregation.update_loader import load_updates
 from fedtrain.aggregation.validate.acceptance import Candidates, list_rejected
 from fedtrain.aggregation.validate.headers import Requirements
@@ -187,7 +186,7 @@ def _unmask_and_reduce(
     """Write the next model to `folder`. Raises VerdictsError if an opening is corrupt."""
     schema, strategy, algorithm = aggregation.schema, aggregation.strategy, aggregation.algorithm
     with ExitStack() as files:
-        writer = ModelWriter(files, folder, schema.tensors, strategy.slots, algorithm)
+        writer = aggregation.open_writer(files, folder)
         inputs = WeightingInputs(weights=[1.0], lengths=[0.0], measured=None)
         reducing = UnmaskingPass(
             aggregation.tensors,

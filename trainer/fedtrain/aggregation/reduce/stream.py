@@ -12,6 +12,7 @@ import numpy as np
 
 from fedtrain.aggregation.reduce.passes import UnitPass
 from fedtrain.aggregation.reduce.report_builder import ReportBuilder
+from fedtrain.aggregation.reduce.step_encoder import REMAINDER, PatchFile, StepEncoder
 from fedtrain.aggregation.reduce.sums import Sum
 from fedtrain.aggregation.reduce.update_reader import BufferPool, UnitReader, Update
 from fedtrain.aggregation.storage.reader import GlobalModel
@@ -63,6 +64,7 @@ class ServerStep:
     state: StrategyState
     model_file: TensorWriter
     state_file: TensorWriter | None
+    patch: PatchFile | None = None
 
 
 class ReducePass(UnitPass):
@@ -87,8 +89,11 @@ class ReducePass(UnitPass):
         server, spec = self._server, unit.tensor.spec
         reader = self._make_reader(unit, buffers)
         base_tiles = TileHasher(self.findings.algorithm)
-        slots = sorted(server.strategy.slots) if spec.kind == "parameter" else []
+        slots = sorted(server.state.slots) if spec.kind == "parameter" else []
         slot_tiles = {slot: TileHasher(self.findings.algorithm) for slot in slots}
+        encoder = None
+        if server.patch is not None and spec.kind == "parameter":
+            encoder = StepEncoder(server.patch, unit)
         for start, stop in split_pieces(unit, self._piece):
             if self.interrupted:
                 return
@@ -111,11 +116,16 @@ class ReducePass(UnitPass):
                 continue
             if reader.sample is not None:
                 self._record_alignment(spec.name, start, reader.sample, combined)
+            if encoder is not None:
+                self._step_and_encode(unit, start, base, combined, state, encoder)
+                continue
             if spec.kind == "parameter":
                 combined = server.strategy.step(base, combined, state)
             elif spec.kind == "buffer":
                 np.add(base, combined, out=combined)
             self._write(unit, start, combined, state)
+            if server.patch is not None:  # buffers and integers travel whole
+                server.patch.file.write(spec.name, start, combined)
         reader.finish()
         reader.evict()
         self.findings.add_hashes("base", spec.name, unit.start, base_tiles.finish())
@@ -124,6 +134,24 @@ class ReducePass(UnitPass):
                 "state", tensor_name(slot, spec.name), unit.start, tiles.finish()
             )
         server.model_file.start_writeback(spec.name, unit.start, unit.stop)
+
+    def _step_and_encode(
+        self,
+        unit: Unit,
+        start: int,
+        base: Array,
+        delta: Array,
+        state: dict[str, Array],
+        encoder: StepEncoder,
+    ) -> None:
+        """Take the strategy's step on a piece, as far as the patch can express it."""
+        name, remainder = unit.tensor.spec.name, state.pop(REMAINDER)
+        target = self._server.strategy.step(base.copy(), delta, state)  # it may overwrite its base
+        self._write_state(name, start, state)
+        step = np.add(np.subtract(target, base, out=target), remainder, out=remainder)
+        check_finite(step, name)
+        start, model, remainder = encoder.encode(base, step)
+        self._write(unit, start, model, {REMAINDER: remainder})
 
     def _make_reader(self, unit: Unit, buffers: BufferPool) -> UnitReader:
         return UnitReader(unit, self.updates, buffers, self.findings, self._weighting.scales)
@@ -204,8 +232,11 @@ class ReducePass(UnitPass):
         if spec.kind != "integer":
             check_finite(piece, spec.name)
         self._server.model_file.write(spec.name, start, piece)
+        self._write_state(spec.name, start, state)
+
+    def _write_state(self, parameter: str, start: int, state: Mapping[str, Array]) -> None:
         for slot, values in state.items():
-            name = tensor_name(slot, spec.name)
+            name = tensor_name(slot, parameter)
             check_finite(values, name)
             assert self._server.state_file is not None, "a strategy with slots has a state file"
             self._server.state_file.write(name, start, values)

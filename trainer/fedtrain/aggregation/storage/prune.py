@@ -1,4 +1,4 @@
-"""Deletes old updates, old global models and leftovers of dead pods after each aggregation.
+"""Deletes old updates, global models, patches and leftovers of dead pods after each aggregation.
 
 Pruning never fails an aggregation, whatever a participant left in its folder. If a file cannot be
 removed, the aggregator logs one line for each participant, and the next aggregation tries again.
@@ -18,15 +18,21 @@ from fedtrain.contract import (
     GATHERED_LABEL,
     LINEAGE_FOLDER,
     MANIFEST_FILE,
+    PATCH_DESCRIPTOR,
+    PATCHES_FOLDER,
     TEMPORARY_PREFIX,
     AggregateTask,
+    list_patches,
+    split_digest,
 )
 from fedtrain.files import publication
+from fedtrain.files.manifest import Manifest
 
 TIMEOUT = 30.0
 """Seconds for pruning one participant's folder, so that a million files cannot delay a round."""
 
 _NUMBERED_TEMPORARY = re.compile(re.escape(TEMPORARY_PREFIX) + r"(\d+)-")
+_PATCH = re.compile(rf"(?:{re.escape(TEMPORARY_PREFIX)})?([0-9]+)-([0-9]+)(-[0-9a-f]+)?")
 _EVALUATING = TEMPORARY_PREFIX + EVALUATION_LABEL
 
 
@@ -45,6 +51,31 @@ def remove_old_rounds(task: AggregateTask, root: Path) -> None:
                 safe_remove.open_folder(participant, updates) as folder,
             ):
                 _prune_updates(task, folder, own)
+
+
+def remove_old_patches(task: AggregateTask, root: Path, model: Manifest) -> None:
+    """Keep only the latest patches that lead to `model` and together are smaller than it.
+
+    A site that needs more of them is better off with the whole model. Patches of later aggregations
+    are left alone, in case this process has been superseded.
+    """
+    with (
+        _pruning(PATCHES_FOLDER) as pruner,
+        safe_remove.open_folder(root / PATCHES_FOLDER) as folder,
+    ):
+        kept, size = set(), 0
+        for patch in reversed(list_patches(root, task.output, split_digest(model.digest)[0])):
+            size += patch.size
+            if size < model.size:
+                kept.add(Path(patch.folder).name)
+        for name in safe_remove.list_names(folder, pruner.deadline):
+            match = _PATCH.fullmatch(name)
+            if name in kept or not match or (int(match[1]), int(match[2])) > (model.round, model.n):
+                continue
+            # The descriptor goes first, so that nobody is offered half a patch.
+            with pruner.count_errors(name), safe_remove.open_folder(name, folder) as files:
+                safe_remove.try_remove(PATCH_DESCRIPTOR, files)
+            pruner.remove(name, folder, name)
 
 
 def remove_leftovers(folder: Path, *, inclusive: bool = False) -> None:

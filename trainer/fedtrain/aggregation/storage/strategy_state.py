@@ -2,7 +2,8 @@
 
 The state is stored next to the global model as fp32 tensors named "<slot>/<parameter>", for example
 "momentum/weight". A model with state has the digest "blake3:<model>+blake3:<state>", or the same
-with sha256. Participants read and check only the model, except under SCAFFOLD.
+with sha256. Participants read and check only the model, except under SCAFFOLD. With
+`compression.download`, what the patches have left out so far is one more slot, "remainder".
 """
 
 from collections.abc import Mapping, Sequence
@@ -38,7 +39,7 @@ class StrategyState:
     """
 
     def __init__(self, folder: Path, slots: Mapping[str, float], digest: str | None) -> None:
-        self._slots = slots
+        self.slots = slots
         self._folder = folder
         self._files: ModelFiles | None = None
         self.digest = digest if slots else None
@@ -54,14 +55,14 @@ class StrategyState:
         except (TensorFileError, OSError) as error:
             raise TryAgain("BaseUnreadable", f"{self._folder.name}: {error}") from error
         found = {(info.name, info.dtype, info.shape) for info in self._files.tensors.values()}
-        if different := found ^ set(describe_state(self._slots, specs)):
+        if different := found ^ set(describe_state(self.slots, specs)):
             problem = f"tensor {min(different)[0][:80]!a} does not fit the strategy"
             raise TryAgain("BaseUnreadable", f"{self._folder.name}/{SERVER_FILE}: {problem}")
 
     def read(self, slot: str, spec: TensorSpec, start: int, out: Array) -> None:
         """Fill `out` with the state `slot` of the parameter `spec`, from element `start` on."""
         if self._files is None:
-            out.fill(self._slots[slot])
+            out.fill(self.slots[slot])
             return
         try:
             self._files.read_into(tensor_name(slot, spec.name), start, out)
