@@ -7,8 +7,9 @@ import pytest
 
 from benchmarks.harness.coordinator import Coordinator, coordinating
 from tests.support.controller.harness import harness
+from tests.support.sites.http_proxy import short_pauses
 
-__all__ = ["harness"]  # fixtures
+__all__ = ["harness", "short_pauses"]  # fixtures
 
 _NUMBERS = itertools.count(1)
 

@@ -48,4 +48,4 @@ def test_a_model_and_an_update_pass_nginx(tmp_path: Path) -> None:
         arrived = coordinator.root / offer.task.output / "update.safetensors"
         assert arrived.read_bytes() == (update / "update.safetensors").read_bytes()
         refused = (tmp_path / "nginx/access.log").read_text().count(" 413 ")
-        assert 1 <= refused <= 2  # the agent sends two pieces of 2 MiB at a time
+        assert refused == 1  # only one chunk at a time tries a new size

@@ -13,7 +13,7 @@ import pytest
 import urllib3
 
 from benchmarks.harness.certificates import CA, a_certificate
-from benchmarks.harness.coordinator import Coordinator, coordinating
+from benchmarks.harness.coordinator import Coordinator, coordinating, until
 from benchmarks.harness.relay import Proxy, Tunnel
 from fedoperator.common.errors import UsageError
 from fedoperator.sites import keys
@@ -28,6 +28,7 @@ from fedoperator.sites.agent.transport.errors import (
     KeyRefused,
     RequestCancelled,
 )
+from fedoperator.sites.agent.transport.responses import read_json
 from fedoperator.sites.agent.transport.retry_pacing import Pacer
 
 pytestmark = pytest.mark.processes
@@ -115,6 +116,7 @@ def test_an_absent_gateway_is_named_with_the_time_of_its_last_answer(
     ("answer", "error", "sentence"),
     [
         (b"HTTP/1.1 502 Bad Gateway", GatewayAway, "responded with 502 Bad Gateway"),
+        (b"HTTP/1.1 499 Closed", GatewayAway, "responded with 499 Closed"),
         (b"HTTP/1.1 404 Not Found", GatewayAway, "responded with 404 Not Found"),
         (b"HTTP/1.1 200 OK", GatewayAway, "is not a fedtrain gateway"),
         (b"HTTP/1.1 302 Found\r\nLocation: /login", GatewayAway, "responded with 302 Found"),
@@ -243,3 +245,34 @@ def test_the_agents_transfers_load_neither_numpy_nor_aiohttp() -> None:
     )
     loaded = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
     assert loaded.stdout == "set()\n", loaded.stderr
+
+
+def test_a_failing_poll_holds_up_no_other_request(coordinator: Coordinator) -> None:
+    client = a_client(coordinator)
+    for _ in range(10):
+        client._poll_pacer.record_failure(time.monotonic())
+    poll = client.start_poll("", read_json)
+    for other in (client, client.fork()):
+        assert other.start_request("GET", "offers").result(PATIENCE)["work"] == {}
+    assert not poll.done()
+    # A request that gets through again shows that an outage is over.
+    client.pacer.record_failure(time.monotonic())
+    client.pacer.record_response()
+    assert poll.result(PATIENCE)["work"] == {}
+
+
+def test_requests_that_wait_take_turns() -> None:
+    pacer, order = Pacer(), []
+    for _ in range(10):
+        pacer.record_failure(time.monotonic())
+
+    def ask(name: int) -> None:
+        order.append((pacer.wait_for_turn(), name))
+
+    threads = [threading.Thread(target=ask, args=(name,), daemon=True) for name in range(8)]
+    for count, thread in enumerate(threads, 1):
+        thread.start()
+        until(lambda count=count: len(pacer._waiting) == count)
+    pacer.record_response()
+    until(lambda: len(order) == 8)
+    assert [name for _, name in sorted(order)] == list(range(8))

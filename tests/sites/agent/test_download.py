@@ -13,6 +13,7 @@ from fedoperator.resources.site_protocol import InvalidOffer, Offer
 from fedoperator.sites.agent.transport import download
 from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.agent.transport.download import ModelDamaged
+from tests.support.sites.http_proxy import Request, http_proxy
 
 pytestmark = pytest.mark.processes
 MIB = 2**20
@@ -94,7 +95,7 @@ def test_the_digest_fits_with_and_without_the_state_of_the_strategy(
 def test_a_broken_download_continues_where_it_was(coordinator: Coordinator, tmp_path: Path) -> None:
     model = a_model(coordinator, tmp_path)
     port = coordinator.listening.getsockname()[1]
-    with Relay(port, cuts=(3 * MIB, MIB // 2), down=True) as relay:
+    with Relay(port, cuts=(3 * MIB // 2,) * 100, down=True) as relay:
         model.arrives(relay.port)
         assert 4 * MIB < relay.passed < 4.1 * MIB
 
@@ -138,3 +139,18 @@ def test_a_file_with_an_odd_name_is_refused(
     with pytest.raises(InvalidOffer, match="not a valid model file name"):
         model.fetch(files={**model.files, name: 1})
     assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.usefixtures("short_pauses")
+def test_ranges_shrink_until_a_virus_scanner_finishes_in_time(
+    coordinator: Coordinator, tmp_path: Path
+) -> None:
+    def scan(request: Request) -> int | None:
+        first, last = map(int, request.headers["Range"].removeprefix("bytes=").split("-"))
+        return 504 if last - first > 0.6 * MIB else None
+
+    model = a_model(coordinator, tmp_path)
+    with http_proxy(coordinator.listening.getsockname()[1], scan) as proxy:
+        model.arrives(proxy.port)
+    assert len(proxy.refused) == 3
+    assert proxy.connections <= download.MAX_CONCURRENT_FILES + len(proxy.refused)

@@ -13,6 +13,7 @@ from benchmarks.harness.relay import Recorder
 from fedoperator.api.consent import ConsentSpec, MetricsFilter, SiteSettings
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from tests.support.sites.agent import SCRIPT, Agent, over, reason
+from tests.support.sites.http_proxy import http_proxy, refuse_like_a_firewall
 
 pytestmark = pytest.mark.processes
 
@@ -117,3 +118,40 @@ def test_no_path_error_text_or_linked_file_leaves_the_site(agent: Agent) -> None
     # The owner of the data gets the details.
     assert "update.safetensors is not a regular file" in agent.said
     assert "the digest is" in agent.said
+
+
+@pytest.mark.parametrize(
+    ("route", "verb"),
+    [("/output/", "upload"), pytest.param("/model/", "download", marks=pytest.mark.nightly)],
+)
+def test_both_ends_learn_what_stops_a_transfer_and_the_task_survives(
+    agent: Agent, route: str, verb: str
+) -> None:
+    offer = agent.coordinator.offer("north", agent.coordinator.model())
+    with http_proxy(
+        port_of(agent), lambda request: 403 if route in request.path else None
+    ) as proxy:
+        agent.url = proxy.url
+        agent.start("--yes")
+        until(lambda: reason(agent, offer) == f"{verb.title()}Failing", 60)
+        message = agent.coordinator.progress(offer).message
+        assert "ProxyRefuses" in message
+        assert "secret-" not in message
+        assert f"cannot {verb}: a proxy in front of 127.0.0.1" in agent.said
+        assert "403 secret-phrase" in agent.said
+        proxy.refuse = refuse_like_a_firewall
+        if verb == "download":  # once is enough to wait for the end of the agent's back-off
+            assert over(agent, offer).state == "Succeeded"
+        else:
+            assert not agent.coordinator.progress(offer).is_finished
+
+
+@pytest.mark.nightly
+def test_an_agent_works_behind_a_proxy_that_allows_no_long_poll(agent: Agent) -> None:
+    with http_proxy(port_of(agent), lambda one: 504 if "after=" in one.path else None) as proxy:
+        agent.url = proxy.url
+        agent.start("--yes")
+        until(lambda: len(proxy.refused) > 1, 60)
+        offer = agent.coordinator.offer("north", agent.coordinator.model())
+        assert over(agent, offer).state == "Succeeded"
+    assert "504" not in agent.said

@@ -62,13 +62,13 @@ class Site:
                 start=self.start,
                 stop=lambda child: self.children.pop(child.id),
             ),
-            client=Mock(start_request=lambda *_, **__: Future()),
+            client=Mock(start_poll=lambda *_: Future(), start_write=lambda *_, **__: Future()),
             consents=Mock(
                 check=lambda *_, **__: ConsentDecision(consent=Mock()), answer_command=lambda _: ""
             ),
             terminal=Mock(),
             requests=PendingRequests(lambda: None),
-            transfers=Mock(fetch_model=self.fetch),
+            transfers=Mock(read_status=lambda _: None, fetch_model=self.fetch),
         )
 
     def set_file(self, offer: Offer) -> Path:

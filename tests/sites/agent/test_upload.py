@@ -4,6 +4,7 @@ import itertools
 import os
 import resource
 import threading
+from collections import Counter
 from concurrent.futures import Future
 from dataclasses import replace
 from pathlib import Path
@@ -14,9 +15,11 @@ from benchmarks.harness.coordinator import Coordinator, receipt_of, until
 from benchmarks.harness.relay import Noise, Proxy, Relay
 from fedoperator.sites.agent.outgoing_files import Output
 from fedoperator.sites.agent.transport import upload
+from fedoperator.sites.agent.transport.chunk_sizing import MAX_CONCURRENT_CHUNKS
 from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.agent.transport.errors import GatewayRejected, KeyRefused, RequestCancelled
 from fedoperator.sites.chunks import MAX_CHUNK_BYTES
+from tests.support.sites.http_proxy import Request, http_proxy, refuse_like_a_firewall
 
 pytestmark = pytest.mark.processes
 MIB = 2**20
@@ -104,7 +107,7 @@ def test_a_piece_that_was_changed_on_the_way_is_sent_again(
     with Noise(port_of(coordinator)) as relay:
         update.arrives(update.client(relay.port))
         assert relay.changes == 1
-        assert 5 * MIB <= relay.passed < 6.1 * MIB  # the agent repeats a piece of 1 or 2 MiB
+        assert 4.25 * MIB <= relay.passed < 6.1 * MIB  # one chunk of 0.25 to 2 MiB is repeated
 
 
 def test_a_line_that_breaks_after_1_5_mib_takes_smaller_pieces(
@@ -121,8 +124,8 @@ def test_a_proxy_that_accepts_1_mib_gets_pieces_of_1_mib(
     update = Update(coordinator, tmp_path, 8 * MIB)
     with Proxy(port_of(coordinator), limit=MIB) as proxy:
         update.arrives(update.client(proxy.port))
-        assert proxy.sizes.count(MIB) == 8
-        assert sum(proxy.refused) <= 4 * MIB  # the agent sends two pieces at a time
+        assert max(proxy.sizes) == MIB
+        assert proxy.refused == [2 * MIB]
 
 
 def test_an_upload_survives_a_killed_gateway(coordinator: Coordinator, tmp_path: Path) -> None:
@@ -206,3 +209,42 @@ def test_the_update_of_withdrawn_work_is_refused(coordinator: Coordinator, tmp_p
     with pytest.raises(GatewayRejected, match="not on offer") as refusal:
         update.send(update.client())
     assert refusal.value.status == 410
+
+
+@pytest.mark.usefixtures("short_pauses")
+@pytest.mark.parametrize("status", [200, 400, 403, 404, 409, 410, 413, 499, 504])
+def test_no_answer_of_a_proxy_ends_an_upload(
+    coordinator: Coordinator, tmp_path: Path, status: int
+) -> None:
+    update, seen = Update(coordinator, tmp_path, 1000), Counter[str]()
+
+    def refuse_each_step_twice(request: Request) -> int | None:
+        seen[request.path.partition("?")[0]] += 1
+        return status if seen[request.path.partition("?")[0]] <= 2 else None
+
+    with http_proxy(port_of(coordinator), refuse_each_step_twice) as proxy:
+        update.arrives(update.client(proxy.port))
+    assert (len(proxy.refused), len(proxy.passed)) == (6, 3)
+
+
+def test_an_upload_passes_a_firewall_that_rejects_put_on_a_few_connections(
+    coordinator: Coordinator, tmp_path: Path
+) -> None:
+    update = Update(coordinator, tmp_path, 12 * MIB)
+    with http_proxy(port_of(coordinator), refuse_like_a_firewall) as proxy:
+        update.arrives(update.client(proxy.port))
+    assert not proxy.refused
+    assert proxy.connections <= MAX_CONCURRENT_CHUNKS < len(proxy.passed)
+
+
+@pytest.mark.parametrize("status", [403, 405])
+def test_an_upload_uses_put_where_only_the_older_routes_are_open(
+    coordinator: Coordinator, tmp_path: Path, status: int
+) -> None:
+    def refuse_post(request: Request) -> int | None:
+        return status if request.method == "POST" and "/output/" in request.path else None
+
+    update = Update(coordinator, tmp_path, 12 * MIB)
+    with http_proxy(port_of(coordinator), refuse_post) as proxy:
+        update.arrives(update.client(proxy.port))
+    assert 1 <= len(proxy.refused) <= 4  # only the chunks that start before the first has arrived

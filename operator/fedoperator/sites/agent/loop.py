@@ -35,6 +35,7 @@ from fedoperator.sites.agent.terminal import Terminal
 from fedoperator.sites.agent.transport import base_models, patches, transfers
 from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.agent.transport.errors import (
+    GatewayAway,
     GatewayRejected,
     GatewayUnavailable,
     KeyRefused,
@@ -54,9 +55,8 @@ _SWEEP_INTERVAL = 600.0  # between searches for models that are no longer used
 _COUNT_RETRY_DELAY = 5.0  # before trying again to record an upload in the consent
 _BUSY_POLL_INTERVAL = 0.01  # while each poll starts or stops processes
 _GATEWAY, _QUESTION, _CLUSTER, _SECOND_AGENT = "gateway", "question", "cluster", "second agent"
+_REPORTS = "reports"
 """Names of pending requests and terminal topics, besides offer ids."""
-
-_JSON = {"Content-Type": "application/json"}
 
 _Listing = tuple[str, dict[str, OfferedTask], str, frozenset[str]]
 
@@ -151,10 +151,9 @@ class Agent:
         raise UsageError(f"{self.duplicate_error}; {remedy}")
 
     def _request_offers(self) -> None:
-        """Long-poll the gateway, which responds when the offers change or after 25 s."""
+        """Long-poll the gateway, which responds when the offers change or after 10 s."""
         if self.requests.can_start(_GATEWAY) and not self.duplicate_error:
-            query = {"after": self.cursor} if self.cursor else None
-            future = self.client.start_request("GET", "offers", query=query, read=_parse_offers)
+            future = self.client.start_poll(self.cursor, _parse_offers)
             self._track_request(_GATEWAY, future, self._handle_offers)
 
     def _handle_offers(self, response: _Listing) -> None:
@@ -173,7 +172,9 @@ class Agent:
         self.reported = {name: last for name, last in self.reported.items() if name in self.tasks}
         self.problems = {name: why for name, why in self.problems.items() if name in self.tasks}
         self.fetched &= self.tasks.keys()
-        self.terminal.retain_topics(self.tasks.keys() | {_GATEWAY, _CLUSTER, _SECOND_AGENT})
+        self.terminal.retain_topics(
+            self.tasks.keys() | {_GATEWAY, _REPORTS, _CLUSTER, _SECOND_AGENT}
+        )
         for name, task in self.tasks.items():
             if name in finished and not task.is_finished:
                 self.reported.pop(name, None)  # a restored coordinator has forgotten the result
@@ -204,6 +205,7 @@ class Agent:
             workload=workload,
             reported=self.reported.get(offer_id),
             problem=self.problems.get(offer_id),
+            transfer=self.transfers.read_status(offer_id),
         )
         step = next_step(state)
         command = "" if offer is None else self.consents.answer_command(offer)
@@ -259,10 +261,14 @@ class Agent:
         return storage.has_model(self.folder, offer)
 
     def _report_progress(self, name: str, progress: Progress) -> None:
+        def on_stored(_: None) -> None:
+            self.terminal.set_status(_REPORTS, "")
+            if self.reported.get(name) != UPLOADED:  # the upload may have overtaken this report
+                self.reported[name] = progress
+
         if self.reported.get(name) != progress and self.requests.can_start(name):
-            body, send = json.dumps(progress.to_document()).encode(), self.client.start_request
-            future: Future[object] = send("PUT", "offers", name, headers=_JSON, body=body)
-            self._track_request(name, future, lambda _: self.reported.update({name: progress}))
+            body = json.dumps(progress.to_report()).encode()
+            self._track_request(name, self.client.start_write("offers", name, body=body), on_stored)
 
     def _start_task(self, offer: Offer, consent: Consent) -> bool:
         """Start the processes or the Job for an offer, and return whether that worked."""
@@ -345,7 +351,8 @@ class Agent:
             self.terminal.log(f"{format_title(offer)} sent {format_bytes(output.size)}")
             self.reported[offer.id] = UPLOADED
 
-        if not self.requests.can_start(offer.id):
+        name = f"upload {offer.id}"
+        if not self.requests.can_start(name):
             return
         if (problem := privacy_ledgers.check_upload(self.folder, offer, spec.give)) is not None:
             self.problems[offer.id] = problem
@@ -362,9 +369,9 @@ class Agent:
         except (UsageError, OSError) as error:
             why = f"the upload cannot be recorded in the consent: {error}"
             self._log(f"{format_title(offer)} cannot upload yet: {why}")
-            self.requests.delay(offer.id, _COUNT_RETRY_DELAY)
+            self.requests.delay(name, _COUNT_RETRY_DELAY)
             return
-        self._track_request(offer.id, self.transfers.upload(offer, output), sent, offer.id)
+        self._track_request(name, self.transfers.upload(offer, output), sent, offer.id)
 
     def _prompt_owner(self, offer: Offer) -> None:
         """Ask the data owner on the terminal, and hold back other output until they answer."""
@@ -395,6 +402,13 @@ class Agent:
         is_gone = isinstance(error, GatewayRejected) and error.status == HTTPStatus.GONE
         if isinstance(error, SecondAgent):
             self.duplicate_error = str(error)
+        elif isinstance(error, GatewayAway) and name == _GATEWAY and self.cursor:
+            # A proxy may only have cut the wait short, so ask for an answer that comes at once.
+            self.cursor = ""
+        elif isinstance(error, GatewayRejected) and error.retryable:
+            self.terminal.set_status(
+                _GATEWAY if name == _GATEWAY else _REPORTS, f"{error}; retrying"
+            )
         elif isinstance(error, GatewayUnavailable):  # the client delays the next request
             self.terminal.set_status(_GATEWAY, f"{error}; retrying")
             if isinstance(error, KeyRefused) and (message := self.on_key_refused()):
@@ -403,8 +417,7 @@ class Agent:
             self.tasks.pop(transfer_of or name, None)
         elif transfer_of:
             self.problems[transfer_of] = transfers.classify_error(error)
-            if name != transfer_of:  # repeat a failed download, but not a failed upload
-                self.requests.delay(name, RETRY_DELAY)
+            self.requests.delay(name, RETRY_DELAY)
         elif isinstance(error, GatewayRejected):
             self.terminal.log(str(error))
             self.requests.delay(name, RETRY_DELAY)

@@ -1,8 +1,10 @@
 """The status lines that the agent prints about each task."""
 
+from fedoperator.common.formatting import format_bytes
 from fedoperator.resources.site_protocol import Offer
 from fedoperator.rounds.observed import WorkloadState
 from fedoperator.sites.agent.steps import Action, NextStep, TaskState
+from fedoperator.sites.agent.transport.meter import TransferStatus
 from fedtrain.contract import Role
 
 _ACTIVITIES = {
@@ -39,6 +41,9 @@ def format_status(offer_id: str, state: TaskState, step: NextStep, command: str)
         return f"{title} cannot start: {'; '.join(state.unmet)}"
     if step.action is Action.FETCH and state.problem is not None:
         return f"{title} could not download its files: {state.problem.message}"
+    if state.transfer is not None and step.action in (Action.FETCH, Action.SEND):
+        verb = "download" if step.action is Action.FETCH else "upload"
+        return f"{title} {_format_transfer(verb, state.transfer)}"
     if workload is None or step.action is not Action.WAIT:
         return ""
     if workload.state is WorkloadState.READY:
@@ -48,3 +53,10 @@ def format_status(offer_id: str, state: TaskState, step: NextStep, command: str)
         "failed" if workload.finished else "is waiting",
     )
     return f"{title} {verb}: {problem.reason}: {problem.message}" if problem else ""
+
+
+def _format_transfer(verb: str, transfer: TransferStatus) -> str:
+    if transfer.problem is not None:
+        return f"cannot {verb}: {transfer.problem.message}; retrying"
+    rate = "" if transfer.rate is None else f" at {format_bytes(transfer.rate)}/s"
+    return f"is {verb}ing: {transfer.share}{rate}"

@@ -9,8 +9,17 @@ from dataclasses import dataclass
 
 from fedoperator.resources.site_protocol import Progress, extract_unsigned
 from fedoperator.resources.task_result import exit_code_for_failure
-from fedoperator.rounds.observed import Problem, WorkloadState, WorkloadStatus
+from fedoperator.rounds.observed import (
+    DOWNLOAD_FAILING,
+    DOWNLOADING,
+    UPLOAD_FAILING,
+    UPLOADING,
+    Problem,
+    WorkloadState,
+    WorkloadStatus,
+)
 from fedoperator.sites.agent.offer_list import OfferedTask
+from fedoperator.sites.agent.transport.meter import TransferStatus
 from fedtrain.contract import Exit, Role
 
 CONSENT_MISSING = "ConsentMissing"
@@ -25,7 +34,6 @@ _MESSAGES = {
     "SiteDiskFailed": f"the site's disk is full or broken; {REDACTED_MESSAGE}",
     "ModelDamaged": f"the global model arrived twice with a wrong digest; {REDACTED_MESSAGE}",
     "BaseModelDamaged": f"the base model arrived twice with a wrong digest; {REDACTED_MESSAGE}",
-    "ProxyRefuses": f"a proxy rejected the transfer to or from the gateway; {REDACTED_MESSAGE}",
 }
 
 
@@ -51,6 +59,7 @@ class TaskState:
         has_model: Whether the base and global models that the task needs are at the site.
         reported: The progress that the agent last reported, if known.
         problem: Why the last transfer failed, or why the task could not start.
+        transfer: How far the task's running download or upload is, if that is worth mentioning.
     """
 
     offered: OfferedTask | None
@@ -61,6 +70,7 @@ class TaskState:
     workload: WorkloadStatus | None = None
     reported: Progress | None = None
     problem: Problem | None = None
+    transfer: TransferStatus | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,9 +102,9 @@ def next_step(state: TaskState) -> NextStep:
         progress = None if state.problem is None else _pending_progress(state.problem)
         return NextStep(Action.START, progress)
     if workload is None:
-        return NextStep(Action.FETCH, _pending_progress(state.problem))
+        return NextStep(Action.FETCH, _download_progress(state.transfer, state.problem))
     if workload.state is WorkloadState.SUCCEEDED and state.problem is None:
-        return NextStep(Action.SEND, Progress(state="Ready"))
+        return NextStep(Action.SEND, _upload_progress(state.transfer))
     if workload.finished:
         return NextStep(Action.WAIT, _failed_progress(workload, state.problem))
     if workload.state is WorkloadState.READY and not workload.deleting:
@@ -105,11 +115,33 @@ def next_step(state: TaskState) -> NextStep:
 def _progress_without_consent(state: TaskState) -> Progress:
     """A refusal is reported as a failure, so that the round need not wait for its deadline."""
     before, message = state.reported or Progress(), state.violations[0]
-    had_consent = before.state == "Ready" or before.reason == CONSENT_WITHDRAWN
+    had_consent = before.state == "Ready" or before.reason in (CONSENT_WITHDRAWN, UPLOAD_FAILING)
     if state.is_refused:
         reason = CONSENT_WITHDRAWN if had_consent else CONSENT_REFUSED
         return Progress(state="Failed", reason=reason, message=message, exit=int(Exit.DATA))
     return Progress(reason=CONSENT_WITHDRAWN if had_consent else CONSENT_MISSING, message=message)
+
+
+def _download_progress(transfer: TransferStatus | None, problem: Problem | None) -> Progress:
+    if transfer is None or problem is not None:
+        return _pending_progress(problem)
+    if transfer.problem is not None:
+        return Progress(
+            reason=DOWNLOAD_FAILING, message=_redact_failure("download", transfer.problem)
+        )
+    return Progress(reason=DOWNLOADING, message=f"downloaded {transfer.share}")
+
+
+def _upload_progress(transfer: TransferStatus | None) -> Progress:
+    if transfer is None:
+        return Progress(state="Ready")
+    if transfer.problem is not None:
+        return Progress(reason=UPLOAD_FAILING, message=_redact_failure("upload", transfer.problem))
+    return Progress(state="Ready", reason=UPLOADING, message=f"uploaded {transfer.share}")
+
+
+def _redact_failure(what: str, problem: Problem) -> str:
+    return f"the {what} keeps failing ({problem.reason}) and is being retried; {REDACTED_MESSAGE}"
 
 
 def _waiting_progress(workload: WorkloadStatus) -> Progress:

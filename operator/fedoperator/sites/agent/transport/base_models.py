@@ -65,10 +65,12 @@ def fetch(
         _remove_unlisted(staging, files)
         arrived = sum(size for size, _, _ in stat_files(staging).values())
         download.check_space(staging, base.size - arrived, "the base model")
-        for name, size in files.items():
+        for name in files:
             (staging / name).parent.mkdir(parents=True, exist_ok=True)
-            route = ("offers", offer.id, "base", *name.split("/"))
-            download.fetch_file(client, route, staging / name, size)
+        route = "offers", offer.id, "base"
+        download.fetch_files(
+            client, {staging / n: ((*route, *n.split("/")), size) for n, size in files.items()}
+        )
         stats, found = stat_files(staging), _compute_digest(staging)
         if found == base.digest:
             _check_index(staging)

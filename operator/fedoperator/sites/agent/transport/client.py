@@ -9,25 +9,34 @@ import secrets
 import threading
 import time
 import urllib.parse
-from collections.abc import Callable, Iterable, Iterator, Mapping
+import weakref
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, InvalidStateError
 from pathlib import Path
 from typing import Any, Self, TypeVar
 
 import urllib3
 
-from fedoperator.common import backoff
-from fedoperator.sites import keys
-from fedoperator.sites.agent.transport import connection, connection_errors
+from fedoperator.rounds.observed import Problem
+from fedoperator.sites import chunks, keys
+from fedoperator.sites.agent.transport import chunk_sizing, connection, connection_errors
 from fedoperator.sites.agent.transport.errors import (
     GatewayAway,
+    GatewayError,
     GatewayRejected,
     GatewayUnavailable,
     RequestCancelled,
 )
-from fedoperator.sites.agent.transport.responses import Response, parse_error, read_json
-from fedoperator.sites.agent.transport.retry_pacing import MAX_DELAY, Pacer
+from fedoperator.sites.agent.transport.meter import Meter
+from fedoperator.sites.agent.transport.responses import (
+    Response,
+    is_method_refused,
+    parse_error,
+    read_json,
+)
+from fedoperator.sites.agent.transport.retry_pacing import Pacer
 from fedoperator.sites.agent.transport.trust import Trust
+from fedoperator.sites.chunks import Chunk
 from fedtrain import contract
 
 T = TypeVar("T")
@@ -54,6 +63,15 @@ class GatewayClient:
             "User-Agent": f"fedtrain/{contract.VERSION}",
         }
         self.pacer = Pacer()
+        self.meter = Meter()
+        self.upload_sizer = chunk_sizing.UploadSizer()
+        self.download_sizer = chunk_sizing.Sizer(
+            chunk_sizing.INITIAL_RANGE_BYTES, chunk_sizing.MAX_RANGE_BYTES
+        )
+        self._poll_pacer = Pacer(self.pacer)
+        self._write_methods = ["POST", "PUT"]  # the one that has worked last comes first
+        self._forks: weakref.WeakSet[GatewayClient] = weakref.WeakSet()
+        self._forks_lock = threading.Lock()
         self._lock = threading.Lock()
         self._running: set[Future[Any]] = set()
         self._stopped = False
@@ -68,17 +86,14 @@ class GatewayClient:
 
     def retry(self, action: Callable[[], T]) -> T:
         """Repeat a request until it succeeds. Raises GatewayRejected if retrying cannot help."""
-        failures = 0
         while True:
             try:
                 return action()
             except GatewayUnavailable:
-                continue  # need not wait here: `start_request` delays the client's next request
+                continue  # need not wait here: the pacer delays the next request
             except GatewayRejected as error:
                 if not error.retryable:
                     raise
-            failures += 1
-            self.sleep(backoff.delay(failures, 1.0, MAX_DELAY))
 
     def start_request(
         self,
@@ -92,35 +107,54 @@ class GatewayClient:
         """Start a request to /v1/PATH, and return a future for the result of `read`.
 
         A `body` given in blocks needs a `Content-Length` header. `read` may raise ValueError for a
-        response that no gateway would send. The future raises GatewayRejected, or
-        GatewayUnavailable if nothing was done, after which the next request is delayed by 1 to 60
-        s.
+        response that no gateway would send. The future raises GatewayRejected or
+        GatewayUnavailable; if it is worth retrying, the next request is delayed by 1 to 60 s.
         """
-        parts = "/".join(urllib.parse.quote(part, safe="") for part in path)
-        fields = f"?{urllib.parse.urlencode(query)}" if query else ""
-        request = {
-            "method": method,
-            "url": f"{self._address.url.rstrip('/')}/v1/{parts}{fields}",
-            "headers": {**self._headers, **(headers or {})},
-            "body": body if isinstance(body, bytes | None) else self._until_cancelled(body),
-        }
+        request = self._build_request(method, path, query or {}, headers or {}, body)
+        return self._start_in_turn(self.pacer, lambda: self._send(request, read))
 
-        def send_in_turn() -> T:
-            began = self.pacer.wait_for_turn()
-            if self._stopped:
-                raise RequestCancelled
-            try:
-                answer = self._send(request, read)
-            except GatewayUnavailable:
-                self.pacer.record_failure(began)
-                raise
-            except GatewayRejected:
-                self.pacer.record_response()
-                raise
-            self.pacer.record_response()
-            return answer
+    def start_poll(self, cursor: str, read: Callable[[Response], T]) -> Future[T]:
+        """Start a request for the offers, whose failure delays no other kind of request."""
+        request = self._build_request("GET", ["offers"], {"after": cursor} if cursor else {}, {})
+        return self._start_in_turn(self._poll_pacer, lambda: self._send(request, read))
 
-        return self.run_in_thread(send_in_turn)
+    def start_write(self, *path: str, body: bytes, **query: str) -> Future[Any]:
+        """Start to send a JSON document, such as a report or a receipt."""
+
+        def send(method: str) -> Any:
+            headers = {"Content-Type": "application/json"}
+            return self._send(self._build_request(method, path, query, headers, body), read_json)
+
+        return self._start_in_turn(self.pacer, lambda: self._try_write_methods(send))
+
+    def start_chunk(
+        self,
+        *path: str,
+        folder: str,
+        chunk: Chunk,
+        crc: int,
+        read_blocks: Callable[[], Iterable[memoryview]],
+    ) -> Future[float]:
+        """Start to send a chunk to a staging `folder`; the future has the seconds that it took."""
+
+        def send(method: str) -> float:
+            query, started_at = {"folder": folder}, time.monotonic()
+            headers = {
+                "Content-Length": str(chunk.size),
+                "Content-Type": "application/octet-stream",
+                chunks.CRC_HEADER: chunks.format_crc(crc),
+            }
+            if method == "POST":
+                query |= chunk.query
+            else:
+                headers["Content-Range"] = chunk.content_range
+            self._send(self._build_request(method, path, query, headers, read_blocks()), _confirm)
+            return time.monotonic() - started_at
+
+        can_shrink = chunk.size > chunk_sizing.MIN_CHUNK_BYTES
+        return self._start_in_turn(
+            self.pacer, lambda: self._try_write_methods(send), can_shrink=can_shrink
+        )
 
     def run_in_thread(self, function: Callable[[], T]) -> Future[T]:
         """Run a function in a thread. `stop` cancels the future, but not the thread."""
@@ -143,20 +177,23 @@ class GatewayClient:
         threading.Thread(target=run, name="fedtrain-request", daemon=True).start()
         return future
 
-    def sleep(self, seconds: float) -> None:
-        """Sleep. Raises RequestCancelled as soon as `stop` or `cancel` is called."""
-        self.run_in_thread(lambda: time.sleep(seconds)).result()
-
-    def fork(self) -> Self:
-        """A client that shares connections and pacing, but can be cancelled on its own."""
+    def fork(self, meter: Meter | None = None) -> Self:
+        """A client for one transfer. It shares the connections and what is known about the line,
+        but backs off on its own, and can be cancelled on its own."""
         fork = copy.copy(self)
         fork._lock, fork._running, fork._stopped = threading.Lock(), set(), False
+        fork.pacer, fork.meter = Pacer(self.pacer), meter or Meter()
+        with self._forks_lock:
+            self._forks.add(fork)
         return fork
 
     def stop(self) -> None:
-        """Like `cancel`, but also for requests of forks that are waiting for their turn."""
+        """Like `cancel`, but also for all forks."""
         self.pacer.stop()
-        self.cancel()
+        with self._forks_lock:
+            clients = [self, *self._forks]
+        for client in clients:
+            client.cancel()
 
     def cancel(self) -> None:
         """End this client's requests with RequestCancelled, and allow no new ones."""
@@ -167,11 +204,75 @@ class GatewayClient:
             with contextlib.suppress(InvalidStateError):  # the request has already ended
                 future.set_exception(RequestCancelled())
 
+    def raise_if_cancelled(self) -> None:
+        if self._stopped:
+            raise RequestCancelled
+
+    def _build_request(
+        self,
+        method: str,
+        path: Sequence[str],
+        query: Mapping[str, str],
+        headers: Mapping[str, str],
+        body: bytes | Iterable[memoryview] | None = None,
+    ) -> dict[str, Any]:
+        parts = "/".join(urllib.parse.quote(part, safe="") for part in path)
+        fields = f"?{urllib.parse.urlencode(query)}" if query else ""
+        return {
+            "method": method,
+            "url": f"{self._address.url.rstrip('/')}/v1/{parts}{fields}",
+            "headers": {**self._headers, **headers},
+            "body": body if isinstance(body, bytes | None) else self._until_cancelled(body),
+        }
+
+    def _start_in_turn(
+        self, pacer: Pacer, send: Callable[[], T], *, can_shrink: bool = False
+    ) -> Future[T]:
+        """Call `send` in a thread when the pacer allows it. A request that is too large causes no
+        pause if the caller `can_shrink` it."""
+
+        def send_in_turn() -> T:
+            began = pacer.wait_for_turn()
+            self.raise_if_cancelled()
+            try:
+                answer = send()
+            except (GatewayUnavailable, GatewayRejected) as error:
+                if isinstance(error, GatewayRejected) and not error.retryable:
+                    pacer.record_response()
+                elif can_shrink and isinstance(error, GatewayRejected) and error.status == 413:
+                    pass
+                elif pacer.record_failure(began):
+                    self.meter.record_failure(Problem(reason=error.reason, message=str(error)))
+                raise
+            pacer.record_response()
+            return answer
+
+        return self.run_in_thread(send_in_turn)
+
+    def _try_write_methods(self, send: Callable[[str], T]) -> T:
+        """Call `send` with POST or PUT. Web application firewalls reject PUT, whereas older
+        gateways, and proxies that were configured for them, reject POST."""
+        first, second = self._write_methods
+        try:
+            return send(first)
+        except GatewayError as error:
+            if not is_method_refused(error):
+                raise
+            refusal = error
+        try:
+            answer = send(second)
+        except GatewayRejected as error:
+            # The 405 of an older gateway would hide the proxy that rejects PUT.
+            if error.status == 405 and not error.retryable:
+                raise refusal from error
+            raise
+        self._write_methods[:] = second, first
+        return answer
+
     def _until_cancelled(self, body: Iterable[memoryview]) -> Iterator[memoryview]:
         """Yield the blocks of a body, and stop sending as soon as the client is cancelled."""
         for block in body:
-            if self._stopped:
-                raise RequestCancelled
+            self.raise_if_cancelled()
             yield block
 
     def _send(self, request: Mapping[str, Any], read: Callable[[Response], T]) -> T:
@@ -193,3 +294,10 @@ class GatewayClient:
 
     def _unreachable_error(self, what: str) -> GatewayAway:
         return GatewayAway(self._name, what, self.pacer.last_response_at)
+
+
+def _confirm(response: Response) -> None:
+    """Raise ValueError unless the gateway has stored a chunk; a proxy's page may come with 200."""
+    read_json(response)
+    if response.status != 204:
+        raise ValueError(f"it answered a chunk with {response.status}")

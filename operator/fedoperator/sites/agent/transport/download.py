@@ -6,10 +6,13 @@ import os
 import shutil
 import subprocess
 import sys
+import time
 from collections.abc import Mapping, Sequence
+from concurrent.futures import FIRST_COMPLETED, Future, wait
 from pathlib import Path
 
 from fedoperator.resources.site_protocol import InvalidOffer
+from fedoperator.sites.agent.transport.chunk_sizing import MIN_CHUNK_BYTES
 from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.agent.transport.errors import GatewayError
 from fedoperator.sites.agent.transport.responses import Response
@@ -18,6 +21,8 @@ from fedtrain.contract import SERVER_FILE, split_digest
 
 BLOCK_SIZE = 256 * 1024
 """Bytes that the agent reads from the connection at a time."""
+
+MAX_CONCURRENT_FILES = 4
 
 
 class ModelDamaged(GatewayError):
@@ -45,8 +50,8 @@ def fetch_model(
         staging.mkdir(parents=True, exist_ok=True)
         arrived = sum(path.stat().st_size for path in staging.iterdir())
         check_space(staging, sum(files.values()) - arrived, "the global model")
-        for name, size in files.items():
-            fetch_file(client, ("offers", offer_id, "model", name), staging / name, size)
+        route = "offers", offer_id, "model"
+        fetch_files(client, {staging / n: ((*route, n), size) for n, size in files.items()})
         problem = "" if digest is None else _verify_digest(client, staging, digest)
         if not problem:
             staging.rename(folder)
@@ -65,42 +70,85 @@ def check_space(folder: Path, left: int, what: str) -> None:
 
 def fetch_file(client: GatewayClient, route: Sequence[str], path: Path, size: int) -> None:
     """Fetch the file at /v1/ROUTE, or only its missing bytes; never write more than `size`."""
-    path.touch()
+    fetch_files(client, {path: (route, size)})
+
+
+def fetch_files(client: GatewayClient, files: Mapping[Path, tuple[Sequence[str], int]]) -> None:
+    """Like `fetch_file` for each path → (route, size), a few at a time, because even the smallest
+    file costs a round trip."""
+    for path, (_, size) in files.items():
+        path.touch()
+        if path.stat().st_size > size:
+            os.truncate(path, 0)
+    client.meter.expect({path: (path.stat().st_size, size) for path, (_, size) in files.items()})
+    waiting = sorted(files, key=lambda path: files[path][1])
+    running: set[Future[None]] = set()
+    worker = client.fork(client.meter)
+    try:
+        while waiting or running:
+            while waiting and len(running) < MAX_CONCURRENT_FILES:
+                path = waiting.pop()
+                fetch = functools.partial(_fetch_ranges, worker, path, *files[path])
+                running.add(client.run_in_thread(fetch))
+            done, running = wait(running, return_when=FIRST_COMPLETED)
+            for future in done:
+                future.result()
+    finally:
+        # After a failure, no other file may still be written when the next download begins.
+        worker.cancel()
+
+
+def _fetch_ranges(client: GatewayClient, path: Path, route: Sequence[str], size: int) -> None:
     while path.stat().st_size != size:
-        client.retry(lambda: _fetch_remainder(client, route, path, size))
-
-
-def _fetch_remainder(client: GatewayClient, route: Sequence[str], path: Path, size: int) -> None:
-    start = path.stat().st_size
-    if start > size:
-        start = 0
-    client.request(
-        "GET",
-        *route,
-        headers={"Range": f"bytes={start}-"},
-        read=functools.partial(_write_response, path, Chunk(start, size, size)),
-    )
-
-
-def _write_response(path: Path, rest: Chunk, response: Response) -> None:
-    """Write the rest of a file. Raises ValueError if the response has a different range."""
-    if response.status == 200:  # a proxy may ignore `Range`, and send the whole file
-        rest = Chunk(0, rest.total, rest.total)
-    elif response.headers.get("Content-Range") != rest.content_range:
-        raise ValueError(f"the response has the wrong range of {path.name}")
-    left = rest.size
-    if response.length_remaining not in (left, None):
-        raise ValueError(f"{path.name} has another size")
+        client.retry(lambda: _fetch_next_range(client, route, path, size))
     with path.open("r+b") as file:
-        file.seek(rest.start)
+        os.fsync(file.fileno())
+
+
+def _fetch_next_range(client: GatewayClient, route: Sequence[str], path: Path, size: int) -> None:
+    """Append a range to the file. Ranges shrink after failures, because a virus scanner holds back
+    a response until it has all of it."""
+    sizer, start = client.download_sizer, path.stat().st_size
+    if start == size:  # the connection broke after the last byte
+        return
+    wanted = Chunk(start, min(start + sizer.size, size), size)
+    started_at = time.monotonic() + max(0.0, client.pacer.remaining)
+    try:
+        client.request(
+            "GET",
+            *route,
+            headers={"Range": f"bytes={wanted.start}-{wanted.stop - 1}"},
+            read=functools.partial(_write_response, client, path, wanted),
+        )
+    except GatewayError:
+        sizer.record_failure(wanted.size)
+        if path.stat().st_size - start >= MIN_CHUNK_BYTES:
+            client.pacer.record_response()  # a download that moves need not pause
+        raise
+    sizer.record_success(wanted.size, time.monotonic() - started_at)
+
+
+def _write_response(client: GatewayClient, path: Path, wanted: Chunk, response: Response) -> None:
+    """Write a range of a file. Raises ValueError if the response has a different range."""
+    if response.status == 200:  # a proxy may ignore `Range`, and send the whole file
+        wanted = Chunk(0, wanted.total, wanted.total)
+    elif response.headers.get("Content-Range") != wanted.content_range:
+        raise ValueError(f"the response has the wrong range of {path.name}")
+    if response.length_remaining not in (wanted.size, None):
+        raise ValueError(f"{path.name} has another size")
+    client.raise_if_cancelled()
+    with path.open("r+b") as file:
+        offset = file.seek(wanted.start)
         file.truncate()
         for block in response.stream(BLOCK_SIZE, decode_content=False):
-            left -= len(block)
-            if left < 0:
-                raise ValueError(f"{path.name} has more than {rest.total} bytes")
+            client.raise_if_cancelled()
+            offset += len(block)
+            if offset > wanted.stop:
+                raise ValueError(f"the response has more than {wanted.size} bytes of {path.name}")
             file.write(block)
-        file.flush()
-        os.fsync(file.fileno())
+            client.meter.record_bytes(path, offset)
+    if offset != wanted.stop:
+        raise ValueError(f"the response has too few bytes of {path.name}")
 
 
 def _verify_digest(client: GatewayClient, folder: Path, digest: str) -> str:

@@ -4,6 +4,9 @@ from datetime import datetime
 
 from fedoperator.common import escape
 
+PROXY_REFUSES = "ProxyRefuses"
+"""Reason of a request that a proxy or firewall has rejected in place of the gateway."""
+
 
 class GatewayError(Exception):
     """A request failed. The message may quote the gateway or a proxy, so it is escaped."""
@@ -23,9 +26,12 @@ class GatewayUnavailable(GatewayError):
 
 
 class GatewayAway(GatewayUnavailable):
-    """The gateway does not respond, or the connection broke."""
+    """The gateway does not respond, or the connection broke. A proxy may say so with a `status`."""
 
-    def __init__(self, address: str, what: str, last_seen: datetime | None) -> None:
+    def __init__(
+        self, address: str, what: str, last_seen: datetime | None, status: int | None = None
+    ) -> None:
+        self.status = status
         suffix = f"; last seen on {last_seen:%Y-%m-%d at %H:%M}" if last_seen else ""
         super().__init__(f"{address} {what}{suffix}")
 
@@ -53,7 +59,10 @@ class GatewayRejected(GatewayError):
         super().__init__(message)
         self.status = status
         self.reason = reason
-        self.retryable = status in (408, 429) or status >= 500
+        # Only the gateway can turn an output down. A proxy's refusal may end at any time, and a new
+        # attempt at the task would only meet it again.
+        is_line_fault = reason in (PROXY_REFUSES, "DamagedPiece")
+        self.retryable = is_line_fault or status in (408, 429) or status >= 500
 
 
 class RequestCancelled(Exception):

@@ -137,13 +137,15 @@ def _fetch_patches(
     arrived = sum(path.stat().st_size for path in work.glob("*/*.safetensors"))
     left = plan.size - arrived + sum(plan.files.values())
     download.check_space(work, left, "patching the global model")
+    files = {}
     for patch in patches:
         path = work / str(patch.round)
         path.mkdir(exist_ok=True)
         (path / contract.PATCH_DESCRIPTOR).write_bytes(descriptors[path])
         for name, size in patch.files.items():
             route = ("offers", plan.offer.id, "patches", str(patch.round), name)
-            download.fetch_file(client, route, path / name, size)
+            files[path / name] = route, size
+    download.fetch_files(client, files)
 
 
 def _has_descriptor(path: Path, descriptor: bytes | None) -> bool:

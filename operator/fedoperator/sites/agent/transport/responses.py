@@ -8,6 +8,7 @@ from typing import Any
 import urllib3
 
 from fedoperator.sites.agent.transport.errors import (
+    PROXY_REFUSES,
     GatewayAway,
     GatewayError,
     GatewayRejected,
@@ -20,8 +21,9 @@ Response = urllib3.BaseHTTPResponse
 MAX_JSON_BYTES = 32 * 1024 * 1024
 """Longest JSON document that the agent reads, in bytes."""
 
-_PROXY_STATUSES = frozenset({404, 408, 429})
-"""HTTP statuses, besides 3xx and 5xx, with which a proxy says that it cannot reach the gateway."""
+_PROXY_STATUSES = frozenset({404, 408, 429, 499})
+"""HTTP statuses, besides 3xx and 5xx, with which a proxy says that it cannot reach the gateway, or
+that a request took too long."""
 
 
 def read_json(response: Response) -> Any:
@@ -33,6 +35,13 @@ def read_json(response: Response) -> Any:
         return json.loads(text) if text else None
     except RecursionError:
         raise ValueError("it is nested too deeply") from None
+
+
+def is_method_refused(error: GatewayError) -> bool:
+    """Whether a request that failed with `error` might succeed with another HTTP method."""
+    if isinstance(error, GatewayRejected):
+        return error.status == 405 or (error.reason == PROXY_REFUSES and error.status != 413)
+    return isinstance(error, GatewayAway) and error.status in (404, 501)
 
 
 def parse_error(response: Response, address: str, last_seen: datetime | None) -> GatewayError:
@@ -47,8 +56,8 @@ def parse_error(response: Response, address: str, last_seen: datetime | None) ->
             raise ValueError(reason)
     except (ValueError, TypeError, KeyError):
         if not 400 <= status < 500 or status in _PROXY_STATUSES:
-            return GatewayAway(address, summary, last_seen)
-        reason, message = "ProxyRefuses", f"a proxy in front of {address} {summary}"
+            return GatewayAway(address, summary, last_seen, status)
+        reason, message = PROXY_REFUSES, f"a proxy in front of {address} {summary}"
     if status == 401:
         return KeyRefused(f"{address} rejected the site's key: {message}")
     if reason == SecondAgent.reason:

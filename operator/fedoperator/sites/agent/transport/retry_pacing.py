@@ -1,38 +1,50 @@
-"""Paces the agent's requests after failures, and adapts the size of upload chunks."""
+"""Paces the agent's requests after failures."""
 
 import random
 import threading
 import time
+import weakref
+from collections import deque
+from dataclasses import dataclass, field
 from datetime import datetime
 
 from fedoperator.common import backoff
 from fedoperator.sites.agent.transport.errors import RequestCancelled
-from fedoperator.sites.chunks import MAX_CHUNK_BYTES
 
-MAX_DELAY = 60.0
-"""Longest pause before the next request, in seconds."""
+MIN_DELAY, MAX_DELAY = 1.0, 60.0
+"""Shortest and longest pause after a failure, in seconds."""
 
-INITIAL_CHUNK_BYTES = 1024 * 1024
-"""Size of the first chunk of an output, in bytes; an nginx with default settings accepts it."""
 
-MIN_CHUNK_BYTES = 64 * 1024
+@dataclass(slots=True)
+class _Group:
+    """What the pacers of one agent share."""
+
+    changed: threading.Condition = field(default_factory=threading.Condition)
+    pacers: "weakref.WeakSet[Pacer]" = field(default_factory=weakref.WeakSet)
+    is_stopped: bool = False
+    last_response_at: datetime | None = None
 
 
 class Pacer:
-    """Backs off for 1 to 60 s while the gateway does not respond; shared by all threads.
+    """Backs off for 1 to 60 s while one kind of request fails; thread-safe.
 
-    Only one thread gets a turn per delay, so a site with many transfers retries no more often than
-    others. Any response ends the back-off.
+    Only one thread gets a turn per delay, in order of arrival. The poll, the reports and each
+    transfer have a pacer of their own, because a proxy may break one of them and pass the others.
+    When one of these `sibling`s recovers, the others try again at once.
     """
 
-    def __init__(self) -> None:
-        self._changed = threading.Condition()
+    def __init__(self, sibling: "Pacer | None" = None) -> None:
+        self._group: _Group = _Group() if sibling is None else sibling._group
+        self._changed = self._group.changed
+        self._waiting: deque[object] = deque()
         self._failures = 0
         self._next_at = self._failed_at = time.monotonic()
-        self._stopped = False
-        self.last_response_at: datetime | None = None
-        self.chunk_size = INITIAL_CHUNK_BYTES
-        self._max_chunk_size = MAX_CHUNK_BYTES
+        with self._changed:
+            self._group.pacers.add(self)
+
+    @property
+    def last_response_at(self) -> datetime | None:
+        return self._group.last_response_at
 
     @property
     def remaining(self) -> float:
@@ -45,45 +57,48 @@ class Pacer:
 
     def wait_for_turn(self) -> float:
         """Wait until a request may start, and return that time. Raises RequestCancelled."""
+        ticket = object()
         with self._changed:
-            while (left := self.remaining) > 0 and not self._stopped:
-                self._changed.wait(left)
-            if self._stopped:
-                raise RequestCancelled
-            now = time.monotonic()
-            if self._failures:
-                self._next_at = now + self._delay
-            return now
+            self._waiting.append(ticket)
+            while not self._group.is_stopped:
+                if self._waiting[0] is not ticket:
+                    self._changed.wait()
+                elif (left := self.remaining) > 0:
+                    self._changed.wait(left)
+                else:
+                    self._waiting.popleft()
+                    self._changed.notify_all()
+                    now = time.monotonic()
+                    if self._failures:
+                        self._next_at = now + self._delay
+                    return now
+        raise RequestCancelled
 
-    def record_failure(self, started_at: float) -> None:
-        """Back off, because the request that started at `started_at` got no response."""
+    def record_failure(self, started_at: float) -> bool:
+        """Back off, because the request that started at `started_at` has failed. Requests that fail
+        together count once; returns whether this one has counted."""
         with self._changed:
-            if started_at >= self._failed_at:  # requests that fail together count once
-                self._failures += 1
-                self._failed_at = time.monotonic()
-                least = max(1.0, self._delay / 2)
-                # Add jitter, so that sites that lost the gateway together do not retry together.
-                self._next_at = self._failed_at + random.uniform(least, self._delay)  # noqa: S311
+            if started_at < self._failed_at:
+                return False
+            self._failures += 1
+            self._failed_at = time.monotonic()
+            least = max(MIN_DELAY, self._delay / 2)
+            # Add jitter, so that sites that lost the gateway together do not retry together.
+            self._next_at = self._failed_at + random.uniform(least, self._delay)  # noqa: S311
+            return True
 
     def record_response(self) -> None:
-        """End all pauses, because the gateway answers."""
+        """End the back-off, because the gateway answers."""
         with self._changed:
-            self.last_response_at = datetime.now().astimezone()
-            self._failures, self._next_at = 0, time.monotonic()
-            self._changed.notify_all()
-
-    def grow_chunk(self, size: int) -> None:
-        """Double the size of a chunk that arrived, up to what proxies accept."""
-        self.chunk_size = min(max(self.chunk_size, 2 * size), self._max_chunk_size)
-
-    def shrink_chunk(self, size: int, *, too_large: bool) -> None:
-        """Halve the size of a failed chunk; for good, if a proxy found it `too_large`."""
-        self.chunk_size = max(MIN_CHUNK_BYTES, size // 2)
-        if too_large:
-            self._max_chunk_size = min(self._max_chunk_size, self.chunk_size)
+            self._group.last_response_at = datetime.now().astimezone()
+            if self._failures:
+                self._failures = 0
+                for pacer in self._group.pacers:
+                    pacer._next_at = time.monotonic()
+                self._changed.notify_all()
 
     def stop(self) -> None:
-        """End all pauses, and let no request begin any more."""
+        """End the pauses of all siblings, and let no request begin any more."""
         with self._changed:
-            self._stopped = True
+            self._group.is_stopped = True
             self._changed.notify_all()

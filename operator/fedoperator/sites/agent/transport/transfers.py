@@ -1,8 +1,9 @@
 """Runs the downloads and uploads of a site's tasks, a few at a time."""
 
 import threading
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from concurrent.futures import Future
+from typing import Any, TypeVar
 
 from fedoperator.api.consent import HubBaseModel
 from fedoperator.resources.site_protocol import InvalidOffer, Offer
@@ -13,10 +14,13 @@ from fedoperator.sites.agent.outgoing_files import Output
 from fedoperator.sites.agent.transport import base_models, download, patches, upload
 from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.agent.transport.errors import GatewayError
+from fedoperator.sites.agent.transport.meter import Meter, TransferStatus
 from fedtrain.contract import Role
 
 MAX_CONCURRENT_TRANSFERS = 4
 """Maximum number of models and outputs that the agent transfers at the same time; others wait."""
+
+T = TypeVar("T")
 
 
 class Transfers:
@@ -27,39 +31,40 @@ class Transfers:
         self._folder = folder
         self._slots = threading.BoundedSemaphore(MAX_CONCURRENT_TRANSFERS)
         self._uploads: dict[str, GatewayClient] = {}
+        self._running: dict[str, tuple[Meter, Future[Any]]] = {}
 
     def fetch_model(self, offer: Offer, files: Mapping[str, int]) -> Future[None]:
         """Fetch the global model that the task needs. files: name → size of each file."""
         model = offer.task.model
         assert model is not None
 
-        def fetch() -> None:
+        def fetch(client: GatewayClient) -> None:
             with self._slots:
                 # A set of updates has no digest: the key holder checks the signatures in the set.
                 digest = None if offer.task.role is Role.OPEN else model.digest
                 staged = storage.staging_folder(self._folder, offer)
-                download.fetch_model(self._client, offer.id, files, staged, digest)
+                download.fetch_model(client, offer.id, files, staged, digest)
                 storage.replace_model(self._folder, offer, staged)
 
-        return self._client.run_in_thread(fetch)
+        return self._start(offer, self._client.fork(), fetch)
 
     def patch_model(self, plan: patches.PatchPlan) -> Future[str]:
         """Rebuild the global model that a task needs. The result is "", or why that failed."""
 
-        def patch() -> str:
+        def patch(client: GatewayClient) -> str:
             with self._slots:
-                return patches.patch_model(self._client, self._folder, plan)
+                return patches.patch_model(client, self._folder, plan)
 
-        return self._client.run_in_thread(patch)
+        return self._start(plan.offer, self._client.fork(), patch)
 
     def fetch_base(self, offer: Offer, files: Mapping[str, int]) -> Future[base_models.FileStats]:
         """Fetch the base model that the offer names. files: name → size of each file."""
 
-        def fetch() -> base_models.FileStats:
+        def fetch(client: GatewayClient) -> base_models.FileStats:
             with self._slots:
-                return base_models.fetch(self._client, offer, files, self._folder)
+                return base_models.fetch(client, offer, files, self._folder)
 
-        return self._client.run_in_thread(fetch)
+        return self._start(offer, self._client.fork(), fetch)
 
     def verify_base(self, base: HubBaseModel) -> Future[base_models.FileStats | None]:
         """Hash the cached copy of a base model, and remove it if it is damaged."""
@@ -67,20 +72,33 @@ class Transfers:
 
     def upload(self, offer: Offer, output: Output) -> Future[None]:
         """Send the output of the task to the gateway."""
-        client = self._uploads[offer.id] = self._client.fork()
+        client = self._uploads[offer.id] = self._client.fork(Meter(is_upload=True))
 
-        def send() -> None:
+        def send(client: GatewayClient) -> None:
             with self._slots:
                 upload.upload_output(
                     client, offer.id, output, storage.upload_state_file(self._folder, offer)
                 )
 
-        return self._client.run_in_thread(send)
+        return self._start(offer, client, send)
 
     def cancel_upload(self, offer_id: str) -> None:
         client = self._uploads.pop(offer_id, None)
         if client is not None:
             client.cancel()
+
+    def read_status(self, offer_id: str) -> TransferStatus | None:
+        """The status of the task's running transfer, if there is one that is worth mentioning."""
+        self._running = {name: one for name, one in self._running.items() if not one[1].done()}
+        return self._running[offer_id][0].read() if offer_id in self._running else None
+
+    def _start(
+        self, offer: Offer, client: GatewayClient, transfer: Callable[[GatewayClient], T]
+    ) -> Future[T]:
+        """Run a transfer with its own `client`, whose failures delay no other request."""
+        future = self._client.run_in_thread(lambda: transfer(client))
+        self._running[offer.id] = client.meter, future
+        return future
 
 
 def classify_error(error: BaseException) -> Problem:

@@ -1,25 +1,21 @@
 """Uploads an output: its files in chunks, and then the receipt, which publishes them.
 
-Unconfirmed chunks are sent again. Chunks grow while they arrive and shrink after a failure, so an
-upload also gets through a proxy that limits request sizes or a connection that breaks every minute.
+Unconfirmed chunks are sent again, for as long as the gateway wants the output. Their size adapts
+to the line, so an upload also gets through a proxy that limits the size or time of a request.
 """
 
+import functools
 from collections.abc import Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from dataclasses import dataclass
 from pathlib import Path
 
-from fedoperator.common import backoff
 from fedoperator.sites import chunks
 from fedoperator.sites.agent.outgoing_files import Output
 from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.agent.transport.errors import GatewayRejected, GatewayUnavailable
-from fedoperator.sites.agent.transport.retry_pacing import MAX_DELAY, MIN_CHUNK_BYTES
 from fedoperator.sites.agent.transport.upload_state import UploadState
 from fedoperator.sites.chunks import Chunk
-
-MAX_CONCURRENT_CHUNKS = 2
-"""One chunk is in transit while the gateway writes the other to disk."""
 
 BLOCK_SIZE = 256 * 1024
 """Maximum number of a chunk's bytes that the agent holds in memory at a time."""
@@ -35,6 +31,9 @@ def upload_output(client: GatewayClient, offer_id: str, output: Output, state_fi
     was_incomplete = False
     while True:
         state = UploadState.read(state_file)
+        client.meter.expect(
+            {name: (state.count(name) if state else 0, size) for name, size in output.sizes.items()}
+        )
         if state is None:
             response = client.retry(lambda: client.request("POST", "offers", offer_id, "output"))
             # An earlier request, whose answer was lost, may have published the output.
@@ -64,67 +63,71 @@ class _Upload:
     output: Output
 
     def send_chunks(self, state: UploadState, state_file: Path) -> None:
-        """Send all chunks that are not confirmed, `MAX_CONCURRENT_CHUNKS` at a time."""
-        in_flight: dict[Future[None], tuple[str, Chunk]] = {}
-        pacer, failures = self.client.pacer, 0
+        """Send all chunks that are not confirmed, several at a time."""
+        in_flight: dict[Future[float], tuple[str, Chunk]] = {}
+        sizer, started = self.client.upload_sizer, 0
         while True:
-            sending = list(in_flight.values())
-            for name, chunk in self._missing_chunks(state, sending, pacer.chunk_size):
-                if len(in_flight) == MAX_CONCURRENT_CHUNKS:
+            while len(in_flight) < sizer.concurrency:
+                found = self._find_next_chunk(state, list(in_flight.values()), started)
+                if found is None:
                     break
-                in_flight[self._start_chunk(state.folder, name, chunk)] = name, chunk
+                in_flight[self._start_chunk(state.folder, *found)] = found
+                started += 1
             if not in_flight:
                 return
             for future in wait(in_flight, return_when=FIRST_COMPLETED).done:
                 name, chunk = in_flight.pop(future)
-                try:
-                    future.result()
-                except GatewayUnavailable:  # need not wait here: the client delays its next request
-                    pacer.shrink_chunk(chunk.size, too_large=False)
-                except GatewayRejected as error:
-                    too_large = error.status == 413 and chunk.size > MIN_CHUNK_BYTES
-                    pacer.shrink_chunk(chunk.size, too_large=too_large)
-                    if error.retryable or error.reason == "DamagedPiece":
-                        failures += 1
-                        self.client.sleep(backoff.delay(failures, 1.0, MAX_DELAY))
-                    elif not too_large:
-                        raise
-                else:
+                if self._is_confirmed(future, chunk):
                     state.add(name, chunk)
                     state.write(state_file)
-                    pacer.grow_chunk(chunk.size)
-                    failures = 0
+                    self.client.meter.record_bytes(name, state.count(name))
 
     def publish(self, folder: str, name: str, text: str) -> str:
         """Send the receipt to the gateway's staging `folder`, and return the published one."""
-        path = "PUT", "offers", self.offer_id, "output", name
+        path = "offers", self.offer_id, "output", name
         response = self.client.retry(
-            lambda: self.client.request(*path, query={"folder": folder}, body=text.encode())
+            lambda: self.client.start_write(*path, body=text.encode(), folder=folder).result()
         )
         return str(response["receipt"])
 
-    def _missing_chunks(
-        self, state: UploadState, in_flight: Sequence[tuple[str, Chunk]], size: int
-    ) -> Iterator[tuple[str, Chunk]]:
-        """Yield each chunk that is neither confirmed nor in flight, with its file's name."""
-        for name, total in self.output.sizes.items():
+    def _is_confirmed(self, request: Future[float], chunk: Chunk) -> bool:
+        """Learn from a chunk's finished request. After a failure, the client delays the next."""
+        sizer = self.client.upload_sizer
+        try:
+            sizer.record_success(chunk.size, request.result())
+        except GatewayUnavailable:
+            sizer.record_failure(chunk.size)
+        except GatewayRejected as error:
+            if not error.retryable:
+                raise
+            if error.status == 413:
+                sizer.record_too_large(chunk.size)
+            else:
+                sizer.record_failure(chunk.size)
+        else:
+            return True
+        return False
+
+    def _find_next_chunk(
+        self, state: UploadState, in_flight: Sequence[tuple[str, Chunk]], index: int
+    ) -> tuple[str, Chunk] | None:
+        """The first chunk that is neither confirmed nor in flight, with its file's name."""
+        sizes = self.output.sizes
+        left = sum(total - state.count(name) for name, total in sizes.items())
+        size = self.client.upload_sizer.choose_size(left, [c.size for _, c in in_flight], index)
+        for name, total in sizes.items():
             others = [chunk for other, chunk in in_flight if other == name]
             for chunk in chunks.missing_chunks(total, [*state.chunks.get(name, ()), *others], size):
-                yield name, chunk
+                return name, chunk
+        return None
 
-    def _start_chunk(self, folder: str, name: str, chunk: Chunk) -> Future[None]:
-        crc = 0
-        for block in _read_blocks(self.output, name, chunk):
+    def _start_chunk(self, folder: str, name: str, chunk: Chunk) -> Future[float]:
+        read_blocks, crc = functools.partial(_read_blocks, self.output, name, chunk), 0
+        for block in read_blocks():
             crc = chunks.crc32(block, crc)
-        return self.client.start_request(
-            *("PUT", "offers", self.offer_id, "output", name),
-            query={"folder": folder},
-            headers={
-                "Content-Length": str(chunk.size),
-                "Content-Range": chunk.content_range,
-                chunks.CRC_HEADER: chunks.format_crc(crc),
-            },
-            body=_read_blocks(self.output, name, chunk),
+        path = "offers", self.offer_id, "output", name
+        return self.client.start_chunk(
+            *path, folder=folder, chunk=chunk, crc=crc, read_blocks=read_blocks
         )
 
 

@@ -37,6 +37,10 @@ class UploadState:
         }
         write_atomic(path, json.dumps({"folder": self.folder, "pieces": chunks}))
 
+    def count(self, name: str) -> int:
+        """The number of a file's bytes that the gateway has confirmed."""
+        return sum(chunk.size for chunk in self.chunks.get(name, ()))
+
     def add(self, name: str, chunk: Chunk) -> None:
         self.chunks[name] = merge_adjacent([*self.chunks.get(name, ()), chunk])
 
