@@ -133,6 +133,7 @@ nav:
   - Formulas: reference/formulas.md
   - Failures and reasons: reference/failures.md
   - Metrics: reference/metrics.md
+  - Patches: reference/patches.md
   - Task contract: reference/contract.md
   - Changelog: CHANGELOG.md
 - Explanation:
