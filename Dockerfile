@@ -20,12 +20,12 @@ ENV PATH=/opt/fedtrain/bin:$PATH \
 WORKDIR /workspace
 
 
-# The aggregator's optional kernel; of this stage only the library goes into an image.
+# The optional compiled kernel; of this stage only the library goes into an image.
 FROM ${BASE} AS kernel
 RUN apt-get update -q \
  && apt-get install -q -y --no-install-recommends gcc libc6-dev
-COPY trainer/fedtrain/aggregation/kernel.c trainer/fedtrain/aggregation/kernel_build.py /kernel/
-RUN CC=gcc python3 /kernel/kernel_build.py
+COPY trainer/fedtrain/kernel/kernel.c trainer/fedtrain/kernel/compiler.py /kernel/
+RUN CC=gcc python3 /kernel/compiler.py
 
 
 FROM common AS controller
@@ -44,7 +44,7 @@ RUN python3 -m venv /opt/fedtrain \
  && python -m compileall -q -j 0 .
 COPY operator/fedoperator /opt/fedtrain/code/fedoperator
 COPY trainer/fedtrain /opt/fedtrain/code/fedtrain
-COPY --from=kernel /kernel/libkernel.so /opt/fedtrain/code/fedtrain/aggregation/
+COPY --from=kernel /kernel/libkernel.so /opt/fedtrain/code/fedtrain/kernel/
 RUN python -m compileall -q /opt/fedtrain/code
 # A pod may run as a user that /etc/passwd does not know, and libraries ask for both.
 ENV HOME=/tmp LOGNAME=fedtrain

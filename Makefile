@@ -69,9 +69,9 @@ demo: ## Start a real cluster here, install the chart, and run the first example
 TEST = $(RUN) OMP_NUM_THREADS=1 pytest -q --dist loadfile --no-loadscope-reorder
 ALONE = not apiserver and not cluster and not nightly
 
-# The aggregator's compiled kernel; without a C compiler, numpy computes the sums.
-KERNEL = trainer/fedtrain/aggregation/libkernel.so
-$(KERNEL): trainer/fedtrain/aggregation/kernel.c trainer/fedtrain/aggregation/kernel_build.py
+# The compiled kernel for sums and codecs; without a C compiler, numpy does its work.
+KERNEL = trainer/fedtrain/kernel/libkernel.so
+$(KERNEL): trainer/fedtrain/kernel/kernel.c trainer/fedtrain/kernel/compiler.py
 	-$(RUN) python -m fedtrain.aggregation.kernel
 
 .PHONY: check

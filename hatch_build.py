@@ -1,7 +1,7 @@
-"""Compiles the aggregator's kernel when a wheel is built, for `pip install` and `make wheel`.
+"""Compiles the kernel when a wheel is built, for `pip install` and `make wheel`.
 
 A wheel with the compiled kernel is for one platform and any Python 3. Without a C compiler, the
-build prints one line and makes a wheel for all platforms, with which numpy computes the sums. An
+build prints one line and makes a wheel for all platforms, with which numpy does its work. An
 editable install uses the library that the build leaves in the checkout.
 """
 
@@ -16,13 +16,13 @@ from typing import Any
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 from packaging import tags
 
-FOLDER = "trainer/fedtrain/aggregation"
+FOLDER = "trainer/fedtrain/kernel"
 
 
 class KernelHook(BuildHookInterface[Any]):
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
-        # The build has no numpy, so it runs kernel_build.py, which needs none
-        compiling = runpy.run_path(str(Path(self.root, FOLDER, "kernel_build.py")))
+        # The build has no numpy, so it runs compiler.py, which needs none
+        compiling = runpy.run_path(str(Path(self.root, FOLDER, "compiler.py")))
         try:
             compiling["compile_library"]()
         except (OSError, subprocess.CalledProcessError) as error:

@@ -23,8 +23,8 @@ import numpy as np
 from benchmarks import page, peers
 from benchmarks.mean import mean_of
 from benchmarks.peers import Array, Mean
-from fedtrain.aggregation.kernel import load_kernel
 from fedtrain.aggregation.reduce.sums import to_fp32
+from fedtrain.kernel.library import load_kernel
 
 FRESH = "fedtrain, fresh result"
 IN_NUMPY = "fedtrain, numpy alone"

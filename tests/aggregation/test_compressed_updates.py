@@ -18,6 +18,8 @@ NAMES = [f"p{k}" for k in range(6)]
 CODECS: dict[str, dict[str, Any]] = {
     "BFloat16": {"name": "BFloat16"},
     "Int8": {"name": "Int8", "block": 64},
+    "Int4": {"name": "Int4"},
+    "Int2": {"name": "Int2"},
     "TopK": {"name": "TopK", "fraction": 0.1, "block": 1024},
 }
 MODEL = {

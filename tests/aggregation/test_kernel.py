@@ -1,6 +1,6 @@
-"""The kernel, which is compiled from C, computes sums of updates with the same bits as numpy.
+"""The kernel, which is compiled from C, sums, encodes and decodes with the same bits as numpy.
 
-Without a usable kernel, numpy computes the sums.
+Without a usable kernel, numpy does its work.
 """
 
 import math
@@ -12,9 +12,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from fedtrain.aggregation import kernel as kernels
-from fedtrain.aggregation.kernel import Kernel, build
 from fedtrain.aggregation.reduce.sums import CompiledSum, Float32Sum, Sum, create_sum
+from fedtrain.kernel import library as kernels
+from fedtrain.kernel import quantize
+from fedtrain.kernel.library import Kernel, build
+from tests.support.aggregation.awkward_values import awkward_values
 
 needs_a_compiler = pytest.mark.skipif(shutil.which("cc") is None, reason="there is no C compiler")
 SPECIAL = (0.0, -0.0, 1e-45, -1e-45, 1.1e-38, 1e30, -1e30, 3.4e38, 1.0)
@@ -56,6 +58,19 @@ def test_the_kernel_gives_the_bits_of_numpy(
     for running in both:
         running.add_all(values, weights)
     assert_same_bits(*(running.result() for running in both))
+
+
+@needs_a_compiler
+@pytest.mark.parametrize("in_numpy", quantize.ALL, ids=lambda one: one.name)
+@given(seed=st.integers(0, 2**32 - 1), count=st.integers(0, 2000), before=st.integers(0, 3))
+@settings(deadline=None)
+def test_the_kernel_encodes_and_decodes_to_the_bits_of_numpy(
+    compiled: Kernel, in_numpy: quantize.Quantizer, seed: int, count: int, before: int
+) -> None:
+    values = np.concatenate([np.ones(before, np.float32), awkward_values(seed, count)])[before:]
+    in_c, parts = compiled.quantizers[in_numpy.name], in_numpy.encode(values)
+    assert [part.tobytes() for part in in_c.encode(values)] == [part.tobytes() for part in parts]
+    assert in_c.decode(*parts, count).tobytes() == in_numpy.decode(*parts, count).tobytes()
 
 
 def assert_same_bits(in_numpy: np.ndarray, in_c: np.ndarray) -> None:
@@ -110,27 +125,32 @@ def test_a_named_library_is_used(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 def test_processors_with_shorter_vectors_give_the_same_bits(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, missing: list[str]
 ) -> None:
-    text = kernels.kernel_build.SOURCE.read_text()
+    text = kernels.compiler.SOURCE.read_text()
     for name in missing:
         assert f'__builtin_cpu_supports("{name}")' in text
         text = text.replace(f'__builtin_cpu_supports("{name}")', "0")
+    if "avx2" in missing:  # also leave out the clones for wider vectors
+        assert "defined(__GLIBC__)" in text
+        text = text.replace("defined(__GLIBC__)", "0")
     (tmp_path / "kernel.c").write_text(text)
-    monkeypatch.setattr(kernels.kernel_build, "SOURCE", tmp_path / "kernel.c")
+    monkeypatch.setattr(kernels.compiler, "SOURCE", tmp_path / "kernel.c")
     build(tmp_path / "libkernel.so")  # compares the bits with numpy's
     assert (tmp_path / "libkernel.so").exists()
 
 
 @needs_a_compiler
-@pytest.mark.parametrize("product", ["value[j] * weight", "(Floats)(words << 16) * weights[k]"])
+@pytest.mark.parametrize(
+    "product", ["value[j] * weight", "(Floats)(words << 16) * weights[k]", "sizes[j]"]
+)
 def test_a_kernel_with_other_bits_is_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, product: str
 ) -> None:
     other = tmp_path / "kernel.c"
-    source = kernels.kernel_build.SOURCE.read_text()
+    source = kernels.compiler.SOURCE.read_text()
     text = source.replace(f"+= {product}", f"+= {product} * 2")
-    assert text != kernels.kernel_build.SOURCE.read_text()
+    assert text != kernels.compiler.SOURCE.read_text()
     other.write_text(text)
-    monkeypatch.setattr(kernels.kernel_build, "SOURCE", other)
+    monkeypatch.setattr(kernels.compiler, "SOURCE", other)
     with pytest.raises(ValueError, match="numpy's bits"):
         build(tmp_path / "libkernel.so")
     assert list(tmp_path.iterdir()) == [other]

@@ -134,7 +134,7 @@ def test_the_aggregator_gets_a_strategy_with_every_parameter() -> None:
 
 
 COMPRESSIONS = st.one_of(
-    st.just(Compression(codec="BFloat16")),
+    st.builds(Compression, codec=st.sampled_from(["BFloat16", "Int4", "Int2"])),
     st.builds(Compression, codec=st.just("Int8"), block=st.none() | st.sampled_from(INT8_BLOCKS)),
     st.builds(
         Compression,

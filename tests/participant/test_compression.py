@@ -27,7 +27,8 @@ pytestmark = pytest.mark.processes
 BFLOAT16 = {"name": "BFloat16"}
 INT8 = {"name": "Int8", "block": 64}
 TOPK = {"name": "TopK", "fraction": 0.05, "block": 1024}
-DOCUMENTS = [BFLOAT16, INT8, TOPK]
+INT4, INT2 = {"name": "Int4"}, {"name": "Int2"}
+DOCUMENTS = [BFLOAT16, INT8, INT4, INT2, TOPK]
 every_codec = pytest.mark.parametrize("document", DOCUMENTS, ids=lambda one: one["name"])
 
 
@@ -103,7 +104,9 @@ def test_files_are_as_large_as_schema_and_codec_say_whatever_was_trained(federat
         assert len(sizes) == 1
 
 
-@pytest.mark.parametrize("document", [INT8, {"name": "TopK", "fraction": 0.01, "block": 3000}])
+@pytest.mark.parametrize(
+    "document", [INT8, INT2, {"name": "TopK", "fraction": 0.01, "block": 3000}]
+)
 def test_a_parameter_of_several_tiles_is_encoded_as_if_it_were_one(
     federation: Any, document: Any
 ) -> None:
@@ -138,8 +141,8 @@ def sums(federation: Any, document: Any, count: int) -> tuple[Any, Any]:
 
 @pytest.mark.parametrize(
     ("document", "rounds_", "with_feedback", "without"),
-    [(INT8, 20, 1e-3, 1.5e-3), (TOPK, 40, 0.12, 0.3)],
-    ids=["Int8", "TopK"],
+    [(INT8, 20, 1e-3, 1.5e-3), (INT2, 20, 0.05, 0.2), (TOPK, 40, 0.12, 0.3)],
+    ids=["Int8", "Int2", "TopK"],
 )
 def test_with_error_feedback_what_was_sent_adds_up_to_what_was_trained(
     federation: Any,

@@ -37,7 +37,7 @@ def test_two_builds_have_the_same_bytes_and_another_moment_has_others(tmp_path: 
     }
 
 
-LIBRARY = "fedtrain/aggregation/libkernel.so"
+LIBRARY = "fedtrain/kernel/libkernel.so"
 
 
 @pytest.mark.skipif(shutil.which("cc") is None, reason="there is no C compiler")

@@ -93,10 +93,10 @@ class _VersionAction(argparse.Action):
 
     def __call__(self, parser: argparse.ArgumentParser, *_: object) -> None:
         print(_version(), flush=True)
-        from fedtrain.aggregation import kernel
+        from fedtrain.kernel import library
 
         fallback = "numpy, slower than the compiled kernel"
-        print(f"sums: {'compiled kernel' if kernel.load_kernel() else fallback}", file=sys.stderr)
+        print(f"sums: {'compiled kernel' if library.load_kernel() else fallback}", file=sys.stderr)
         parser.exit()
 
 

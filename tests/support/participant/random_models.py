@@ -45,6 +45,8 @@ CODECS: tuple[Mapping[str, Any] | None, ...] = (
     None,
     {"name": "BFloat16"},
     {"name": "Int8", "block": 64},
+    {"name": "Int4"},
+    {"name": "Int2"},
     {"name": "TopK", "fraction": 0.2, "block": 1024},
 )
 WAYS = ("ddp", "fsdp", "parts", "hsdp", "columns", "mixed", "compiled", "tensor parallel")

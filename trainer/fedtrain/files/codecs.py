@@ -15,9 +15,10 @@ from typing import Any, ClassVar, Protocol
 
 import numpy as np
 
-from fedtrain.files.layout import FLOATING, Array
+from fedtrain.files.layout import FLOATING, Array, numpy_dtype
 from fedtrain.files.schema import Schema, TensorSpec
 from fedtrain.kernel import quantize
+from fedtrain.kernel.library import fastest
 
 INT8_BLOCKS = (64, 4096)
 """Fewest and most values in a block of Int8; powers of two, so that blocks do not cross tiles."""
@@ -165,7 +166,7 @@ class _Packed:
     are always finite. `fedtrain.kernel.quantize` defines the bits.
     """
 
-    _per_byte: ClassVar[int]
+    _quantizer: ClassVar[quantize.Quantizer]
     _scale_dtype: ClassVar[str]
     _scale_bounds: ClassVar[tuple[int, int]]
 
@@ -182,21 +183,24 @@ class _Packed:
         return Part("", "U8", (codes,)), Part(":scales", self._scale_dtype, (scales,))
 
     def part_range(self, part: int, start: int, stop: int) -> tuple[int, int]:
-        each = self._per_byte if part == 0 else quantize.BLOCK
+        each = self._quantizer.per_byte if part == 0 else quantize.BLOCK
         return -(-start // each), -(-stop // each)
 
-    def _check_parts(self, parts: tuple[Array, ...], count: int) -> tuple[Array, Array]:
-        """Check the sizes, the scales and the unused bits; return the codes and scales."""
+    def encode(self, values: Array) -> tuple[Array, ...]:
+        codes, scales = fastest(self._quantizer).encode(np.ascontiguousarray(values, np.float32))
+        return codes, scales.view(numpy_dtype(self._scale_dtype))
+
+    def decode(self, parts: tuple[Array, ...], count: int) -> Array:
         codes, scales = parts[0], parts[1].view(np.uint16)
-        _check_size(codes, -(-count // self._per_byte), "bytes of values")
+        _check_size(codes, -(-count // self._quantizer.per_byte), "bytes of values")
         _check_size(scales, -(-count // quantize.BLOCK), "scales")
         least, most = self._scale_bounds
         if ((scales > most) | ((scales < least) & (scales != 0))).any():
             raise ValueError("a scale is negative, too small, too large or not finite")
-        used = count % self._per_byte * (8 // self._per_byte)
+        used = count % self._quantizer.per_byte * (8 // self._quantizer.per_byte)
         if used and int(codes[-1]) >> used:
             raise ValueError("the bits after the last value are not zero")
-        return codes, scales
+        return fastest(self._quantizer).decode(codes, scales, count)
 
 
 @dataclass(frozen=True, slots=True)
@@ -206,19 +210,13 @@ class Int4(_Packed):
     It needs 0.516 bytes a value. The error is at most half a scale, and zeros stay zero.
     """
 
-    _per_byte = 2
+    _quantizer = quantize.INT4
     _scale_dtype = "BF16"
     _scale_bounds = quantize.INT4_SCALES
 
     @property
     def document(self) -> Mapping[str, Any]:
         return {"name": "Int4"}
-
-    def encode(self, values: Array) -> tuple[Array, ...]:
-        return quantize.encode_int4(np.ascontiguousarray(values, np.float32))
-
-    def decode(self, parts: tuple[Array, ...], count: int) -> Array:
-        return quantize.decode_int4(*self._check_parts(parts, count), count)
 
 
 @dataclass(frozen=True, slots=True)
@@ -230,20 +228,13 @@ class Int2(_Packed):
     et al. 2019). An outlier gets the larger magnitude to itself, and the smaller one can be zero.
     """
 
-    _per_byte = 4
+    _quantizer = quantize.INT2
     _scale_dtype = "I16"  # some safetensors readers lack U16
     _scale_bounds = quantize.INT2_SCALES
 
     @property
     def document(self) -> Mapping[str, Any]:
         return {"name": "Int2"}
-
-    def encode(self, values: Array) -> tuple[Array, ...]:
-        codes, scales = quantize.encode_int2(np.ascontiguousarray(values, np.float32))
-        return codes, scales.view(np.int16)
-
-    def decode(self, parts: tuple[Array, ...], count: int) -> Array:
-        return quantize.decode_int2(*self._check_parts(parts, count), count)
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,7 +9,9 @@ process flushes subnormal numbers to zero.
 """
 
 import functools
-from typing import Any
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Protocol
 
 import numpy as np
 
@@ -27,6 +29,34 @@ _NEGLIGIBLE = 27 << 23
 """The bits of 2**-100. A block whose values are all smaller is encoded as zeros."""
 
 _INFINITY = 255 << 23
+
+NOT_FINITE = "a value is not finite"
+MINUS_EIGHT = "-8 is not a value of Int4, which is symmetrical"
+
+
+class Quantizer(Protocol):
+    """The arithmetic of one codec, in numpy or in C."""
+
+    @property
+    def name(self) -> str: ...
+
+    @property
+    def per_byte(self) -> int:
+        """The number of codes in a byte."""
+
+    def encode(self, values: Array, /) -> tuple[Array, Array]:
+        """The codes and scales of flat fp32 values. Raises ValueError if one is not finite."""
+
+    def decode(self, codes: Array, scales: Array, count: int, /) -> Array:
+        """Decode `count` values with valid scales. Raises ValueError for an invalid code."""
+
+
+@dataclass(frozen=True, slots=True)
+class _NumpyQuantizer:
+    name: str
+    per_byte: int
+    encode: Callable[[Array], tuple[Array, Array]]
+    decode: Callable[[Array, Array, int], Array]
 
 
 def encode_int4(values: Array) -> tuple[Array, Array]:
@@ -49,7 +79,7 @@ def encode_int4(values: Array) -> tuple[Array, Array]:
 def decode_int4(codes: Array, scales: Array, count: int) -> Array:
     """Decode `count` values. Raises ValueError for the code -8."""
     if ((codes & 0x0F) == 0x08).any() or ((codes & 0xF0) == 0x80).any():
-        raise ValueError("-8 is not a value of Int4, which is symmetrical")
+        raise ValueError(MINUS_EIGHT)
     rows: Array = np.take(_int4_levels(), _pad(codes, BLOCK // 2), axis=0).reshape(-1, BLOCK)
     rows *= (scales.astype(np.uint32) << 16).view(np.float32)[:, None]
     return rows.reshape(-1)[:count]
@@ -92,6 +122,11 @@ def decode_int2(codes: Array, scales: Array, count: int) -> Array:
     return rows.reshape(-1)[:count]
 
 
+INT4: Quantizer = _NumpyQuantizer("int4", 2, encode_int4, decode_int4)
+INT2: Quantizer = _NumpyQuantizer("int2", 4, encode_int2, decode_int2)
+ALL = (INT4, INT2)
+
+
 def _fit_magnitudes(sizes: Array, lengths: Array) -> tuple[Array, Array]:
     """For each row, the means of its smaller and of its larger sizes, rounded down."""
     totals = sizes.sum(axis=1, dtype=np.int32)
@@ -113,7 +148,7 @@ def _split_blocks(values: Array) -> tuple[Array, Array, Array]:
     magnitudes = rows.view(np.uint32) & np.uint32(0x7FFFFFFF)
     peaks = magnitudes.max(axis=1)
     if (peaks >= _INFINITY).any():
-        raise ValueError("a value is not finite")
+        raise ValueError(NOT_FINITE)
     return rows, magnitudes, peaks
 
 

@@ -20,7 +20,7 @@ from fedtrain.contract import RECEIPT_FILE, UPDATE_FILE, AggregateTask, Message
 from tests.support.aggregation.federation import UID, Federation
 from tests.support.aggregation.fuzz.mutations import mutate
 from tests.support.aggregation.hostile import naive
-from tests.support.aggregation.hostile.codecs import BFLOAT16, INT8, TOPK
+from tests.support.aggregation.hostile.codecs import BFLOAT16, INT2, INT4, INT8, TOPK
 from tests.support.aggregation.hostile.naive_decoding import Document, Layout, carriers, decoded
 from tests.support.aggregation.hostile.rounds import (
     STRATEGIES,
@@ -30,7 +30,7 @@ from tests.support.aggregation.hostile.rounds import (
     published_by,
 )
 
-CODECS = (BFLOAT16, INT8, TOPK)
+CODECS = (BFLOAT16, INT8, INT4, INT2, TOPK)
 MUTANTS = 16
 SECONDS = 20.0
 """Time limit in seconds for one aggregation of a batch, which normally takes less than a second."""

@@ -1,6 +1,7 @@
 """Lists encoded updates that no encoder produces, for each codec."""
 
 import json
+import os
 import struct
 from collections.abc import Mapping
 from typing import Any
@@ -13,6 +14,8 @@ from tests.support.aggregation.hostile.values import holds
 
 BFLOAT16: Mapping[str, Any] = {"name": "BFloat16"}
 INT8: Mapping[str, Any] = {"name": "Int8", "block": 64}
+INT4: Mapping[str, Any] = {"name": "Int4"}
+INT2: Mapping[str, Any] = {"name": "Int2"}
 TOPK: Mapping[str, Any] = {"name": "TopK", "fraction": 0.1, "block": 1024}
 
 
@@ -65,6 +68,39 @@ def lies(codec: Mapping[str, Any]) -> tuple[tuple[str, Spoil, str], ...]:
     )
 
 
+def one_byte_short(tensor: str) -> Spoil:
+    """Drop the last byte of a tensor of packed values, and make header and receipt agree."""
+
+    def spoil(forgery: Forgery) -> None:
+        header, data = forgery.header, forgery.data
+        end = header[tensor]["data_offsets"][1]
+        header[tensor]["shape"][0] -= 1
+        for name in header.keys() - {"__metadata__"}:
+            header[name]["data_offsets"] = [at - (at >= end) for at in header[name]["data_offsets"]]
+        forgery.write(header, data[: end - 1] + data[end:])
+
+    return spoil
+
+
+def packed(codec: Mapping[str, Any], other: Mapping[str, Any]) -> list[tuple[str, Spoil, str]]:
+    """Hostile updates for both Int4 and Int2. other: the other one of the two."""
+    return [
+        *lies(codec),
+        ("codec has other bits", says(codec=other), "CodecMismatch"),
+        (
+            "file is cut",
+            lambda f: os.truncate(f.update, f.update.stat().st_size - 1),
+            "SizeMismatch",
+        ),
+        ("file is cut and signed", lambda f: f.write(f.header, f.data[:-1]), "SizeMismatch"),
+        ("values are one byte short", one_byte_short("fc.weight"), "SchemaMismatch"),
+        ("values claim to be signed", entry("fc.weight", dtype="I8"), "SchemaMismatch"),
+        ("scales claim to be half", entry("fc.weight:scales", dtype="F16"), "SchemaMismatch"),
+        ("scale is NaN", bits("fc.weight:scales", 0xFFC0), "EncodingInvalid"),
+        ("last scale is subnormal", bits("fc.weight:scales", 0x0010, -1), "EncodingInvalid"),
+    ]
+
+
 ENCODED: tuple[tuple[Mapping[str, Any], tuple[Case, ...]], ...] = (
     (
         BFLOAT16,
@@ -97,6 +133,35 @@ ENCODED: tuple[tuple[Mapping[str, Any], tuple[Case, ...]], ...] = (
                 ("values claim to be unsigned", entry("fc.weight", dtype="U8"), "SchemaMismatch"),
                 ("scales are integers", entry("fc.weight:scales", dtype="I32"), "SchemaMismatch"),
                 ("scales are in rows", entry("fc.weight:scales", shape=[2, 5]), "SchemaMismatch"),
+            ]
+        ),
+    ),
+    (
+        INT4,
+        cases(
+            [
+                *packed(INT4, INT2),
+                ("scale is -1", bits("fc.weight:scales", 0xBF80), "EncodingInvalid"),
+                ("scale is minus zero", bits("fc.weight:scales", 0x8000), "EncodingInvalid"),
+                ("scale overflows", bits("fc.weight:scales", 0x7E13), "EncodingInvalid"),
+                ("scale is 1e30", bits("fc.weight:scales", 0x7149), "TooLarge"),
+                ("value is -8", lambda f: f.spoil("fc.weight", 9, b"\x81"), "EncodingInvalid"),
+            ]
+        ),
+    ),
+    (
+        INT2,
+        cases(
+            [
+                *packed(INT2, INT4),
+                ("scale is infinite", bits("fc.weight:scales", 0xFF00), "EncodingInvalid"),
+                ("scale is a ratio alone", bits("fc.weight:scales", 0x0005), "EncodingInvalid"),
+                ("scale is 1e30", bits("fc.weight:scales", 0xE295), "TooLarge"),
+                (
+                    "spare bits are set",
+                    lambda f: f.spoil("fc.bias", -1, b"\xff"),
+                    "EncodingInvalid",
+                ),
             ]
         ),
     ),

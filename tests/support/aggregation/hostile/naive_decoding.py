@@ -10,6 +10,7 @@ from tests.support.aggregation.hostile.naive import Tensors, Unsound, values
 
 Layout = dict[str, tuple[str, tuple[int, ...]]]
 Document = Mapping[str, Any]
+BITS = {"Int4": 4, "Int2": 2}
 
 
 def kept(codec: Document, length: int) -> int:
@@ -32,6 +33,10 @@ def carriers(name: str, shape: tuple[int, ...], codec: Document | None) -> Layou
     if codec["name"] == "Int8":
         scales = len(blocks(codec, count))
         return {name: ("I8", shape), f"{name}:scales": ("F32", (scales,))}
+    if codec["name"] in BITS:
+        size = math.ceil(count * BITS[codec["name"]] / 8)
+        dtype = "BF16" if codec["name"] == "Int4" else "I16"
+        return {name: ("U8", (size,)), f"{name}:scales": (dtype, (math.ceil(count / 128),))}
     total = sum(kept(codec, stop - start) for start, stop in blocks(codec, count))
     return {name: ("F32", (total,)), f"{name}:indices": ("I16", (total,))}
 
@@ -43,6 +48,8 @@ def decoded(
     produces.
     """
     count = math.prod(shape)
+    if codec is not None and codec["name"] in BITS:
+        return _from_packed(found[name][2], found[f"{name}:scales"][2], BITS[codec["name"]], count)
     first = values(found[name][0], found[name][2])
     if codec is None or codec["name"] == "BFloat16":
         return first
@@ -63,6 +70,34 @@ def _from_int8(whole: np.ndarray, scales: np.ndarray, codec: Document, count: in
             with np.errstate(over="ignore"):
                 out[k] = np.float32(whole[k]) * scale
     return out
+
+
+def _from_packed(data: bytes, scales: bytes, bits: int, count: int) -> np.ndarray:
+    codes = int.from_bytes(data, "little")
+    if codes >> bits * count:
+        raise Unsound("bits after the last value")
+    out = np.zeros(count, np.float32)
+    for k in range(count):
+        word = int.from_bytes(scales[k // 128 * 2 :][:2], "little")
+        out[k] = (_int4_value if bits == 4 else _int2_value)(codes >> bits * k & 2**bits - 1, word)
+    return out
+
+
+def _int4_value(code: int, word: int) -> float:
+    scale = math.ldexp(1 + word % 128 / 128, word // 128 - 127) if word else 0.0
+    if word and not 2.0**-104 <= scale < 2.0**128 / 7:  # the sign bit makes it too large
+        raise Unsound("an invalid scale")
+    if code == 8:
+        raise Unsound("-8")
+    return (code if code < 8 else code - 16) * scale
+
+
+def _int2_value(code: int, word: int) -> float:
+    large = math.ldexp(1 + word // 16 % 16 / 16, word // 256 - 127) if word else 0.0
+    if word and not 2.0**-104 <= large < 2.0**128:
+        raise Unsound("an invalid scale")
+    small = large * (word % 16) / 16
+    return (small, large, -small, -large)[code]
 
 
 def _from_topk(chosen: np.ndarray, places: np.ndarray, codec: Document, count: int) -> np.ndarray:

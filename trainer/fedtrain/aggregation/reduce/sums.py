@@ -16,8 +16,8 @@ from typing import Any, Protocol
 
 import numpy as np
 
-from fedtrain.aggregation.kernel import Kernel, load_kernel
 from fedtrain.files.layout import Array
+from fedtrain.kernel.library import Kernel, load_kernel
 
 GROUP = 16
 """Number of updates whose values one partial sum adds up.

@@ -1,6 +1,6 @@
-"""Compiles kernel.c, which sums updates, into a shared library.
+"""Compiles kernel.c into a shared library.
 
-    python3 kernel_build.py     # write libkernel.so next to this file, with $CC or cc
+    python3 compiler.py     # write libkernel.so next to this file, with $CC or cc
 
 It needs only the standard library, because hatch_build.py and the Dockerfile run it without numpy.
 """
@@ -13,7 +13,6 @@ from collections.abc import Callable
 from pathlib import Path
 
 SOURCE = Path(__file__).with_name("kernel.c")
-# The library is not named kernel.so, because Python would import kernel.so instead of kernel.py
 LIBRARY = Path(__file__).with_name("libkernel.so")
 FLAGS = ("-std=c11", "-O3", "-ffp-contract=off", "-fPIC", "-shared")
 
