@@ -12,11 +12,13 @@ from fedtrain.contract import (
     SCHEMA_FILE,
     UPDATE_FILE,
     AggregateTask,
+    CodecSettings,
     ModelRef,
     Receipt,
     global_folder,
     update_folder,
 )
+from fedtrain.files.codecs import Codec, create_codec, update_schema
 from fedtrain.files.manifest import Manifest
 from fedtrain.files.publication import Publication
 from fedtrain.files.schema import Schema, TensorSpec
@@ -25,10 +27,16 @@ from fedtrain.files.tensorfile import TensorWriter
 UID = "be9c4000-0000-4000-8000-000000000000"
 
 
-def made(root: Path, updates: int, nbytes: int, algorithm: str = "blake3") -> AggregateTask:
+def made(
+    root: Path,
+    updates: int,
+    nbytes: int,
+    algorithm: str = "blake3",
+    codec: CodecSettings | None = None,
+) -> AggregateTask:
     """Write a global model and `updates` updates, in layers of 64 MB like those of transformers.
 
-    algorithm: hash algorithm of the files' digests.
+    algorithm: hash algorithm of the files' digests. codec: how the updates are encoded.
     """
     layer = 16_000_000
     counts = [layer] * (nbytes // 4 // layer) + [nbytes // 4 % layer]
@@ -44,7 +52,9 @@ def made(root: Path, updates: int, nbytes: int, algorithm: str = "blake3") -> Ag
     names = [f"p{number:03}" for number in range(updates)]
     for number, name in enumerate(names):
         with Publication(root / update_folder(name, 1, 1)) as publication:
-            said, size = _write(publication.path / UPDATE_FILE, schema, number + 1, algorithm)
+            said, size = _write(
+                publication.path / UPDATE_FILE, schema, number + 1, algorithm, create_codec(codec)
+            )
             receipt = Receipt(
                 training=UID,
                 round=1,
@@ -54,6 +64,7 @@ def made(root: Path, updates: int, nbytes: int, algorithm: str = "blake3") -> Ag
                 digest=said,
                 size=size,
                 samples=100 + number,
+                codec=codec,
             )
             publication.commit(receipt.to_json())
     return AggregateTask(
@@ -65,15 +76,25 @@ def made(root: Path, updates: int, nbytes: int, algorithm: str = "blake3") -> Ag
         output=global_folder(1, 1),
         candidates=tuple((name, 1) for name in names),
         minimum=updates,
+        codec=codec,
     )
 
 
-def _write(path: Path, schema: Schema, seed: int, algorithm: str) -> tuple[str, int]:
+def _write(
+    path: Path, schema: Schema, seed: int, algorithm: str, codec: Codec | None = None
+) -> tuple[str, int]:
     rng = np.random.default_rng(seed)
     noise = rng.normal(scale=0.01, size=1 << 20).astype(np.float32)
-    with TensorWriter(path, schema.layout(), algorithm=algorithm) as writer:
+    with TensorWriter(path, update_schema(schema, codec).layout(), algorithm=algorithm) as writer:
         for spec in schema.tensors:
             for start in range(0, spec.shape[0], noise.size):
                 piece = noise[: min(noise.size, spec.shape[0] - start)]
-                writer.write(spec.name, start, np.roll(piece, start // noise.size))
+                piece = np.roll(piece, start // noise.size)
+                if codec is None:
+                    writer.write(spec.name, start, piece)
+                    continue
+                parts = zip(codec.parts(spec.shape), codec.encode(piece), strict=True)
+                for number, (part, values) in enumerate(parts):
+                    first, _ = codec.part_range(number, start, start + piece.size)
+                    writer.write(spec.name + part.suffix, first, values)
         return writer.digest(), writer.size

@@ -18,7 +18,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
@@ -110,7 +110,7 @@ def measure(case: Case, threads: int | None = None, folder: str | None = None) -
             for runs, prepare in ((cold, _forget), (warm, _fetch)):
                 prepare(files)
                 before = resource.getrusage(resource.RUSAGE_CHILDREN)
-                seconds, peak = _run(task, root, threads)
+                seconds, peak = run_aggregator(task, root, threads)
                 after = resource.getrusage(resource.RUSAGE_CHILDREN)
                 used = after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
                 shutil.rmtree(root / task.output)
@@ -223,7 +223,7 @@ def _hash(path: Path) -> None:
         whole.update(piece)
 
 
-def _run(task: AggregateTask, root: Path, threads: int) -> tuple[float, dict[str, int]]:
+def run_aggregator(task: AggregateTask, root: Path, threads: int) -> tuple[float, dict[str, int]]:
     """Seconds and memory of the aggregator's process.
 
     Raises RuntimeError if the aggregator fails.
@@ -236,9 +236,15 @@ def _run(task: AggregateTask, root: Path, threads: int) -> tuple[float, dict[str
         "FEDTRAIN_THREADS": str(threads),
         "FEDTRAIN_TERMINATION_LOG": str(root / "message"),
     }
+    return run_process([sys.executable, "-m", "fedtrain.aggregation"], environment)
+
+
+def run_process(
+    command: Sequence[str], environment: Mapping[str, str]
+) -> tuple[float, dict[str, int]]:
+    """Seconds and peak memory of a command. Raises RuntimeError if it fails."""
     peak = {"anonymous": 0, "resident": 0}
     began = time.perf_counter()
-    command = [sys.executable, "-m", "fedtrain.aggregation"]
     with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True) as process:
         while process.poll() is None:
             anonymous, resident = _memory(process.pid)
@@ -248,7 +254,7 @@ def _run(task: AggregateTask, root: Path, threads: int) -> tuple[float, dict[str
         seconds = time.perf_counter() - began
         output = process.stdout.read() if process.stdout else ""
     if process.returncode != 0:
-        raise RuntimeError(f"the aggregator exited {process.returncode}: {output}")
+        raise RuntimeError(f"{' '.join(command)} exited {process.returncode}: {output}")
     return seconds, peak
 
 
