@@ -53,6 +53,7 @@ def test_the_fuzzer_finds_no_broken_law(tmp_path: Path) -> None:
     print(last)
     assert int(last.split()[0]) >= SECONDS, "hardly any cases"
     assert " accepted" in last, "a fuzzer needs accepted updates, too"
+    assert " patches refused" in last
 
 
 @pytest.mark.parametrize("name", some(list(PLANTED), of=3))

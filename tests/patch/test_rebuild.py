@@ -13,7 +13,7 @@ import pytest
 from fedtrain.contract import MANIFEST_FILE, MODEL_FILE, PATCH_FILE, PatchExit
 from fedtrain.patch.__main__ import main
 from fedtrain.verify import verify_model
-from tests.support.aggregation.kill_points import killing
+from tests.support.aggregation.kill_points import forked
 from tests.support.aggregation.patches import (
     INT2,
     PatchedTraining,
@@ -187,7 +187,8 @@ def test_an_open_folder_is_used_even_if_its_name_leads_elsewhere(site):
 @pytest.mark.processes
 def test_a_file_that_cannot_be_written_is_the_disks_fault(site):
     limit = "import resource; resource.setrlimit(resource.RLIMIT_FSIZE, (4096, 4096))"
-    command = [sys.executable, "-B", "-c", f"{limit}\n{killing('fedtrain.patch.__main__', 0)}"]
+    program = f"{limit}; from fedtrain.patch.__main__ import main; raise SystemExit(main())"
+    command = [sys.executable, "-B", "-c", program]
     ended = subprocess.run(
         [*command, *site.arguments], capture_output=True, timeout=60, check=False
     )
@@ -202,9 +203,9 @@ def test_a_kill_at_any_change_leaves_no_model_and_the_next_run_succeeds(site, tm
     manifest, before = site.new, hash_files(site.old)
     for kill in range(1, 100):
         site.new = shutil.copytree(manifest, tmp_path / f"killed-{kill}")
-        command = [sys.executable, "-c", killing("fedtrain.patch.__main__", kill), *site.arguments]
-        if (code := subprocess.run(command, timeout=60, check=False).returncode) == 0:
-            break
+        with forked(lambda: main(site.arguments), kill) as wait:
+            if (code := wait()) == 0:
+                break
         assert code == -9
         assert not (site.new / MODEL_FILE).exists()
         assert main(site.arguments) == PatchExit.OK

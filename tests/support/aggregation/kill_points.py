@@ -1,27 +1,58 @@
-"""Kills a program just before any one of its changes of a file."""
+"""Runs a program in a forked process, and kills it just before any one of its changes of a file."""
 
-_PROGRAM = """
-import os, signal
+import itertools
+import multiprocessing
+import os
+import signal
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any
+
 from fedtrain.files import publication
-from {module} import main
 
-os.setsid()  # its children die with it
-changes = iter(range(1, 10**9))
-
-def counted(change):
-    def call(*arguments, **options):
-        if next(changes) == {at}:
-            os.killpg(0, signal.SIGKILL)
-        return change(*arguments, **options)
-    return call
-
-os.pwrite, os.rename, os.replace = map(counted, (os.pwrite, os.rename, os.replace))
-publication.sync = counted(publication.sync)
-publication.rename_without_replacing = counted(publication.rename_without_replacing)
-raise SystemExit(main())
-"""
+_CHANGES = (
+    *((os, "pwrite"), (os, "rename"), (os, "replace")),
+    *((publication, "sync"), (publication, "rename_without_replacing")),
+)
 
 
-def killing(module: str, at: int) -> str:
-    """A program that runs `module.main`, and dies before write, flush or rename number `at`."""
-    return _PROGRAM.format(module=module, at=at)
+@contextmanager
+def forked(
+    main: Callable[[], int], kill: int = 0, variables: Mapping[str, str] | None = None
+) -> Iterator[Callable[[], int | None]]:
+    """Run `main` until its write, flush or rename number `kill`, or to its end for 0.
+
+    Yields a function that waits for the exit code, which is None after a minute.
+    """
+    process = multiprocessing.get_context("fork").Process(
+        target=_run, args=(main, kill, variables or {})
+    )
+
+    def wait() -> int | None:
+        process.join(60)
+        return process.exitcode
+
+    process.start()
+    try:
+        yield wait
+    finally:
+        process.kill()
+        process.join(60)
+
+
+def _run(main: Callable[[], int], kill: int, variables: Mapping[str, str]) -> None:
+    os.setsid()  # its children die with it
+    os.environ.update(variables)
+    changes = itertools.count(1)
+
+    def count(change: Callable[..., Any]) -> Callable[..., Any]:
+        def call(*arguments: Any, **options: Any) -> Any:
+            if next(changes) == kill:
+                os.killpg(0, signal.SIGKILL)
+            return change(*arguments, **options)
+
+        return call
+
+    for module, name in _CHANGES:
+        setattr(module, name, count(getattr(module, name)))
+    raise SystemExit(int(main()))

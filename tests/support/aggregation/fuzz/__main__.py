@@ -17,6 +17,10 @@ from collections import Counter
 from pathlib import Path
 
 from tests.support.aggregation.fuzz.batch import MUTANTS, Batch
+from tests.support.aggregation.fuzz.patches import PatchBatch
+
+PATCH_EVERY = 4
+"""One in so many batches also applies mutated patches."""
 
 HANG = 60.0
 """Time limit for one batch in seconds; the process then prints its stacks and exits."""
@@ -47,6 +51,8 @@ def fuzz(seconds: float, seed: int, numbers: range, keep: Path) -> int:
         faulthandler.dump_traceback_later(HANG, exit=True)
         try:
             verdicts += Batch(seed, number).run(root)
+            if number % PATCH_EVERY == 0:
+                verdicts += PatchBatch(seed, number).run(root / "patches")
         except Exception:
             traceback.print_exc()
             again = f"--seed {seed} --first {number} --batches 1"
