@@ -197,10 +197,12 @@ class Gateway:
         listing = _add_second_agent(await self._list_offers(site), slot)
         if listing["mark"] == cursor and not slot.nonce:
             await _wait_for_any(events, LONG_POLL_TIMEOUT)
-            self._authenticate(request)  # the key may have been revoked meanwhile
             listing = _add_second_agent(await self._list_offers(site), slot)
         if agent and not _is_open(request):
-            slot.release(agent, poll)
+            slot.release(
+                agent, poll
+            )  # also if its key is gone, or its successor would have to wait
+        self._authenticate(request)  # the key may have been revoked during the wait
         if slot.nonce and agent == slot.agent:
             listing["mark"] += f".{slot.nonce}"
         return web.json_response(listing)
