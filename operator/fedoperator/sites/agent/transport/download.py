@@ -4,14 +4,13 @@ import errno
 import functools
 import os
 import shutil
-import subprocess
-import sys
 import time
 from collections.abc import Mapping, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from pathlib import Path
 
 from fedoperator.resources.site_protocol import InvalidOffer
+from fedoperator.sites.agent.transport import programs
 from fedoperator.sites.agent.transport.chunk_sizing import MIN_CHUNK_BYTES
 from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.agent.transport.errors import GatewayError
@@ -51,8 +50,14 @@ def fetch_model(
         arrived = sum(path.stat().st_size for path in staging.iterdir())
         check_space(staging, sum(files.values()) - arrived, "the global model")
         route = "offers", offer_id, "model"
-        fetch_files(client, {staging / n: ((*route, n), size) for n, size in files.items()})
-        problem = "" if digest is None else _verify_digest(client, staging, digest)
+        wanted = {staging / n: ((*route, n), size) for n, size in files.items()}
+        if digest is None:
+            fetch_files(client, wanted)
+            problem = ""
+        else:
+            with programs.preload_module(client, "fedtrain.verify") as verify:
+                fetch_files(client, wanted)
+                problem = _verify_digest(verify, staging, digest)
         if not problem:
             staging.rename(folder)
             return
@@ -151,24 +156,11 @@ def _write_response(client: GatewayClient, path: Path, wanted: Chunk, response: 
         raise ValueError(f"the response has too few bytes of {path.name}")
 
 
-def _verify_digest(client: GatewayClient, folder: Path, digest: str) -> str:
+def _verify_digest(verify: programs.Run, folder: Path, digest: str) -> str:
     """Describe a digest mismatch, or return "". A subprocess keeps the agent's memory small."""
-    command = [sys.executable, "-P", "-m", "fedtrain.verify", str(folder), "--digest", digest]
-    check = subprocess.Popen(
-        command,
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        start_new_session=True,  # Ctrl-C must end the agent, but not this process
-    )
-    with check:
-        try:
-            output, _ = client.run_in_thread(check.communicate).result()
-        finally:
-            check.kill()
-    if check.returncode == os.EX_OK:
+    code, last = verify([str(folder), "--digest", digest])
+    if code == os.EX_OK:
         return ""
-    last = (output.decode(errors="replace").strip().splitlines() or [""])[-1]
-    if check.returncode != 1:
-        raise OSError(f"the check of {folder} ended with {check.returncode}: {last}")
+    if code != 1:
+        raise OSError(f"the check of {folder} ended with {code}: {last}")
     return last
