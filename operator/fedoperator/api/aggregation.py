@@ -11,6 +11,9 @@ from fedtrain.contract import CodecSettings
 INT8_BLOCKS = [64, 128, 256, 512, 1024, 2048, 4096]
 TOPK_BLOCKS = (1024, 65536)
 
+CODECS_WITHOUT_SCRATCH = ["BFloat16", "Int8"]
+"""The codecs that lose so little that they also work without error feedback."""
+
 
 class Aggregation(Model):
     """Pods, precision and resources of the aggregator, which makes the global model."""

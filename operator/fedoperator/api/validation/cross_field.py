@@ -17,7 +17,7 @@ from fedoperator.api import (
     secagg_rules,
     site,
 )
-from fedoperator.api.aggregation import with_upload_codec
+from fedoperator.api.aggregation import CODECS_WITHOUT_SCRATCH, with_upload_codec
 from fedoperator.api.base import NAME_LIMIT, NAME_PATTERN, ConditionalRule, Rule
 from fedoperator.api.field_types import ALL_HAVE_SCRATCH
 from fedoperator.api.strategy import COORDINATEWISE, COUNTING, cel_lacks_trait
@@ -180,8 +180,8 @@ SPEC_RULES = (
     ),
     with_upload_codec(
         "compression.codec",
-        f"self.compression.codec in ['BFloat16', 'Int8'] || {ALL_HAVE_SCRATCH}",
-        lambda spec: spec.compression.codec in ("BFloat16", "Int8") or spec.all_have_scratch,
+        f"self.compression.codec in {CODECS_WITHOUT_SCRATCH} || {ALL_HAVE_SCRATCH}",
+        lambda spec: spec.compression.codec in CODECS_WITHOUT_SCRATCH or spec.all_have_scratch,
         "{0} stores the values that an update leaves out for later rounds (error feedback); add "
         "a scratch volume to every participant, or use Int8",
         "self.compression.codec",

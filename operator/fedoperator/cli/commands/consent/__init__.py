@@ -62,8 +62,8 @@ def add_parser(commands: parsing.Commands) -> None:
     parser.add_argument(
         "--scratch",
         metavar="CLAIM",
-        help="PVC for state that never leaves the site; required for a privacy budget and for key "
-        "holders",
+        help="PVC for state that never leaves the site; required for a privacy budget, for key "
+        "holders, and for the codecs Int4, Int2 and TopK",
     )
     parser.add_argument(
         "--identity",

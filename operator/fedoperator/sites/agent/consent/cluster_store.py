@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from datetime import datetime
 
 from fedoperator.api import API_VERSION
+from fedoperator.api.aggregation import CODECS_WITHOUT_SCRATCH
 from fedoperator.api.consent import KIND, ConsentSpec, ConsentStatus
 from fedoperator.common.errors import UsageError
 from fedoperator.resources.metadata import Object, is_deleting
@@ -15,7 +16,7 @@ from fedoperator.sites.agent import privacy_ledgers
 from fedoperator.sites.agent.consent.base import ConsentDecision, check_base_copy
 from fedoperator.sites.agent.namespace_cache import NamespaceCache
 from fedoperator.sites.consent_check import consent_name, find_violations, parse_consent
-from fedtrain.contract import Role
+from fedtrain.contract import ParticipantTask, Role
 
 
 class ClusterConsentStore:
@@ -104,7 +105,14 @@ def _unmet_requirements(offer: Offer, spec: ConsentSpec) -> Iterator[str]:
         )
     if spec.give.base is None:
         yield from check_base_copy(offer)
+    if _needs_scratch(task) and not spec.give.scratch:
+        yield "the task needs a scratch volume; name its claim with `fedtrain consent --scratch`"
+
+
+def _needs_scratch(task: ParticipantTask) -> bool:
+    """Whether the task must keep files for later ones. Without a claim, its pods get an emptyDir,
+    and the library cannot tell that they are lost."""
     holders = (task.sealing or {}).get("holders")
     is_holder = isinstance(holders, list) and task.participant in holders
-    if (task.budget is not None or is_holder or task.role is Role.OPEN) and not spec.give.scratch:
-        yield "the task needs a scratch volume; name its claim with `fedtrain consent --scratch`"
+    needs_feedback = task.codec is not None and task.codec["name"] not in CODECS_WITHOUT_SCRATCH
+    return task.budget is not None or is_holder or task.role is Role.OPEN or needs_feedback

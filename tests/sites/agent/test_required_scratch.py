@@ -1,0 +1,31 @@
+"""On a cluster, a site without a scratch claim would silently lose its error feedback."""
+
+from datetime import UTC, datetime
+from types import SimpleNamespace
+
+import pytest
+
+from fedoperator.api.aggregation import codec_settings
+from fedoperator.runtime.run_directory import RunDir
+from fedoperator.sites.agent.consent.cluster_store import ClusterConsentStore
+from tests.support.sites.offers import a_consent, an_offer
+
+
+@pytest.mark.parametrize("has_claim", [False, True])
+@pytest.mark.parametrize(
+    ("codec", "needs_claim"),
+    [("BFloat16", False), ("Int8", False), ("Int4", True), ("Int2", True), ("TopK", True)],
+)
+def test_a_codec_that_depends_on_error_feedback_waits_for_a_scratch_claim(
+    tmp_path, codec, needs_claim, has_claim
+):
+    offer = an_offer({"codec": codec_settings(codec)})
+    consent = a_consent(offer)
+    document = consent.to_object()
+    if has_claim:
+        document["spec"]["give"] = {"scratch": {"claimName": "scratch"}}
+    namespace = SimpleNamespace(consents={consent.name: document}, allowlist=None)
+    store = ClusterConsentStore(namespace, RunDir(tmp_path))
+    decision = store.check(offer, datetime.now(UTC), is_newest=False)
+    assert not decision.violations
+    assert any("--scratch" in line for line in decision.unmet) == (needs_claim and not has_claim)
