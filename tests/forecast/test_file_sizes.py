@@ -12,6 +12,7 @@ from fedoperator.api.training import TrainingSpec
 from fedoperator.forecast import file_sizes
 from fedoperator.forecast.file_sizes import ModelSize, Tensor
 from fedtrain import strategies
+from fedtrain.aggregation.reduce.step_encoder import REMAINDER
 from fedtrain.aggregation.storage.strategy_state import describe_state
 from fedtrain.files import codecs
 from fedtrain.files.layout import plan
@@ -29,6 +30,9 @@ COMPRESSIONS = [
     None,
     {"codec": "BFloat16"},
     {"codec": "Int8", "block": 64},
+    {"codec": "Int4", "download": "Int2"},
+    {"codec": "Int2", "download": "Int8"},
+    {"download": "BFloat16"},
     {"codec": "TopK", "fraction": 0.03, "block": 1024},
 ]
 
@@ -65,12 +69,17 @@ def test_files_are_as_large_as_the_sdk_makes_them(
     whole = [(t.name, t.dtype, t.shape) for t in schema.tensors]
     assert file_sizes.file_bytes(model.tensors) == written(whole)
     assert file_sizes.schema_bytes(model) == len(schema.to_json())
-    own = codecs.create_codec(None if spec.compression is None else spec.compression.to_task())
+    own = codecs.create_codec(spec.upload_codec)
     parts = [(t.name, t.dtype, t.shape) for t in codecs.update_schema(schema, own).tensors]
     assert file_sizes.update_bytes(model, spec, spec.participants[0]) == written(parts)
     made = strategies.create_strategy(spec.strategy.to_task())
-    state = describe_state(made.slots, schema.tensors)
-    in_file = written(state) if made.slots else 0
+    slots = made.slots
+    if spec.download_codec is not None:
+        slots = {**slots, REMAINDER: 0.0}
+        patch = codecs.update_schema(schema, codecs.create_codec(spec.download_codec))
+        parts = [(t.name, t.dtype, t.shape) for t in patch.tensors]
+        assert file_sizes.patch_bytes(model, spec) == written(parts)
+    in_file = written(describe_state(slots, schema.tensors)) if slots else 0
     assert file_sizes.state_bytes(model, spec, 1) == in_file, (
         f"check {strategy} in contract.STRATEGIES"
     )

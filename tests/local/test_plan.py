@@ -73,6 +73,12 @@ FEDERATIONS: dict[str, dict[str, Any]] = {
         "selection": {"fraction": 0.6},
         "evaluation": {"by": "b"},
     },
+    "int2 up, and more patches than are kept": {
+        "rounds": 4,
+        "participants": people("ab"),
+        "pods": "Resident",
+        "compression": {"codec": "Int2", "download": "Int8"},
+    },
     "two nodes, topk, and a personal model in the end": {
         "rounds": 1,
         "participants": people("ab"),
@@ -83,6 +89,7 @@ FEDERATIONS: dict[str, dict[str, Any]] = {
     },
 }
 LONG = (
+    "int2 up, and more patches than are kept",
     "a random half, pruned, sometimes evaluated by all",
     "two nodes, topk, and a personal model in the end",
 )
@@ -178,6 +185,7 @@ def test_each_round_moves_the_bytes_of_the_plan(finished: Finished) -> None:
             assert moved.written[Role.TRAIN] == pytest.approx(updates, rel=0.05)
         if number > spec.rounds - spec.keep.last:
             written = _size(finished.root, f"global/{number}/*/*")
+            written += _size(finished.root, f"global/patches/{number}-*/*")
             assert moved.written[Role.AGGREGATE] == pytest.approx(written, rel=0.05)
         record = _yaml(finished.federation.out / "rounds" / f"linear-{number:05d}.yaml")["status"]
         assert [p["name"] for p in record["participants"]] == list(play.invited[number])

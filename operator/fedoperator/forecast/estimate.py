@@ -65,6 +65,7 @@ class Forecast:
     largest: tuple[Workload, ...]
     model_bytes: int | None = None
     update_bytes: int | None = None
+    patch_bytes: int | None = None
     moved: Traffic | None = None
     moved_in_all: int | None = None
     peak: int | None = None
@@ -123,6 +124,7 @@ def _add_sizes(result: Forecast, spec: TrainingSpec, run: DryRun, model: ModelSi
         result,
         model_bytes=file_sizes.file_bytes(model.tensors),
         update_bytes=max(updates),
+        patch_bytes=file_sizes.patch_bytes(model, spec),
         moved=moved[number],
         moved_in_all=in_all,
         peak=peak,
@@ -144,7 +146,8 @@ def estimate_traffic(spec: TrainingSpec, run: DryRun, model: ModelSize, number: 
     }
     written = {
         Role.TRAIN: updates,
-        Role.AGGREGATE: file_sizes.global_bytes(model, spec, number, len(invited)),
+        Role.AGGREGATE: file_sizes.global_bytes(model, spec, number, len(invited))
+        + file_sizes.patch_bytes(model, spec),
     }
     if spec.key_holders:  # two key holders open the sum of the sealed updates
         read[Role.GATHER], written[Role.GATHER] = updates, whole
@@ -180,26 +183,31 @@ def estimate_disk_usage(spec: TrainingSpec, run: DryRun, model: ModelSize) -> tu
     globals_ = {0: file_sizes.global_bytes(model, spec, 0, 0)}
     updates: dict[int, int] = {}
     receipts: dict[int, int] = {}
+    patches: dict[int, int] = {}
+    patch = file_sizes.patch_bytes(model, spec)
+    # Patches stay while together they are smaller than a model.
+    kept_patches = (file_sizes.file_bytes(model.tensors) - 1) // patch if patch else 0
     peak = sum(globals_.values())
     for number in sorted(run.invited):
         written = estimate_traffic(spec, run, model, number).written
-        globals_[number] = written[Role.AGGREGATE]
+        globals_[number], patches[number] = written[Role.AGGREGATE] - patch, patch
         updates[number] = written[Role.TRAIN]
         # An aggregation deletes old files after it has written the new model.
-        peak = max(peak, _sum(globals_, updates, receipts))
+        peak = max(peak, _sum(globals_, patches, updates, receipts))
         kept = (number - 1, 0) if "Alone" in spec.baselines else (number - 1,)
         globals_ = {
             n: size for n, size in globals_.items() if n > number - spec.keep.last or n in kept
         }
+        patches = {n: size for n, size in patches.items() if n > number - kept_patches}
         last = number - spec.keep.updates
         updates = {n: size for n, size in updates.items() if n > last}
         receipts = {n: size for n, size in receipts.items() if n >= last}
         receipts[number] = sum(
             written.get(role, 0) for role in (Role.EVALUATE, Role.PERSONALIZE, Role.ALONE)
         )
-        peak = max(peak, _sum(globals_, updates, receipts))
+        peak = max(peak, _sum(globals_, patches, updates, receipts))
     best = min(spec.keep.best, max(0, spec.rounds - spec.keep.last)) * globals_[max(globals_)]
-    return peak + best, _sum(globals_, updates, receipts) + best
+    return peak + best, _sum(globals_, patches, updates, receipts) + best
 
 
 def _sum(*parts: Mapping[int, int]) -> int:

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Any, Literal
 
 from fedoperator.api.training import Participant, TrainingSpec
+from fedtrain.contract import CodecSettings
 
 FLOATING = frozenset({"F64", "F32", "F16", "BF16"})
 _ITEM_SIZE = {"F64": 8, "I64": 8, "F32": 4, "I32": 4, "F16": 2, "BF16": 2, "I16": 2}
@@ -130,9 +131,10 @@ def global_bytes(model: ModelSize, spec: TrainingSpec, number: int, accepted: in
 
 
 def state_bytes(model: ModelSize, spec: TrainingSpec, number: int) -> int:
-    """Size of server.safetensors with the strategy's state, which the initial model lacks."""
-    slots = spec.strategy.info.slots if number else ()
-    if not slots:
+    """Size of server.safetensors, which the initial model lacks: the strategy's state, and the
+    remainder of patches."""
+    slots = (*spec.strategy.info.slots, *(["remainder"] if spec.download_codec else []))
+    if not slots or not number:
         return 0
     parameters = [t for t in model.tensors if t.kind == "parameter"]
     return file_bytes(
@@ -154,7 +156,15 @@ def update_bytes(model: ModelSize, spec: TrainingSpec, participant: Participant)
     own = participant.adapter_rank
     if own is not None and spec.adapters is not None and spec.adapters.rank is not None:
         sent = [_truncate_rank(t, own) for t in sent]
-    return file_bytes(part for tensor in sent for part in _encoded_tensors(tensor, spec))
+    return file_bytes(part for t in sent for part in _encoded_tensors(t, spec.upload_codec))
+
+
+def patch_bytes(model: ModelSize, spec: TrainingSpec) -> int:
+    """Size of a patch file, or 0 without spec.compression.download."""
+    if spec.download_codec is None:
+        return 0
+    sent = [t for t in model.tensors if t.kind != "frozen"]
+    return file_bytes(part for t in sent for part in _encoded_tensors(t, spec.download_codec))
 
 
 def _truncate_rank(tensor: Tensor, rank: int) -> Tensor:
@@ -167,9 +177,9 @@ def _truncate_rank(tensor: Tensor, rank: int) -> Tensor:
     return Tensor(tensor.name, tensor.dtype, shape, tensor.kind)
 
 
-def _encoded_tensors(tensor: Tensor, spec: TrainingSpec) -> list[Tensor]:
-    """The tensors in an update for one tensor of the model: the tensor or its compressed parts."""
-    given, name, count = spec.upload_codec, tensor.name, tensor.count
+def _encoded_tensors(tensor: Tensor, given: CodecSettings | None) -> list[Tensor]:
+    """What an update or patch holds for a tensor of the model: the tensor or its encoded parts."""
+    name, count = tensor.name, tensor.count
     if given is None or tensor.kind != "parameter":
         return [tensor]
     if given["name"] == "BFloat16":

@@ -13,13 +13,14 @@ from blake3 import blake3
 from fedoperator.api.field_types import parse_quantity
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.cli import parsing
-from fedoperator.cli.commands.plan import capacity, model_size
+from fedoperator.cli.commands.plan import capacity, line, model_size
 from fedoperator.cli.commands.plan.capacity import format_amount
 from fedoperator.client import manifest
 from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import format_bytes, format_duration, pluralize
-from fedoperator.forecast import estimate
+from fedoperator.forecast import estimate, transfers
 from fedoperator.forecast.estimate import Forecast
+from fedoperator.forecast.file_sizes import ModelSize
 from fedoperator.rounds import workloads
 from fedtrain.contract import Role
 from fedtrain.privacy import accounting
@@ -27,8 +28,9 @@ from fedtrain.privacy import accounting
 DESCRIPTION = """\
 Estimate the resources that the training in FILE needs: pods, accelerators, traffic per round,
 space on the exchange volume, and the aggregator's memory and time. With --cluster, also check
-whether the cluster can provide them. Pod counts and sizes assume that no pod fails and that the
-training does not stop early."""
+whether the cluster can provide them. With --line, also estimate how long a site's transfers take,
+and which spec.compression would shorten them. Pod counts and sizes assume that no pod fails and
+that the training does not stop early."""
 
 EXIT_INSUFFICIENT = 3
 
@@ -69,6 +71,12 @@ def add_parser(commands: parsing.Commands) -> None:
         help="local directory to use for the PVC in spec.model",
     )
     plan.add_argument(
+        "--line",
+        metavar="SPEED",
+        type=line.parse_speed,
+        help="speed of the slowest site's network connection in each direction, e.g. 50Mbit",
+    )
+    plan.add_argument(
         "--patients",
         metavar="N",
         type=int,
@@ -93,6 +101,8 @@ def run(options: argparse.Namespace) -> int:
     name = document["metadata"].get("name") or "training"
     model = model_size.resolve(spec, options.model, options.parameters, dict(options.claim))
     private = _plan_noise(spec, options)
+    over_line = _plan_line(spec, model, options.line)
+    remainders = None if model is None else transfers.estimate_remainders(spec, model)
     needs = estimate.build_forecast(spec, name, model)
     namespace = options.namespace or document["metadata"].get("namespace")
     training = Training(
@@ -107,11 +117,14 @@ def run(options: argparse.Namespace) -> int:
         missing += capacity.find_shortfalls(training, needs, seen)
         remarks += seen.remarks
     if options.output == "json":
-        budget = {} if private is None else {"privacy": dataclasses.asdict(private)}
-        parsing.print_json({**_to_json(needs), **budget, "missing": missing, "remarks": remarks})
+        sections = {"privacy": private, "line": over_line, "remainders": remainders}
+        extra = {name: dataclasses.asdict(one) for name, one in sections.items() if one is not None}
+        parsing.print_json({**_to_json(needs), **extra, "missing": missing, "remarks": remarks})
     else:
         output = [
             *format_plan(training, needs, measure_hash_rate()),
+            *(line.format_remainders(remainders) if remainders else ()),
+            *(line.format_line(over_line) if over_line else ()),
             *_format_privacy(spec, private),
             *remarks,
         ]
@@ -135,6 +148,16 @@ def format_plan(training: Training, needs: Forecast, rate: float) -> Iterator[st
     if spec.stop is not None:
         yield "            spec.stop may end the training early"
     yield from _format_sizes(training, needs, rate)
+
+
+def _plan_line(
+    spec: TrainingSpec, model: ModelSize | None, speed: float | None
+) -> transfers.LineForecast | None:
+    if speed is None:
+        return None
+    if model is None:
+        raise UsageError(f"--line needs the model's size; {model_size.UNKNOWN}")
+    return transfers.estimate_line(spec, model, speed)
 
 
 def _plan_noise(spec: TrainingSpec, options: argparse.Namespace) -> accounting.NoisePlan | None:
@@ -172,7 +195,10 @@ def _format_sizes(training: Training, needs: Forecast, rate: float) -> Iterator[
     spec = training.spec
     codec = f" as {spec.upload_codec['name']}" if spec.upload_codec else ""
     model, update = format_bytes(needs.model_bytes), format_bytes(needs.update_bytes)
-    yield f"model       {model} global model, {update} per update{codec}"
+    patch = ""
+    if spec.download_codec and needs.patch_bytes:
+        patch = f", {format_bytes(needs.patch_bytes)} per patch as {spec.download_codec['name']}"
+    yield f"model       {model} global model, {update} per update{codec}{patch}"
     for what, moved in (("read", needs.moved.read), ("written", needs.moved.written)):
         parts = ", ".join(f"{role} {format_bytes(n)}" for role, n in moved.items())
         first = "traffic" if what == "read" else ""
