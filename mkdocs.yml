@@ -97,6 +97,7 @@ nav:
     - Connect remote sites: how-to/sites.md
     - Protect patient data: how-to/site-privacy.md
     - Operate a site: how-to/site-operations.md
+    - Train over slow networks: how-to/slow-networks.md
   - Cluster operations:
     - GPUs: how-to/gpus.md
     - Storage: how-to/storage.md
