@@ -36,14 +36,19 @@ RUNS = ("start", "synchronous", "DiLoCo", "FedAvg", "lone worker")
 
 def measure(work: Path, rounds: int, every: int) -> dict[str, float]:
     """The final loss of each run; `measure` skips runs that have a result in the folder `work`."""
+    pretrain(work)
+    return {name: loss(work, name, rounds, every) for name in RUNS}
+
+
+def pretrain(work: Path, steps: int = START_STEPS) -> None:
+    """Copy the example's script to `work`, and train the starting model unless it is there."""
     work.mkdir(parents=True, exist_ok=True)
     shutil.copy(EXAMPLE / "train.py", work)
     if not (work / "start" / "model.safetensors").exists():
-        schedule = ["--every", str(START_STEPS), "--steps", str(START_STEPS)]
+        schedule = ["--every", str(steps), "--steps", str(steps)]
         command = [sys.executable, "train.py", *schedule, "--batch", str(4 * WORKERS)]
         command += ["--length", str(LENGTH), "--schedule", "constant_with_warmup"]
         subprocess.run([*command, "--save", "start"], cwd=work, check=True, timeout=LIMIT_SECONDS)
-    return {name: loss(work, name, rounds, every) for name in RUNS}
 
 
 def loss(work: Path, name: str, rounds: int, every: int) -> float:
