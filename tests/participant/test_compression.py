@@ -17,7 +17,7 @@ from fedtrain.checkpoint import round_state
 from fedtrain.contract import SCRATCH_ENV, join_digest
 from fedtrain.errors import ContractError, DataError, TryAgain
 from fedtrain.files import modelfiles
-from fedtrain.files.codecs import Codec, create_codec, to_fp32, update_schema
+from fedtrain.files.codecs import Codec, Int2, create_codec, to_fp32, update_schema
 from fedtrain.files.schema import Schema
 from fedtrain.files.tensorfile import TensorFile, TensorWriter, plan
 from tests.support.digests import digest_file
@@ -222,13 +222,30 @@ def test_the_participant_refuses_values_that_a_codec_rounds_to_infinity(
 ) -> None:
     federation.begin(zeros())
     largest = float(np.finfo(np.float32).max)
-    if document is TOPK:
+    if document in (INT4, INT2, TOPK):  # these never decode to infinity
         list(federation.take_part(1, model=zeros(), by=largest, codec=document))
         return
     with pytest.raises(DataError) as refused:
         list(federation.take_part(1, model=zeros(), by=largest, codec=document))
     assert refused.value.reason == "NotFinite"
     assert list((federation.exchange.root / "updates/north/1").iterdir()) == []
+
+
+def test_an_outdated_residual_is_removed_before_the_next_is_written(
+    federation: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    federation.begin(zeros())
+    state, counts, write = federation.scratch / "digits-0123-456/north/state", [], Int2.encode
+
+    def count_and_encode(codec: Int2, values: Any) -> Any:
+        counts.append(len(list(state.glob("*/residual.safetensors"))))
+        return write(codec, values)
+
+    monkeypatch.setattr(Int2, "encode", count_and_encode)
+    for number in (1, 2, 3):
+        list(federation.take_part(number, model=zeros(), by=way(number), codec=INT2))
+        federation.accept(number, {"north": (number, 1)})
+    assert max(counts) == 2
 
 
 def test_residuals_that_were_damaged_are_not_taken_for_none(federation: Any) -> None:
@@ -245,7 +262,7 @@ def test_residuals_that_were_damaged_are_not_taken_for_none(federation: Any) -> 
 def test_a_codec_that_this_version_does_not_know_is_a_bad_task(federation: Any) -> None:
     federation.begin(zeros())
     with pytest.raises(ContractError, match="'Zip' is not a codec") as refused:
-        list(federation.take_part(1, model=zeros(), codec={"name": "Zip"}))
+        next(federation.take_part(1, model=zeros(), codec={"name": "Zip"}))  # before training
     assert refused.value.reason == "BadTask"
 
 

@@ -178,6 +178,8 @@ class RoundStateWriter:
                 if self._old_residual is not None:
                     opened.enter_context(self._old_residual)
                 self._check_shared_volume()
+                if self._ranks.rank == 0:  # so that there are two residuals at most, not three
+                    self._round_state.prune()
                 path = opened.enter_context(self._new).path / RESIDUAL_FILE
                 residual = SharedWriter(self._ranks, path, infos, algorithm=None)
                 self._new_residual = opened.enter_context(residual)
@@ -197,7 +199,8 @@ class RoundStateWriter:
             residual = self._old_residual.read(name, start, start + values.size)
             if residual.dtype != np.float32 or not np.isfinite(residual).all():
                 raise ValueError(f"{RESIDUAL_FILE} holds damaged values for {name!r}")
-            return np.add(values, residual)
+            residual += values  # in place, since the page faults of a new array cost more
+            return residual
 
     def write_residual(self, name: str, start: int, residual: Array) -> None:
         """Save what the codec leaves out of a part of this update, for the next update."""

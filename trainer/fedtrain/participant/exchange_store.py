@@ -47,7 +47,7 @@ from fedtrain.identity.statements import digest_task
 from fedtrain.log import log
 from fedtrain.models.adapters import check_frozen, has_base_layers
 from fedtrain.models.name_prefixes import match_names
-from fedtrain.models.weights import Weights, align_tiles
+from fedtrain.models.weights import TILE, Weights, align_tiles
 from fedtrain.participant.global_model import GlobalModel, check_schema, model_errors
 from fedtrain.sealing import fixed_point
 
@@ -123,6 +123,7 @@ class Store:
         DataError (NotSealable) if masks cannot hide a tensor of a sealed update,
         and TryAgain (BaseDigestMismatch, BaseUnreadable) if the global model's files were changed.
         """
+        self._codec()  # an unknown codec must fail before the round is trained, not after
         with self.open_model() as base:
             weights = match_names(base.schema, weights)
             check_schema(base.schema, weights)
@@ -236,6 +237,7 @@ class Store:
         codec = self._codec()
         feedback = codec is not None and codec.feedback
         moved = False
+        _keep_tiles_in_heap()
         with (
             _exchange_errors(),
             SharedPublication(self.ranks, self.output) as new,
@@ -396,6 +398,14 @@ class Store:
         return files
 
 
+def _keep_tiles_in_heap() -> None:
+    """Keep glibc from returning each tile's temporary arrays to the system, and faulting them in.
+
+    It trims its heap once twice the largest freed allocation is unused; see mallopt(3).
+    """
+    np.empty(4 * TILE, np.float32)
+
+
 def _check_finite(spec: TensorSpec, tile: Array) -> Array:
     if spec.kind != "integer" and not np.isfinite(tile).all():
         raise DataError(
@@ -423,7 +433,7 @@ def _write_encoded(
         first, _ = codec.part_range(number, start, start + wanted.size)
         file.write(spec.name + part.suffix, first, values)
     if writer.feedback:
-        writer.write_residual(spec.name, start, wanted - sent)
+        writer.write_residual(spec.name, start, np.subtract(wanted, sent, out=sent))
 
 
 @contextlib.contextmanager
