@@ -75,8 +75,8 @@ def patch_model(client: GatewayClient, folder: RunDir, plan: PatchPlan) -> str:
     try:
         patches = _fetch_list(client, plan)
         _check_base(folder, plan, patches[0])
-        _fetch_patches(client, folder, plan, patches)
-        rebuilt = _apply_patches(client, folder, plan, patches)
+        rebuilt = _fetch_patches(client, folder, plan, patches)
+        _apply_patches(client, folder, plan, patches, rebuilt)
     except (PatchFailed, GatewayRejected, OSError) as error:
         if isinstance(error, GatewayRejected) and error.status == HTTPStatus.GONE:
             raise  # another task may need the same model, and resumes the download
@@ -126,8 +126,9 @@ def _check_base(folder: RunDir, plan: PatchPlan, first: Patch) -> None:
 
 def _fetch_patches(
     client: GatewayClient, folder: RunDir, plan: PatchPlan, patches: Sequence[Patch]
-) -> None:
-    """Download each patch into a folder named after its round, resuming if possible."""
+) -> Path:
+    """Download each patch into a folder named after its round, resuming if possible, and return a
+    new folder with the manifest of the model."""
     work = storage.patching_folder(folder, plan.offer)
     nofollow.make_folder(folder.exchange, work)
     descriptors = {work / str(patch.round): patch.to_json().encode() for patch in patches}
@@ -137,7 +138,11 @@ def _fetch_patches(
     arrived = sum(path.stat().st_size for path in work.glob("*/*.safetensors"))
     left = plan.size - arrived + sum(plan.files.values())
     download.check_space(work, left, "patching the global model")
-    files = {}
+    # The process of a killed agent may still be writing, so no folder is used twice.
+    rebuilt = work / f"model-{secrets.token_hex(8)}"
+    rebuilt.mkdir()
+    route: Sequence[str] = ("offers", plan.offer.id, "model", MANIFEST_FILE)
+    files = {rebuilt / MANIFEST_FILE: (route, plan.files[MANIFEST_FILE])}
     for patch in patches:
         path = work / str(patch.round)
         path.mkdir(exist_ok=True)
@@ -146,6 +151,7 @@ def _fetch_patches(
             route = ("offers", plan.offer.id, "patches", str(patch.round), name)
             files[path / name] = route, size
     download.fetch_files(client, files)
+    return rebuilt
 
 
 def _has_descriptor(path: Path, descriptor: bytes | None) -> bool:
@@ -157,16 +163,11 @@ def _has_descriptor(path: Path, descriptor: bytes | None) -> bool:
 
 
 def _apply_patches(
-    client: GatewayClient, folder: RunDir, plan: PatchPlan, patches: Sequence[Patch]
-) -> Path:
-    """Return a new folder with the offer's model, whose digest `fedtrain.patch` has checked."""
+    client: GatewayClient, folder: RunDir, plan: PatchPlan, patches: Sequence[Patch], rebuilt: Path
+) -> None:
+    """Write the offer's model into `rebuilt`; `fedtrain.patch` also checks its digest."""
     offer, work = plan.offer, storage.patching_folder(folder, plan.offer)
     assert offer.task.model is not None
-    # The process of a killed agent may still be writing, so no folder is used twice.
-    rebuilt = work / f"model-{secrets.token_hex(8)}"
-    rebuilt.mkdir()
-    route = ("offers", offer.id, "model", MANIFEST_FILE)
-    download.fetch_file(client, route, rebuilt / MANIFEST_FILE, plan.files[MANIFEST_FILE])
     digest, _ = contract.split_digest(offer.task.model.digest)
     base = storage.training_folder(folder, offer) / plan.base
     with nofollow.open_folder(folder.exchange, base) as descriptor:
@@ -176,4 +177,3 @@ def _apply_patches(
         code, line = programs.run_module(client, "fedtrain.patch", arguments, [descriptor])
     if code != PatchExit.OK:
         raise PatchFailed(line or f"fedtrain.patch ended with {code}")
-    return rebuilt
