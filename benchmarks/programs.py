@@ -2,14 +2,22 @@
 
 from devcluster import packages, shell
 
-DEBIAN_PACKAGES = {"nginx": "nginx-light", "curl": "curl", "openssl": "openssl"}
+DEBIAN_PACKAGES = {
+    "cc": "gcc",
+    "curl": "curl",
+    "ip": "iproute2",
+    "nginx": "nginx-light",
+    "nsenter": "util-linux",
+    "openssl": "openssl",
+    "unshare": "util-linux",
+}
 
 
 def require(*programs: str) -> None:
     """Exit with a message that names the missing programs and how to install them."""
     packages.extend_path()
     if missing := [program for program in programs if not shell.has(program)]:
-        install = " ".join(DEBIAN_PACKAGES[program] for program in missing)
+        install = " ".join(dict.fromkeys(DEBIAN_PACKAGES[program] for program in missing))
         raise SystemExit(
             f"this benchmark needs {', '.join(missing)}; on Debian, run: apt-get install {install}"
         )

@@ -38,6 +38,11 @@ def descendants(pid: int | None = None) -> list[int]:
     return found
 
 
+def adopt_orphans() -> None:
+    """Keep every process that this one starts among its descendants, even if its parent ends."""
+    ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+
+
 class Watch:
     """Measures all descendants of this process; `peak` is their peak resident memory together.
 
@@ -53,7 +58,7 @@ class Watch:
         self._thread = threading.Thread(target=self._sample, daemon=True)
 
     def __enter__(self) -> "Watch":
-        ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+        adopt_orphans()
         self._thread.start()
         return self
 
