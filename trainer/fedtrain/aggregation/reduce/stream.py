@@ -134,6 +134,11 @@ class ReducePass(UnitPass):
                 "state", tensor_name(slot, spec.name), unit.start, tiles.finish()
             )
         server.model_file.start_writeback(spec.name, unit.start, unit.stop)
+        if server.state_file is not None:
+            for slot in slots:
+                server.state_file.start_writeback(
+                    tensor_name(slot, spec.name), unit.start, unit.stop
+                )
 
     def _step_and_encode(
         self,
