@@ -25,7 +25,7 @@ def test_a_chunk_takes_ten_seconds_even_if_the_line_was_faster_before(rate: int)
     sizer = UploadSizer()
     assert settle(sizer, 1e9) == MAX_CHUNK_BYTES
     assert 9 < settle(sizer, rate) / rate <= 10
-    assert sizer.concurrency == 2
+    assert sizer.concurrency == (2 if rate < 100_000 else chunk_sizing.MAX_CONCURRENT_CHUNKS)
 
 
 @pytest.mark.parametrize("limit", [128 * 1024, 10**6, MIB, 10 * MIB])

@@ -95,7 +95,7 @@ def test_a_second_upload_gets_the_receipt_that_counts(
 def test_a_broken_upload_continues_where_it_was(coordinator: Coordinator, tmp_path: Path) -> None:
     size = 2 * MAX_CHUNK_BYTES + MIB
     update = Update(coordinator, tmp_path, size)
-    with Relay(port_of(coordinator), cuts=(MAX_CHUNK_BYTES * 9 // 10,)) as relay:
+    with Relay(port_of(coordinator), cuts=(2 * MIB,) * 4) as relay:
         update.arrives(update.client(relay.port))
         assert size < relay.passed < size + MAX_CHUNK_BYTES
 
@@ -234,7 +234,7 @@ def test_an_upload_passes_a_firewall_that_rejects_put_on_a_few_connections(
     with http_proxy(port_of(coordinator), refuse_like_a_firewall) as proxy:
         update.arrives(update.client(proxy.port))
     assert not proxy.refused
-    assert proxy.connections <= MAX_CONCURRENT_CHUNKS < len(proxy.passed)
+    assert proxy.connections <= min(MAX_CONCURRENT_CHUNKS, len(proxy.passed) - 2)
 
 
 @pytest.mark.parametrize("status", [403, 405])

@@ -22,9 +22,10 @@ INITIAL_RANGE_BYTES = 32 * _MIB
 
 MAX_RANGE_BYTES = 256 * _MIB
 
-MAX_CONCURRENT_CHUNKS = 6
-"""Chunks in flight on a fast line. With chunks of 1 MiB, those that are still being sent fill
-100 Mbit/s while the others wait 100 ms for their confirmation."""
+MIN_CONCURRENT_CHUNKS, MAX_CONCURRENT_CHUNKS = 2, 12
+"""Chunks in flight on a slow and on a fast line. With a long round trip it takes many connections
+to fill a line, because each waits for a confirmation after every chunk, and TCP recovers slowly
+from a lost packet."""
 
 RECOVERY_REQUESTS = 16
 """Successful requests after which a size that failures have reduced may double again."""
@@ -77,7 +78,8 @@ class UploadSizer(Sizer):
         the sizes `in_flight` on their way."""
         is_probing = any(size > self.accepted for size in in_flight)
         size = min(self.size, self.accepted if is_probing else 2 * self.accepted)
-        size = min(size, max(2 * _MIB, left // 4))  # keeps several connections busy until the end
+        share = (left - sum(in_flight)) // self.concurrency
+        size = min(size, max(2 * _MIB, share))  # keeps all connections busy until the end
         if index < 3 and left > size:
             # Equal chunks would end together, and the line would be idle for a round trip.
             size = size * (index + 1) // 4
@@ -88,8 +90,11 @@ class UploadSizer(Sizer):
         with self._lock:
             self.accepted = max(self.accepted, size)
             if size >= MIN_CHUNK_BYTES:
-                is_fast = self._by_time >= 4 * max(size, _MIB)
-                self.concurrency = MAX_CONCURRENT_CHUNKS if is_fast else 2
+                # Small steps, because chunks in flight take longer with every new connection.
+                if self._by_time >= 2 * _MIB:
+                    self.concurrency = min(self.concurrency + 2, MAX_CONCURRENT_CHUNKS)
+                elif self._by_time < _MIB:
+                    self.concurrency = max(self.concurrency - 1, MIN_CONCURRENT_CHUNKS)
 
     def record_too_large(self, size: int) -> None:
         """Stay below a size that a proxy has rejected, for as long as the agent runs."""

@@ -16,7 +16,7 @@ from fedoperator.sites.agent.transport.trust import Trust
 TIMEOUT = 60.0
 """Seconds without a byte after which the agent gives up a request."""
 
-POOL_SIZE = 8
+POOL_SIZE = 16
 """Maximum number of idle connections to the gateway that the agent keeps open."""
 
 
