@@ -158,20 +158,24 @@ def test_a_withdrawn_task_is_no_fault_of_the_patch(site: Site) -> None:
 
 
 class PathFilter(Proxy):
-    """A proxy that knows only the routes from before there were patches."""
+    """A proxy that responds with 404 if a request's path contains `blocked`."""
+
+    blocked = b""
 
     def serve(self, agent: socket.socket) -> None:
-        if b"/patches" in agent.recv(1000, socket.MSG_PEEK).partition(b"\r\n")[0]:
+        if self.blocked in agent.recv(1000, socket.MSG_PEEK).partition(b"\r\n")[0]:
             self._answer(agent, b"HTTP/1.1 404 Not Found")
         else:
             super().serve(agent)
 
 
 @nightly
+@pytest.mark.parametrize("blocked", [b"/patches", b"/patch.safetensors"])
 def test_a_proxy_that_blocks_patches_does_not_stop_the_site(
-    models: PatchedModels, north: str, tmp_path: Path
+    models: PatchedModels, north: str, tmp_path: Path, blocked: bytes
 ) -> None:
     with PathFilter(models.coordinator.listening.getsockname()[1]) as proxy:
+        proxy.blocked = blocked
         site = Site(models, north, tmp_path, proxy)
         task = site.offer()
         assert "proxy" in site.patch(task)

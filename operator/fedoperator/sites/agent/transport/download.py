@@ -5,7 +5,7 @@ import functools
 import os
 import shutil
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from pathlib import Path
 
@@ -22,6 +22,8 @@ BLOCK_SIZE = 256 * 1024
 """Bytes that the agent reads from the connection at a time."""
 
 MAX_CONCURRENT_FILES = 4
+
+Retry = Callable[[GatewayClient, Callable[[], None]], None]
 
 
 class ModelDamaged(GatewayError):
@@ -78,9 +80,13 @@ def fetch_file(client: GatewayClient, route: Sequence[str], path: Path, size: in
     fetch_files(client, {path: (route, size)})
 
 
-def fetch_files(client: GatewayClient, files: Mapping[Path, tuple[Sequence[str], int]]) -> None:
+def fetch_files(
+    client: GatewayClient,
+    files: Mapping[Path, tuple[Sequence[str], int]],
+    retry: Retry = GatewayClient.retry,
+) -> None:
     """Like `fetch_file` for each path → (route, size), a few at a time, because even the smallest
-    file costs a round trip."""
+    file costs a round trip. `retry` repeats the request for one range."""
     for path, (_, size) in files.items():
         path.touch()
         if path.stat().st_size > size:
@@ -93,7 +99,7 @@ def fetch_files(client: GatewayClient, files: Mapping[Path, tuple[Sequence[str],
         while waiting or running:
             while waiting and len(running) < MAX_CONCURRENT_FILES:
                 path = waiting.pop()
-                fetch = functools.partial(_fetch_ranges, worker, path, *files[path])
+                fetch = functools.partial(_fetch_ranges, worker, path, *files[path], retry)
                 running.add(client.run_in_thread(fetch))
             done, running = wait(running, return_when=FIRST_COMPLETED)
             for future in done:
@@ -103,9 +109,11 @@ def fetch_files(client: GatewayClient, files: Mapping[Path, tuple[Sequence[str],
         worker.cancel()
 
 
-def _fetch_ranges(client: GatewayClient, path: Path, route: Sequence[str], size: int) -> None:
+def _fetch_ranges(
+    client: GatewayClient, path: Path, route: Sequence[str], size: int, retry: Retry
+) -> None:
     while path.stat().st_size != size:
-        client.retry(lambda: _fetch_next_range(client, route, path, size))
+        retry(client, lambda: _fetch_next_range(client, route, path, size))
     with path.open("r+b") as file:
         os.fsync(file.fileno())
 

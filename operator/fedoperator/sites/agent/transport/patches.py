@@ -4,8 +4,9 @@ Patches only save time. Whatever goes wrong with them, or with the earlier model
 have changed, the agent downloads the whole model instead.
 """
 
+import functools
 import secrets
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from http import HTTPStatus
 from pathlib import Path
@@ -16,12 +17,18 @@ from fedoperator.sites.agent import nofollow, storage
 from fedoperator.sites.agent.offer_list import OfferedTask
 from fedoperator.sites.agent.transport import download, programs
 from fedoperator.sites.agent.transport.client import GatewayClient
-from fedoperator.sites.agent.transport.errors import GatewayRejected, GatewayUnavailable
+from fedoperator.sites.agent.transport.errors import (
+    GatewayAway,
+    GatewayRejected,
+    GatewayUnavailable,
+)
 from fedtrain import contract
 from fedtrain.contract import MANIFEST_FILE, Patch, PatchExit, Role
 
 ROUTE_TRIES = 3
 """How often the patches' route may fail while the model's route works."""
+
+_BUSY_STATUSES = (408, 429, 499, 504)  # a smaller range or a later request may get through
 
 
 class PatchFailed(Exception):
@@ -112,8 +119,32 @@ def _request_list(client: GatewayClient, plan: PatchPlan) -> object:
             return client.request("GET", *offer, "patches", query={"from": plan.base})
         except GatewayUnavailable as error:
             problem = error
-        client.retry(lambda: client.request("GET", *offer, "model", MANIFEST_FILE))
+        _wait_for_gateway(client, plan.offer)
     raise PatchFailed(f"a proxy seems to block /v1/offers/ID/patches: {problem}")
+
+
+def _retry_unless_blocked(offer: Offer, client: GatewayClient, fetch: Callable[[], None]) -> None:
+    """Like `GatewayClient.retry`, but raise PatchFailed if a proxy keeps responding with an error
+    to the request for a patch's file, and to no other."""
+    refusals = 0
+
+    def fetch_or_count() -> None:
+        nonlocal refusals
+        try:
+            fetch()
+        except GatewayAway as error:
+            if error.status and error.status not in _BUSY_STATUSES:
+                refusals += 1
+                if refusals == ROUTE_TRIES:
+                    raise PatchFailed(f"a proxy seems to block a patch: {error}") from error
+                _wait_for_gateway(client, offer)
+            raise
+
+    client.retry(fetch_or_count)
+
+
+def _wait_for_gateway(client: GatewayClient, offer: Offer) -> None:
+    client.retry(lambda: client.request("GET", "offers", offer.id, "model", MANIFEST_FILE))
 
 
 def _check_base(folder: RunDir, plan: PatchPlan, first: Patch) -> None:
@@ -150,7 +181,7 @@ def _fetch_patches(
         for name, size in patch.files.items():
             route = ("offers", plan.offer.id, "patches", str(patch.round), name)
             files[path / name] = route, size
-    download.fetch_files(client, files)
+    download.fetch_files(client, files, functools.partial(_retry_unless_blocked, plan.offer))
     return rebuilt
 
 
