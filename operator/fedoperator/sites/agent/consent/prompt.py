@@ -23,7 +23,7 @@ _ALONE_NOTE = "Alone: the site may repeat all rounds on its own data and send th
 
 _RESIDENT_NOTE = (
     "If the training asks for it, the script keeps running for up to {} after each task\n"
-    "(--resident), with your data loaded and its GPUs in use."
+    "(--resident), with your data loaded and its GPUs in use. Restart the agent to reload data."
 )
 
 _IF_ABSENT = {
