@@ -46,6 +46,10 @@ WRONG = pytest.mark.parametrize(
 )
 
 
+def test_a_site_whose_only_key_is_revoked_is_valid() -> None:
+    assert validate.check_site(a_site(keys=[])) == []
+
+
 @WRONG
 def test_a_mistake_in_a_site_gives_a_clear_error(document: Any, ours: str, theirs: str) -> None:
     (problem,) = validate.check_site(document)

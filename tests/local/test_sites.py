@@ -5,6 +5,7 @@ import contextlib
 import os
 import signal
 import socket
+import ssl
 import subprocess
 import sys
 import threading
@@ -20,6 +21,7 @@ from benchmarks.harness.certificates import a_certificate
 from fedoperator.cli import main
 from fedoperator.runtime import local_commands, processes
 from fedoperator.sites import keys
+from tests.support.nightly import nightly
 
 pytestmark = pytest.mark.processes
 
@@ -193,6 +195,38 @@ def test_a_training_ends_without_a_site_that_failed_and_the_site_hears_it(sites:
     assert (sites.participant()["state"], sites.participant()["failure"]) == ("Failed", "Data")
     site.join(timeout=10)
     assert answers[-1]["work"] == {}
+
+
+def test_a_sites_only_key_is_revoked_and_restored_by_editing_the_file(sites: AtSites) -> None:
+    sites.federation.start(*sites.listen)
+    assert sites.ask("GET", "offers").status == 200
+    *others, site = yaml.safe_load_all(sites.federation.file.read_text())
+    sites.federation.file.write_text(yaml.safe_dump_all([*others, site | {"spec": {"keys": []}}]))
+    sites.federation.wait_for(lambda: sites.ask("GET", "offers").status == 401)
+    sites.write()
+    sites.federation.wait_for(lambda: sites.ask("GET", "offers").status == 200)
+
+
+@nightly
+def test_a_certificate_is_renewed_by_moving_symbolic_links(sites: AtSites, tmp_path: Path) -> None:
+    links = tmp_path / "fullchain.pem", tmp_path / "privkey.pem"
+
+    def renew(name: str) -> str:
+        files = a_certificate(tmp_path, name)
+        for link, file in zip(links, files, strict=True):
+            link.unlink(missing_ok=True)
+            link.symlink_to(file)
+        return files[0].read_text()
+
+    def is_served(certificate: str) -> bool:
+        with contextlib.suppress(ConnectionRefusedError):
+            return ssl.get_server_certificate(("127.0.0.1", sites.port), timeout=60) == certificate
+        return False
+
+    old = renew("old.test")
+    sites.federation.start(*sites.listen, f"--tls-cert={links[0]}", f"--tls-key={links[1]}")
+    sites.federation.wait_for(lambda: is_served(old))
+    assert is_served(renew("new.test"))
 
 
 def a_foreign_certificate(sites: AtSites) -> tuple[str, ...]:

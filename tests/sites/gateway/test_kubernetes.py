@@ -21,6 +21,7 @@ from fedoperator.sites import keys
 from fedoperator.sites.chunks import Chunk, missing_chunks
 from generate import metrics
 from tests.support.controller.harness import ControllerHarness, participant_state, with_sites
+from tests.support.nightly import nightly
 from tests.support.sites.cluster_gateway import (
     ClusterGateway,
     account,
@@ -195,11 +196,35 @@ async def test_a_gateway_without_its_role_answers_503_until_it_has_the_role(harn
         except urllib3.exceptions.HTTPError:  # the gateway does not listen yet
             return False
 
+    def check_health() -> list[int]:
+        paths = ("/", "/healthz", "/readyz")
+        return [gateway.pool.request("GET", gateway.url + path).status for path in paths]
+
+    def count_requests() -> list[str]:
+        return [line for line in gateway.page("metrics")[1].splitlines() if "requests_tot" in line]
+
     await until(lambda: answers(503))
     assert gateway.ask("north", "GET", "offers").json["reason"] == "GatewayStarting"
+    assert check_health() == [503, 200, 503]
     role = await harness.api.request("GET", path) | {"rules": role["rules"]}
     await harness.api.request("PUT", path, role)
     await until(lambda: answers(200))
+    counted = count_requests()
+    assert check_health() == [200, 200, 200]
+    assert count_requests() == counted, "health checks are not requests of sites"
+
+
+@nightly
+async def test_a_sites_only_key_can_be_revoked(harness, gateway, kubectl):
+    async def is_accepted(expected: bool) -> bool:
+        return (gateway.work("north") is not None) == expected
+
+    await until(lambda: is_accepted(True))
+    patch = ("--type=merge", '--patch={"spec": {"keys": []}}')
+    code, said = kubectl("patch", "feds", "north", "-n", harness.namespace, *patch)
+    assert code == 0, said
+    await until(lambda: is_accepted(False))
+    assert gateway.ask("north", "GET", "offers").status == 401
 
 
 async def test_the_site_shows_when_a_second_agent_was_refused(gateway):
