@@ -149,14 +149,32 @@ dashboard:
 gateway:
   # Gateway host name, such as fed.example.org. If empty, no gateway is installed.
   host: ""
+  # The gateway's Service.
+  service:
+    # Annotations for the gateway's Service, such as a load balancer's backend settings.
+    annotations: {}
+  # An HTTPRoute, which attaches the gateway to a Gateway API listener that terminates TLS.
+  httpRoute:
+    # Create the HTTPRoute. Requires the Gateway API's CRDs and `parentRefs`.
+    enabled: false
+    # The Gateways to attach to, each with `name` and optionally `namespace` and the `sectionName`
+    # of an HTTPS listener.
+    parentRefs: []
+    # Time limit for one request, which must cover a long poll and a 32 MiB chunk on the slowest
+    # line. Set to "" if your Gateway implementation doesn't support timeouts.
+    timeout: 10m
+    # HTTPRoute annotations.
+    annotations: {}
   # The Ingress, which terminates TLS and forwards requests to the gateway.
   ingress:
+    # Create the Ingress. Set to false if you use the HTTPRoute or a route of your own.
+    enabled: true
     # IngressClass name. Defaults to the cluster's default class.
     className: ""
     # TLS certificate for the host.
     tls:
       # TLS Secret in the gateway's namespace. If empty, the ingress controller chooses the
-      # certificate.
+      # certificate, but OpenShift creates no Route.
       secretName: ""
     # Ingress annotations. The defaults let two nginx-based controllers accept the 32 MiB chunks
     # that sites upload. If a chunk is rejected, sites send smaller ones.
@@ -187,10 +205,10 @@ site:
   # URL of the coordinator's gateway, such as https://fed.example.org.
   gateway: ""
   # PEM certificates of the only CAs that the agent should trust. Defaults to the image's CAs. Set
-  # it with `--set-file site.caFile=ca.pem`.
+  # it with `--set-file site.caFile=ca.pem`. The running agent picks up a change.
   caFile: ""
-  # Proxy URL for reaching the gateway, such as http://proxy:3128. It isn't needed for the site's
-  # own API server.
+  # HTTP or HTTPS proxy for reaching the gateway, such as http://proxy:3128. It isn't used for the
+  # site's own API server.
   proxy: ""
   # Existing Secret with the site's `key`, plus `ca.crt` for a private CA. If empty, the chart
   # generates a random key. Required with tools that render the chart without a cluster, such as

@@ -46,6 +46,10 @@ def notes(helm) -> Callable[..., str]:
             ["gateway.host=fed.example.org", "watch.namespace=a"],
             "Trainings with participants at sites must be in namespace a and",
         ),
+        (
+            ["gateway.host=fed.example.org", "gateway.ingress.enabled=false"],
+            "WARNING: gateway.ingress and gateway.httpRoute are both disabled",
+        ),
         (["networkPolicy.enabled=true"], "reach the API server only on port 443 or 6443."),
         (
             ["networkPolicy.enabled=true", "networkPolicy.apiServer.cidrs={192.0.2.1/32}"],

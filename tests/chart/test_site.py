@@ -1,5 +1,6 @@
 """Tests the chart as a site installs it: the agent, its key, its network and its permissions."""
 
+import base64
 import uuid
 from typing import Any
 
@@ -57,6 +58,14 @@ def test_only_the_gateway_is_behind_the_proxy(rendered):
     proxy = "http://user:secret@proxy:3128"
     server = "$(KUBERNETES_SERVICE_HOST)"
     assert variables({**VALUES, "site.proxy": proxy}) == {"HTTPS_PROXY": proxy, "NO_PROXY": server}
+    dollars = variables({**VALUES, "site.proxy": "http://user:pa$$word@proxy:3128"})
+    assert dollars["HTTPS_PROXY"] == "http://user:pa$$$$word@proxy:3128", "the kubelet halves them"
+
+
+def test_an_unusable_proxy_is_refused_without_showing_its_password(helm):
+    with pytest.raises(HelmError, match=r"site\.proxy is not an http") as error:
+        helm("template", "fedtrain", CHART, *SET, "--set=site.proxy=socks5://me:Sekret@proxy:1080")
+    assert "Sekret" not in str(error.value)
 
 
 def test_agent_and_chart_use_the_same_names(rendered):
@@ -72,7 +81,7 @@ def test_the_notes_have_the_digest_of_the_sites_key(helm):
     manifest, _, notes = said.partition("\nNOTES:\n")
     documents = yaml.load_all(manifest.partition("MANIFEST:\n")[2], yaml.CSafeLoader)
     secret = only([d for d in documents if d], "Secret", NAME)
-    digest = keys.hash_key(secret["stringData"]["key"])
+    digest = keys.hash_key(base64.b64decode(secret["data"]["key"]).decode())
     assert f"\n  fedtrain site add hospital-a --key {digest}\n" in notes
     own = helm("install", "fedtrain", CHART, *where, *SET, "--set=site.secretName=ours")
     assert "kubectl logs -n fedtrain deploy/fedtrain-agent" in own.partition("\nNOTES:\n")[2]

@@ -1,6 +1,7 @@
 """Upgrades, uninstalls and deletes a site, each time on an API server of its own: the chart of
 0.1.0 has a policy that can refuse the Jobs of all namespaces."""
 
+import base64
 import copy
 from pathlib import Path
 
@@ -45,6 +46,26 @@ def install_released(helm, kubeconfig: Path, folder: Path) -> Hospital:
 def read_images(hospital: Hospital) -> Document:
     """The images that an agent of 0.1.0 finds."""
     return hospital.agent.read(hospital.agent.core_path("configmaps", "fedtrain-allowed"))["data"]
+
+
+@nightly
+@pytest.mark.parametrize("server_side", ["true", "false"], ids=["Helm 4", "as Helm 3"])
+def test_an_upgrade_keeps_the_key_and_changes_or_removes_the_ca(helm, tmp_path, server_side):
+    def read_secret(hospital: Hospital) -> dict[str, str]:
+        data = hospital.kubectl.read("secret", "fedtrain-agent", "-n", hospital.namespace)["data"]
+        return {name: base64.b64decode(value).decode() for name, value in data.items() if value}
+
+    with apiserver.api_server() as kubeconfig:
+        kubectl = Kubectl(binaries.built("kubectl"), kubeconfig)
+        hospital = Hospital(kubectl, helm, "fedtrain", tmp_path)
+        for cas in (("", "third"), ("second", "")):
+            options = ("--set=site.caFile=first", f"--server-side={server_side}")
+            hospital.install(*options, "--set=crds.keep=false,rbac.create=false", chart=RELEASED)
+            key = read_secret(hospital)["key"]
+            for ca in cas:
+                hospital.upgrade(f"--set=site.caFile={ca}")
+                assert read_secret(hospital) == {"key": key} | ({"ca.crt": ca} if ca else {})
+            hospital.run_helm("uninstall", "--wait")
 
 
 def test_an_upgrade_carries_the_consents_over(helm, tmp_path):

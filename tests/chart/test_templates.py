@@ -211,7 +211,10 @@ def test_no_value_is_without_effect(text_of, path):
     assert one != two
 
 
-REQUIRED = {"site.gateway": "https://elsewhere.example.org"}
+REQUIRED = {
+    "site.gateway": "https://elsewhere.example.org",
+    "gateway.httpRoute.parentRefs": [{"name": "other"}],
+}
 """A valid value for each field of values.yaml whose default helm refuses."""
 
 HIDDEN: dict[str, dict[str, Any]] = {
@@ -242,7 +245,9 @@ def text_of(helm: Callable[..., str], tmp_path_factory) -> Callable[[Document], 
     def rendering(values: str) -> str:
         file.write_text(values)
         text = helm("template", "fedtrain", CHART, "--namespace", NAMESPACE, "--values", file)
-        return re.sub("  key: [0-9a-f]{64}", "", text)  # without the site's key, which is random
+        return re.sub(
+            "  key: [0-9A-Za-z]{86}==", "", text
+        )  # without the site's key, which is random
 
     return lambda values: rendering(yaml.safe_dump(values))
 

@@ -18,6 +18,15 @@
 {{- fail "metrics.serviceMonitor.enabled: true, but metrics.service.enabled is false; enable the Service, or use metrics.podMonitor" -}}
 {{- end -}}
 {{- end -}}
+{{- with .Values.gateway.httpRoute -}}
+{{- if and $.Values.gateway.host .enabled (not .parentRefs) -}}
+{{- fail "gateway.httpRoute.parentRefs is empty; name the Gateway that terminates TLS, like [{name: public, sectionName: https}]" -}}
+{{- end -}}
+{{- end -}}
+{{- /* The schema's message would quote the URL, with its password. */ -}}
+{{- if not (regexMatch "^(https?://[^ ]+)?$" (default "" .Values.site.proxy)) -}}
+{{- fail "site.proxy is not an http:// or https:// URL without spaces; use one like http://user:password@proxy:3128" -}}
+{{- end -}}
 {{- if .Values.site.name -}}
 {{- if not .Values.site.gateway -}}
 {{- fail "site.gateway is empty; set the address of the coordinator's gateway, like https://fed.example.org" -}}

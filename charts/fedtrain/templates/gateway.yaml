@@ -83,12 +83,46 @@ metadata:
   namespace: {{ $namespace | quote }}
   labels:
     {{- include "fedtrain.gatewayLabels" . | nindent 4 }}
+  {{- with (.Values.gateway.service).annotations }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
 spec:
   selector:
     {{- include "fedtrain.gatewaySelector" . | nindent 4 }}
   ports:
   - {name: sites, port: 80, targetPort: sites}
   - {name: metrics, port: {{ .Values.metrics.port }}, targetPort: metrics}
+{{- if (.Values.gateway.httpRoute).enabled }}
+---
+# The parent's listener terminates TLS. Sites cannot reach the port with the metrics.
+apiVersion: gateway.networking.k8s.io/v1
+kind: HTTPRoute
+metadata:
+  name: {{ $name }}
+  namespace: {{ $namespace | quote }}
+  labels:
+    {{- include "fedtrain.gatewayLabels" . | nindent 4 }}
+  {{- with .Values.gateway.httpRoute.annotations }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
+spec:
+  parentRefs:
+    {{- toYaml .Values.gateway.httpRoute.parentRefs | nindent 4 }}
+  hostnames: [{{ .Values.gateway.host | quote }}]
+  rules:
+  - matches:
+    - path: {type: PathPrefix, value: /v1}
+    backendRefs:
+    - {name: {{ $name }}, port: 80}
+    {{- /* `helm upgrade --reuse-values` from 0.1 leaves the new values unset. */}}
+    {{- with dig "timeout" "10m" .Values.gateway.httpRoute }}
+    # Envoy would otherwise end every request after 15 s.
+    timeouts: {request: {{ . | quote }}}
+    {{- end }}
+{{- end }}
+{{- if dig "enabled" true .Values.gateway.ingress }}
 ---
 # The ingress controller ends TLS. Sites cannot reach the port with the metrics.
 apiVersion: networking.k8s.io/v1
@@ -118,6 +152,7 @@ spec:
       - path: /v1
         pathType: Prefix
         backend: {service: {name: {{ $name }}, port: {name: sites}}}
+{{- end }}
 {{- if .Values.gateway.exchange.size }}
 ---
 # The exchange of all trainings with participants at sites.

@@ -52,7 +52,8 @@ spec:
         {{- end }}
         {{- with .Values.site.proxy }}
         env:
-        - {name: HTTPS_PROXY, value: {{ . | quote }}}
+        # The kubelet reads $$ as $, so each $ of a password is doubled.
+        - {name: HTTPS_PROXY, value: {{ replace "$" "$$" . | quote }}}
         # The kubelet inserts the address of the agent's own API server.
         - {name: NO_PROXY, value: $(KUBERNETES_SERVICE_HOST)}
         {{- end }}
@@ -79,7 +80,7 @@ spec:
       {{- end }}
 {{- if not .Values.site.secretName }}
 ---
-# The site's key. An upgrade keeps it.
+# The site's key, which an upgrade keeps. The agent reads changes without a restart.
 apiVersion: v1
 kind: Secret
 metadata:
@@ -87,10 +88,11 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "fedtrain.siteLabels" . | nindent 4 }}
-stringData:
-  key: {{ include "fedtrain.siteKey" . }}
-  {{- with .Values.site.caFile }}
-  ca.crt: {{ . | quote }}
+data:
+  key: {{ include "fedtrain.siteKey" . | b64enc }}
+  {{- /* Helm cannot remove what 0.1 wrote as stringData, so overwrite a CA that is no longer set. */}}
+  {{- if or .Values.site.caFile (dig "data" "ca.crt" "" (lookup "v1" "Secret" .Release.Namespace $secret)) }}
+  ca.crt: {{ .Values.site.caFile | default "" | b64enc | quote }}
   {{- end }}
 {{- end }}
 {{- if .Values.site.exchange.size }}

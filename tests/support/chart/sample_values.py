@@ -64,6 +64,12 @@ OTHERWISE: dict[str, Any] = {
     "tracking.resources.requests": {"cpu": 1, "memory": "1Gi"},
     "tracking.resources.limits": {"memory": "2Gi"},
     "gateway.host": "fed.example.org",
+    "gateway.service.annotations": {"example.com/backend": "slow"},
+    "gateway.httpRoute.parentRefs": [
+        {"name": "public", "namespace": "infra", "sectionName": "tls"}
+    ],
+    "gateway.httpRoute.timeout": "1h30m",
+    "gateway.httpRoute.annotations": {"example.com/dns": "public"},
     "gateway.ingress.className": "internal",
     "gateway.ingress.tls.secretName": "fed-tls",
     "gateway.ingress.annotations": {"example.com/bodies": "large"},
@@ -203,6 +209,12 @@ CASES: dict[str, Values] = {
         gateway__host="fed.example.org",
         gateway__fsGroup=None,
         gateway__ingress__annotations=None,
+    ),
+    "a gateway with only a bare HTTPRoute": put_all(
+        {},
+        gateway__host="fed.example.org",
+        gateway__ingress__enabled=False,
+        gateway__httpRoute={"enabled": True, "parentRefs": [{"name": "public"}], "timeout": ""},
     ),
     "a site": SITE,
     "a site without anything that can be left out": put_all(
