@@ -5,9 +5,8 @@ from typing import Any
 
 import pytest
 
-from fedoperator.resources import remote_job_status
+from fedoperator.resources import job_status, remote_job_status
 from fedoperator.resources.site_protocol import Progress
-from fedoperator.rounds.observed import Problem, WorkloadState
 from tests.support.rounds.simulator import SimulatedCluster, a_cluster
 
 UPLOADING = Progress(state="Ready", reason="Uploading", message="uploaded 40% of 26 MiB")
@@ -16,8 +15,10 @@ DOWNLOADING = Progress(reason="Downloading", message="downloaded 40% of 26 MiB")
 
 
 def report(cluster: SimulatedCluster, name: str, progress: Progress) -> None:
-    problem = Problem(reason=progress.reason, message=progress.message)
-    cluster._replace(cluster.task(name), state=WorkloadState(progress.state), problem=problem)
+    key = cluster.task(name)
+    (job,) = (job for job in cluster.jobs.values() if job.key == key)
+    job = job_status.apply_progress(job, progress)
+    cluster._replace(key, state=job.state, problem=job.problem)
     cluster.settle()
 
 
@@ -74,6 +75,13 @@ def test_a_site_cannot_hold_up_a_round_forever_that_has_another_way_out(quorum):
     assert wake_at is not None
     assert north_after(cluster, 1).state == "Late"
     assert wake_at <= cluster.now
+
+
+@pytest.mark.parametrize(("last", "state"), [(UPLOADING, "Running"), (Progress(), "Late")])
+def test_an_outage_costs_no_finished_update_that_the_round_needs(last, state):
+    cluster = with_north_uploading(last.with_hold("SiteAway", "north is silent"), minimum=3)
+    assert (north := north_after(cluster, 11)).attempt == 1
+    assert north.state == state
 
 
 def test_a_failing_upload_is_kept_only_if_the_round_needs_everybody():

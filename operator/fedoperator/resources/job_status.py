@@ -11,7 +11,10 @@ from fedoperator.resources.remote_job_status import read_progress
 from fedoperator.resources.site_protocol import Progress
 from fedoperator.resources.task_result import TaskResult
 from fedoperator.rounds.observed import (
+    SITE_AWAY,
     STARTUP_GRACE,
+    UPLOAD_FAILING,
+    UPLOADING,
     Failure,
     Problem,
     WorkloadState,
@@ -94,6 +97,9 @@ def read_job(
 def apply_progress(workload: WorkloadStatus, progress: Progress) -> WorkloadStatus:
     """Update a workload at a site with the latest report of the site or the gateway."""
     state, reason, message = WorkloadState(progress.state), progress.reason, progress.message
+    if reason == SITE_AWAY and (progress.own or {}).get("reason") in (UPLOADING, UPLOAD_FAILING):
+        # The update is finished, and a site whose line is down cannot report this itself.
+        reason, message = UPLOAD_FAILING, f"the upload is interrupted: {message}"
     if state is WorkloadState.FAILED:
         outcome = TaskResult.from_exit_code(progress.exit, reason, message, progress.result)
     else:

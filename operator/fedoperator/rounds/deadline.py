@@ -29,7 +29,6 @@ MAX_DEADLINES = 10
 Otherwise a site could hold up the round forever by claiming to upload."""
 
 _MOVING = (UPLOADING, UPLOAD_OVERDUE)
-_SLOW_LINE_REMEDY = "raise spec.quorum.deadline, or set spec.compression"
 _LONGEST = timedelta(days=36500)  # keeps the sum of many deadlines within the range of datetime
 
 
@@ -143,7 +142,10 @@ def _mark_late(context: Context, role: Role, task: TaskStatus) -> TaskStatus:
         text = f"not opened within {_time_limit(role, context.spec.quorum)}"
     is_slow = task.reason in (DOWNLOADING, *_MOVING)
     if is_slow:
-        text += f": {task.message.partition(';')[0]}; {_SLOW_LINE_REMEDY}"
+        text += f": {task.message.partition(';')[0]}; raise spec.quorum.deadline"
+        spec = context.spec
+        if task.reason in _MOVING and spec.compression is None and not spec.key_holders:
+            text += ", or set spec.compression"
     elif task.reason:
         text += f": {task.reason}: {task.message}"
     # A late task that waits for its next attempt keeps the failure class of its last attempt.

@@ -10,9 +10,13 @@ import pytest
 from benchmarks.harness.coordinator import Coordinator, until
 from benchmarks.harness.relay import Relay
 from fedoperator.resources.site_protocol import InvalidOffer, Offer
+from fedoperator.runtime.run_directory import RunDir
+from fedoperator.sites.agent import storage
 from fedoperator.sites.agent.transport import download
 from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.agent.transport.download import ModelDamaged
+from fedoperator.sites.agent.transport.errors import RequestCancelled
+from fedoperator.sites.agent.transport.transfers import Transfers
 from tests.support.sites.http_proxy import Request, http_proxy
 
 pytestmark = pytest.mark.processes
@@ -154,3 +158,20 @@ def test_ranges_shrink_until_a_virus_scanner_finishes_in_time(
         model.arrives(proxy.port)
     assert len(proxy.refused) == 3
     assert proxy.connections <= download.MAX_CONCURRENT_FILES + len(proxy.refused)
+
+
+@pytest.mark.usefixtures("short_pauses")
+def test_a_blocked_download_says_why_and_ends_with_its_task(
+    coordinator: Coordinator, tmp_path: Path
+) -> None:
+    model, folder = a_model(coordinator, tmp_path), RunDir(tmp_path)
+    folder.exchange.mkdir()
+    storage.prepare(folder)
+    with http_proxy(coordinator.listening.getsockname()[1], lambda _: 403) as proxy:
+        transfers = Transfers(GatewayClient(proxy.url, "north", coordinator.keys["north"]), folder)
+        fetching = transfers.fetch_model(model.offer, model.files)
+        transfers.cancel_withdrawn({model.offer.id})
+        until(lambda: getattr(transfers.read_status(model.offer.id), "problem", None))
+        assert transfers.read_status(model.offer.id).problem.reason == "ProxyRefuses"
+        transfers.cancel_withdrawn(set())
+        assert isinstance(fetching.exception(PATIENCE), RequestCancelled)

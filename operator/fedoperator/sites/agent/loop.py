@@ -167,6 +167,7 @@ class Agent:
                 _SECOND_AGENT, f"{message}; replace the key unless it is yours"
             )
         offers = [task.offer for task in self.tasks.values() if task.offer]
+        self.transfers.cancel_withdrawn(self.tasks)
         storage.remove_unneeded(self.folder, offers)
         base_models.remove_abandoned(self.folder, offers)
         self.reported = {name: last for name, last in self.reported.items() if name in self.tasks}

@@ -1,7 +1,7 @@
 """Runs the downloads and uploads of a site's tasks, a few at a time."""
 
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from concurrent.futures import Future
 from typing import Any, TypeVar
 
@@ -31,7 +31,7 @@ class Transfers:
         self._folder = folder
         self._slots = threading.BoundedSemaphore(MAX_CONCURRENT_TRANSFERS)
         self._uploads: dict[str, GatewayClient] = {}
-        self._running: dict[str, tuple[Meter, Future[Any]]] = {}
+        self._running: dict[str, tuple[GatewayClient, Future[Any]]] = {}
 
     def fetch_model(self, offer: Offer, files: Mapping[str, int]) -> Future[None]:
         """Fetch the global model that the task needs. files: name → size of each file."""
@@ -87,17 +87,24 @@ class Transfers:
         if client is not None:
             client.cancel()
 
+    def cancel_withdrawn(self, offered: Container[str]) -> None:
+        """Cancel the transfers of tasks that are no longer `offered`. Behind a proxy that blocks
+        them, they would never learn that from the gateway, and keep their slots."""
+        for offer_id, (client, _) in self._running.items():
+            if offer_id not in offered:
+                client.cancel()
+
     def read_status(self, offer_id: str) -> TransferStatus | None:
         """The status of the task's running transfer, if there is one that is worth mentioning."""
         self._running = {name: one for name, one in self._running.items() if not one[1].done()}
-        return self._running[offer_id][0].read() if offer_id in self._running else None
+        return self._running[offer_id][0].meter.read() if offer_id in self._running else None
 
     def _start(
         self, offer: Offer, client: GatewayClient, transfer: Callable[[GatewayClient], T]
     ) -> Future[T]:
         """Run a transfer with its own `client`, whose failures delay no other request."""
         future = self._client.run_in_thread(lambda: transfer(client))
-        self._running[offer.id] = client.meter, future
+        self._running[offer.id] = client, future
         return future
 
 
