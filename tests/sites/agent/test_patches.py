@@ -158,24 +158,25 @@ def test_a_withdrawn_task_is_no_fault_of_the_patch(site: Site) -> None:
 
 
 class PathFilter(Proxy):
-    """A proxy that responds with 404 if a request's path contains `blocked`."""
+    """A proxy that responds with `status` if a request's path contains `blocked`."""
 
-    blocked = b""
+    blocked = status = b""
 
     def serve(self, agent: socket.socket) -> None:
         if self.blocked in agent.recv(1000, socket.MSG_PEEK).partition(b"\r\n")[0]:
-            self._answer(agent, b"HTTP/1.1 404 Not Found")
+            self._answer(agent, b"HTTP/1.1 " + self.status)
         else:
             super().serve(agent)
 
 
 @nightly
+@pytest.mark.parametrize("status", [b"404 Not Found", b"403 Forbidden"])
 @pytest.mark.parametrize("blocked", [b"/patches", b"/patch.safetensors"])
 def test_a_proxy_that_blocks_patches_does_not_stop_the_site(
-    models: PatchedModels, north: str, tmp_path: Path, blocked: bytes
+    models: PatchedModels, north: str, tmp_path: Path, blocked: bytes, status: bytes
 ) -> None:
     with PathFilter(models.coordinator.listening.getsockname()[1]) as proxy:
-        proxy.blocked = blocked
+        proxy.blocked, proxy.status = blocked, status
         site = Site(models, north, tmp_path, proxy)
         task = site.offer()
         assert "proxy" in site.patch(task)

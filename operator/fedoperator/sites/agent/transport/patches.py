@@ -132,8 +132,9 @@ def _retry_unless_blocked(offer: Offer, client: GatewayClient, fetch: Callable[[
         nonlocal refusals
         try:
             fetch()
-        except GatewayAway as error:
-            if error.status and error.status not in _BUSY_STATUSES:
+        except (GatewayAway, GatewayRejected) as error:
+            is_retried = isinstance(error, GatewayAway) or error.retryable
+            if is_retried and error.status and error.status not in _BUSY_STATUSES:
                 refusals += 1
                 if refusals == ROUTE_TRIES:
                     raise PatchFailed(f"a proxy seems to block a patch: {error}") from error
