@@ -4231,7 +4231,8 @@ spec:
             - rule: '!has(self.compression) || !has(self.compression.codec) || self.compression.codec
                 in [''BFloat16'', ''Int8''] || self.participants.all(p, has(p.scratch) || has(p.site))'
               messageExpression: '"%s stores the values that an update leaves out for later rounds
-                (error feedback); add a scratch volume to every participant, or use Int8".format([self.compression.codec])'
+                (error feedback); add a scratch volume to every participant without a site, or use
+                Int8".format([self.compression.codec])'
               fieldPath: .compression.codec
             - rule: '!(has(self.evaluation) && has(self.evaluation.baselines) && ''Alone'' in self.evaluation.baselines)
                 || (self.evaluation.by == ''Participants'' && !has(self.evaluation.evaluator))'

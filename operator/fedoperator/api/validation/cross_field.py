@@ -183,7 +183,7 @@ SPEC_RULES = (
         f"self.compression.codec in {CODECS_WITHOUT_SCRATCH} || {ALL_HAVE_SCRATCH}",
         lambda spec: spec.compression.codec in CODECS_WITHOUT_SCRATCH or spec.all_have_scratch,
         "{0} stores the values that an update leaves out for later rounds (error feedback); add "
-        "a scratch volume to every participant, or use Int8",
+        "a scratch volume to every participant without a site, or use Int8",
         "self.compression.codec",
     ),
     *evaluation.RULES,

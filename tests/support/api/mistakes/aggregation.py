@@ -281,8 +281,8 @@ OF_THE_AGGREGATION = (
             {"compression": {"codec": codec}, **participants({"scratch": {"claimName": "n"}}, {})},
             (
                 f"spec.compression.codec: {codec} stores the values that an update leaves out for "
-                "later rounds (error feedback); add a scratch volume to every participant, or use "
-                "Int8",
+                "later rounds (error feedback); add a scratch volume to every participant without "
+                "a site, or use Int8",
             ),
         )
         for codec in ("Int4", "Int2", "TopK")
