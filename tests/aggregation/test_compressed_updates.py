@@ -81,13 +81,13 @@ def test_an_update_of_another_encoding_is_refused_by_name(
     a_federation: Make, a_delta: Make
 ) -> None:
     federation = a_federation(MODEL, var="buffer")
-    for name, document in zip("abc", CODECS.values(), strict=True):
+    for name, document in zip("abcde", CODECS.values(), strict=True):
         sent, _ = encoded(document, a_delta(1, MODEL))
         federation.with_update(name, sent, codec=document)
-    federation.with_update("d", a_delta(1, MODEL))
+    federation.with_update("f", a_delta(1, MODEL))
     message = federation.aggregate(codec=CODECS["Int8"])
-    verdicts = [federation.verdict_on(name, message) for name in "abcd"]
-    assert verdicts == ["CodecMismatch", "accepted", "CodecMismatch", "CodecMismatch"]
+    verdicts = [federation.verdict_on(name, message) for name in "abcdef"]
+    assert verdicts == ["CodecMismatch", "accepted", *["CodecMismatch"] * 4]
 
 
 def test_invalid_encodings_are_refused_and_change_no_byte(
