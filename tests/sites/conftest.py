@@ -14,7 +14,7 @@ __all__ = ["harness", "short_pauses"]  # fixtures
 _NUMBERS = itertools.count(1)
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def coordinator(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Coordinator]:
     with coordinating(tmp_path_factory.mktemp("coordinator") / "run") as started:
         yield started
