@@ -60,13 +60,15 @@ def test_definitions_outlive_the_release_and_the_next_one_takes_them_over(bare):
 def test_an_api_server_accepts_everything_that_can_be_switched_on(bare, tmp_path):
     """The API server also checks that every field exists, which helm does not.
 
-    The test leaves out Prometheus's ServiceMonitor and PrometheusRule, because its API server lacks
+    The test leaves out ServiceMonitor, PrometheusRule and HTTPRoute, because its API server lacks
     their CRDs.
     """
     here = {
         "watch__namespace": bare.namespace,
         "metrics__serviceMonitor__enabled": False,
         "metrics__prometheusRule__enabled": False,
+        "gateway__httpRoute__enabled": False,
+        "gateway__ingress__enabled": True,
     }
     file = tmp_path / "values.yaml"
     file.write_text(yaml.safe_dump(sample_values.put_all(sample_values.EVERYTHING, **here)))
