@@ -161,3 +161,4 @@ nav:
   - benchmarks/secure-aggregation.md
   - benchmarks/fine-tuning.md
   - benchmarks/convergence.md
+  - benchmarks/compression.md
