@@ -158,6 +158,7 @@ nav:
   - benchmarks/aggregation.md
   - benchmarks/operator.md
   - benchmarks/sites.md
+  - benchmarks/slow-networks.md
   - benchmarks/secure-aggregation.md
   - benchmarks/fine-tuning.md
   - benchmarks/convergence.md
