@@ -63,7 +63,7 @@ def add_parser(commands: parsing.Commands) -> None:
         "--scratch",
         metavar="CLAIM",
         help="PVC for state that never leaves the site; required for a privacy budget, for key "
-        "holders, and for the codecs Int4, Int2 and TopK",
+        "holders, SCAFFOLD, Ditto, local layers, and the codecs Int4, Int2 and TopK",
     )
     parser.add_argument(
         "--identity",

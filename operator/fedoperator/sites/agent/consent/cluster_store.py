@@ -16,7 +16,7 @@ from fedoperator.sites.agent import privacy_ledgers
 from fedoperator.sites.agent.consent.base import ConsentDecision, check_base_copy
 from fedoperator.sites.agent.namespace_cache import NamespaceCache
 from fedoperator.sites.consent_check import consent_name, find_violations, parse_consent
-from fedtrain.contract import ParticipantTask, Role
+from fedtrain.contract import ParticipantTask, Role, strategy_info
 
 
 class ClusterConsentStore:
@@ -115,4 +115,6 @@ def _needs_scratch(task: ParticipantTask) -> bool:
     holders = (task.sealing or {}).get("holders")
     is_holder = isinstance(holders, list) and task.participant in holders
     needs_feedback = task.codec is not None and task.codec["name"] not in CODECS_WITHOUT_SCRATCH
-    return task.budget is not None or is_holder or task.role is Role.OPEN or needs_feedback
+    is_personalized = task.pull is not None or bool(task.include or task.exclude)
+    has_state = needs_feedback or is_personalized or strategy_info(task.strategy).control_variates
+    return task.budget is not None or is_holder or task.role is Role.OPEN or has_state
