@@ -22,6 +22,11 @@ PREPARED = (
 forks.
 """
 
+# The first backward pass of a process starts a thread for each device, after which a forked child
+# can't run one. Fake tensors, which torch.compile and DTensor use, register fake CUDA devices, so
+# the first pass has to come before any test.
+torch.ones(1, requires_grad=True).backward()
+
 
 def start(act: Callable[[], int]) -> int:
     """Run `act` in a new process, which ends without any clean-up; return the process's id."""
