@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 from benchmarks import page, programs
-from benchmarks.atsites import large, many, small
+from benchmarks.atsites import large, many, patched, small
 
 HOW = """\
 The gateway, the agents and the scripts are real processes on one machine. A busy machine lengthens
@@ -28,6 +28,9 @@ the times, but hardly changes memory and processor time.
   break once, when 90 % have arrived. On the way down, the kernel's buffers then lose what nginx has
   sent and the agent has not received. curl moves the same files through the same nginx, with pieces
   of the same size.
+- **Patched model**: without a proxy, a site downloads the whole model and uploads an fp32 update.
+  The aggregator then writes an Int2 patch, which the site fetches and applies. The agent checks and
+  patches models in processes of their own, whose peaks are sampled while they run.
 - **Peak memory** is the peak resident memory of a process (VmHWM), without the page cache.
 - **Small model**: parts of files that several of the processes have loaded count once, and in full
   although other programs of this machine have loaded them too.
@@ -43,6 +46,10 @@ def measure(nbytes: int, sites: int, only: Sequence[str] = ()) -> Iterator[page.
         "large": (
             f"a model of {nbytes / 1e9:g} GB through nginx",
             lambda home: large.measure(home, nbytes),
+        ),
+        "patched": (
+            f"a model of {nbytes / 1e9:g} GB, downloaded whole and then patched",
+            lambda home: patched.measure(home, nbytes),
         ),
         "small": ("a small model and a script with numpy", small.measure),
         "many": (f"{sites} sites with one gateway", lambda home: many.measure(home, sites)),
@@ -63,7 +70,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--bytes", type=float, default=2e9, help="size of the large model")
     parser.add_argument("--sites", type=int, default=500, help="number of simulated sites")
-    parser.add_argument("--only", action="append", default=[], choices=("large", "small", "many"))
+    names = ("large", "patched", "small", "many")
+    parser.add_argument("--only", action="append", default=[], choices=names)
     parser.add_argument("--print", action="store_true", help="write no page to results/")
     given = parser.parse_args(arguments)
     # Exit normally at SIGTERM, so that context managers stop the processes that they started

@@ -1,6 +1,7 @@
 """The modules of benchmarks/sites.py, which measures the gateway and the agents of sites.
 
 `large`   Measures the transfer of a large model through nginx to a site, and of an update back.
+`patched` Measures the memory of agent and gateway while a site also patches a large model.
 `small`   Measures the memory that a site needs for a small model.
 `many`    Measures one gateway with 500 simulated sites; `crowd` simulates their agents.
 
