@@ -196,7 +196,9 @@ def test_the_owner_of_the_data_decides_what_runs_at_the_site(hospital, entrance)
     create(hospital, {**kind, "metadata": metadata, "spec": claim})
 
     # The owner of the data has not given consent yet.
-    training = a_training(stack.load_script("05-sites"), rounds=50)
+    training = a_training(
+        stack.load_script("05-sites"), rounds=50, compression={"download": "Int8"}
+    )
     stack.apply(training)
     wait_until("the training waits for consent", lambda: reason() == "ConsentMissing")
     assert pods(hospital) == []
@@ -229,6 +231,13 @@ def test_the_owner_of_the_data_decides_what_runs_at_the_site(hospital, entrance)
     # The owner of the data gives consent again.
     allow(hospital)
     assert reaches("shared", "Succeeded")["metrics"]["accuracy"] > 0.8
+
+    # The hospital has downloaded at most its first model whole, and rebuilt all later ones.
+    code, log = hospital("logs", "deploy/fedtrain-agent", "-n", SITE)
+    assert code == 0, log
+    assert "is patching the global model" in log, log
+    assert "cannot patch" not in log, log
+    assert log.count("is downloading the global model") <= 1, log
 
 
 def test_a_site_leaves_after_its_owner_has_deleted_the_consents(hospital, entrance):
