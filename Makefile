@@ -87,6 +87,10 @@ tools:
 	$(PYTHON) -c 'from devcluster import packages; packages.ensure()'
 	$(PYTHON) -c 'from devcluster import binaries, cluster; binaries.build_all([*cluster.PROGRAMS, "helm"])'
 
+.PHONY: proxies
+proxies: # nginx and Traefik, for the nightly tests of sites
+	$(PYTHON) -c 'from devcluster import proxies; proxies.ensure()'
+
 # The aggregator and the hub fork, and processes with torch fork slowly, so their tests have workers
 # without torch.
 FORKING = tests/aggregation tests/files tests/hub
@@ -104,7 +108,7 @@ PART ?= $(PARTS)
 GANG = tests/controller/test_gang_scheduling.py
 .PHONY: nightly $(addprefix nightly-,$(PARTS))
 nightly: $(addprefix nightly-,$(PART)) ## The long tests, in ten parts: make nightly PART=crashes
-nightly-tests: tools # tests that `make test` skips; PART=crashes does what test_crashes.py does
+nightly-tests: tools proxies # tests that `make test` skips; PART=crashes does what test_crashes.py does
 	$(TEST) -n 2 -m "nightly and not cluster" $(addprefix --ignore=,$(FORKING)) \
 		--ignore=tests/faults/test_crashes.py --ignore=$(GANG)
 nightly-cluster: tools # tests on a real cluster that `make test` skips

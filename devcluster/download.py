@@ -20,31 +20,37 @@ PROGRAMS = frozenset((*SERVERS, "kubectl", "helm"))
 LIMIT = 15 * 60.0
 
 
-def find() -> pathlib.Path | None:
-    """The folder of the downloaded programs, or None if no download has finished."""
-    return _prefix() / "bin" if (_prefix() / "complete").exists() else None
+def find(packages: tuple[str, ...] = PACKAGES) -> pathlib.Path | None:
+    """The folder of the packages' programs, or None if no download has finished."""
+    prefix = _prefix(packages)
+    return prefix / "bin" if (prefix / "complete").exists() else None
 
 
 def install() -> None:
-    """Download the programs into the cache. The caller holds the lock "programs".
+    """Download Kubernetes and helm into the cache. The caller holds the lock "programs".
 
     Raises DevclusterError if micromamba is missing or fails.
     """
     if not shell.has("micromamba"):
         raise report.DevclusterError("micromamba is not installed; install it to save ten minutes")
-    prefix = _prefix()
+    install_packages(PACKAGES, f"Kubernetes {KUBERNETES} and helm from conda-forge, 150 MB")
+
+
+def install_packages(packages: tuple[str, ...], what: str) -> None:
+    """Like `install`, for any packages of conda-forge; `what` describes them to the user."""
+    prefix = _prefix(packages)
     # micromamba refuses the folder of an interrupted installation.
     if prefix.exists():
         shutil.rmtree(prefix)
-    with report.step(f"downloading Kubernetes {KUBERNETES} and helm from conda-forge, 150 MB"):
+    with report.step(f"downloading {what}"):
         shell.run(
             *("micromamba", "create", "--yes", "--quiet", "--prefix", prefix),
-            *("--override-channels", "--channel", "conda-forge", *PACKAGES),
+            *("--override-channels", "--channel", "conda-forge", *packages),
             seconds=LIMIT,
         )
     (prefix / "complete").touch()
 
 
-def _prefix() -> pathlib.Path:
-    key = hashlib.sha256(" ".join(PACKAGES).encode()).hexdigest()[:16]
+def _prefix(packages: tuple[str, ...] = PACKAGES) -> pathlib.Path:
+    key = hashlib.sha256(" ".join(packages).encode()).hexdigest()[:16]
     return settings.settings().cache / "bin" / f"conda-forge-{key}"

@@ -1,5 +1,6 @@
 """Installs the Debian packages that the cluster and the images need, if they are missing."""
 
+import collections.abc
 import os
 import pathlib
 
@@ -23,8 +24,8 @@ NEEDED = {
     "prometheus": "promtool",
     "chromium": "chromium",
 }
-SERVICES = ("docker-registry", "prometheus", "prometheus-node-exporter")
-"""Services that Debian starts when it installs docker-registry or prometheus."""
+SERVICES = ("docker-registry", "nginx", "prometheus", "prometheus-node-exporter")
+"""Services that Debian starts when it installs docker-registry, nginx-light or prometheus."""
 UNITS = pathlib.Path("/lib/systemd/system")
 SYSTEMD = pathlib.Path("/run/systemd/system")
 """A folder that exists if systemd runs."""
@@ -46,13 +47,13 @@ def extend_path() -> None:
     os.environ["PATH"] = ":".join(path + missing)
 
 
-def ensure() -> None:
+def ensure(needed: collections.abc.Mapping[str, str] = NEEDED) -> None:
     """Install missing packages, and disable the services that come with them.
 
     `ensure` does not disable services that were installed before.
     """
     extend_path()
-    missing = [package for package, mark in NEEDED.items() if not _present(mark)]
+    missing = [package for package, mark in needed.items() if not _present(mark)]
     if not missing:
         return
     if not shell.has("apt-get"):

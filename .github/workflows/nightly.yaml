@@ -21,5 +21,12 @@ jobs:
       with:
         path: ~/.cache/fedtrain
         key: test-${{ hashFiles('constraints.txt', 'pyproject.toml', 'devcluster/go/*/go.sum') }}
+    # Traefik comes from conda-forge. The tools come first, because with micromamba they would
+    # download another Kubernetes than the other jobs use, into the cache that all share.
+    - if: matrix.part == 'tests'
+      run: make tools
+    - if: matrix.part == 'tests'
+      uses: mamba-org/setup-micromamba@add3a49764cedee8ee24e82dfde87f5bc2914462 # v2.0.7
+      with: {init-shell: none}
     - run: make nightly PART=$PART
       env: {PART: "${{ matrix.part }}"}

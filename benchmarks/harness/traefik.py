@@ -1,20 +1,20 @@
 """Runs Traefik as a proxy before a gateway, with its default limit of 60 s for reading a request.
 
-Install it with `micromamba create -p DIR -c conda-forge traefik`, and put DIR/bin on the PATH.
+`make proxies` installs it.
 """
 
 import contextlib
 import json
-import shutil
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
 from benchmarks.harness.certificates import a_certificate
 from benchmarks.harness.gateway_process import until
+from devcluster import proxies
 from devcluster.ports import free_ports
 
-TRAEFIK = shutil.which("traefik")
+TRAEFIK = proxies.find_traefik()
 
 
 @contextlib.contextmanager

@@ -21,8 +21,7 @@ def test_services_that_were_there_before_keep_running(
     (tmp_path / "docker-registry.service").touch()
     monkeypatch.setattr(shell, "run", run)
     monkeypatch.setattr(shell, "has", lambda _: True)
-    monkeypatch.setattr(packages, "NEEDED", {"prometheus": str(tmp_path / "promtool")})
     monkeypatch.setattr(packages, "UNITS", tmp_path)
     monkeypatch.setattr(packages, "SYSTEMD", tmp_path)
-    packages.ensure()
+    packages.ensure({"prometheus": str(tmp_path / "promtool")})
     assert disabled == ["prometheus"]

@@ -21,6 +21,7 @@ from fedoperator.sites import keys
 
 pytestmark = [pytest.mark.processes, pytest.mark.nightly]
 
+MISSING = "this proxy is missing; `make proxies` installs it"
 WEIGHTS = 10_000_000
 SCRIPT = f"""
 import numpy as np
@@ -54,8 +55,8 @@ def write_federation(home: Path) -> None:
 @pytest.mark.parametrize(
     ("proxy", "statuses"),
     [
-        pytest.param(nginx, ["413"], marks=pytest.mark.skipif(not NGINX, reason="needs nginx")),
-        pytest.param(traefik, [], marks=pytest.mark.skipif(not TRAEFIK, reason="needs traefik")),
+        pytest.param(nginx, ["413"], marks=pytest.mark.skipif(not NGINX, reason=MISSING)),
+        pytest.param(traefik, [], marks=pytest.mark.skipif(not TRAEFIK, reason=MISSING)),
     ],
     ids=["nginx", "traefik"],
 )
