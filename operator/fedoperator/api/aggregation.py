@@ -6,12 +6,13 @@ from pydantic import Field
 
 from fedoperator.api.base import ConditionalRule, Model, Rule
 from fedoperator.api.trainer import Resources
-from fedtrain.contract import CodecSettings
+from fedtrain.contract import CODECS, INT8_BLOCK_BOUNDS, TOPK_BLOCK_BOUNDS, CodecSettings
 
-INT8_BLOCKS = [64, 128, 256, 512, 1024, 2048, 4096]
-TOPK_BLOCKS = (1024, 65536)
+INT8_BLOCKS = [
+    n for n in range(INT8_BLOCK_BOUNDS[0], INT8_BLOCK_BOUNDS[1] + 1) if n.bit_count() == 1
+]
 
-CODECS_WITHOUT_SCRATCH = ["BFloat16", "Int8"]
+CODECS_WITHOUT_SCRATCH = [name for name, info in CODECS.items() if not info.needs_scratch]
 """The codecs that lose so little that they also work without error feedback."""
 
 
@@ -77,16 +78,17 @@ class Compression(Model):
             "block",
             f"!has(self.block) || self.codec != 'Int8' || self.block in {INT8_BLOCKS}",
             lambda compression: (
-                compression.codec != "Int8" or (compression.block or 256) in INT8_BLOCKS
+                compression.codec != "Int8" or compression.block in (None, *INT8_BLOCKS)
             ),
             "{0} is not a block size of Int8; use a power of two from 64 to 4096",
             "self.block",
         ),
         _with_codec(
             "block",
-            f"!has(self.block) || self.codec != 'TopK' || self.block >= {TOPK_BLOCKS[0]}",
+            f"!has(self.block) || self.codec != 'TopK' || self.block >= {TOPK_BLOCK_BOUNDS[0]}",
             lambda compression: (
-                compression.codec != "TopK" or (compression.block or 65536) >= TOPK_BLOCKS[0]
+                compression.codec != "TopK"
+                or (compression.block or CODECS["TopK"].block) >= TOPK_BLOCK_BOUNDS[0]
             ),
             "{0} is not a block size of TopK; use 1024 to 65536",
             "self.block",
@@ -99,7 +101,7 @@ class Compression(Model):
     values of each block. All but BFloat16 add the compression error of one update to the next
     (error feedback). Int4, Int2 and TopK need a scratch volume at every participant to store it."""
 
-    block: Annotated[int, Field(ge=INT8_BLOCKS[0], le=TOPK_BLOCKS[1])] | None = None
+    block: Annotated[int, Field(ge=INT8_BLOCKS[0], le=TOPK_BLOCK_BOUNDS[1])] | None = None
     """Number of values that `codec` encodes together. Int8 takes a power of two from 64 to 4096
     (default 256), and TopK 1024 to 65536 (default 65536)."""
 
@@ -124,11 +126,12 @@ def codec_settings(
     name: str, block: int | None = None, fraction: float | None = None
 ) -> CodecSettings:
     """A codec's name and all its parameters, with the defaults filled in."""
-    if name == "Int8":
-        return {"name": name, "block": block or INT8_BLOCKS[2]}
-    if name == "TopK":
-        return {"name": name, "fraction": fraction or 0.01, "block": block or TOPK_BLOCKS[1]}
-    return {"name": name}
+    info, settings = CODECS[name], CodecSettings(name=name)
+    if info.fraction is not None:
+        settings["fraction"] = fraction or info.fraction
+    if info.block_bounds is not None:
+        settings["block"] = block or info.block
+    return settings
 
 
 with_upload_codec = ConditionalRule(

@@ -11,15 +11,12 @@ from dataclasses import dataclass
 from typing import Any, Literal
 
 from fedoperator.api.training import Participant, TrainingSpec
-from fedtrain.contract import CodecSettings
+from fedtrain.contract import CODECS, TOPK_INDEX_DTYPE, CodecSettings
 
 FLOATING = frozenset({"F64", "F32", "F16", "BF16"})
 _ITEM_SIZE = {"F64": 8, "I64": 8, "F32": 4, "I32": 4, "F16": 2, "BF16": 2, "I16": 2}
 _ITEM_SIZE |= {"I8": 1, "U8": 1, "BOOL": 1}
 _BUFFERS = ("running_mean", "running_var")
-_PACKED = {"Int4": (2, "BF16"), "Int2": (4, "I16")}
-"""For the codecs that pack several values into a byte: how many, and the type of their scales."""
-_PACKED_BLOCK = 128
 
 
 RECEIPT_BYTES = 640
@@ -182,17 +179,15 @@ def _encoded_tensors(tensor: Tensor, given: CodecSettings | None) -> list[Tensor
     name, count = tensor.name, tensor.count
     if given is None or tensor.kind != "parameter":
         return [tensor]
-    if given["name"] == "BFloat16":
-        return [Tensor(name, "BF16", tensor.shape)]
-    if given["name"] == "Int8":
-        scales = Tensor(f"{name}:scales", "F32", (-(-count // given["block"]),))
-        return [Tensor(name, "I8", tensor.shape), scales]
-    if given["name"] in _PACKED:
-        per_byte, dtype = _PACKED[given["name"]]
-        scales = Tensor(f"{name}:scales", dtype, (-(-count // _PACKED_BLOCK),))
-        return [Tensor(name, "U8", (-(-count // per_byte),)), scales]
-    whole, rest = divmod(count, given["block"])
-    lengths = (given["block"], rest)
-    each = [min(length, math.ceil(given["fraction"] * length)) for length in lengths]
-    kept = (whole * each[0] + each[1],)
-    return [Tensor(name, "F32", kept), Tensor(f"{name}:indices", "I16", kept)]
+    info = CODECS[given["name"]]
+    block = given.get("block", info.block)
+    if not info.is_dense:
+        whole, rest = divmod(count, block)
+        each = [min(length, math.ceil(given["fraction"] * length)) for length in (block, rest)]
+        kept = (whole * each[0] + each[1],)
+        return [Tensor(name, info.dtype, kept), Tensor(f"{name}:indices", TOPK_INDEX_DTYPE, kept)]
+    shape = tensor.shape if info.per_element == 1 else (-(-count // info.per_element),)
+    parts = [Tensor(name, info.dtype, shape)]
+    if info.scale_dtype:
+        parts.append(Tensor(f"{name}:scales", info.scale_dtype, (-(-count // block),)))
+    return parts

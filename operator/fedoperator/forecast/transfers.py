@@ -8,8 +8,9 @@ from fedoperator.api.training import Scratch, TrainingSpec
 from fedoperator.api.validation.cross_field import SPEC_RULES
 from fedoperator.forecast import file_sizes
 from fedoperator.forecast.file_sizes import ModelSize
+from fedtrain.contract import CODECS
 
-_CODECS = ("BFloat16", "Int8", "Int4", "Int2")
+_DENSE_CODECS = tuple(name for name, info in CODECS.items() if info.is_dense)
 """The codecs that work in both directions, from the largest to the smallest."""
 
 
@@ -73,7 +74,7 @@ def estimate_line(spec: TrainingSpec, model: ModelSize, bits_per_second: float) 
 def estimate_remainders(spec: TrainingSpec, model: ModelSize) -> Remainders:
     """A participant keeps two remainders, as its latest update may not have been accepted."""
     one = sum(tensor.nbytes for tensor in model.tensors if tensor.kind == "parameter")
-    has_feedback = spec.upload_codec is not None and spec.upload_codec["name"] != "BFloat16"
+    has_feedback = spec.upload_codec is not None and CODECS[spec.upload_codec["name"]].feedback
     stores = has_feedback and any(participant.has_scratch for participant in spec.participants)
     return Remainders(
         participant=2 * one if stores else 0, exchange=one if spec.download_codec else 0
@@ -83,7 +84,7 @@ def estimate_remainders(spec: TrainingSpec, model: ModelSize) -> Remainders:
 def _list_candidates(spec: TrainingSpec, model: ModelSize) -> Iterator[TrainingSpec]:
     """For each codec, the spec with that codec in each direction where it is allowed and helps."""
     best = spec
-    for name in _CODECS:
+    for name in _DENSE_CODECS:
         for change in ({"codec": name, "block": None, "fraction": None}, {"download": name}):
             given = best.compression or Compression.model_construct()
             changed = best.replace(compression=given.replace(**change))

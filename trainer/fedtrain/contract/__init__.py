@@ -9,6 +9,7 @@ Use every name as `contract.X`, whichever module defines it.
 """
 # ruff: noqa: F403
 
+from fedtrain.contract.codecs import *
 from fedtrain.contract.digests import *
 from fedtrain.contract.env import *
 from fedtrain.contract.hub import *

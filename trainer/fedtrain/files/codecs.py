@@ -15,16 +15,20 @@ from typing import Any, ClassVar, Protocol
 
 import numpy as np
 
+from fedtrain.contract import (
+    CODECS,
+    INT8_BLOCK_BOUNDS,
+    TOPK_BLOCK_BOUNDS,
+    TOPK_FRACTION,
+    TOPK_INDEX_DTYPE,
+    CodecInfo,
+)
 from fedtrain.files.layout import FLOATING, Array, numpy_dtype
 from fedtrain.files.schema import Schema, TensorSpec
 from fedtrain.kernel import quantize
 from fedtrain.kernel.library import fastest
 
-INT8_BLOCKS = (64, 4096)
-"""Fewest and most values in a block of Int8; powers of two, so that blocks do not cross tiles."""
-
-TOPK_BLOCKS = (1024, 65536)
-"""Fewest and most values in a block of TopK; an index within a block has 16 bits."""
+_BFLOAT16, _INT8, _TOPK = CODECS["BFloat16"], CODECS["Int8"], CODECS["TopK"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,10 +90,10 @@ class BFloat16:
 
     @property
     def feedback(self) -> bool:
-        return False
+        return _BFLOAT16.feedback
 
     def parts(self, shape: tuple[int, ...]) -> tuple[Part, ...]:
-        return (Part("", "BF16", shape),)
+        return (Part("", _BFLOAT16.dtype, shape),)
 
     def encode(self, values: Array) -> tuple[Array, ...]:
         bits = np.ascontiguousarray(values, np.float32).view(np.uint32)
@@ -113,7 +117,7 @@ class Int8:
     scale 0.
     """
 
-    block: int = 256
+    block: int = _INT8.block
 
     @property
     def document(self) -> Mapping[str, Any]:
@@ -125,11 +129,11 @@ class Int8:
 
     @property
     def feedback(self) -> bool:
-        return True
+        return _INT8.feedback
 
     def parts(self, shape: tuple[int, ...]) -> tuple[Part, ...]:
         blocks = -(-math.prod(shape) // self.block)
-        return Part("", "I8", shape), Part(":scales", "F32", (blocks,))
+        return Part("", _INT8.dtype, shape), Part(":scales", _INT8.scale_dtype, (blocks,))
 
     def encode(self, values: Array) -> tuple[Array, ...]:
         rows = _to_blocks(np.asarray(values, np.float32), self.block)
@@ -167,7 +171,7 @@ class _Packed:
     """
 
     _quantizer: ClassVar[quantize.Quantizer]
-    _scale_dtype: ClassVar[str]
+    _info: ClassVar[CodecInfo]
     _scale_bounds: ClassVar[tuple[int, int]]
 
     @property
@@ -176,11 +180,13 @@ class _Packed:
 
     @property
     def feedback(self) -> bool:
-        return True
+        return self._info.feedback
 
     def parts(self, shape: tuple[int, ...]) -> tuple[Part, ...]:
         codes, scales = (self.part_range(part, 0, math.prod(shape))[1] for part in range(2))
-        return Part("", "U8", (codes,)), Part(":scales", self._scale_dtype, (scales,))
+        return Part("", self._info.dtype, (codes,)), Part(
+            ":scales", self._info.scale_dtype, (scales,)
+        )
 
     def part_range(self, part: int, start: int, stop: int) -> tuple[int, int]:
         each = self._quantizer.per_byte if part == 0 else quantize.BLOCK
@@ -188,7 +194,7 @@ class _Packed:
 
     def encode(self, values: Array) -> tuple[Array, ...]:
         codes, scales = fastest(self._quantizer).encode(np.ascontiguousarray(values, np.float32))
-        return codes, scales.view(numpy_dtype(self._scale_dtype))
+        return codes, scales.view(numpy_dtype(self._info.scale_dtype))
 
     def decode(self, parts: tuple[Array, ...], count: int) -> Array:
         codes, scales = parts[0], parts[1].view(np.uint16)
@@ -211,7 +217,7 @@ class Int4(_Packed):
     """
 
     _quantizer = quantize.INT4
-    _scale_dtype = "BF16"
+    _info = CODECS["Int4"]
     _scale_bounds = quantize.INT4_SCALES
 
     @property
@@ -229,7 +235,7 @@ class Int2(_Packed):
     """
 
     _quantizer = quantize.INT2
-    _scale_dtype = "I16"  # some safetensors readers lack U16
+    _info = CODECS["Int2"]
     _scale_bounds = quantize.INT2_SCALES
 
     @property
@@ -246,8 +252,8 @@ class TopK:
     (Stich et al. 2018).
     """
 
-    fraction: float = 0.01
-    block: int = 65536
+    fraction: float = TOPK_FRACTION
+    block: int = _TOPK.block
 
     @property
     def document(self) -> Mapping[str, Any]:
@@ -259,11 +265,11 @@ class TopK:
 
     @property
     def feedback(self) -> bool:
-        return True
+        return _TOPK.feedback
 
     def parts(self, shape: tuple[int, ...]) -> tuple[Part, ...]:
         kept = (self._kept(math.prod(shape)),)
-        return Part("", "F32", kept), Part(":indices", "I16", kept)
+        return Part("", _TOPK.dtype, kept), Part(":indices", TOPK_INDEX_DTYPE, kept)
 
     def encode(self, values: Array) -> tuple[Array, ...]:
         flat = np.ascontiguousarray(values, np.float32)
@@ -330,7 +336,7 @@ def create_codec(document: Mapping[str, Any] | None) -> Codec | None:
     if name == "BFloat16":
         made: Codec = BFloat16()
     elif name == "Int8":
-        block = _check_block(name, given.pop("block", 256), INT8_BLOCKS)
+        block = _check_block(name, given.pop("block", _INT8.block), INT8_BLOCK_BOUNDS)
         if block & (block - 1):
             raise ValueError(f"codec Int8: block {block} is not a power of two")
         made = Int8(block)
@@ -339,10 +345,11 @@ def create_codec(document: Mapping[str, Any] | None) -> Codec | None:
     elif name == "Int2":
         made = Int2()
     elif name == "TopK":
-        fraction = given.pop("fraction", 0.01)
+        fraction = given.pop("fraction", TOPK_FRACTION)
         if type(fraction) not in (int, float) or not 0 < fraction <= 1:
             raise ValueError(f"codec TopK: fraction {fraction!r} is not above 0 and at most 1")
-        made = TopK(float(fraction), _check_block(name, given.pop("block", 65536), TOPK_BLOCKS))
+        block = _check_block(name, given.pop("block", _TOPK.block), TOPK_BLOCK_BOUNDS)
+        made = TopK(float(fraction), block)
     else:
         raise ValueError(
             f"{name!r} is not a codec that this version of fedtrain knows; upgrade it, or use "

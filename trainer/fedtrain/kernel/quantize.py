@@ -15,9 +15,11 @@ from typing import Any, Protocol
 
 import numpy as np
 
+from fedtrain.contract import CODECS, PACKED_BLOCK
+
 Array = np.ndarray[Any, Any]
 
-BLOCK = 128
+BLOCK = PACKED_BLOCK
 
 INT4_SCALES = (0x0B80, 0x7E12)
 """The smallest and largest scale of Int4 other than 0: 2**-104, and a seventh of fp32's range."""
@@ -122,8 +124,8 @@ def decode_int2(codes: Array, scales: Array, count: int) -> Array:
     return rows.reshape(-1)[:count]
 
 
-INT4: Quantizer = _NumpyQuantizer("int4", 2, encode_int4, decode_int4)
-INT2: Quantizer = _NumpyQuantizer("int2", 4, encode_int2, decode_int2)
+INT4: Quantizer = _NumpyQuantizer("int4", CODECS["Int4"].per_element, encode_int4, decode_int4)
+INT2: Quantizer = _NumpyQuantizer("int2", CODECS["Int2"].per_element, encode_int2, decode_int2)
 ALL = (INT4, INT2)
 
 
