@@ -55,6 +55,10 @@ class ModelFiles:
         """Fill the contiguous array `out` with the tensor's elements, beginning at `start`."""
         self._file_of[name].read_into(name, start, out)
 
+    def evict(self, name: str, start: int, stop: int) -> None:
+        """Let the page cache drop a tensor's elements [start, stop)."""
+        self._file_of[name].evict(name, start, stop)
+
     def close(self) -> None:
         for file in self._files:
             file.close()

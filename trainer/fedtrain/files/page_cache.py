@@ -1,9 +1,9 @@
 """Advises Linux's page cache to read the next bytes early, and to drop bytes that nobody needs.
 
 The aggregator drops an update's bytes from the page cache after it has summed them, if they are on
-the disk, because nobody reads the update again. The published model stays cached, because all
-participants read it next. If a file system ignores the advice, reading and writing only takes
-longer.
+the disk, because nobody reads the update again. When it writes a patch, it drops the old model and
+state too. The published model stays cached, because all participants read it next. If a file system
+ignores the advice, reading and writing only takes longer.
 """
 
 import contextlib

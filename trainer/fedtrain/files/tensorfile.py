@@ -206,6 +206,14 @@ class TensorFile:
         if info.dtype == "BOOL" and out.size and int(out.view(np.uint8).max()) > 1:
             raise TensorFileError("NotBoolean", f"{name[:80]!a} holds bytes other than 0, 1")
 
+    def evict(self, name: str, start: int, stop: int) -> None:
+        """Let the page cache drop a tensor's elements [start, stop)."""
+        info = self.tensors[name]
+        item = numpy_dtype(info.dtype).itemsize
+        if stop > start:  # a length of 0 would mean the rest of the file
+            begin = self.data_begin + info.begin + start * item
+            page_cache.evict(self._fd, begin, (stop - start) * item)
+
     def close(self) -> None:
         if self._fd >= 0:
             os.close(self._fd)
@@ -298,6 +306,10 @@ class TensorWriter:
         item = numpy_dtype(info.dtype).itemsize
         begin = self._data_begin + info.begin + start * item
         page_cache.start_writeback(self._fd, begin, (stop - start) * item)
+
+    def flush(self) -> None:
+        """Flush what has been written so far. After an OSError, the file must be discarded."""
+        os.fsync(self._fd)
 
     def digest(self) -> str:
         """The digest of the whole file. Raises ValueError if a tile was never written."""

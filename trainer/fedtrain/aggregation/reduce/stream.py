@@ -133,12 +133,25 @@ class ReducePass(UnitPass):
             self.findings.add_hashes(
                 "state", tensor_name(slot, spec.name), unit.start, tiles.finish()
             )
+        if server.patch is not None:
+            self._evict_old_values(unit, slots)
         server.model_file.start_writeback(spec.name, unit.start, unit.stop)
         if server.state_file is not None:
             for slot in slots:
                 server.state_file.start_writeback(
                     tensor_name(slot, spec.name), unit.start, unit.stop
                 )
+
+    def _evict_old_values(self, unit: Unit, slots: Sequence[str]) -> None:
+        """Drop the unit's old model and state from the page cache, since sites fetch patches.
+
+        The next unit's writes reuse these pages, which is much faster than taking pages that have
+        long been free: a virtual machine must first get those back from its host.
+        """
+        spec = unit.tensor.spec
+        self._server.base.file.evict(spec.name, unit.start, unit.stop)
+        for slot in slots:
+            self._server.state.evict(slot, spec, unit.start, unit.stop)
 
     def _step_and_encode(
         self,

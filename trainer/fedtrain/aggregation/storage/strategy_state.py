@@ -68,3 +68,8 @@ class StrategyState:
             self._files.read_into(tensor_name(slot, spec.name), start, out)
         except TensorFileError as error:
             raise TryAgain("BaseUnreadable", f"{self._folder.name}: {error}") from error
+
+    def evict(self, slot: str, spec: TensorSpec, start: int, stop: int) -> None:
+        """Let the page cache drop elements [start, stop) of the state `slot` of a parameter."""
+        if self._files is not None:
+            self._files.evict(tensor_name(slot, spec.name), start, stop)

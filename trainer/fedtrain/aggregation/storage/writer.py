@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
+from fedtrain.aggregation.storage.early_flush import EarlyFlush
 from fedtrain.aggregation.storage.strategy_state import describe_state
 from fedtrain.contract import MODEL_FILE, PATCH_FILE, SERVER_FILE
 from fedtrain.files.codecs import Codec
@@ -53,6 +54,7 @@ class ModelWriter:
         self.patch = None
         if download is not None:  # a patch needs no digest, because that of its model proves it
             self.patch = create(PATCH_FILE, describe_patch(specs, download), None)
+        self._early_flush = opened.enter_context(EarlyFlush([w for w, _ in self._files.values()]))
 
     def hashes(self) -> dict[str, dict[str, str]]:
         """The hex hashes of all written tiles, by file ("model" or "server") and tensor name."""
@@ -68,6 +70,7 @@ class ModelWriter:
         The sizes are listed as in `PassReport.written`.
         Unlike the updates, they stay in the page cache, because the next round reads them first.
         """
+        self._early_flush.finish()
         for file, (writer, path) in self._files.items():
             writer.close()
             os.replace(path, path.with_name(shard_name(index, count, file)))
