@@ -15,6 +15,8 @@ from benchmarks.harness.coordinator import coordinating, until
 from benchmarks.harness.nginx import nginx
 from benchmarks.operated.process import processor
 from benchmarks.page import Row
+from fedoperator.runtime.run_directory import RunDir
+from fedoperator.sites.agent import storage
 from fedoperator.sites.agent.transport.chunk_sizing import MAX_CONCURRENT_CHUNKS
 from fedoperator.sites.chunks import MAX_CHUNK_BYTES
 from fedtrain.contract import MODEL_FILE, RECEIPT_FILE, UPDATE_FILE
@@ -47,10 +49,11 @@ def measure(folder: Path, nbytes: int) -> list[Row]:
         offer = coordinator.offer("large", coordinator.model(size=nbytes // 4))
         assert offer.task.model is not None
         model, output = agent.exchange / offer.task.model.path, agent.exchange / offer.task.output
-        down = _used(processes, lambda: _arrive(model, MODEL_FILE, nbytes, line))
+        downloads = storage.staging_folder(RunDir(agent.home / "out"), offer).parent
+        down = _used(processes, lambda: _arrive(model, downloads, MODEL_FILE, nbytes, line))
         watching.until((output / RECEIPT_FILE).exists, PATIENCE, "the script")
         before, arrived = line.passed, coordinator.root / offer.task.output
-        up = _used(processes, lambda: _arrive(arrived, UPDATE_FILE, nbytes, line))
+        up = _used(processes, lambda: _arrive(arrived, arrived.parent, UPDATE_FILE, nbytes, line))
         on_line = line.passed - before
         requests = list(logged(folder / "nginx/access.log"))
 
@@ -76,13 +79,15 @@ def _used(pids: Sequence[int], act: Callable[[], None]) -> list[float]:
     return [processor(pid) - first for pid, first in zip(pids, before, strict=True)]
 
 
-def _arrive(place: Path, file: str, nbytes: int, line: Line) -> None:
+def _arrive(place: Path, staging: Path, file: str, nbytes: int, line: Line) -> None:
     """Wait for the transfer of the folder `place`, and break all connections once during the
     transfer. file: name of the folder's large file, of `nbytes` bytes. During the transfer, the
-    file is in a temporary folder beside `place`."""
+    file is in a temporary folder in `staging`."""
 
     def is_nearly_there() -> bool:
-        return any(path.stat().st_size > 0.9 * nbytes for path in place.parent.glob(f".*/{file}"))
+        if place.exists():
+            raise RuntimeError(f"{file} arrived before the connections broke; use a larger model")
+        return any(path.stat().st_size > 0.9 * nbytes for path in staging.glob(f".*/{file}"))
 
     watching.until(is_nearly_there, PATIENCE, f"the way of {file}")
     line.cut()
