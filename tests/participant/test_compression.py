@@ -3,6 +3,7 @@ out to the next update.
 """
 
 import json
+import os
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -246,6 +247,57 @@ def test_an_outdated_residual_is_removed_before_the_next_is_written(
         list(federation.take_part(number, model=zeros(), by=way(number), codec=INT2))
         federation.accept(number, {"north": (number, 1)})
     assert max(counts) == 2
+
+
+@pytest.mark.parametrize("outdated", ["intact", "truncated", "backed up", "linked"])
+def test_an_outdated_residual_is_overwritten_only_if_that_is_safe(
+    federation: Any, tmp_path: Path, outdated: str
+) -> None:
+    federation.begin(zeros())
+    state, one = federation.scratch / "digits-0123-456/north/state", made(INT2)
+    left = np.zeros(3000, np.float32)
+
+    def send(number: int) -> None:
+        list(federation.take_part(number, model=zeros(), by=way(number), codec=INT2))
+        federation.accept(number, {"north": (number, 1)})
+        left[:] += way(number)
+        left[:] -= one.decode(one.encode(left), left.size)
+
+    send(1)
+    send(2)
+    old, backup = state / "1-1/residual.safetensors", tmp_path / "backup"
+    content = old.read_bytes()
+    if outdated == "truncated":
+        os.truncate(old, 1000)
+    elif outdated == "backed up":
+        backup.hardlink_to(old)
+    elif outdated == "linked":
+        old.symlink_to(old.rename(backup))
+    with old.open("rb") as opened:
+        send(3)
+        new = state / "3-1/residual.safetensors"
+        assert os.path.samestat(os.fstat(opened.fileno()), new.stat()) == (outdated == "intact")
+    with TensorFile.open(new) as file:
+        assert file.read("w").tobytes() == left.tobytes()
+    assert sorted(path.name for path in state.iterdir()) == ["2-1", "3-1"]
+    if outdated in ("backed up", "linked"):
+        assert backup.read_bytes() == content
+
+
+def test_an_attempt_that_fails_while_it_overwrites_keeps_the_accepted_residual(
+    federation: Any,
+) -> None:
+    federation.begin(zeros())
+    state = federation.scratch / "digits-0123-456/north/state"
+    for number in (1, 2):
+        list(federation.take_part(number, model=zeros(), by=way(number), codec=INT2))
+        federation.accept(number, {"north": (number, 1)})
+    accepted = (state / "2-1/residual.safetensors").read_bytes()
+    with pytest.raises(DataError):
+        list(federation.take_part(3, model=zeros(), by=np.inf, codec=INT2))
+    assert [path.name for path in state.iterdir()] == ["2-1"]
+    list(federation.take_part(3, attempt=2, model=zeros(), by=way(3), codec=INT2))
+    assert (state / "2-1/residual.safetensors").read_bytes() == accepted
 
 
 def test_residuals_that_were_damaged_are_not_taken_for_none(federation: Any) -> None:

@@ -133,6 +133,28 @@ class RoundState:
         Nobody reads the removed states again, because this round's global model already decides
         which earlier updates were accepted.
         """
+        for entry in self._list_outdated():
+            shutil.rmtree(entry, ignore_errors=True)
+
+    def recycle_residual(self, target: Path) -> None:
+        """Move a residual that `prune` would remove to `target`, if there is one. Raises OSError.
+
+        Overwriting it is much faster than freeing its blocks and pages and allocating new ones.
+        """
+        for entry in self._list_outdated():
+            # A process of an earlier round may still be writing to a temporary folder.
+            if not entry.name.startswith(".tmp-") and (entry / RESIDUAL_FILE).is_file():
+                # The old state must be gone for good before its bytes change, because a coordinator
+                # that is restored from a backup may name it again.
+                try:
+                    (entry / STATE_FILE).unlink(missing_ok=True)
+                    (entry / RESIDUAL_FILE).rename(target)
+                except (FileNotFoundError, PermissionError):
+                    continue  # another process has taken it, or it belongs to another user
+                publication.sync_folder(entry)
+                return
+
+    def _list_outdated(self) -> Iterator[Path]:
         if not self.folder.is_dir():
             return
         for entry in list(self.folder.iterdir()):
@@ -140,13 +162,14 @@ class RoundState:
             if named is None or int(named[1]) >= self.task.round:
                 continue
             if self.accepted != (int(named[1]), int(named[2])) or entry.name.startswith(".tmp-"):
-                shutil.rmtree(entry, ignore_errors=True)
+                yield entry
 
 
 class RoundStateWriter:
     """Saves one attempt's state; a context manager.
 
-    Call `write_residual` with the values that the codec left out of the update, then call `commit`.
+    Call `write_residual` with the values that the codec left out of the update, for every element
+    of every parameter, then call `commit`.
     """
 
     def __init__(
@@ -178,10 +201,12 @@ class RoundStateWriter:
                 if self._old_residual is not None:
                     opened.enter_context(self._old_residual)
                 self._check_shared_volume()
+                path = opened.enter_context(self._new).path / RESIDUAL_FILE
+                if self._ranks.world == 1:  # other nodes might have cached the file's old bytes
+                    self._round_state.recycle_residual(path)
                 if self._ranks.rank == 0:  # so that there are two residuals at most, not three
                     self._round_state.prune()
-                path = opened.enter_context(self._new).path / RESIDUAL_FILE
-                residual = SharedWriter(self._ranks, path, infos, algorithm=None)
+                residual = SharedWriter(self._ranks, path, infos, algorithm=None, overwrite=True)
                 self._new_residual = opened.enter_context(residual)
                 self._opened = opened.pop_all()
         return self

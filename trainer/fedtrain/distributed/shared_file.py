@@ -18,7 +18,7 @@ from fedtrain.distributed.collective import Ranks
 from fedtrain.distributed.sharded_digest import ContentMismatch, PieceHashes, joint_digest
 from fedtrain.errors import ContractError, TryAgain
 from fedtrain.files import page_cache, publication, tensorfile
-from fedtrain.files.layout import Array, TensorInfo, encode_header, numpy_dtype
+from fedtrain.files.layout import Array, TensorFileError, TensorInfo, encode_header, numpy_dtype
 from fedtrain.files.tensorfile import TensorFile, TensorWriter, bytes_of, split_pieces
 
 
@@ -55,9 +55,10 @@ class SharedWriter:
     """A new safetensors file at `path`; a context manager that closes it, and never removes it.
 
     The constructor and `digest` are collective. algorithm: algorithm of the file's digest, or None
-    for a file that needs no digest. lasting: whether the file must survive a power failure. Raises
-    OSError (ENOSPC) if there is not enough space, and ContractError if the ranks' models have
-    different tensors.
+    for a file that needs no digest. lasting: whether the file must survive a power failure.
+    overwrite: whether `path` may exist; a file with the same layout then keeps its blocks, and its
+    old values until they are written. Raises OSError (ENOSPC) if there is not enough space, and
+    ContractError if the ranks' models have different tensors.
     """
 
     def __init__(
@@ -69,6 +70,7 @@ class SharedWriter:
         algorithm: str | None = "sha256",
         *,
         lasting: bool = True,
+        overwrite: bool = False,
     ) -> None:
         self._ranks = ranks
         # With NFS, ranks on other nodes see a rank's data only after the rank has flushed the file.
@@ -82,7 +84,9 @@ class SharedWriter:
         self._unflushed = 0
         self.size = self._data_begin + max((info.end for info in tensors), default=0)
         _check_same_headers(ranks.gather(hashlib.sha256(header).digest()))
-        if ranks.rank == 0:
+        if ranks.rank == 0 and not (overwrite and _is_reusable(path, header, self.size)):
+            if overwrite:
+                path.unlink(missing_ok=True)
             TensorWriter(path, tensors, metadata, algorithm=None).close()
         ranks.gather(None)
         # Open the file only for writing. An NFS client that may also read would load the page
@@ -145,6 +149,19 @@ class SharedWriter:
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         self.close(flush=kind is None)
+
+
+def _is_reusable(path: Path, header: bytes, size: int) -> bool:
+    """Whether `path` is a writable file of this layout, with no other name, such as a backup's."""
+    try:
+        fd = tensorfile.open_regular(path)
+    except TensorFileError:
+        return False
+    try:
+        fits = os.fstat(fd).st_size == size and os.pread(fd, len(header), 0) == header
+        return fits and os.access(path, os.W_OK)
+    finally:
+        os.close(fd)
 
 
 def _check_same_headers(headers: list[bytes]) -> None:
