@@ -125,6 +125,20 @@ def test_a_fault_costs_one_download(site: Site, fault: str) -> None:
     assert WHOLE < site.relay.passed < WHOLE + task.patches["global/0/1"] + 10_000
 
 
+def test_a_patched_model_is_fetched_again_after_a_power_failure(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    task = site.offer()
+    assert site.patch(task) == ""
+    assert storage.has_model(site.folder, task.offer)
+    os.truncate(storage.model_folder(site.folder, task.offer) / "model.safetensors", 0)
+    monkeypatch.setattr(storage, "_unflushed_marker", lambda: ".unflushed-next-boot")
+    assert not storage.has_model(site.folder, task.offer)
+    assert site.patch(task) == ""
+    assert storage.has_model(site.folder, task.offer)
+    assert_has_digest(site.folder, task.offer)
+
+
 def test_the_smaller_download_is_chosen(site: Site) -> None:
     task = site.offer(2)
     whole = sum(task.files.values())

@@ -345,16 +345,17 @@ class TensorWriter:
             tile.update(piece)
         return tile.digest()
 
-    def close(self) -> None:
-        """Flush the file to the disk and close it."""
+    def close(self, *, flush: bool = True) -> None:
+        """Close the file, by default after flushing it to the disk."""
         if self._fd >= 0:
             try:
-                os.fsync(self._fd)
+                if flush:
+                    os.fsync(self._fd)
             except OSError:
                 self._discard()
                 raise
-            os.close(self._fd)
-            self._fd = -1
+            fd, self._fd = self._fd, -1
+            os.close(fd)  # NFS may report a failed write only here
 
     def _discard(self) -> None:
         os.close(self._fd)

@@ -32,7 +32,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
             _print_line("NEW_FOLDER is the old model's folder; choose another")
             return 2
         threads = min(os.cpu_count() or 1, MAX_THREADS)
-        rebuild_model(options.old, new, patches, options.digest, threads)
+        rebuild_model(
+            options.old, new, patches, options.digest, threads, flush=not options.no_flush
+        )
     except PatchError as error:
         _print_line(f"{error.summary}: {error}")
         return error.exit
@@ -50,6 +52,9 @@ def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument("--digest", required=True, help="digest of the new model's tensors")
     parser.add_argument(
         "--base-fd", type=int, metavar="N", help="open folder to which OLD_MODEL is relative"
+    )
+    parser.add_argument(
+        "--no-flush", action="store_true", help="do not wait until the tensors are on the disk"
     )
     return parser.parse_args(arguments)
 

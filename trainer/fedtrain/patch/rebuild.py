@@ -38,12 +38,19 @@ PIECE = 256 * 1024
 
 
 def rebuild_model(
-    old: Path, new: Path, folders: Sequence[Path], digest: str, threads: int = 1
+    old: Path,
+    new: Path,
+    folders: Sequence[Path],
+    digest: str,
+    threads: int = 1,
+    *,
+    flush: bool = True,
 ) -> None:
     """Write the model whose tensors have `digest` into `new`, which holds its manifest.
 
     `folders` are the patches, oldest first, and `old` is only read. The model is always written as
-    one file, and gets its name last, once it is verified and flushed. Raises BadPatch,
+    one file, and gets its name last, once it is verified and flushed. Without `flush`, the tensors
+    may not survive a power failure, although the folder's entries do. Raises BadPatch,
     DamagedModel, or OSError if a disk fails.
     """
     patches = [read_descriptor(folder) for folder in folders]
@@ -67,10 +74,11 @@ def rebuild_model(
             leftover.unlink(missing_ok=True)
         algorithm = algorithm_of(digest)
         with TensorWriter(staged, schema.layout(), {"format": "pt"}, 0o666, algorithm) as writer:
-            _Patcher(old, model, readers, writer).run(schema, threads)
+            _Patcher(old, model, readers, writer, flush).run(schema, threads)
             if (found := writer.digest()) != digest:
                 _check_old_model(old, model, patches[0].base)
                 raise BadPatch(f"the patched model has the digest {found}, not {digest}")
+            writer.close(flush=flush)
     _write_texts(new, texts)
     os.rename(staged, new / MODEL_FILE)
     publication.sync_folder(new)
@@ -84,6 +92,7 @@ class _Patcher:
     model: ModelFiles
     patches: Sequence[PatchReader]
     writer: TensorWriter
+    flushes: bool
 
     def run(self, schema: Schema, threads: int) -> None:
         pool = ThreadPoolExecutor(threads, "patch")
@@ -113,7 +122,8 @@ class _Patcher:
                 for patch in self.patches if spec.kind == "parameter" else ():
                     patch.add_step(spec, at, values)
             self.writer.write(spec.name, at, values)
-        self.writer.start_writeback(spec.name, start, stop)
+        if self.flushes:
+            self.writer.start_writeback(spec.name, start, stop)
 
 
 def _check_chain(patches: Sequence[Patch], digest: str) -> None:

@@ -5,9 +5,11 @@ exchange volume, and `sent/<offer id>` the state of an upload. Scripts can write
 `exchange`, so all access to it goes through `nofollow`.
 """
 
+import functools
 import json
 import os
 import time
+import uuid
 from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
 
@@ -28,6 +30,8 @@ DAMAGED_MODEL_REASONS = frozenset(
 
 _STAGING = ".downloads"
 _PATCHING_PREFIX = ".patches-"
+_UNFLUSHED_PREFIX = ".unflushed-"
+_BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 _MANIFEST_LIMIT = 2**25
 
 
@@ -119,8 +123,29 @@ def has_model(folder: RunDir, offer: Offer) -> bool:
         return True
     if offer.task.role is Role.OPEN:
         return bool(nofollow.list_folder(folder.exchange, path))
+    if _may_be_lost(folder, path):
+        return False
     # Only the first part counts: the second covers the strategy's state, which few sites get.
     return read_digest(folder, path) == contract.split_digest(offer.task.model.digest)[0]
+
+
+def mark_unflushed(model: Path) -> None:
+    """Note that a model's tensors may be only in memory, so that it counts only until a reboot."""
+    (model / _unflushed_marker()).touch()
+
+
+def _may_be_lost(folder: RunDir, model: Path) -> bool:
+    """Whether a model was left unflushed before the last boot, or on another machine."""
+    names = {path.name for path in nofollow.list_folder(folder.exchange, model)}
+    return any(name.startswith(_UNFLUSHED_PREFIX) for name in names - {_unflushed_marker()})
+
+
+@functools.cache
+def _unflushed_marker() -> str:
+    try:
+        return _UNFLUSHED_PREFIX + _BOOT_ID.read_text().strip()
+    except OSError:  # then any restart of the agent may have been a reboot
+        return _UNFLUSHED_PREFIX + uuid.uuid4().hex
 
 
 def replace_model(folder: RunDir, offer: Offer, verified: Path) -> None:

@@ -82,8 +82,7 @@ def patch_model(client: GatewayClient, folder: RunDir, plan: PatchPlan) -> str:
     try:
         patches = _fetch_list(client, plan)
         _check_base(folder, plan, patches[0])
-        rebuilt = _fetch_patches(client, folder, plan, patches)
-        _apply_patches(client, folder, plan, patches, rebuilt)
+        rebuilt = _rebuild_model(client, folder, plan, patches)
     except (PatchFailed, GatewayRejected, OSError) as error:
         if isinstance(error, GatewayRejected) and error.status == HTTPStatus.GONE:
             raise  # another task may need the same model, and resumes the download
@@ -194,18 +193,28 @@ def _has_descriptor(path: Path, descriptor: bytes | None) -> bool:
         return False
 
 
-def _apply_patches(
-    client: GatewayClient, folder: RunDir, plan: PatchPlan, patches: Sequence[Patch], rebuilt: Path
-) -> None:
-    """Write the offer's model into `rebuilt`; `fedtrain.patch` also checks its digest."""
+def _rebuild_model(
+    client: GatewayClient, folder: RunDir, plan: PatchPlan, patches: Sequence[Patch]
+) -> Path:
+    """Fetch and apply the patches, and return the folder of the new model, whose digest
+    `fedtrain.patch` has checked.
+
+    Nobody waits for the model to reach the disk, because it can be fetched again after a power
+    failure. `fedtrain.patch` does flush the folder, and with it the mark that says so.
+    """
     offer, work = plan.offer, storage.patching_folder(folder, plan.offer)
     assert offer.task.model is not None
     digest, _ = contract.split_digest(offer.task.model.digest)
     base = storage.training_folder(folder, offer) / plan.base
-    with nofollow.open_folder(folder.exchange, base) as descriptor:
+    with (
+        nofollow.open_folder(folder.exchange, base) as descriptor,
+        programs.preload_module(client, "fedtrain.patch.__main__", [descriptor]) as apply,
+    ):
+        rebuilt = _fetch_patches(client, folder, plan, patches)
+        storage.mark_unflushed(rebuilt)
         paths = [rebuilt, *(work / str(patch.round) for patch in patches)]
-        arguments = [".", *(str(path.absolute()) for path in paths), f"--digest={digest}"]
-        arguments.append(f"--base-fd={descriptor}")
-        code, line = programs.run_module(client, "fedtrain.patch", arguments, [descriptor])
+        options = [f"--digest={digest}", f"--base-fd={descriptor}", "--no-flush"]
+        code, line = apply([".", *(str(path.absolute()) for path in paths), *options])
     if code != PatchExit.OK:
         raise PatchFailed(line or f"fedtrain.patch ended with {code}")
+    return rebuilt

@@ -20,30 +20,21 @@ if text := sys.stdin.read():
 
 
 @contextlib.contextmanager
-def preload_module(client: GatewayClient, module: str) -> Iterator[Run]:
+def preload_module(
+    client: GatewayClient, module: str, pass_fds: Sequence[int] = ()
+) -> Iterator[Run]:
     """Start a process that imports a module while a download is still running, and yield a function
     that calls the module's `main` there, once. The process ends with the block, or with the agent.
 
     The function raises RequestCancelled if the client is stopped in the meantime.
     """
-    with _start_python(["-c", _WAIT_FOR_ARGUMENTS, module]) as process:
+    with _start_python(["-c", _WAIT_FOR_ARGUMENTS, module], pass_fds) as process:
         yield lambda arguments: _wait(client, process, json.dumps(arguments).encode())
-
-
-def run_module(
-    client: GatewayClient, module: str, arguments: Sequence[str], pass_fds: Sequence[int] = ()
-) -> tuple[int, str]:
-    """Run `python -m MODULE`, and return its exit code and the last line of its output.
-
-    Kills the process and raises RequestCancelled if the client is stopped in the meantime.
-    """
-    with _start_python(["-m", module, *arguments], pass_fds) as process:
-        return _wait(client, process, b"")
 
 
 @contextlib.contextmanager
 def _start_python(
-    arguments: Sequence[str], pass_fds: Sequence[int] = ()
+    arguments: Sequence[str], pass_fds: Sequence[int]
 ) -> Iterator[subprocess.Popen[bytes]]:
     process = subprocess.Popen(
         [sys.executable, "-P", *arguments],
