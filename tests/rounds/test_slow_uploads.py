@@ -7,11 +7,20 @@ import pytest
 
 from fedoperator.resources import job_status, remote_job_status
 from fedoperator.resources.site_protocol import Progress
+from fedoperator.rounds.observed import Failure
 from tests.support.rounds.simulator import SimulatedCluster, a_cluster
 
 UPLOADING = Progress(state="Ready", reason="Uploading", message="uploaded 40% of 26 MiB")
 FAILING = Progress(reason="UploadFailing", message="the upload keeps failing")
 DOWNLOADING = Progress(reason="Downloading", message="downloaded 40% of 26 MiB")
+TRAINING = Progress(state="Ready")
+AWAY = TRAINING.with_hold("SiteAway", "north is silent")
+INTERRUPTED = [
+    FAILING,
+    AWAY,
+    UPLOADING.with_hold("SiteAway", "north is silent"),
+    UPLOADING.with_hold("ExchangeFull", "no space left"),
+]
 
 
 def report(cluster: SimulatedCluster, name: str, progress: Progress) -> None:
@@ -67,9 +76,9 @@ def test_an_upload_continues_while_another_participant_still_has_time():
     assert north_after(cluster, 2).state == "Late"
 
 
-@pytest.mark.parametrize("quorum", [{"minimum": 2}, {"minimum": 3, "onMiss": "Fail"}])
-def test_a_site_cannot_hold_up_a_round_forever_that_has_another_way_out(quorum):
-    cluster = with_north_uploading(**quorum)
+@pytest.mark.parametrize("progress", [UPLOADING, FAILING])
+def test_a_site_cannot_hold_up_a_round_forever_that_should_fail(progress):
+    cluster = with_north_uploading(progress, minimum=3, onMiss="Fail")
     assert north_after(cluster, 99).state == "Running"
     wake_at = cluster.reconcile().wake_at
     assert wake_at is not None
@@ -77,19 +86,70 @@ def test_a_site_cannot_hold_up_a_round_forever_that_has_another_way_out(quorum):
     assert wake_at <= cluster.now
 
 
-@pytest.mark.parametrize(("last", "state"), [(UPLOADING, "Running"), (Progress(), "Late")])
-def test_an_outage_costs_no_finished_update_that_the_round_needs(last, state):
-    cluster = with_north_uploading(last.with_hold("SiteAway", "north is silent"), minimum=3)
-    assert (north := north_after(cluster, 11)).attempt == 1
-    assert north.state == state
+@pytest.mark.parametrize("minimum", [2, 3])
+@pytest.mark.parametrize("progress", [UPLOADING, *INTERRUPTED])
+def test_a_fault_of_the_line_costs_no_update_that_the_quorum_needs(progress, minimum):
+    cluster = with_north_uploading(progress, minimum=minimum)
+    for minutes in (11, 1000):
+        north = north_after(cluster, minutes)
+        assert (north.state, north.attempt) == ("Running", 1)
+    report(cluster, "north", TRAINING)  # the gateway hears of the site before it hears of an upload
+    cluster.succeed(cluster.task("north"))
+    north = north_after(cluster, 1)
+    assert (north.state, north.attempt) == ("Reported", 1)
 
 
-def test_a_failing_upload_is_kept_only_if_the_round_needs_everybody():
-    assert north_after(with_north_uploading(FAILING, minimum=2), 11).state == "Late"
-    cluster = with_north_uploading(FAILING, minimum=3)
+@pytest.mark.parametrize("progress", INTERRUPTED)
+def test_an_interrupted_site_is_late_once_the_round_has_its_quorum(progress):
+    cluster = with_north_uploading(progress, minimum=2)
     assert north_after(cluster, 11).state == "Running"
+    cluster.succeed(cluster.task("east"))
+    assert north_after(cluster, 0).state == "Late"
+
+
+def test_a_site_that_returns_without_an_update_gets_one_more_deadline():
+    cluster = with_north_uploading(AWAY, minimum=3)
+    north_after(cluster, 50)
+    report(cluster, "north", TRAINING)
+    assert north_after(cluster, 9).state == "Running"
+    assert north_after(cluster, 2).state == "Late"
+
+
+@pytest.mark.parametrize(("progress", "patience"), [(FAILING, 10), (AWAY, 10), (UPLOADING, 100)])
+def test_a_round_invites_others_while_it_waits_for_a_stalled_upload(progress, patience):
+    cluster = with_north_uploading(progress, minimum=2)
+    cluster.mark_ready(cluster.task("east"))
+    north_after(cluster.settle(), 0)
+    cluster.fail(cluster.task("east"), Failure.DATA)
+    cluster.settle()
+    north_after(cluster, patience - 1)
+    assert cluster.participant("east", 1).state == "Failed"
+    north_after(cluster, 1)
+    north = north_after(cluster, 1)
+    assert (north.state, north.attempt) == ("Running", 1)
+    east = cluster.participant("east", 1)
+    assert (east.state, east.attempt) == ("Invited", 2)
+
+
+def test_a_failing_upload_blocks_a_round_that_needs_it():
+    cluster = with_north_uploading(FAILING, minimum=3)
+    north_after(cluster, 11)
     status = cluster.training.status
     assert (status.phase, status.reason) == ("Blocked", "UploadFailing")
+
+
+@pytest.mark.parametrize(
+    ("compression", "remedy"),
+    [(None, "spec.compression.download"), ({"download": "Int4"}, "spec.keep.last")],
+)
+def test_a_late_download_names_what_lets_it_continue(compression, remedy):
+    quorum = {"minimum": 1, "deadline": "10m"}
+    cluster = a_cluster(participants=2, quorum=quorum, compression=compression).in_round(1)
+    cluster.succeed(cluster.task("south"))
+    report(cluster.settle(), "north", DOWNLOADING)
+    north = north_after(cluster, 11)
+    assert north.state == "Late"
+    assert remedy in north.message
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,8 @@ do so. No deadline runs while the training is suspended, and tasks that have not
 late while a participant's folder or the hub is missing.
 
 A site that is still uploading at its deadline gets an extension while the round has to wait anyway,
-because another attempt would only train again and then meet the same line.
+because another attempt would only train again and then meet the same line. Until the quorum is
+met, a round that retries also keeps a task whose site went silent, whose update may be finished.
 """
 
 from datetime import datetime, timedelta
@@ -15,7 +16,7 @@ from fedoperator.api.base import parse_duration
 from fedoperator.api.round import RoundStatus, TaskStatus, any_open
 from fedoperator.api.training import Quorum
 from fedoperator.rounds.context import Context
-from fedoperator.rounds.observed import DOWNLOADING, UPLOAD_FAILING, UPLOADING, Failure
+from fedoperator.rounds.observed import DOWNLOADING, SITE_AWAY, UPLOAD_FAILING, UPLOADING, Failure
 from fedtrain.contract import Role
 
 OPENING_TIMEOUT = timedelta(minutes=30)
@@ -25,10 +26,12 @@ UPLOAD_OVERDUE = "UploadOverdue"
 """Reason of a task whose upload continues after its deadline."""
 
 MAX_DEADLINES = 10
-"""How many deadlines a task with an extension may take in all, if the round could do without it.
-Otherwise a site could hold up the round forever by claiming to upload."""
+"""How many deadlines a task with an extension may take in all, before the round goes on, fails or
+invites others. Otherwise a site could hold up the round forever by claiming to upload."""
 
 _MOVING = (UPLOADING, UPLOAD_OVERDUE)
+_FAILING = (UPLOAD_FAILING, "ExchangeFull", "ExchangeFailed")
+_INTERRUPTED = (*_FAILING, SITE_AWAY)
 _LONGEST = timedelta(days=36500)  # keeps the sum of many deadlines within the range of datetime
 
 
@@ -54,9 +57,11 @@ def due_at(role: Role, task: TaskStatus, status: RoundStatus, quorum: Quorum) ->
 
 
 def extension_ends_at(role: Role, task: TaskStatus, quorum: Quorum) -> datetime | None:
-    """Until when the upload of a task may continue, or None if no such upload is moving."""
+    """Until when the upload of a task may continue, or None if it gets no extension. A key
+    holder's upload must be moving, because the round can ask another key holder."""
     limit = _time_limit(role, quorum)
-    if limit is None or task.started_at is None or task.reason not in _MOVING:
+    reasons = (*_MOVING, *_FAILING) if role is Role.TRAIN else _MOVING
+    if limit is None or task.started_at is None or task.reason not in reasons:
         return None
     return task.started_at + min(limit, _LONGEST) * MAX_DEADLINES
 
@@ -80,7 +85,7 @@ def enforce(context: Context, status: RoundStatus) -> RoundStatus:
         if not is_overdue(role, task):
             return task
         is_awaited = role is Role.OPEN or (role is Role.TRAIN and must_wait)
-        if is_awaited and _has_extension(context, role, task):
+        if is_awaited and _has_extension(context, role, task, clocked):
             return _mark_overdue(task)
         return _mark_late(context, role, task)
 
@@ -93,13 +98,47 @@ def enforce(context: Context, status: RoundStatus) -> RoundStatus:
     return _update_clocks(context, clocked.map_tasks(in_time))
 
 
-def _has_extension(context: Context, role: Role, task: TaskStatus) -> bool:
+def list_stalled(context: Context, status: RoundStatus) -> set[str]:
+    """The participants whose overdue update the round still accepts, but no longer counts on."""
+
+    def is_stalled(task: TaskStatus) -> bool:
+        if task.reason in _INTERRUPTED:
+            at = due_at(Role.TRAIN, task, status, quorum)
+        else:
+            at = extension_ends_at(Role.TRAIN, task, quorum)
+        return task.state == "Running" and at is not None and context.now >= at
+
+    quorum = context.spec.quorum
+    if not _would_retry(Role.TRAIN, status, quorum):
+        return set()
+    return {task.name for task in status.participants if is_stalled(task)}
+
+
+def restart_after_outage(
+    context: Context, status: RoundStatus, role: Role, before: TaskStatus, task: TaskStatus
+) -> TaskStatus:
+    """Give a new deadline to an overdue task whose site is back. The gateway hears from a site
+    before the site reports its upload, and the task would be late in between."""
+    quorum = context.spec.quorum
+    was_spared = before.reason in (*_MOVING, *_INTERRUPTED)
+    is_back = was_spared and task.state == "Running" and not task.reason
+    if not is_back or not _would_retry(role, status, quorum):
+        return task
+    at = due_at(role, task, status, quorum)
+    return task.replace(started_at=context.now) if at is not None and context.now >= at else task
+
+
+def _would_retry(role: Role, status: RoundStatus, quorum: Quorum) -> bool:
+    """Whether the round lacks its quorum, and may have to invite a late participant again."""
+    return role is Role.TRAIN and status.quorum_at is None and quorum.on_miss == "Retry"
+
+
+def _has_extension(context: Context, role: Role, task: TaskStatus, status: RoundStatus) -> bool:
     """Whether an overdue task may continue to upload, given that its round has to wait."""
-    spec = context.spec
-    needs_everybody = spec.quorum.minimum >= len(spec.participants)
-    if role is Role.TRAIN and needs_everybody and spec.quorum.on_miss == "Retry":
-        return task.state == "Running" and task.reason in (*_MOVING, UPLOAD_FAILING)
-    ends_at = extension_ends_at(role, task, spec.quorum)
+    quorum = context.spec.quorum
+    if _would_retry(role, status, quorum):
+        return task.state == "Running" and task.reason in (*_MOVING, *_INTERRUPTED)
+    ends_at = extension_ends_at(role, task, quorum)
     return ends_at is not None and context.now < ends_at
 
 
@@ -146,6 +185,10 @@ def _mark_late(context: Context, role: Role, task: TaskStatus) -> TaskStatus:
         spec = context.spec
         if task.reason in _MOVING and spec.compression is None and not spec.key_holders:
             text += ", or set spec.compression"
+        elif task.reason == DOWNLOADING and spec.download_codec is not None:
+            text += " or spec.keep.last, since a download resumes only while its model is kept"
+        elif task.reason == DOWNLOADING:
+            text += ", since a download starts over in each round without spec.compression.download"
     elif task.reason:
         text += f": {task.reason}: {task.message}"
     # A late task that waits for its next attempt keeps the failure class of its last attempt.

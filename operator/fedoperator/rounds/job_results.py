@@ -11,7 +11,7 @@ from dataclasses import replace
 from fedoperator.api.base import GlobalModel
 from fedoperator.api.round import FederatedRound, RoundStatus, TaskStatus
 from fedoperator.api.training import Training, TrainingSpec
-from fedoperator.rounds import privacy_budget, result_parsing, retry, secagg
+from fedoperator.rounds import deadline, privacy_budget, result_parsing, retry, secagg
 from fedoperator.rounds.context import Context
 from fedoperator.rounds.observed import (
     RESULT_LOST,
@@ -29,8 +29,13 @@ from fedtrain.contract import Role
 
 def collect(context: Context, rnd: FederatedRound) -> FederatedRound:
     """Update a round's tasks from the state and the result of their Jobs."""
+
+    def update(role: Role, task: TaskStatus) -> TaskStatus:
+        updated = _update_task(context, role, number, task)
+        return deadline.restart_after_outage(context, rnd.status, role, task, updated)
+
     number = rnd.spec.round
-    status = rnd.status.map_tasks(lambda role, a: _update_task(context, role, number, a))
+    status = rnd.status.map_tasks(update)
     if status.phase == "Gathering":
         status = secagg.apply_gathering(context, number, status)
     elif status.phase == "Opening":

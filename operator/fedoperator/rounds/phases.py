@@ -162,8 +162,10 @@ def _advance_training(context: Context, rnd: FederatedRound) -> RoundStatus:
         return privacy_budget.give_up_round(rnd.status)
     status = deadline.enforce(context, rnd.status)
     state = quorum.check(status.participants, spec.quorum)
-    if state is QuorumState.MISSED:
-        return quorum_retry.invite_more(context, rnd.replace(status=status))
+    stalled = deadline.list_stalled(context, status)
+    reliable = [p for p in status.participants if p.name not in stalled]
+    if quorum.check(reliable, spec.quorum) is QuorumState.MISSED:
+        return quorum_retry.invite_more(context, rnd.replace(status=status), stalled)
     status = status.replace(not_before=None)
     if state is not QuorumState.CLOSED or spec.suspend:
         return status

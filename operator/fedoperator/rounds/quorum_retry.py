@@ -1,21 +1,21 @@
 """Invites participants again if a round can no longer reach its quorum."""
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 
 from fedoperator.api.round import FederatedRound, RoundStatus, TaskStatus
 from fedoperator.rounds import privacy_budget, quarantine, quorum, retry, selection
 from fedoperator.rounds.context import Context
 
 
-def invite_more(context: Context, rnd: FederatedRound) -> RoundStatus:
+def invite_more(context: Context, rnd: FederatedRound, stalled: Container[str]) -> RoundStatus:
     """After a back-off, invite the failed participants again, plus as many new ones as the quorum
     lacks. So a round can succeed without a participant whose data is broken. Updates that were
-    already reported still count."""
+    already reported still count, and the `stalled` participants may still deliver theirs."""
     spec, status = context.spec, rnd.status
     spent = privacy_budget.list_spent(spec, rnd)
     again = {p.name for p in status.participants if p.is_lost and spec.participant(p.name)}
     again -= {*spent}
-    others = _pick_replacements(context, rnd, spent)
+    others = _pick_replacements(context, rnd, spent, stalled)
     broken = quorum.find_fatal_failure(status.participants, spec.participants)
     if spec.suspend or broken or quorum.ends_training(status.participants, spec.quorum):
         return status
@@ -30,12 +30,14 @@ def invite_more(context: Context, rnd: FederatedRound) -> RoundStatus:
     return status.replace(not_before=None, participants=[*old, *new])
 
 
-def _pick_replacements(context: Context, rnd: FederatedRound, spent: Sequence[str]) -> list[str]:
+def _pick_replacements(
+    context: Context, rnd: FederatedRound, spent: Sequence[str], stalled: Container[str]
+) -> list[str]:
     """As many uninvited participants as the quorum lacks, with quarantined ones last."""
     spec, number, invited = context.spec, rnd.spec.round, rnd.status.participants
     excluded = {p.name for p in invited} | {*spent}
     names = [p.name for p in spec.participants if p.name not in excluded]
-    possible = sum(p.is_open or p.state == "Reported" for p in invited)
+    possible = sum(p.is_open or p.state == "Reported" for p in invited if p.name not in stalled)
     ranked = selection.shuffle(names, spec.selection, number)
     ranked = quarantine.sort_quarantined_last(ranked, rnd.spec.quarantined, number)
     return ranked[: max(0, spec.quorum.minimum - possible)]
