@@ -42,6 +42,17 @@ def test_only_one_chunk_at_a_time_tries_a_new_size() -> None:
     assert sizer.choose_size(LEFT, [MIB, 2 * MIB], 9) == MIB
 
 
+def test_chunks_shrink_towards_the_end_so_that_no_slow_connection_finishes_alone() -> None:
+    sizer = UploadSizer()
+    settle(sizer, 1e6)
+    left, sizes = 26 * MIB, []
+    while left > 0:
+        sizes.append(sizer.choose_size(left, [], len(sizes)))
+        left -= sizes[-1]
+    assert max(sizes[-sizer.concurrency :]) <= MIB // 4
+    assert len(sizes) < 6 * sizer.concurrency
+
+
 def test_a_size_halves_after_a_failure_and_recovers_slowly() -> None:
     sizer = Sizer(32 * MIB, 256 * MIB)
     sizer.record_failure(100)

@@ -17,6 +17,9 @@ MIN_CHUNK_BYTES = 64 * 1024
 INITIAL_CHUNK_BYTES = _MIB
 """Size of a chunk until a larger one has arrived; an nginx with default settings accepts it."""
 
+FINAL_CHUNK_BYTES = 256 * 1024
+"""Size to which chunks shrink towards the end of an upload."""
+
 INITIAL_RANGE_BYTES = 32 * _MIB
 """Size of a download's first range. It can be generous, because a broken range is not lost."""
 
@@ -78,8 +81,10 @@ class UploadSizer(Sizer):
         the sizes `in_flight` on their way."""
         is_probing = any(size > self.accepted for size in in_flight)
         size = min(self.size, self.accepted if is_probing else 2 * self.accepted)
-        share = (left - sum(in_flight)) // self.concurrency
-        size = min(size, max(2 * _MIB, share))  # keeps all connections busy until the end
+        # TCP gives some connections a fraction of the others' speed. With half a fair share each,
+        # the fast ones take over the rest, and no slow one is left to finish a large chunk alone.
+        share = (left - sum(in_flight)) // (2 * self.concurrency)
+        size = min(size, max(FINAL_CHUNK_BYTES, share))
         if index < 3 and left > size:
             # Equal chunks would end together, and the line would be idle for a round trip.
             size = size * (index + 1) // 4
