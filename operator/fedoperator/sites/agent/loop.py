@@ -7,7 +7,7 @@ client's threads. All state is in files or Kubernetes objects, so a restarted ag
 import functools
 import json
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from concurrent.futures import Future
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
@@ -23,7 +23,13 @@ from fedoperator.resources.site_protocol import Offer, Progress
 from fedoperator.rounds.observed import Problem, WorkloadStatus
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.runtime.signals import Signals
-from fedoperator.sites.agent import nofollow, offer_list, privacy_ledgers, storage
+from fedoperator.sites.agent import (
+    nofollow,
+    offer_list,
+    privacy_ledgers,
+    storage,
+    unfinished_downloads,
+)
 from fedoperator.sites.agent.consent.base import ConsentDecision, ConsentStore
 from fedoperator.sites.agent.offer_list import OfferedTask
 from fedoperator.sites.agent.outgoing_files import Output
@@ -32,7 +38,7 @@ from fedoperator.sites.agent.runner.base import Runner
 from fedoperator.sites.agent.status_lines import format_status, format_title
 from fedoperator.sites.agent.steps import UPLOADED, Action, TaskState, next_step
 from fedoperator.sites.agent.terminal import Terminal
-from fedoperator.sites.agent.transport import base_models, patches, transfers
+from fedoperator.sites.agent.transport import base_models, catch_up, patches, transfers
 from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.agent.transport.errors import (
     GatewayAway,
@@ -73,6 +79,8 @@ class Agent:
         tasks: That list. Until it arrives, the agent only stops tasks that have lost their consent.
         reported: The last progress that the gateway has confirmed.
         problems: Why a transfer failed or a Job was rejected.
+        setbacks: Why the download of an earlier model was given up.
+        finishing: The name of the earlier model that a task last began to finish.
         duplicate_error: The gateway's message that the site has another agent, if it does.
         fetched: The tasks for which this process has downloaded a model or an update set.
         resident: The uids of the trainings whose scripts may stay running between tasks.
@@ -92,6 +100,8 @@ class Agent:
     tasks: dict[str, OfferedTask] | None = None
     reported: dict[str, Progress] = field(default_factory=dict)
     problems: dict[str, Problem] = field(default_factory=dict)
+    setbacks: dict[str, str] = field(default_factory=dict)
+    finishing: dict[str, str] = field(default_factory=dict)
     duplicate_error: str = ""
     fetched: set[str] = field(default_factory=set)
     resident: frozenset[str] = frozenset()
@@ -168,10 +178,13 @@ class Agent:
             )
         offers = [task.offer for task in self.tasks.values() if task.offer]
         self.transfers.cancel_withdrawn(self.tasks)
-        storage.remove_unneeded(self.folder, offers)
+        resumable = unfinished_downloads.list_resumable(self.folder)
+        storage.remove_unneeded(self.folder, offers, resumable)
         base_models.remove_abandoned(self.folder, offers)
         self.reported = {name: last for name, last in self.reported.items() if name in self.tasks}
         self.problems = {name: why for name, why in self.problems.items() if name in self.tasks}
+        self.setbacks = {name: why for name, why in self.setbacks.items() if name in self.tasks}
+        self.finishing = {name: one for name, one in self.finishing.items() if name in self.tasks}
         self.fetched &= self.tasks.keys()
         self.terminal.retain_topics(
             self.tasks.keys() | {_GATEWAY, _REPORTS, _CLUSTER, _SECOND_AGENT}
@@ -207,6 +220,7 @@ class Agent:
             reported=self.reported.get(offer_id),
             problem=self.problems.get(offer_id),
             transfer=self.transfers.read_status(offer_id),
+            setback=self.setbacks.get(offer_id, ""),
         )
         step = next_step(state)
         command = "" if offer is None else self.consents.answer_command(offer)
@@ -230,10 +244,8 @@ class Agent:
             return self._start_task(offer, decision.consent)
         if step.action is Action.FETCH and not has_base:
             self._ensure_base_model(offer, task.base_files)
-        elif step.action is Action.FETCH and (plan := patches.choose_patches(self.folder, task)):
-            self._patch_model(plan)
         elif step.action is Action.FETCH:
-            self._fetch_model(offer, task.files)
+            self._obtain_model(offer, task)
         elif step.action is Action.SEND:
             self._upload_output(offer, spec)
         elif step.action is Action.ASK:
@@ -287,6 +299,59 @@ class Agent:
             return False
         self.problems.pop(offer.id, None)
         return True
+
+    def _obtain_model(self, offer: Offer, task: OfferedTask) -> None:
+        """Get the task's model by the cheapest way, using what arrived in earlier rounds."""
+        if self.requests.is_pending(storage.model_name(offer)):
+            return
+        if self.requests.is_pending(self.finishing.get(offer.id, "")):
+            return
+        others = (one.offer for one in (self.tasks or {}).values() if not one.is_finished)
+        in_use = {storage.model_name(other) for other in others if other is not None}
+        if self._finish_earlier_model(offer, task, in_use):
+            return
+        if plan := patches.choose_patches(self.folder, task):
+            unfinished_downloads.adopt_patches(self.folder, offer, in_use)
+            self._patch_model(plan)
+        else:
+            unfinished_downloads.remove_patches(self.folder, offer, in_use)
+            self._fetch_model(offer, task.files)
+
+    def _finish_earlier_model(
+        self, offer: Offer, task: OfferedTask, in_use: Container[str]
+    ) -> bool:
+        """Continue the download of an earlier model if that helps, and return whether it does.
+        Delete the downloads that do not, unless their model is `in_use` by another task."""
+        title = format_title(offer)
+
+        def on_ended(obstacle: catch_up.Obstacle | None) -> None:
+            self.problems.pop(offer.id, None)
+            if obstacle is not None:
+                self.setbacks[offer.id] = obstacle.reason
+                detail = f" ({obstacle.detail})" if obstacle.detail else ""
+                self._log(f"{title} is starting over, because {obstacle.reason}{detail}")
+
+        if storage.has_download(self.folder, offer):
+            return False
+        for begun in unfinished_downloads.list_earlier(self.folder, offer):
+            if begun.is_patches:
+                continue
+            name, arrived = begun.model_name, unfinished_downloads.count_bytes(self.folder, begun)
+            obstacle = catch_up.find_obstacle(task, begun, arrived)
+            if obstacle is None:
+                if self.requests.can_start(name):
+                    self._log(f"{title} is finishing the download of round {begun.round}'s model")
+                    future = self.transfers.finish_model(task, begun)
+                    self._track_request(name, future, on_ended, offer.id)
+                self.finishing[offer.id] = name
+                return True
+            if name not in in_use:
+                if self.requests.is_pending(name):  # it is being cancelled, or another task's
+                    return True
+                nofollow.remove(self.folder.exchange, begun.path)
+                if arrived:
+                    on_ended(obstacle)
+        return False
 
     def _fetch_model(self, offer: Offer, files: Mapping[str, int]) -> None:
         """Download the global model, unless another task is already doing so."""

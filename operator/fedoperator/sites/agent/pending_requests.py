@@ -28,6 +28,10 @@ class PendingRequests:
         """Whether a request named `name` may begin now."""
         return name not in self._pending and self._not_before.get(name, 0.0) <= time.monotonic()
 
+    def is_pending(self, name: str) -> bool:
+        """Whether a request named `name` is running, or its result has not been handled yet."""
+        return name in self._pending
+
     def add(
         self,
         name: str,

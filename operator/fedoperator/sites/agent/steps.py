@@ -60,6 +60,7 @@ class TaskState:
         reported: The progress that the agent last reported, if known.
         problem: Why the last transfer failed, or why the task could not start.
         transfer: How far the task's running download or upload is, if that is worth mentioning.
+        setback: Why the site has given up the download of an earlier model, and the remedy.
     """
 
     offered: OfferedTask | None
@@ -71,6 +72,7 @@ class TaskState:
     reported: Progress | None = None
     problem: Problem | None = None
     transfer: TransferStatus | None = None
+    setback: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,7 +104,7 @@ def next_step(state: TaskState) -> NextStep:
         progress = None if state.problem is None else _pending_progress(state.problem)
         return NextStep(Action.START, progress)
     if workload is None:
-        return NextStep(Action.FETCH, _download_progress(state.transfer, state.problem))
+        return NextStep(Action.FETCH, _download_progress(state))
     if workload.state is WorkloadState.SUCCEEDED and state.problem is None:
         return NextStep(Action.SEND, _upload_progress(state.transfer))
     if workload.finished:
@@ -122,14 +124,16 @@ def _progress_without_consent(state: TaskState) -> Progress:
     return Progress(reason=CONSENT_WITHDRAWN if had_consent else CONSENT_MISSING, message=message)
 
 
-def _download_progress(transfer: TransferStatus | None, problem: Problem | None) -> Progress:
+def _download_progress(state: TaskState) -> Progress:
+    transfer, problem = state.transfer, state.problem
     if transfer is None or problem is not None:
         return _pending_progress(problem)
     if transfer.problem is not None:
         return Progress(
             reason=DOWNLOAD_FAILING, message=_redact_failure("download", transfer.problem)
         )
-    return Progress(reason=DOWNLOADING, message=f"downloaded {transfer.share}")
+    setback = f" after starting over, because {state.setback}" if state.setback else ""
+    return Progress(reason=DOWNLOADING, message=f"downloaded {transfer.share}{setback}")
 
 
 def _upload_progress(transfer: TransferStatus | None) -> Progress:

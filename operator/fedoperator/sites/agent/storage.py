@@ -28,8 +28,8 @@ DAMAGED_MODEL_REASONS = frozenset(
 )
 """Failure reasons that mean that the site's copy of a model or update set is damaged."""
 
-_STAGING = ".downloads"
-_PATCHING_PREFIX = ".patches-"
+STAGING = ".downloads"
+PATCHING_PREFIX = ".patches-"
 _UNFLUSHED_PREFIX = ".unflushed-"
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 _MANIFEST_LIMIT = 2**25
@@ -72,13 +72,13 @@ def model_name(offer: Offer) -> str:
 
 def staging_folder(folder: RunDir, offer: Offer) -> Path:
     """The folder into which the agent downloads the task's model; no pod mounts it."""
-    return folder.exchange / _STAGING / model_name(offer).replace("/", ".")
+    return folder.exchange / STAGING / model_name(offer).replace("/", ".")
 
 
 def patching_folder(folder: RunDir, offer: Offer) -> Path:
     """The folder in which the agent collects patches, and rebuilds the task's model from them."""
     staging = staging_folder(folder, offer)
-    return staging.with_name(_PATCHING_PREFIX + staging.name)
+    return staging.with_name(PATCHING_PREFIX + staging.name)
 
 
 def has_download(folder: RunDir, offer: Offer) -> bool:
@@ -177,11 +177,14 @@ def make_folders(folder: RunDir, offer: Offer) -> None:
         nofollow.make_folder(folder.exchange, path)
 
 
-def remove_unneeded(folder: RunDir, offers: Collection[Offer]) -> None:
+def remove_unneeded(
+    folder: RunDir, offers: Collection[Offer], resumable: Collection[Path] = ()
+) -> None:
     """Delete the models and outputs of all rounds in which the site has no task.
 
-    A training's latest global model stays, because the next task may need it or a patch for it.
-    After a day without a task, all its files go, except what its participants have saved for later.
+    A training's latest global model stays, because the next task may need it or a patch for it,
+    and so do the `resumable` downloads. After a day without a task, all its files go, except what
+    its participants have saved for later.
     """
     names = {offer.id for offer in offers}
     for path in (folder.root / "sent").iterdir():
@@ -191,11 +194,11 @@ def remove_unneeded(folder: RunDir, offers: Collection[Offer]) -> None:
     used = {training_folder(folder, offer) for offer in offers}
     exchange = folder.exchange
     staged = {staging_folder(folder, offer).name for offer in offers}
-    for path in nofollow.list_folder(exchange, exchange / _STAGING):
-        name = path.name.removeprefix(contract.TEMPORARY_PREFIX).removeprefix(_PATCHING_PREFIX)
-        if name not in staged:
+    for path in nofollow.list_folder(exchange, exchange / STAGING):
+        name = path.name.removeprefix(contract.TEMPORARY_PREFIX).removeprefix(PATCHING_PREFIX)
+        if name not in staged and path not in resumable:
             nofollow.remove(exchange, path)
-    for training in set(exchange.iterdir()) - {exchange / _STAGING}:
+    for training in set(exchange.iterdir()) - {exchange / STAGING}:
         if training in used:
             os.utime(training, follow_symlinks=False)
         elif _is_idle(training):

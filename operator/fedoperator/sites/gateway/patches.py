@@ -1,20 +1,23 @@
 """Announces and sends the patches that lead to the global model of a task.
 
 The list of offers only says from which earlier models there is a way, and how many bytes it takes.
-An agent that holds one of these models then asks for the patches themselves.
+An agent that holds one of these models then asks for the patches themselves. One that has
+only begun to download such a model may finish it, for as long as the aggregator keeps it.
 """
 
 import asyncio
 import functools
 import logging
+from dataclasses import replace
 from pathlib import Path
 
 from aiohttp import web
 
 from fedoperator.sites.gateway.errors import RequestError
+from fedoperator.sites.gateway.model_files import ModelFiles, find_model
 from fedoperator.sites.gateway.task_store import TaskStore, get_task
 from fedtrain import contract
-from fedtrain.contract import ParticipantTask, Patch, Role
+from fedtrain.contract import MANIFEST_FILE, ModelRef, ParticipantTask, Patch, Role
 
 MAX_PATCHES = 64
 """Longest chain that a site is offered. A mostly frozen model can have thousands of patches."""
@@ -38,13 +41,17 @@ class PatchHandlers:
         self._exchange = exchange
 
     async def send_list(self, request: web.Request, site: str) -> web.StreamResponse:
-        """Send the descriptors of the patches that follow the model `from`, oldest first."""
+        """Send the descriptors of the patches that follow the model `from`, oldest first, and the
+        sizes of that model's files unless it has been pruned."""
         task = get_task(self._store, site, request.match_info["id"]).offer.task
         chain = await asyncio.to_thread(_find_chain, task, self._exchange)
         base = request.query.get("from", "")
         for index, patch in enumerate(chain):
             if patch.base_folder == base:
-                return web.json_response({"patches": [one.to_dict() for one in chain[index:]]})
+                model = await asyncio.to_thread(_find_base, task, self._exchange, patch)
+                patches = [one.to_dict() for one in chain[index:]]
+                files = {} if model is None else dict(model.sizes)
+                return web.json_response({"patches": patches, "baseFiles": files})
         raise RequestError(404, "PatchUnknown", f"no patch applies to {base[:200]!r}")
 
     async def send_file(self, request: web.Request, site: str) -> web.StreamResponse:
@@ -57,6 +64,30 @@ class PatchHandlers:
             message = f"the gateway has no intact {file[:200]!r} for round {number[:20]!r}"
             raise RequestError(404, "PatchUnknown", message)
         return web.FileResponse(path)
+
+    async def send_base_file(self, request: web.Request, site: str) -> web.StreamResponse:
+        """Send a file of the model that a round's patch applies to, or the bytes in `Range`."""
+        task = get_task(self._store, site, request.match_info["id"]).offer.task
+        number, file = request.match_info["round"], request.match_info["file"]
+        for patch in await asyncio.to_thread(_find_chain, task, self._exchange):
+            if str(patch.round) == number:
+                model = await asyncio.to_thread(_find_base, task, self._exchange, patch)
+                if model is not None and file == MANIFEST_FILE:
+                    return web.Response(body=model.manifest, content_type="application/json")
+                if model is not None and file in model.sizes:
+                    return web.FileResponse(model.folder / file)
+        message = f"the gateway has no {file[:200]!r} of the model before round {number[:20]!r}"
+        raise RequestError(404, "ModelUnknown", message)
+
+
+def _find_base(task: ParticipantTask, exchange: Path, patch: Patch) -> ModelFiles | None:
+    """The model that a patch applies to, unless any of it has been pruned."""
+    earlier = replace(task, model=ModelRef(path=patch.base_folder, digest=patch.base))
+    try:
+        model = find_model(earlier, exchange)
+    except FileNotFoundError:
+        return None
+    return model if all((model.folder / name).is_file() for name in model.sizes) else None
 
 
 def _find_file(task: ParticipantTask, exchange: Path, number: str, file: str) -> Path | None:

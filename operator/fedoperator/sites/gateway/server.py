@@ -5,6 +5,7 @@
     GET  /v1/offers/ID/model/FILE   returns a file of the task's global model.
     GET  /v1/offers/ID/patches      lists the patches that lead to it from the model `?from=`.
     GET  /v1/offers/ID/patches/R/F  returns the file F of the patch of round R.
+    GET  /v1/offers/ID/patches/R/base/F  returns the file F of the model that this patch applies to.
     GET  /v1/offers/ID/base/FILE    returns a file of the task's base model.
     POST /v1/offers/ID/output       creates a staging folder for the task's output.
     POST /v1/offers/ID/output/FILE  stores a chunk of the output; the receipt publishes it.
@@ -96,6 +97,10 @@ class Gateway:
                 web.get(f"{offer}/patches", self._require_auth(patches.send_list)),
                 web.get(
                     f"{offer}/patches/{{round}}/{{file}}", self._require_auth(patches.send_file)
+                ),
+                web.get(
+                    f"{offer}/patches/{{round}}/base/{{file}}",
+                    self._require_auth(patches.send_base_file),
                 ),
                 web.get(f"{offer}/base/{{file:.+}}", self._require_auth(transfer.send_base_file)),
                 web.post(f"{offer}/output", self._require_auth(transfer.start_upload)),

@@ -38,6 +38,19 @@ def fetch_model(
     `files` gives each file's size, and `digest` is verified if given. Raises InvalidOffer for a bad
     file name, OSError if the disk is full, ModelDamaged, GatewayRejected and RequestCancelled.
     """
+    route = "offers", offer_id, "model"
+    fetch_model_at(client, route, files, folder, digest, GatewayClient.retry)
+
+
+def fetch_model_at(
+    client: GatewayClient,
+    route: Sequence[str],
+    files: Mapping[str, int],
+    folder: Path,
+    digest: str | None,
+    retry: Retry,
+) -> None:
+    """Like `fetch_model`, for the model whose files are at /v1/ROUTE/FILE."""
     invalid = [name for name in files if not is_model_file(name)]
     if invalid:
         raise InvalidOffer(f"files: {invalid[0][:120]!r} is not a valid model file name")
@@ -51,14 +64,13 @@ def fetch_model(
         staging.mkdir(parents=True, exist_ok=True)
         arrived = sum(path.stat().st_size for path in staging.iterdir())
         check_space(staging, sum(files.values()) - arrived, "the global model")
-        route = "offers", offer_id, "model"
         wanted = {staging / n: ((*route, n), size) for n, size in files.items()}
         if digest is None:
-            fetch_files(client, wanted)
+            fetch_files(client, wanted, retry)
             problem = ""
         else:
             with programs.preload_module(client, "fedtrain.verify") as verify:
-                fetch_files(client, wanted)
+                fetch_files(client, wanted, retry)
                 problem = _verify_digest(verify, staging, digest)
         if not problem:
             staging.rename(folder)

@@ -10,11 +10,13 @@ from fedoperator.resources.site_protocol import InvalidOffer, Offer
 from fedoperator.rounds.observed import Problem
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent import nofollow, storage
+from fedoperator.sites.agent.offer_list import OfferedTask
 from fedoperator.sites.agent.outgoing_files import Output
-from fedoperator.sites.agent.transport import base_models, download, patches, upload
+from fedoperator.sites.agent.transport import base_models, catch_up, download, patches, upload
 from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.agent.transport.errors import GatewayError
 from fedoperator.sites.agent.transport.meter import Meter, TransferStatus
+from fedoperator.sites.agent.unfinished_downloads import Download
 from fedtrain.contract import Role
 
 MAX_CONCURRENT_TRANSFERS = 4
@@ -56,6 +58,16 @@ class Transfers:
                 return patches.patch_model(client, self._folder, plan)
 
         return self._start(plan.offer, self._client.fork(), patch)
+
+    def finish_model(self, task: OfferedTask, begun: Download) -> Future[catch_up.Obstacle | None]:
+        """Fetch the rest of an earlier model. The result is None, or why that failed."""
+        assert task.offer is not None
+
+        def finish(client: GatewayClient) -> catch_up.Obstacle | None:
+            with self._slots:
+                return catch_up.finish_model(client, self._folder, task, begun)
+
+        return self._start(task.offer, self._client.fork(), finish)
 
     def fetch_base(self, offer: Offer, files: Mapping[str, int]) -> Future[base_models.FileStats]:
         """Fetch the base model that the offer names. files: name → size of each file."""

@@ -1,0 +1,99 @@
+"""Finishes the download of an earlier round's model, from which patches lead to the task's model.
+
+Otherwise a site whose download takes longer than a round would start over with every new model,
+and never take part.
+"""
+
+import functools
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from http import HTTPStatus
+from typing import Any
+
+from fedoperator.resources.site_protocol import InvalidOffer
+from fedoperator.runtime.run_directory import RunDir
+from fedoperator.sites.agent import nofollow, storage
+from fedoperator.sites.agent.offer_list import OfferedTask
+from fedoperator.sites.agent.transport import download, patches
+from fedoperator.sites.agent.transport.client import GatewayClient
+from fedoperator.sites.agent.transport.errors import GatewayRejected
+from fedoperator.sites.agent.unfinished_downloads import Download
+from fedtrain.contract import ModelRef, Patch
+
+
+@dataclass(frozen=True, slots=True)
+class Obstacle:
+    """Why a site starts over. `reason` is fixed text for both ends; `detail` stays at the site."""
+
+    reason: str
+    detail: str = ""
+
+
+NO_PATCHES = Obstacle(
+    "no patches follow the model that it had begun; raise spec.quorum.deadline, or train with "
+    "spec.compression.download"
+)
+TOO_FAR_BEHIND = Obstacle(
+    "patching the model that it had begun would take longer; raise spec.quorum.deadline"
+)
+MODEL_GONE = Obstacle(
+    "the coordinator no longer offers the model that it had begun; raise spec.keep.last or "
+    "spec.quorum.deadline"
+)
+_FAILED = "it could not finish the model that it had begun; see the site's log for details"
+
+
+def find_obstacle(task: OfferedTask, begun: Download, arrived: int) -> Obstacle | None:
+    """Why finishing a download, of which some bytes have `arrived`, would not help the task."""
+    if not task.patches:
+        return NO_PATCHES
+    return None if task.patches.get(begun.model, arrived) < arrived else TOO_FAR_BEHIND
+
+
+def finish_model(
+    client: GatewayClient, folder: RunDir, task: OfferedTask, begun: Download
+) -> Obstacle | None:
+    """Put the verified earlier model in its place. If that fails, delete it and return why.
+
+    Raises OSError, RequestCancelled, and GatewayRejected if the task has been withdrawn.
+    """
+    try:
+        obstacle = _fetch_rest(client, folder, task, begun)
+    except GatewayRejected as error:
+        if error.status == HTTPStatus.GONE:
+            raise  # the next round's task resumes the download
+        is_pruned = error.reason in ("ModelUnknown", "PatchUnknown")
+        obstacle = MODEL_GONE if is_pruned else Obstacle(_FAILED, str(error))
+    except (patches.PatchFailed, download.ModelDamaged, InvalidOffer) as error:
+        obstacle = Obstacle(_FAILED, str(error))
+    nofollow.remove(folder.exchange, begun.path)
+    return obstacle
+
+
+def _fetch_rest(
+    client: GatewayClient, folder: RunDir, task: OfferedTask, begun: Download
+) -> Obstacle | None:
+    offer = task.offer
+    assert offer is not None
+    size = task.patches[begun.model]
+    plan = patches.PatchPlan(offer=offer, files=task.files, base=begun.model, size=size)
+    first, files = _parse_list(patches._request_list(client, plan))
+    if not files:  # the model has been pruned, or the gateway is too old to send it
+        return MODEL_GONE
+    model = ModelRef(path=begun.model, digest=first.base)
+    earlier = replace(offer, task=replace(offer.task, model=model))
+    staged = storage.staging_folder(folder, earlier)
+    route = "offers", offer.id, "patches", str(first.round), "base"
+    retry = functools.partial(patches._retry_unless_blocked, offer)
+    download.fetch_model_at(client, route, files, staged, first.base, retry)
+    storage.replace_model(folder, earlier, staged)
+    return None
+
+
+def _parse_list(document: Any) -> tuple[Patch, Mapping[str, int]]:
+    """The first patch of a list, and the size of each file of the model that it applies to."""
+    try:
+        files = {str(name): int(size) for name, size in document.get("baseFiles", {}).items()}
+        return Patch.from_dict(document["patches"][0]), files
+    except (AttributeError, LookupError, OverflowError, TypeError, ValueError) as error:
+        raise patches.PatchFailed(f"the list of patches is invalid: {error}") from error

@@ -1,0 +1,108 @@
+"""Finds the downloads of models and patches that a site has begun, whose round may be over."""
+
+import contextlib
+import re
+import time
+from collections.abc import Container
+from dataclasses import dataclass
+from pathlib import Path
+
+from fedoperator.resources.site_protocol import Offer
+from fedoperator.runtime.run_directory import RunDir
+from fedoperator.sites.agent import nofollow, storage
+from fedtrain import contract
+
+_NAME = re.compile(r"(.+)\.global\.([0-9]{1,9})\.([0-9]{1,9})")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Download:
+    """The folder `path`, which holds a part of the model global/<round>/<n>, or of its patches."""
+
+    path: Path
+    training: str
+    round: int
+    n: int
+    is_patches: bool
+
+    @property
+    def model(self) -> str:
+        return contract.global_folder(self.round, self.n)
+
+    @property
+    def model_name(self) -> str:
+        """As `storage.model_name`."""
+        return f"{self.training}/{self.model}"
+
+
+def list_downloads(folder: RunDir) -> list[Download]:
+    found = []
+    for path in nofollow.list_folder(folder.exchange, folder.exchange / storage.STAGING):
+        name = path.name.removeprefix(contract.TEMPORARY_PREFIX)
+        if match := _NAME.fullmatch(name.removeprefix(storage.PATCHING_PREFIX)):
+            download = Download(
+                path=path,
+                training=match[1],
+                round=int(match[2]),
+                n=int(match[3]),
+                is_patches=name.startswith(storage.PATCHING_PREFIX),
+            )
+            found.append(download)
+    return found
+
+
+def list_earlier(folder: RunDir, offer: Offer) -> list[Download]:
+    """The downloads for models of the same training that precede the task's, newest first."""
+    if offer.task.model is None or offer.task.role is contract.Role.OPEN:
+        return []
+    training = storage.training_folder(folder, offer).name
+    number, _ = contract.parse_global_folder(offer.task.model.path)
+    found = [one for one in list_downloads(folder) if one.training == training]
+    return sorted((one for one in found if one.round < number), key=lambda one: -one.round)
+
+
+def list_resumable(folder: RunDir) -> set[Path]:
+    """The downloads that a later task may continue: those that have moved within a day, and whose
+    model is newer than any that the site has."""
+    resumable = set()
+    for one in list_downloads(folder):
+        models = storage.list_models(folder, folder.exchange / one.training)
+        is_ahead = all(int(path.parent.name) < one.round for path in models)
+        if is_ahead and time.time() - _last_written(folder, one) < storage.UNUSED_RETENTION:
+            resumable.add(one.path)
+    return resumable
+
+
+def adopt_patches(folder: RunDir, offer: Offer, in_use: Container[str]) -> None:
+    """Give a task the patches that arrived for an earlier model, unless that is among the models
+    `in_use`. Each patch is compared with its descriptor before its download resumes."""
+    target = storage.patching_folder(folder, offer)
+    for one in list_earlier(folder, offer):
+        if one.is_patches and one.model_name not in in_use:
+            with contextlib.suppress(OSError):  # the task may have patches already
+                nofollow.move(one.path, folder.exchange, target)
+    remove_patches(folder, offer, in_use)
+
+
+def remove_patches(folder: RunDir, offer: Offer, in_use: Container[str]) -> None:
+    """Delete the patches that arrived for earlier models, except for those `in_use`."""
+    for one in list_earlier(folder, offer):
+        if one.is_patches and one.model_name not in in_use:
+            nofollow.remove(folder.exchange, one.path)
+
+
+def count_bytes(folder: RunDir, download: Download) -> int:
+    """How many bytes of a whole model have arrived."""
+    total = 0
+    for path in nofollow.list_folder(folder.exchange, download.path):
+        with contextlib.suppress(FileNotFoundError):  # the download may be ending
+            total += path.lstat().st_size
+    return total
+
+
+def _last_written(folder: RunDir, download: Download) -> float:
+    times = [0.0]
+    for path in (download.path, *nofollow.list_folder(folder.exchange, download.path)):
+        with contextlib.suppress(FileNotFoundError):
+            times.append(path.lstat().st_mtime)
+    return max(times)
