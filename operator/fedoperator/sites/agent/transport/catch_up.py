@@ -77,14 +77,14 @@ def _fetch_rest(
     assert offer is not None
     size = task.patches[begun.model]
     plan = patches.PatchPlan(offer=offer, files=task.files, base=begun.model, size=size)
-    first, files = _parse_list(patches._request_list(client, plan))
+    first, files = _parse_list(patches.request_list(client, plan))
     if not files:  # the model has been pruned, or the gateway is too old to send it
         return MODEL_GONE
     model = ModelRef(path=begun.model, digest=first.base)
     earlier = replace(offer, task=replace(offer.task, model=model))
     staged = storage.staging_folder(folder, earlier)
     route = "offers", offer.id, "patches", str(first.round), "base"
-    retry = functools.partial(patches._retry_unless_blocked, offer)
+    retry = functools.partial(patches.retry_unless_blocked, offer)
     download.fetch_model_at(client, route, files, staged, first.base, retry)
     storage.replace_model(folder, earlier, staged)
     return None

@@ -96,7 +96,7 @@ def patch_model(client: GatewayClient, folder: RunDir, plan: PatchPlan) -> str:
 
 def _fetch_list(client: GatewayClient, plan: PatchPlan) -> list[Patch]:
     """The descriptors of the plan's patches. Raises PatchFailed and GatewayRejected."""
-    document = _request_list(client, plan)
+    document = request_list(client, plan)
     try:
         patches = [Patch.from_dict(one) for one in document["patches"]]  # type: ignore[index]
     except (KeyError, TypeError, ValueError) as error:
@@ -106,7 +106,7 @@ def _fetch_list(client: GatewayClient, plan: PatchPlan) -> list[Patch]:
     return patches
 
 
-def _request_list(client: GatewayClient, plan: PatchPlan) -> object:
+def request_list(client: GatewayClient, plan: PatchPlan) -> object:
     """Ask for the list of patches, and wait for a gateway that is away.
 
     A proxy that filters by path and does not know this route responds as if the gateway were away,
@@ -122,7 +122,7 @@ def _request_list(client: GatewayClient, plan: PatchPlan) -> object:
     raise PatchFailed(f"a proxy seems to block /v1/offers/ID/patches: {problem}")
 
 
-def _retry_unless_blocked(offer: Offer, client: GatewayClient, fetch: Callable[[], None]) -> None:
+def retry_unless_blocked(offer: Offer, client: GatewayClient, fetch: Callable[[], None]) -> None:
     """Like `GatewayClient.retry`, but raise PatchFailed if a proxy keeps responding with an error
     to the request for a patch's file, and to no other."""
     refusals = 0
@@ -181,7 +181,7 @@ def _fetch_patches(
         for name, size in patch.files.items():
             route = ("offers", plan.offer.id, "patches", str(patch.round), name)
             files[path / name] = route, size
-    download.fetch_files(client, files, functools.partial(_retry_unless_blocked, plan.offer))
+    download.fetch_files(client, files, functools.partial(retry_unless_blocked, plan.offer))
     return rebuilt
 
 
