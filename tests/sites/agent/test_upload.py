@@ -121,7 +121,7 @@ def test_a_line_that_breaks_after_1_5_mib_takes_smaller_pieces(
 def test_a_proxy_that_accepts_1_mib_gets_pieces_of_1_mib(
     coordinator: Coordinator, tmp_path: Path
 ) -> None:
-    update = Update(coordinator, tmp_path, 8 * MIB)
+    update = Update(coordinator, tmp_path, 48 * MIB)  # chunks shrink towards the end
     with Proxy(port_of(coordinator), limit=MIB) as proxy:
         update.arrives(update.client(proxy.port))
         assert max(proxy.sizes) == MIB
