@@ -5688,6 +5688,11 @@ spec:
                 maximum: 10000
                 minimum: 2
                 type: integer
+              shareResult:
+                type: boolean
+                description: Whether the sites that contributed an update get the final model once
+                  the training has succeeded. Defaults to true. Even with false, a site gets the models
+                  that its tasks need.
               tracking:
                 description: Send the results of each round to MLflow or TensorBoard. The server and
                   the volume are chosen by the cluster's administrator, or by `fedtrain run`. You

@@ -13,7 +13,7 @@ import shutil
 import socket
 import subprocess
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
@@ -25,8 +25,10 @@ from benchmarks.harness.gateway_process import GatewayProcess, receipt_of, until
 from fedoperator.api.consent import HubBaseModel
 from fedoperator.api.trainer import TrainerFields
 from fedoperator.common.files import write_atomic
+from fedoperator.resources.announcement import Announcement, FinalModel
+from fedoperator.resources.site_notices import CardFacts
 from fedoperator.resources.site_protocol import Offer, Progress
-from fedoperator.runtime import run_directory
+from fedoperator.runtime import notice_files, run_directory
 from fedoperator.sites import keys
 from fedtrain import contract
 from fedtrain.contract import ModelRef, ParticipantTask, Role
@@ -135,6 +137,39 @@ class Coordinator(GatewayProcess):
         write_atomic(home / "offer.json", json.dumps(document))
         return offer
 
+    def announce(
+        self,
+        *sites: str,
+        phase: str = "Training",
+        model: ModelRef | None = None,
+        number: int = 2,
+        rounds: int = 2,
+        card: CardFacts | None = None,
+        is_shared: bool = True,
+    ) -> None:
+        """Announce the training to sites whose participants have their names. `model` is the final
+        model, of round `number`."""
+        final = None
+        if model is not None and is_shared:
+            digest, facts = contract.split_digest(model.digest)[0], card or CardFacts()
+            final = FinalModel(round=number, folder=model.path, digest=digest, card=facts)
+        announcement = Announcement(
+            uid=self.uid,
+            name=self.training,
+            phase=phase,
+            reason={"Succeeded": "AllRoundsDone", "Failed": "QuorumMissed"}.get(phase, ""),
+            round=number,
+            rounds=rounds,
+            participants={site: [site] for site in sites},
+            model=final,
+        )
+        notice_files.write_announcement(run_directory.RunDir(self.out), announcement)
+
+    def confirmation(self, site: str) -> notice_files.Confirmation:
+        """What the site has confirmed, as far as the gateway has saved it."""
+        found = notice_files.read_confirmations(run_directory.RunDir(self.out))
+        return found.sites.get(site, notice_files.Confirmation())
+
     def withdraw(self, offer: Offer) -> None:
         run_directory.RunDir(self.out).remove_workload(offer.workload_name)
 
@@ -205,6 +240,7 @@ def global_model(
     *,
     strategy: str | None = None,
     state: int = 0,
+    contributors: Sequence[str] = ("south",),
 ) -> ModelRef:
     """Publish a global model of `size` numbers. root: the training's folder on the exchange.
     number: the model's round. state: how many numbers the strategy's state has."""
@@ -230,7 +266,7 @@ def global_model(
             accepted=(accepted,) if strategy else (),
             rejected=(rejected,) if strategy else (),
             counters={"samples": 4711} if strategy else {},
-            last_accepted={"south": (number, 1)} if strategy else {},
+            last_accepted=dict.fromkeys(contributors, (number, 1)) if strategy else {},
             files=model_config.compute_digests(texts),
         )
         spec = TensorSpec(name="w", dtype="F32", shape=(size,))

@@ -179,7 +179,7 @@ def test_sites_wait_while_the_gateway_starts_again(sites: AtSites) -> None:
 
 def test_a_training_ends_without_a_site_that_failed_and_the_site_hears_it(sites: AtSites) -> None:
     sites.write(rounds=1)
-    process = sites.federation.start(*sites.listen)
+    process = sites.federation.start(*sites.listen, "--wait-for-sites=1s")
     sites.report(state="Failed", reason="ScriptFailed", message="see the log", exit=65)
     answers = [sites.work()]
 

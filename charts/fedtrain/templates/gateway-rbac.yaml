@@ -11,7 +11,7 @@ metadata:
 automountServiceAccountToken: false
 {{- if .Values.rbac.create }}
 ---
-# The gateway reads the work of sites, and writes how the work goes.
+# The gateway reads the work and the trainings of sites, and writes how the work goes.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -22,6 +22,9 @@ metadata:
 rules:
 - apiGroups: [fedtrain.dev]
   resources: [federatedsites]
+  verbs: [list, watch]
+- apiGroups: [fedtrain.dev]
+  resources: [federatedtrainings]
   verbs: [list, watch]
 - apiGroups: [fedtrain.dev]
   resources: [federatedsites/status]

@@ -434,6 +434,10 @@ class TrainingSpec(Model):
     history: Annotated[int, Field(ge=2, le=10000)] = 1000
     """Number of FederatedRounds to keep; older ones are deleted."""
 
+    share_result: bool | None = None
+    """Whether the sites that contributed an update get the final model once the training has
+    succeeded. Defaults to true. Even with false, a site gets the models that its tasks need."""
+
     tracking: Tracking | None = None
     scheduling: Scheduling | None = None
     security: Security = Security()

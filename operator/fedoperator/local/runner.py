@@ -13,14 +13,15 @@ from typing import Any
 from fedoperator.api.round import FederatedRound, round_name
 from fedoperator.api.training import Training
 from fedoperator.common.errors import UsageError
-from fedoperator.local import base_model, console, validation
+from fedoperator.local import base_model, console, site_wait, validation
 from fedoperator.local.console import Console
 from fedoperator.local.site_keys import SiteKeyWatcher
 from fedoperator.local.tracker_process import TrackerProcess
+from fedoperator.resources.site_notices import IDLE_PHASES
 from fedoperator.rounds.decide import decide
 from fedoperator.rounds.observed import Failure
 from fedoperator.rounds.plan import Event, Plan
-from fedoperator.runtime import site_offers
+from fedoperator.runtime import notice_files, site_offers
 from fedoperator.runtime.executor import Executor
 from fedoperator.runtime.gateway_process import GatewayAddress, GatewayProcess
 from fedoperator.runtime.local_commands import Machine
@@ -58,6 +59,7 @@ class RunOptions:
     claims: Mapping[str, Path] = field(default_factory=dict)
     secrets: Mapping[str, Path] = field(default_factory=dict)
     give_up_after: timedelta | None = timedelta(minutes=10)
+    wait_for_sites: timedelta = site_wait.DEFAULT_LIMIT
 
 
 def run(options: RunOptions) -> int:
@@ -85,6 +87,8 @@ def run(options: RunOptions) -> int:
         output = console.create(quiet=options.quiet)
         if gateway is not None:
             gateway.info, gateway.warn = output.info, output.warn
+            notice_files.reset_confirmations(folder, site_offers.list_working_sites(folder))
+            gateway.announce(training)
             if options.file is not None:
                 gateway.on_poll = SiteKeyWatcher(options.file, gateway).poll
         placement = site_offers.describe_placement(training.spec, options.gateway)
@@ -94,7 +98,10 @@ def run(options: RunOptions) -> int:
             executor.on_hub_report = signals.wake
             tracking = TrackerProcess(folder, training, output)
             try:
-                return Runner(folder, training, executor, tracking, output).run(options, signals)
+                runner = Runner(folder, training, executor, tracking, output, gateway)
+                code = runner.run(options, signals)
+                runner.wait_for_sites(training.status.phase, options.wait_for_sites, signals)
+                return code
             finally:
                 executor.stop(should_kill=lambda: len(signals.received) > 1)
                 output.close()
@@ -120,7 +127,9 @@ class Runner:
         executor: Executor,
         tracking: TrackerProcess,
         output: Console,
+        gateway: GatewayProcess | None = None,
     ) -> None:
+        self._gateway = gateway
         self._run_dir = folder
         self._training = training
         self._executor = executor
@@ -159,6 +168,22 @@ class Runner:
         self._console.warn(f"stopped by {name}; {RESUME_HINT}")
         return 128 + signals.received[0]
 
+    def wait_for_sites(self, first_phase: str, limit: timedelta, signals: Signals) -> None:
+        """Let the sites hear how the run has ended. It began in `first_phase`."""
+        if self._gateway is None:
+            return
+        phase = self._training.status.phase
+        if phase not in IDLE_PHASES:
+            remedy = "to stop them, set spec.suspend to true and rerun the command"
+            self._console.info(f"sites keep working on the tasks that they have; {remedy}")
+            return
+        site_wait.wait_for_sites(
+            *(self._run_dir, self._gateway, self._console, signals),
+            phase=phase,
+            limit=limit,
+            is_rerun=phase == first_phase,
+        )
+
     def _decide(self) -> Plan:
         number = self._training.status.round
         records = [self._get_round(n) for n in (number - 1, number, number + 1) if n >= 0]
@@ -186,6 +211,8 @@ class Runner:
                 self._blocked_since = None
             self._run_dir.write_status(plan.status)
             self._training = self._training.model_copy(update={"status": plan.status})
+        if self._gateway is not None:
+            self._gateway.announce(self._training)
         self._print_events(plan)
         for workload in plan.create:
             self._executor.create(workload)

@@ -45,7 +45,8 @@ def validate_training(document: dict[str, Any], old: Training | None) -> Trainin
         )
     if old.spec.to_dict() == spec.to_dict():
         return old
-    if old.status.terminal:
+    has_same_work = old.spec.replace(share_result=spec.share_result).to_dict() == spec.to_dict()
+    if old.status.terminal and not has_same_work:
         end = f"has {old.status.phase.lower()} after {old.status.progress} rounds"
         remedy = "use a different --out, and set spec.model to start from this model"
         raise UsageError(f"--out already contains training {name}, which {end}; {remedy}")

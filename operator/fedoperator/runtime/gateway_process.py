@@ -16,9 +16,11 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from fedoperator.api.training import Training
 from fedoperator.common.errors import UsageError
 from fedoperator.common.files import write_atomic
-from fedoperator.runtime import local_commands, processes
+from fedoperator.resources.announcement import Announcement
+from fedoperator.runtime import local_commands, notice_files, processes
 from fedoperator.runtime.log_tail import LogTail
 from fedoperator.runtime.run_directory import RunDir
 
@@ -103,6 +105,7 @@ class GatewayProcess:
         self._socket = listen(address)
         self.set_keys(keys)
         self._process: subprocess.Popen[bytes] | None = None
+        self._announced: Announcement | None = None
         self._started = -_RESTART_DELAY
         self._reported_codes: set[int] = set()
         """Exit codes of the gateway that `poll` has reported; `poll` reports each code once."""
@@ -118,6 +121,12 @@ class GatewayProcess:
         """Make the gateway accept exactly these keys."""
         write_atomic(self._run_dir.root / KEYS_FILE, json.dumps(keys, indent=1) + "\n")
         self.keys = keys
+
+    def announce(self, training: Training) -> None:
+        """Have the gateway tell the sites about the training's state."""
+        if (announcement := Announcement.from_training(training)) != self._announced:
+            notice_files.write_announcement(self._run_dir, announcement)
+            self._announced = announcement
 
     @property
     def next_poll_at(self) -> float:

@@ -10,7 +10,8 @@
 `logs/<workload>.log` has the output of the workload's processes.
 
 With --listen, `sites.json` has the keys of the sites. `children/<workload>/` of a participant at a
-site has offer.json for the site, and state.json with the site's progress.
+site has offer.json for the site, and state.json with the site's progress. `announcement.json` has
+what the sites are told about the training, and `confirmations.json` what they have confirmed.
 """
 
 import contextlib

@@ -70,6 +70,14 @@ def withdraw_all(run_dir: RunDir) -> None:
         path.unlink()
 
 
+def list_working_sites(run_dir: RunDir) -> Iterator[str]:
+    """The sites that have reported on a task, and have not finished it."""
+    for path in run_dir.children.glob(f"*/{STATE_FILE}"):
+        status = read_status(path.parent.name, run_dir)
+        if status is not None and not status.finished:
+            yield json.loads(path.with_name(OFFER_FILE).read_text())["site"]
+
+
 def without_sites(spec: TrainingSpec) -> TrainingSpec:
     """The spec with only those participants that train on this machine."""
     here = [participant for participant in spec.participants if participant.site is None]

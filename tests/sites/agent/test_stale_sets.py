@@ -96,7 +96,7 @@ class Site:
         """Offer work besides the round's finished training, which keeps the round's folders."""
         work = {offer.id: OfferedTask(offer=offer) for offer in offers}
         work[TRAINING.id] = OfferedTask(offer=TRAINING, state="Succeeded")
-        self.agent._handle_offers(("mark", work, "", frozenset()))
+        self.agent._handle_offers(("mark", work, "", frozenset(), (None, [])))
         for _ in range(3):
             self.agent.poll()
 
@@ -127,7 +127,13 @@ def test_an_output_is_sent_again_only_if_the_coordinator_has_forgotten_it(tmp_pa
     # The first answer left the gateway before the output arrived, and the last one after a restore.
     for state in ("Ready", "Succeeded", "Ready"):
         agent._handle_offers(
-            ("mark", {TRAINING.id: OfferedTask(offer=TRAINING, state=state)}, "", frozenset())
+            (
+                "mark",
+                {TRAINING.id: OfferedTask(offer=TRAINING, state=state)},
+                "",
+                frozenset(),
+                (None, []),
+            )
         )
         seen.append(agent.reported[TRAINING.id] == UPLOADED)
     assert seen == [True, True, False]

@@ -12,6 +12,7 @@ GANGS = list(rbac_check.GANG_PERMISSIONS)
 LEASES = list(rbac_check.LEASE_PERMISSIONS)
 GATEWAY = [
     ("fedtrain.dev", "federatedsites", "list watch"),
+    ("fedtrain.dev", "federatedtrainings", "list watch"),
     ("fedtrain.dev", "federatedsites/status", "update"),
     ("batch", "jobs", "list watch"),
     ("batch", "jobs/status", "update"),

@@ -26,7 +26,8 @@ globalModel.path is relative to DIR/exchange), rounds/ (one FederatedRound per r
 
 With --listen, participants that name a site train at that site. Append the FederatedSite printed
 by `fedtrain site run` to FILE, separated by ---. Sites keep working while this command is
-stopped."""
+stopped; to stop them, set spec.suspend to true and rerun it. Rerunning a finished training serves
+its final model to the sites that lack it."""
 
 EPILOG = """\
 Pod settings such as images, resources and volumes are ignored. Map each data claim to a
@@ -100,6 +101,16 @@ def add_parser(commands: parsing.Commands) -> None:
         help="accept connections from sites on this address",
     )
     parser.add_argument(
+        "--wait-for-sites",
+        metavar="TIME",
+        type=_parse_duration,
+        default="10m",
+        help=(
+            "with --listen, how long sites may take to stop and to fetch the final model once the "
+            "training has ended or is suspended (default: %(default)s)"
+        ),
+    )
+    parser.add_argument(
         "--tls-cert",
         metavar="FILE",
         type=Path,
@@ -125,6 +136,7 @@ def run(options: argparse.Namespace) -> int:
                 out=options.out,
                 jobs=options.jobs,
                 quiet=options.quiet,
+                wait_for_sites=options.wait_for_sites,
                 claims=dict(options.claim),
                 secrets=dict(options.secret),
                 give_up_after=options.give_up_after

@@ -8,7 +8,8 @@ from fedoperator.common.errors import UsageError
 
 SUSPEND = """\
 Suspend a training. Running pods stop immediately, although an aggregation in progress finishes
-first. Models, updates and the current round's reports are kept."""
+first. Models, updates and the current round's reports are kept. A site stops as soon as its agent
+is connected."""
 RESUME = "Resume a suspended training. Participants that were stopped start a new attempt."
 
 
@@ -49,6 +50,8 @@ def run(options: argparse.Namespace) -> int:
         updates = "update is" if counts.reported == 1 else "updates are"
         kept = f"{counts.reported} reported {updates} kept"
         print(f"{found.name} is being suspended in round {status.round}: {rest}{kept}")
+        if any(participant.site for participant in training.spec.participants):
+            print("a site that is away stops when it reconnects; see `fedtrain site list`")
     else:
         print(f"{found.name} is resuming at round {status.round} of {training.spec.rounds}")
     return 0

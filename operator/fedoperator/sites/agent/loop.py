@@ -19,6 +19,7 @@ from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import format_bytes
 from fedoperator.kube import errors
+from fedoperator.resources.site_notices import TrainingNotice, parse_notices
 from fedoperator.resources.site_protocol import Offer, Progress
 from fedoperator.rounds.observed import Problem, WorkloadStatus
 from fedoperator.runtime.run_directory import RunDir
@@ -61,10 +62,11 @@ _SWEEP_INTERVAL = 600.0  # between searches for models that are no longer used
 _COUNT_RETRY_DELAY = 5.0  # before trying again to record an upload in the consent
 _BUSY_POLL_INTERVAL = 0.01  # while each poll starts or stops processes
 _GATEWAY, _QUESTION, _CLUSTER, _SECOND_AGENT = "gateway", "question", "cluster", "second agent"
-_REPORTS = "reports"
+_REPORTS, _NOTICES = "reports", "notices"
 """Names of pending requests and terminal topics, besides offer ids."""
 
-_Listing = tuple[str, dict[str, OfferedTask], str, frozenset[str]]
+_Notices = tuple[dict[str, TrainingNotice] | None, list[str]]
+_Listing = tuple[str, dict[str, OfferedTask], str, frozenset[str], _Notices]
 
 T = TypeVar("T")
 
@@ -77,6 +79,7 @@ class Agent:
         on_key_refused: Called if the gateway rejects the key; returns a message to print, if any.
         cursor: Identifies the last list of offers, so that the gateway can wait for a change.
         tasks: That list. Until it arrives, the agent only stops tasks that have lost their consent.
+        trainings: The gateway's notices by training uid; None if it sends none, as older ones do.
         reported: The last progress that the gateway has confirmed.
         problems: Why a transfer failed or a Job was rejected.
         setbacks: Why the download of an earlier model was given up.
@@ -98,6 +101,7 @@ class Agent:
     on_key_refused: Callable[[], str] = str
     cursor: str = ""
     tasks: dict[str, OfferedTask] | None = None
+    trainings: Mapping[str, TrainingNotice] | None = None
     reported: dict[str, Progress] = field(default_factory=dict)
     problems: dict[str, Problem] = field(default_factory=dict)
     setbacks: dict[str, str] = field(default_factory=dict)
@@ -169,7 +173,9 @@ class Agent:
     def _handle_offers(self, response: _Listing) -> None:
         """Store the new list of offers, and delete the files and state of all other tasks."""
         finished = {name for name, task in (self.tasks or {}).items() if task.is_finished}
-        self.cursor, self.tasks, second_agent, self.resident = response
+        self.cursor, self.tasks, second_agent, self.resident, notices = response
+        self.trainings, invalid = notices
+        self.terminal.set_status(_NOTICES, f"rejected a notice: {invalid[0]}" if invalid else "")
         self.terminal.set_status(_GATEWAY, f"connected to the gateway as {self.client.site}")
         if second_agent:
             message = f"the gateway refused a second agent with this site's key at {second_agent}"
@@ -187,7 +193,7 @@ class Agent:
         self.finishing = {name: one for name, one in self.finishing.items() if name in self.tasks}
         self.fetched &= self.tasks.keys()
         self.terminal.retain_topics(
-            self.tasks.keys() | {_GATEWAY, _REPORTS, _CLUSTER, _SECOND_AGENT}
+            self.tasks.keys() | {_GATEWAY, _REPORTS, _CLUSTER, _SECOND_AGENT, _NOTICES}
         )
         for name, task in self.tasks.items():
             if name in finished and not task.is_finished:
@@ -501,9 +507,9 @@ def _newest_offer_ids(tasks: Iterable[OfferedTask]) -> set[str]:
 
 
 def _parse_offers(response: Response) -> _Listing:
-    """Return the cursor, the tasks, when the gateway rejected a second agent (if it did), and the
-    trainings with resident scripts."""
+    """Return the cursor, the tasks, when the gateway rejected a second agent (if it did), the
+    trainings with resident scripts, and the notices."""
     document = read_json(response)
     cursor, tasks = offer_list.parse(document)
     second_agent = str(document.get("secondAgent", ""))[:40]
-    return cursor, tasks, second_agent, offer_list.parse_resident(document)
+    return cursor, tasks, second_agent, offer_list.parse_resident(document), parse_notices(document)

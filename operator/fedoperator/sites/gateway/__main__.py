@@ -25,6 +25,7 @@ from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.gateway import certificate, lifecycle, request_body
 from fedoperator.sites.gateway.file_store import FileTaskStore
 from fedoperator.sites.gateway.liveness import DEFAULT_TIMEOUT
+from fedoperator.sites.gateway.local_notices import LocalNotices
 from fedoperator.sites.gateway.server import Gateway
 from fedtrain.contract import MOUNT
 
@@ -48,6 +49,14 @@ async def serve_local_run(out: Path, listener: socket.socket, tls: ssl.SSLContex
     asyncio.get_running_loop().add_signal_handler(OFFERS_CHANGED, store.notify)
     await store.refresh()
     gateway = Gateway(store, out / "exchange", base=RunDir(out).base())
+    notices = LocalNotices(RunDir(out), gateway)
+    notices.refresh()
+
+    async def catch_up() -> None:
+        notices.refresh()
+        notices.save()
+        await store.refresh()
+
     if sys.platform == "linux":
         # Accepted connections inherit this timeout, which ends connections to sites that stop
         # reading a model.
@@ -58,7 +67,8 @@ async def serve_local_run(out: Path, listener: socket.socket, tls: ssl.SSLContex
         gateway.build_app(),
         lambda runner: web.SockSite(runner, listener, ssl_context=tls, backlog=lifecycle.BACKLOG),
         *(store.run(), gateway.monitor_liveness(), end_with_the_run()),
-        on_shutdown=store.refresh,
+        notices.run(),
+        on_shutdown=catch_up,
     )
 
 

@@ -71,11 +71,16 @@ def _read_update_set(folder: Path) -> ModelFiles:
 @functools.lru_cache(maxsize=16)
 def _read_global_model(folder: Path) -> ModelFiles:
     """The published global model in `folder`, which never changes."""
+    return read_global_model(folder, is_final=False)
+
+
+def read_global_model(folder: Path, *, is_final: bool) -> ModelFiles:
+    """The global model in `folder`. A final model never comes with the strategy's state."""
     manifest = json.loads((folder / MANIFEST_FILE).read_text())
     trimmed = {name: manifest[name] for name in _PUBLIC_MANIFEST_FIELDS if name in manifest}
     trimmed |= {"accepted": [], "rejected": []}
     strategy = str((manifest.get("strategy") or {}).get("name"))
-    with_state = contract.strategy_info(strategy).control_variates
+    with_state = not is_final and contract.strategy_info(strategy).control_variates
     if not with_state:
         trimmed["digest"] = split_digest(manifest["digest"])[0]
     text = json.dumps(trimmed, indent=1, sort_keys=True).encode() + b"\n"

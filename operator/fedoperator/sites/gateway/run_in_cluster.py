@@ -12,6 +12,7 @@ from fedoperator.kube import api_session, probes
 from fedoperator.kube.async_client import AsyncKubeClient
 from fedoperator.kube.informer import Informer
 from fedoperator.sites.gateway import lifecycle, site_status
+from fedoperator.sites.gateway.cluster_notices import ClusterNotices
 from fedoperator.sites.gateway.job_store import JobTaskStore
 from fedoperator.sites.gateway.metrics import GatewayMetrics
 from fedoperator.sites.gateway.server import Gateway
@@ -41,7 +42,9 @@ async def serve(settings: GatewaySettings) -> None:
     session = api_session.ApiSession(config)
     store = JobTaskStore(AsyncKubeClient(session), settings.namespace)
     gateway = Gateway(store, settings.exchange, settings.silence)
-    informer = Informer(config, asyncio.get_running_loop(), settings.namespace, store.watches())
+    notices = ClusterNotices(AsyncKubeClient(session), settings.namespace, gateway.notices)
+    watches = list(store.watches())
+    informer = Informer(config, asyncio.get_running_loop(), settings.namespace, watches)
     metrics = GatewayMetrics(store.site_states)
 
     def liveness() -> Iterator[str]:
@@ -55,6 +58,7 @@ async def serve(settings: GatewaySettings) -> None:
     async def watch() -> None:
         # kopf discovers CRDs only at startup, so wait until a list has shown that they exist.
         await store.synced.wait()
+        watches.extend(await notices.watches())
         await informer.run()
 
     application = gateway.build_app()
@@ -69,7 +73,7 @@ async def serve(settings: GatewaySettings) -> None:
             lambda runner: web.TCPSite(
                 runner, settings.host, settings.port, backlog=lifecycle.BACKLOG
             ),
-            *(store.run(), watch(), gateway.monitor_liveness()),
+            *(store.run(), notices.run(), watch(), gateway.monitor_liveness()),
             site_status.sync_forever(store, gateway.liveness, gateway.slots),
         )
     finally:

@@ -1,6 +1,6 @@
 """The gateway's HTTP API.
 
-    GET  /v1/offers?after=MARK      lists the site's tasks, after a change or 10 s.
+    GET  /v1/offers?after=MARK      lists the site's tasks and trainings, after a change or 10 s.
     POST /v1/offers/ID              stores the progress that the site reports.
     GET  /v1/offers/ID/model/FILE   returns a file of the task's global model.
     GET  /v1/offers/ID/patches      lists the patches that lead to it from the model `?from=`.
@@ -9,6 +9,8 @@
     GET  /v1/offers/ID/base/FILE    returns a file of the task's base model.
     POST /v1/offers/ID/output       creates a staging folder for the task's output.
     POST /v1/offers/ID/output/FILE  stores a chunk of the output; the receipt publishes it.
+    GET  /v1/trainings/UID/result/FILE  returns a file of the training's final model.
+    POST /v1/trainings/UID/result   notes that the site has stored that model, or why it has not.
 
 Reports, chunks and receipts may also come by PUT, which older agents use, and which web application
 firewalls reject by default.
@@ -34,16 +36,25 @@ from aiohttp import web
 
 from fedoperator.common import escape
 from fedoperator.resources.metadata import format_time
+from fedoperator.resources.site_notices import (
+    FEATURES_HEADER,
+    IDLE_PHASES,
+    ResultReport,
+    TrainingNotice,
+)
 from fedoperator.resources.site_protocol import Offer, Progress
 from fedoperator.rounds.observed import SITE_AWAY, UPLOAD_FAILING, UPLOADING
 from fedoperator.sites import keys
 from fedoperator.sites.gateway import health, request_body
 from fedoperator.sites.gateway.base_models import BaseModels
+from fedoperator.sites.gateway.confirmations import ConfirmationTracker
 from fedoperator.sites.gateway.duplicate_agents import AgentSlot
 from fedoperator.sites.gateway.errors import RequestError, error_middleware
 from fedoperator.sites.gateway.liveness import DEFAULT_TIMEOUT, SiteLiveness
 from fedoperator.sites.gateway.model_files import find_model
+from fedoperator.sites.gateway.notice_board import NoticeBoard
 from fedoperator.sites.gateway.patches import PatchHandlers, describe_patches
+from fedoperator.sites.gateway.results import ResultHandlers
 from fedoperator.sites.gateway.task_store import SiteTask, TaskStore, get_task, update_progress
 from fedoperator.sites.gateway.transfer_handlers import (
     EXCHANGE_FAILED,
@@ -78,6 +89,8 @@ class Gateway:
         self._store = store
         self._exchange = exchange
         self._base_models = BaseModels(exchange, base)
+        self.notices = NoticeBoard(exchange)
+        self.confirmations = ConfirmationTracker()
         self._liveness_timeout = liveness_timeout
         self.liveness = SiteLiveness(liveness_timeout)
         self.slots: defaultdict[str, AgentSlot] = defaultdict(AgentSlot)
@@ -86,7 +99,8 @@ class Gateway:
     def build_app(self) -> web.Application:
         transfer = TransferHandlers(self._store, self._exchange, self._base_models)
         patches = PatchHandlers(self._store, self._exchange)
-        offer = "/v1/offers/{id}"
+        results = ResultHandlers(self.notices, self._record_result)
+        offer, result = "/v1/offers/{id}", "/v1/trainings/{uid}/result"
         application = web.Application(middlewares=[error_middleware], client_max_size=RECEIPT_LIMIT)
         application.add_routes(
             [
@@ -106,6 +120,9 @@ class Gateway:
                 web.post(f"{offer}/output", self._require_auth(transfer.start_upload)),
                 web.post(f"{offer}/output/{{file}}", self._require_auth(transfer.receive_file)),
                 web.put(f"{offer}/output/{{file}}", self._require_auth(transfer.receive_file)),
+                web.get(f"{result}/{{file}}", self._require_auth(results.send_file)),
+                web.post(result, self._require_auth(results.receive_report)),
+                web.put(result, self._require_auth(results.receive_report)),
             ]
         )
         health.add_routes(application, self._store)
@@ -195,11 +212,11 @@ class Gateway:
             slot.polls += 1
         else:
             slot = AgentSlot()
-        poll, events = (
-            slot.polls,
-            (self._store.change_event(site), slot.changed, self._shutting_down),
-        )
+        changes = self._store.change_event(site), self.notices.change_event(site)
+        poll, events = slot.polls, (*changes, slot.changed, self._shutting_down)
         listing = _add_second_agent(await self._list_offers(site), slot)
+        features = request.headers.get(FEATURES_HEADER, "")
+        self.confirmations.record_poll(site, features, cursor, listing)
         if listing["mark"] == cursor and not slot.nonce:
             await _wait_for_any(events, LONG_POLL_TIMEOUT)
             listing = _add_second_agent(await self._list_offers(site), slot)
@@ -210,11 +227,20 @@ class Gateway:
         self._authenticate(request)  # the key may have been revoked during the wait
         if slot.nonce and agent == slot.agent:
             listing["mark"] += f".{slot.nonce}"
+        self.confirmations.record_answer(site, listing)
         return web.json_response(listing)
 
     async def _list_offers(self, site: str) -> dict[str, Any]:
         tasks = self._store.tasks_by_site().get(site, {})
-        return await asyncio.to_thread(_build_offer_list, tasks, self._exchange, self._base_models)
+
+        def build() -> dict[str, Any]:
+            notices = self.notices.list_notices(site)
+            return _build_offer_list(tasks, notices, self._exchange, self._base_models)
+
+        return await asyncio.to_thread(build)
+
+    def _record_result(self, site: str, notice: TrainingNotice, report: ResultReport) -> None:
+        self.confirmations.record_result(site, report)
 
     async def _handle_progress(self, request: web.Request, site: str) -> web.StreamResponse:
         """Store the progress that the site reports."""
@@ -262,9 +288,12 @@ def _add_second_agent(listing: dict[str, Any], slot: AgentSlot) -> dict[str, Any
 
 
 def _build_offer_list(
-    tasks: Mapping[str, SiteTask], exchange: Path, base_models: BaseModels
+    tasks: Mapping[str, SiteTask],
+    notices: list[TrainingNotice] | None,
+    exchange: Path,
+    base_models: BaseModels,
 ) -> dict[str, Any]:
-    """The site's tasks, and `mark`, a hash of them that the agent uses as its cursor."""
+    """The site's tasks and notices, and `mark`, a hash of them that is the agent's cursor."""
     offers = {}
     for name, task in sorted(tasks.items()):
         try:
@@ -279,8 +308,11 @@ def _build_offer_list(
         if task.offer.base is not None:
             offers[name] |= _describe_base(task.offer, base_models)
     listing: dict[str, Any] = {"work": offers}
+    if notices is not None:
+        listing["trainings"] = {notice.uid: notice.to_document() for notice in notices}
+    idle = {notice.uid for notice in notices or () if notice.phase in IDLE_PHASES}
     # Count tasks whose model is gone too, so that a script stays while its site is not invited.
-    if resident := {task.offer.task.uid for task in tasks.values() if task.offer.resident}:
+    if resident := {task.offer.task.uid for task in tasks.values() if task.offer.resident} - idle:
         listing["resident"] = sorted(resident)
     text = json.dumps(listing, sort_keys=True)
     return {"mark": hashlib.sha256(text.encode()).hexdigest()[:32], **listing}

@@ -1,0 +1,94 @@
+"""Keeps `fedtrain run --listen` going after the training has ended or was suspended, until its
+sites have stopped working and have fetched the final model."""
+
+import time
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from datetime import timedelta
+
+from fedoperator.common.formatting import format_duration, join_first
+from fedoperator.local.console import Console
+from fedoperator.runtime import notice_files
+from fedoperator.runtime.gateway_process import GatewayProcess
+from fedoperator.runtime.notice_files import Confirmation
+from fedoperator.runtime.run_directory import RunDir
+from fedoperator.runtime.signals import Signals
+
+DEFAULT_LIMIT = timedelta(minutes=10)
+
+_POLL_INTERVAL = 0.05
+_QUIET_SECONDS = 2.0
+"""A wait that is shorter than this is not worth a line."""
+_MAX_NAMES = 20
+_RERUN = "rerun the same command"
+
+
+def is_awaited(site: Confirmation, *, is_rerun: bool) -> bool:
+    """Whether waiting for the site may help. A finished or suspended training is rerun for the sake
+    of the missing sites, so a rerun also waits for those that are away."""
+    if site.is_away and not is_rerun:
+        return False
+    return site.is_busy or (site.is_due and site.result is None and site.can_fetch is not False)
+
+
+def describe_missing(sites: Mapping[str, Confirmation]) -> Iterator[str]:
+    """Name the sites that may still be working or lack the final model, each with the remedy."""
+    groups = defaultdict[str, list[str]](list)
+    for name, site in sites.items():
+        if site.is_busy:
+            remedy = f"{_RERUN} when the agent can connect, or ask the owner to stop it"
+            groups[f"no confirmation that the work has stopped at {{}}; {remedy}"].append(name)
+        if site.lacks_result:
+            groups[f"the final model has not reached {{}}{_explain_missing(site)}"].append(name)
+    for text, names in groups.items():
+        yield text.format(join_first(names, _MAX_NAMES))
+
+
+def _explain_missing(site: Confirmation) -> str:
+    if site.result is not None:
+        return f" ({site.result.reason}); ask the owner to read the agent's log, then {_RERUN}"
+    if site.can_fetch is False:
+        return f" (agent too old); ask the owner to upgrade fedtrain, then {_RERUN}"
+    if site.can_fetch is None or site.is_away:
+        return f" (not connected); {_RERUN} when the agent is running"
+    return f" (not stored yet); {_RERUN}, with a longer --wait-for-sites if the line is slow"
+
+
+def wait_for_sites(
+    folder: RunDir,
+    gateway: GatewayProcess,
+    output: Console,
+    signals: Signals,
+    *,
+    phase: str,
+    limit: timedelta,
+    is_rerun: bool,
+) -> None:
+    """Keep the gateway running for up to `limit` or until a signal, and then report on the sites.
+
+    `is_rerun` says whether the training was in `phase` before this run began.
+    """
+    began, has_printed, were_busy = time.monotonic(), False, set[str]()
+    while True:
+        gateway.poll()
+        found, waited = notice_files.read_confirmations(folder), time.monotonic() - began
+        awaited = [name for name, one in found.sites.items() if is_awaited(one, is_rerun=is_rerun)]
+        were_busy |= {name for name, one in found.sites.items() if one.is_busy}
+        is_current = found.phase == phase
+        if (is_current and not awaited) or signals.received or waited >= limit.total_seconds():
+            break
+        if is_current and not has_printed and waited >= _QUIET_SECONDS:
+            what = "fetch the final model" if phase == "Succeeded" else "stop"
+            names, most = join_first(awaited, _MAX_NAMES), format_duration(limit.total_seconds())
+            output.info(f"waiting up to {most} for {names} to {what}; Ctrl-C ends the wait")
+            has_printed = True
+        signals.wait(_POLL_INTERVAL)
+    if not is_current:
+        output.warn(f"the sites have not been told; {_RERUN}")
+    stopped = sorted(name for name in were_busy if not found.sites[name].is_busy)
+    if stopped and phase == "Suspended":
+        output.info(f"{join_first(stopped, _MAX_NAMES)} confirmed the suspension")
+    if served := [name for name, site in found.sites.items() if site.has_result]:
+        output.info(f"the final model has reached {join_first(served, _MAX_NAMES)}")
+    for line in describe_missing(found.sites):
+        output.warn(line)

@@ -1,0 +1,92 @@
+"""The part of a training from which the gateway makes each site's `TrainingNotice`."""
+
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass, field
+from typing import Any, Self
+
+from fedoperator.api.training import Training
+from fedoperator.resources.site_notices import IDLE_PHASES, CardFacts
+from fedtrain.contract import split_digest
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FinalModel:
+    """The last global model of a training that has succeeded. `folder` is relative to the
+    training's folder on the exchange, and `digest` covers only the model's tensors."""
+
+    round: int
+    folder: str
+    digest: str
+    card: CardFacts
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Announcement:
+    """What sites may learn about a training; see `TrainingNotice`.
+
+    Args:
+        participants: The names of each site's participants.
+        model: None until the training has succeeded, and if spec.shareResult is false.
+    """
+
+    uid: str
+    name: str
+    phase: str
+    reason: str
+    round: int
+    rounds: int
+    participants: Mapping[str, list[str]]
+    key_holders: list[str] = field(default_factory=list)
+    model: FinalModel | None = None
+
+    @classmethod
+    def from_training(cls, training: Training) -> Self:
+        spec, status = training.spec, training.status
+        participants: dict[str, list[str]] = {}
+        for participant in spec.participants:
+            if participant.site is not None:
+                participants.setdefault(participant.site, []).append(participant.name)
+        is_shared = status.phase == "Succeeded" and spec.share_result is not False
+        return cls(
+            uid=training.uid,
+            name=training.name,
+            phase=status.phase,
+            # Why a running training waits is usually about another site.
+            reason=status.reason if status.phase in IDLE_PHASES else "",
+            round=status.round,
+            rounds=spec.rounds,
+            participants=participants,
+            key_holders=spec.key_holders,
+            model=_describe_final_model(training) if is_shared else None,
+        )
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether nothing of the training may run at its sites."""
+        return self.phase in IDLE_PHASES
+
+    def to_document(self) -> dict[str, Any]:
+        return asdict(self)
+
+    @classmethod
+    def from_document(cls, document: Mapping[str, Any]) -> Self:
+        """Read what `to_document` of this version has written."""
+        fields = dict(document)
+        if (model := fields["model"]) is not None:
+            fields["model"] = FinalModel(**{**model, "card": CardFacts(**model["card"])})
+        return cls(**fields)
+
+
+def _describe_final_model(training: Training) -> FinalModel | None:
+    spec, base, model = training.spec, training.status.base, training.status.global_model
+    if model is None:
+        return None
+    card = CardFacts(
+        base_hub=base.hub if base else None,
+        base_commit=base.commit if base else None,
+        epsilon=spec.budget.epsilon if spec.budget else None,
+        delta=spec.budget.delta if spec.budget else None,
+        system_prompt=spec.recipe.system_prompt if spec.recipe else None,
+    )
+    digest = split_digest(model.digest)[0]
+    return FinalModel(round=model.round, folder=model.folder, digest=digest, card=card)

@@ -1,0 +1,42 @@
+"""Tracks which sites may still be working, and which have stored the final model.
+
+An agent polls with the mark of the last listing that it has read, and stops everything that this
+listing lacks. So such a poll confirms that the work has been stopped, even by an agent that knows
+nothing of notices.
+"""
+
+from collections import defaultdict
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any
+
+from fedoperator.resources.site_notices import RESULTS_FEATURE, ResultReport
+from fedoperator.runtime.notice_files import Confirmation
+
+
+class ConfirmationTracker:
+    """Each site's `Confirmation`, for which `fedtrain run --listen` waits before it exits."""
+
+    def __init__(self) -> None:
+        self.sites: defaultdict[str, Confirmation] = defaultdict(Confirmation)
+
+    def record_poll(
+        self, site: str, features: str, cursor: str, listing: Mapping[str, Any]
+    ) -> None:
+        """Note a poll with the mark `cursor`, for which `listing` is the current answer."""
+        can_fetch = RESULTS_FEATURE in features.replace(",", " ").split()
+        self.sites[site] = replace(self.sites[site], can_fetch=can_fetch)
+        if listing["mark"] == cursor:
+            self.sites[site] = replace(self.sites[site], is_busy=_has_work(listing))
+
+    def record_answer(self, site: str, listing: Mapping[str, Any]) -> None:
+        if _has_work(listing):
+            self.sites[site] = replace(self.sites[site], is_busy=True)
+
+    def record_result(self, site: str, report: ResultReport) -> None:
+        self.sites[site] = replace(self.sites[site], result=report)
+
+
+def _has_work(listing: Mapping[str, Any]) -> bool:
+    states = (entry["state"] for entry in listing["work"].values())
+    return "resident" in listing or any(state not in ("Succeeded", "Failed") for state in states)

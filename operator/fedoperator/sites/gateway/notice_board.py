@@ -1,0 +1,102 @@
+"""Makes each site's notices about its trainings, and decides who gets a final model."""
+
+import asyncio
+import functools
+import json
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+from pathlib import Path
+
+from fedoperator.resources import site_notices
+from fedoperator.resources.announcement import Announcement
+from fedoperator.resources.site_notices import TrainingNotice, TrainingResult
+from fedoperator.sites.gateway import model_files
+from fedoperator.sites.gateway.model_files import ModelFiles
+from fedtrain.contract import MANIFEST_FILE, training_folder
+
+
+class NoticeBoard:
+    """The announcements of all trainings. Only the event loop calls `post` and `change_event`. The
+    methods that make notices read the `exchange`, and any thread may call them."""
+
+    def __init__(self, exchange: Path) -> None:
+        self._exchange = exchange
+        self._by_site: Mapping[str, Mapping[str, Announcement]] | None = None
+        self._changes: dict[str, asyncio.Event] = {}
+
+    def post(self, announcements: Iterable[Announcement] | None) -> None:
+        """Replace all announcements; None means that the gateway cannot read the trainings."""
+        before, after = self._by_site or {}, defaultdict[str, dict[str, Announcement]](dict)
+        for announcement in announcements or ():
+            for site in announcement.participants:
+                after[site][announcement.uid] = announcement
+        self._by_site = None if announcements is None else dict(after)
+        for site in before.keys() | after.keys():
+            if _summarize(site, before.get(site, {})) != _summarize(site, after.get(site, {})):
+                self._changes.pop(site, asyncio.Event()).set()
+
+    def change_event(self, site: str) -> asyncio.Event:
+        """An event that is set when the site should hear of a change at once."""
+        return self._changes.setdefault(site, asyncio.Event())
+
+    def list_notices(self, site: str) -> list[TrainingNotice] | None:
+        """The site's notices, or None while the trainings are unknown."""
+        if (by_site := self._by_site) is None:
+            return None
+        # If there are too many, leave out trainings that are over rather than running ones.
+        found = sorted(by_site.get(site, {}).values(), key=lambda one: (one.is_idle, one.uid))
+        return [self._build_notice(site, one)[0] for one in found[: site_notices.MAX_NOTICES]]
+
+    def find_result(self, site: str, uid: str) -> tuple[TrainingNotice, ModelFiles] | None:
+        """The notice and the final model of the training `uid`, if the site may have that model."""
+        announcement = (self._by_site or {}).get(site, {}).get(uid)
+        if announcement is None:
+            return None
+        notice, model = self._build_notice(site, announcement)
+        return None if model is None else (notice, model)
+
+    def _build_notice(
+        self, site: str, training: Announcement
+    ) -> tuple[TrainingNotice, ModelFiles | None]:
+        notice = TrainingNotice(
+            uid=training.uid,
+            name=training.name,
+            phase=training.phase,
+            reason=training.reason,
+            round=training.round,
+            rounds=training.rounds,
+            participants=tuple(training.participants[site]),
+            key_holders=tuple(training.key_holders),
+        )
+        if training.phase != "Succeeded":
+            return notice, None
+        if (final := training.model) is None:
+            return replace(notice, withheld=site_notices.NOT_SHARED), None
+        folder = self._exchange / training_folder(training.name, training.uid) / final.folder
+        try:
+            model, contributors = _read_model(folder, (folder / MANIFEST_FILE).stat().st_mtime_ns)
+        except (OSError, ValueError, KeyError):  # this must not keep the site from its other work
+            return replace(notice, withheld=site_notices.MODEL_MISSING), None
+        if contributors.isdisjoint(notice.participants):
+            return replace(notice, withheld=site_notices.NO_CONTRIBUTION), None
+        result = TrainingResult(
+            round=final.round, digest=final.digest, files=model.sizes, card=final.card
+        )
+        return replace(notice, result=result), model
+
+
+def _summarize(site: str, announcements: Mapping[str, Announcement]) -> dict[str, object]:
+    """The facts whose change is worth waking a site for. Each round passes through several phases,
+    and the sites can learn of those with their next listing."""
+    return {
+        uid: (one.is_idle and one.phase, one.model, one.participants[site])
+        for uid, one in announcements.items()
+    }
+
+
+@functools.lru_cache(maxsize=site_notices.MAX_NOTICES)
+def _read_model(folder: Path, _modified_at: int) -> tuple[ModelFiles, frozenset[str]]:
+    """A final model, and the participants of which it contains an update from any round."""
+    model = model_files.read_global_model(folder, is_final=True)
+    return model, frozenset(json.loads(model.manifest).get("last_accepted", ()))

@@ -1,0 +1,56 @@
+"""Sends the final model of a training to the sites that contributed to it."""
+
+import asyncio
+import json
+from collections.abc import Callable
+
+from aiohttp import web
+
+from fedoperator.resources.site_notices import ResultReport, TrainingNotice
+from fedoperator.sites.gateway import request_body
+from fedoperator.sites.gateway.errors import RequestError
+from fedoperator.sites.gateway.model_files import ModelFiles
+from fedoperator.sites.gateway.notice_board import NoticeBoard
+from fedtrain.contract import MANIFEST_FILE
+
+
+class ResultHandlers:
+    """Handles the requests under /v1/trainings. `on_report` gets each valid report of a site."""
+
+    def __init__(
+        self, board: NoticeBoard, on_report: Callable[[str, TrainingNotice, ResultReport], None]
+    ) -> None:
+        self._board = board
+        self._on_report = on_report
+
+    async def send_file(self, request: web.Request, site: str) -> web.StreamResponse:
+        """Send a file of the final model, or the bytes in `Range`."""
+        (_, model), file = await self._find(request, site), request.match_info["file"]
+        if file == MANIFEST_FILE:
+            return web.Response(body=model.manifest, content_type="application/json")
+        if file not in model.sizes or not await asyncio.to_thread((model.folder / file).is_file):
+            raise RequestError(404, "FileUnknown", f"{file[:200]!r} is not part of this model")
+        return web.FileResponse(model.folder / file)
+
+    async def receive_report(self, request: web.Request, site: str) -> web.StreamResponse:
+        """Note that the site has stored the final model, or why it has not."""
+        notice, _ = await self._find(request, site)
+        assert notice.result is not None
+        try:
+            report = ResultReport.from_document(json.loads(await request_body.read_text(request)))
+        except (ValueError, RecursionError) as error:
+            raise RequestError(400, "ReportInvalid", str(error)[:300]) from error
+        if report.digest != notice.result.digest:
+            message = f"digest: the final model has {notice.result.digest}"
+            raise RequestError(400, "ReportInvalid", message)
+        self._on_report(site, notice, report)
+        return web.Response(status=204)
+
+    async def _find(self, request: web.Request, site: str) -> tuple[TrainingNotice, ModelFiles]:
+        """Raises the same RequestError for a training that is unknown, or another site's."""
+        uid = request.match_info["uid"]
+        found = await asyncio.to_thread(self._board.find_result, site, uid)
+        if found is None:
+            message = f"training {uid[:200]!r} has no final model for this site"
+            raise RequestError(410, "ResultNotOffered", message)
+        return found

@@ -1,0 +1,179 @@
+"""`fedtrain run --listen` stays until its sites have stopped and have fetched the final model."""
+
+import subprocess
+import sys
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+import urllib3
+import yaml
+
+from fedoperator.local import site_wait
+from fedoperator.resources.site_notices import ResultReport
+from fedoperator.runtime import local_commands, notice_files, processes
+from fedoperator.runtime.notice_files import Confirmation
+from fedoperator.runtime.run_directory import RunDir
+from fedoperator.sites import keys
+from tests.support.local.federation import Federation
+from tests.support.nightly import nightly
+
+DIGEST = f"sha256:{'a' * 64}"
+STORED, FULL = ResultReport(digest=DIGEST), ResultReport(digest=DIGEST, reason="SiteDiskFailed")
+
+
+@pytest.mark.parametrize(
+    ("site", "awaited", "awaited_in_rerun", "words"),
+    [
+        (Confirmation(), False, False, ""),
+        (Confirmation(is_due=True, result=STORED), False, False, ""),
+        (Confirmation(is_due=True, can_fetch=True), True, True, "--wait-for-sites"),
+        (Confirmation(is_due=True), True, True, "not connected"),
+        (Confirmation(is_due=True, can_fetch=True, is_away=True), False, True, "not connected"),
+        (Confirmation(is_due=True, can_fetch=False), False, False, "upgrade"),
+        (Confirmation(is_due=True, can_fetch=True, result=FULL), False, False, "SiteDiskFailed"),
+        (Confirmation(is_busy=True, can_fetch=False), True, True, "has stopped at north"),
+        (Confirmation(is_busy=True, is_away=True), False, True, "has stopped at north"),
+    ],
+)
+def test_a_site_is_awaited_if_that_can_help_and_is_named_otherwise(
+    site: Confirmation, awaited: bool, awaited_in_rerun: bool, words: str
+) -> None:
+    assert site_wait.is_awaited(site, is_rerun=False) is awaited
+    assert site_wait.is_awaited(site, is_rerun=True) is awaited_in_rerun
+    lines = list(site_wait.describe_missing({"north": site}))
+    assert [words in line and "north" in line for line in lines] == ([True] if words else [])
+
+
+class Site:
+    """The site north, whose participant b trains along with the coordinator's participant a."""
+
+    def __init__(self, federation: Federation) -> None:
+        self.federation, self.out = federation, federation.folder / "north"
+        self.key, self.address = keys.generate_key(), f"127.0.0.1:{local_commands.free_port()}"
+        self.listen = f"--listen={self.address}"
+        self.agents: list[subprocess.Popen[bytes]] = []
+        self.out.mkdir()
+        (self.out / "key").write_text(self.key)
+
+    def write(self, a: list[str], b: list[str], **spec: Any) -> None:
+        trainer = {"image": "none", "command": ["python", "train.py"]}
+        quorum = {"minimum": 2, "deadline": "1h"}
+        self.federation.of({"a": a, "b": b}, rounds=1, trainer=trainer, quorum=quorum, **spec)
+        training = yaml.safe_load(self.federation.file.read_text())
+        del training["spec"]["exchange"]
+        training["spec"]["participants"][1]["site"] = "north"
+        site = {"metadata": {"name": "north"}, "spec": {"keys": [keys.hash_key(self.key)]}}
+        site |= {"apiVersion": training["apiVersion"], "kind": "FederatedSite"}
+        self.federation.file.write_text(yaml.safe_dump_all([training, site]))
+
+    def start_agent(self) -> subprocess.Popen[bytes]:
+        command = [sys.executable, "-m", "fedoperator.cli", "site", "run", f"http://{self.address}"]
+        command += ["--name=north", f"--scripts={self.federation.folder}", f"--out={self.out}"]
+        command += ["--yes", "--resident=10m"]
+        self.agents.append(subprocess.Popen(command, stdin=subprocess.DEVNULL))
+        return self.agents[-1]
+
+    def ask(self, method: str, path: str, **options: Any) -> Any:
+        headers = {"Authorization": keys.authorization_header("north", self.key)}
+        retries = urllib3.Retry(connect=100, backoff_factor=0.1, backoff_max=0.2)
+        url = f"http://{self.address}/v1/{path}"
+        headers |= {"Connection": "close", **options.pop("headers", {})}
+        return urllib3.request(method, url, headers=headers, retries=retries, timeout=60, **options)
+
+    @property
+    def scripts(self) -> list[int]:
+        return processes.find_marked(str(self.out / "children"))
+
+    def wait_for_state(self, state: str) -> None:
+        def has_state() -> bool:
+            records = self.federation.records
+            return len(records) > 1 and records[1]["status"]["participants"][1]["state"] == state
+
+        self.federation.wait_for(has_state)
+
+
+@pytest.fixture
+def site(federation: Federation) -> Iterator[Site]:
+    made = Site(federation)
+    yield made
+    for agent in made.agents:
+        agent.kill()
+        agent.wait()
+    processes.kill(str(made.out / "children"))
+
+
+def interrupt(process: subprocess.Popen[str]) -> str:
+    process.terminate()
+    return process.communicate(timeout=60)[0]
+
+
+@nightly
+@pytest.mark.processes
+@pytest.mark.parametrize("state", ["Running", "Reported"], ids=["training", "resident and idle"])
+def test_suspending_ends_the_script_at_a_site(site: Site, state: str) -> None:
+    slow, federation = ["--sleep", "600"], site.federation
+    arguments = (["--part", "0"], slow) if state == "Running" else (slow, ["--part", "1"])
+    spec = {} if state == "Running" else {"pods": "Resident"}
+    site.write(*arguments, **spec)
+    run = federation.start(site.listen)
+    site.start_agent()
+    site.wait_for_state(state)
+    assert "spec.suspend" in interrupt(run)
+    assert site.scripts
+    site.write(*arguments, **spec, suspend=True)
+    result = federation.run(site.listen)
+    assert result.returncode == 3, result.stderr
+    assert "north confirmed the suspension" in result.stdout
+    assert "north" not in result.stderr
+    federation.wait_for(lambda: not site.scripts)
+
+
+@nightly
+@pytest.mark.processes
+def test_a_site_that_misses_the_suspension_is_named_by_every_rerun(site: Site) -> None:
+    site.write([], [])
+    run = site.federation.start(site.listen)
+    site.federation.wait_for(lambda: site.ask("GET", "offers").json()["work"])
+    interrupt(run)
+    site.write([], [], suspend=True)
+    for _ in range(2):
+        result = site.federation.run(site.listen, "--wait-for-sites=1s")
+        assert result.returncode == 3
+        assert "no confirmation that the work has stopped at north" in result.stderr
+
+
+@nightly
+@pytest.mark.processes
+def test_rerunning_a_finished_training_serves_the_site_that_missed_its_end(site: Site) -> None:
+    federation = site.federation
+    site.write([], [], shareResult=False)
+    run = federation.start(site.listen)
+    agent = site.start_agent()
+    out, err = run.communicate(timeout=120)
+    assert (run.returncode, "final model" in out + err) == (0, False)
+    agent.terminate()
+    agent.wait(30)
+
+    site.write([], [])
+    run, folder = federation.start(site.listen), RunDir(federation.out)
+    features = {"Fedtrain-Features": "results"}
+    ((uid, notice),) = site.ask("GET", "offers", headers=features).json()["trainings"].items()
+    federation.wait_for(lambda: notice_files.read_confirmations(folder).sites["north"].can_fetch)
+    run.terminate()
+    assert "has not reached north (not stored yet)" in run.communicate(timeout=60)[1]
+    assert run.returncode == 0
+
+    run = federation.start(site.listen)
+    site.ask("GET", "offers")  # as an older agent asks
+    assert "has not reached north (agent too old)" in run.communicate(timeout=60)[1]
+
+    run = federation.start(site.listen)
+    model = site.ask("GET", f"trainings/{uid}/result/model.safetensors")
+    assert model.data == federation.model.read_bytes()
+    body = {"digest": notice["result"]["digest"]}
+    assert site.ask("POST", f"trainings/{uid}/result", json=body).status == 204
+    out, err = run.communicate(timeout=60)
+    assert (run.returncode, err) == (0, "")
+    assert "the final model has reached north" in out
+    assert "the final model has reached north" in federation.run(site.listen).stdout
