@@ -1,5 +1,5 @@
 # Two hospitals train at sites of their own, and a university where `fedtrain run` runs.
-# docs/tutorial/sites.md has all commands.
+# README.md has all commands.
 apiVersion: fedtrain.dev/v1alpha1
 kind: FederatedTraining
 metadata:

@@ -1,6 +1,6 @@
 """Train a model of handwritten digits at hospitals, each on its own machine.
 
-docs/tutorial/sites.md explains the steps. The environment variable PART selects a third of
+README.md explains the steps. The environment variable PART selects a third of
 scikit-learn's images. A real hospital reads its own files.
 """
 

@@ -1,4 +1,4 @@
-"""The example examples/05-sites in a folder of its own, with the commands of its tutorial."""
+"""The example examples/05-sites in a folder of its own, with the commands of its README."""
 
 import re
 import shutil
@@ -10,10 +10,10 @@ import yaml
 
 from devcluster.ports import free_ports
 from fedoperator.runtime import processes
-from tests.support.docs import DOCS, ROOT, commands
+from tests.support.docs import ROOT, commands
 from tests.support.sites.terminals import PATIENCE, Terminal
 
-PAGE = DOCS / "tutorial" / "sites.md"
+PAGE = ROOT / "examples" / "05-sites" / "README.md"
 HOSPITALS = ("hospital-a", "hospital-b")
 OUTS = ("runs/sites", "runs/hospital-a", "runs/hospital-b")
 
@@ -30,7 +30,7 @@ class Example:
         self.port = str(free_ports(1)[0])
 
     def command(self, *words: str) -> str:
-        """The tutorial's only command that contains all `words`, with the port of the example's
+        """The README's only command that contains all `words`, with the port of the example's
         gateway.
         """
         (found,) = {one for one in commands(PAGE) if all(word in one for word in words)}

@@ -1,4 +1,4 @@
-"""The commands of docs/tutorial/sites.md do what the page says."""
+"""The commands of examples/05-sites/README.md do what the page says."""
 
 import re
 import signal
@@ -36,7 +36,7 @@ def test_three_terminals_train_the_model_of_one_machine(tmp_path: Path) -> None:
 
 
 def test_machines_that_are_apart_trust_the_coordinators_certificate(tmp_path: Path) -> None:
-    """The test replaces the host name in the tutorial's commands by localhost."""
+    """The test replaces the host name in the README's commands by localhost."""
     example = Example(tmp_path)
     here = {"fed.example.org": "localhost", "0.0.0.0": "127.0.0.1"}
 
@@ -55,7 +55,7 @@ def test_machines_that_are_apart_trust_the_coordinators_certificate(tmp_path: Pa
 
 
 def shown() -> list[str]:
-    """The lines of the tutorial that show the output of a command."""
+    """The lines of the README that show the output of a command."""
     texts = [text for language in ("console", "text") for _, text in blocks(PAGE, language)]
     lines = [line.strip() for text in texts for line in text.splitlines()]
     return [line for line in lines if line and not line.startswith("$ ")]
