@@ -259,3 +259,37 @@ def test_a_file_with_only_a_site_is_valid_but_has_no_training(judge, tmp_path) -
     assert judge(a_site(KEY)) == (0, ["hospital-a is valid: 1 key"])
     with pytest.raises(manifest.UnreadableError, match="no FederatedTraining in it"):
         manifest.load(str(tmp_path / "training.yaml"))
+
+
+@pytest.mark.parametrize(
+    ("removed", "missing"),
+    [
+        (["exchange"], "spec.exchange"),
+        (["image"], "spec.trainer.image"),
+        (["image", "exchange"], "spec.trainer.image and spec.exchange"),
+    ],
+)
+@pytest.mark.parametrize("command", [["validate"], ["plan", "--parameters", "7B"]], ids=" ".join)
+def test_only_a_cluster_needs_an_image_and_a_volume(
+    a_training, tmp_path, capsys, command, removed, missing
+) -> None:
+    training = a_training()
+    for name in removed:
+        del (training["spec"]["trainer"] if name == "image" else training["spec"])[name]
+    training["spec"].get("exchange", {})["size"] = "1Ti"
+    file = tmp_path / "training.yaml"
+    file.write_text(yaml.safe_dump(training))
+    assert main.main([*command, str(file)]) == 0
+    assert f"only a cluster needs {missing}, which" in capsys.readouterr().out
+    assert main.main([*command, str(file), "--cluster"]) == 1
+    assert f"{missing.split()[-1]}: is missing" in "".join(capsys.readouterr())
+    with pytest.raises(UsageError, match="is missing"):
+        manifest.load_valid(str(file))  # as `fedtrain apply` does
+
+
+def test_a_cluster_needs_no_shared_image_if_each_participant_has_one(judge, a_training) -> None:
+    training = a_training()
+    image = training["spec"]["trainer"].pop("image")
+    for participant in training["spec"]["participants"]:
+        participant["trainer"] = {"image": image}
+    assert judge(training) == (0, ["digits is valid: 3 rounds with 2 participants"])

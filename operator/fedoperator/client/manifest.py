@@ -9,6 +9,7 @@ from typing import Any
 from fedoperator.api import API_VERSION, consent, round, site
 from fedoperator.api.training import KIND
 from fedoperator.api.validation import validate
+from fedoperator.client import cluster_fields
 from fedoperator.common import yaml_text
 from fedoperator.common.errors import UsageError
 from fedoperator.common.yaml_text import UnreadableError as UnreadableError
@@ -98,15 +99,17 @@ def load(path: str) -> Manifest:
     return Manifest(trainings[0], list(filter(is_site, found)))
 
 
-def load_valid(path: str) -> Manifest:
-    """Like `load`, but also validates. Raises UsageError listing every problem."""
+def load_valid(path: str, *, for_cluster: bool = True) -> Manifest:
+    """Like `load`, but also validates. Raises UsageError listing every problem.
+
+    for_cluster: whether to demand the fields that only a cluster needs.
+    """
     try:
         found = load(path)
     except (UnreadableError, UsageError) as reason:
         raise UsageError(f"{path}: {reason}") from reason
-    lines = [
-        line for _, messages in format_problems([found.training, *found.sites]) for line in messages
-    ]
+    judged = format_problems([found.training, *found.sites], for_cluster=for_cluster)
+    lines = [line for _, messages in judged for line in messages]
     if lines:
         raise UsageError("\n".join(f"{path}: {line}" for line in lines))
     return found
@@ -120,12 +123,13 @@ def find_problems(document: dict[str, Any]) -> list[validate.FieldProblem]:
 
 
 def validate_all(
-    found: Sequence[dict[str, Any]],
+    found: Sequence[dict[str, Any]], *, for_cluster: bool = True
 ) -> Iterator[tuple[dict[str, Any], list[validate.FieldProblem]]]:
     """Pair each resource with its problems, including duplicate site names."""
     sites: set[str] = set()
     for document in found:
-        problems, name = find_problems(document), name_of(document)
+        problems = find_problems(document if for_cluster else cluster_fields.fill_in(document))
+        name = name_of(document)
         if is_site(document) and isinstance(name, str):
             if name in sites:
                 message = f"{name} is defined twice; remove one of them"
@@ -134,15 +138,18 @@ def validate_all(
         yield document, problems
 
 
-def format_problems(found: Sequence[dict[str, Any]]) -> Iterator[tuple[dict[str, Any], list[str]]]:
+def format_problems(
+    found: Sequence[dict[str, Any]], *, for_cluster: bool = True
+) -> Iterator[tuple[dict[str, Any], list[str]]]:
     """Like `validate_all`, but as text, prefixed by the resource's name if there are several."""
-    for document, problems in validate_all(found):
+    for document, problems in validate_all(found, for_cluster=for_cluster):
         prefix = f"{name_of(document)}: " if len(found) > 1 else ""
         yield document, [f"{prefix}{problem}" for problem in problems]
 
 
 def find_warnings(document: dict[str, Any], found: Sequence[dict[str, Any]]) -> Iterator[str]:
-    """Warn about sites that a training names but its file lacks; a cluster may have them."""
+    """Warn about what a valid training lacks for a cluster, and for `fedtrain run --listen`."""
+    yield from cluster_fields.describe_missing(document)
     site_names = [name_of(one) for one in found if is_site(one)]
     participants = () if is_site(document) else document["spec"]["participants"]
     for name in dict.fromkeys(participant.get("site") for participant in participants):

@@ -8,8 +8,8 @@ from fedoperator.api import site
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.api.validation import validate
 from fedoperator.api.validation.immutability import IMMUTABLE
+from fedoperator.client import cluster_fields
 from fedoperator.common.errors import UsageError
-from fedoperator.runtime.local_commands import NO_IMAGE
 from fedoperator.runtime.run_directory import NAMESPACE
 
 
@@ -19,13 +19,7 @@ def validate_training(document: dict[str, Any], old: Training | None) -> Trainin
     A local run needs no volume and no image, so `exchange` and `trainer.image` are optional, and so
     is all of `trainer` with a recipe.
     """
-    if isinstance(document.get("spec"), dict):
-        given = {"exchange": _default_exchange(document["spec"]), **document["spec"]}
-        if "recipe" in given and given.get("trainer") is None:
-            given["trainer"] = {}
-        if isinstance(given.get("trainer"), dict):
-            given["trainer"] = {"image": NO_IMAGE, **given["trainer"]}
-        document = {**document, "spec": given}
+    document = cluster_fields.fill_in(document)
     problems = validate.check_training(_previous_document(old, document), document)
     if problems:
         lines = [str(problem) for problem in problems]
@@ -65,15 +59,6 @@ def _previous_document(old: Training | None, new: dict[str, Any]) -> dict[str, A
         kept = {name: value for name, value in spec["exchange"].items() if name in patterns}
         spec["exchange"] = volume | kept
     return {"spec": spec, "status": old.status.to_dict()}
-
-
-def _default_exchange(spec: dict[str, Any]) -> dict[str, str]:
-    """The default for spec.exchange, which must be the gateway's claim if there are sites."""
-    participants = spec.get("participants")
-    sites = isinstance(participants, list) and any(
-        isinstance(p, dict) and p.get("site") for p in participants
-    )
-    return {"claimName": "fedtrain-sites"} if sites else {"size": "1Gi"}
 
 
 def read_site_keys(sites: Sequence[dict[str, Any]]) -> dict[str, list[str]]:

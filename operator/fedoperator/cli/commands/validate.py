@@ -21,25 +21,30 @@ def add_parser(commands: parsing.Commands) -> None:
     validate.add_argument(
         "files", metavar="FILE", nargs="+", help="manifest, or - for standard input"
     )
+    validate.add_argument(
+        "--cluster",
+        action="store_true",
+        help="also require the fields that only a cluster needs: an image and an exchange volume",
+    )
     parsing.add_output_flag(validate)
     validate.set_defaults(act=run)
 
 
 def run(options: argparse.Namespace) -> int:
     if options.output != "json":
-        return max(validate_file(path) for path in options.files)
-    results = [_to_json(path) for path in options.files]
+        return max(validate_file(path, for_cluster=options.cluster) for path in options.files)
+    results = [_to_json(path, for_cluster=options.cluster) for path in options.files]
     parsing.print_json(results)
     return int(any(problem for entry in results for problem in entry["problems"]))
 
 
-def _to_json(path: str) -> dict[str, Any]:
+def _to_json(path: str, *, for_cluster: bool) -> dict[str, Any]:
     """The problems in a file, for the JSON output of `fedtrain validate`."""
     try:
         found = manifest.parse_resources(manifest.read_text(path))
     except UnreadableError as reason:
         return {"file": path, "problems": [{"field": "", "sentence": str(reason)}], "remarks": []}
-    judged = list(manifest.validate_all(found))
+    judged = list(manifest.validate_all(found, for_cluster=for_cluster))
     return {
         "file": path,
         "problems": [
@@ -56,7 +61,7 @@ def _to_json(path: str) -> dict[str, Any]:
     }
 
 
-def validate_file(path: str) -> int:
+def validate_file(path: str, *, for_cluster: bool = False) -> int:
     """Print the result for each resource in the file. Returns 1 if any is invalid, else 0."""
     try:
         found = manifest.parse_resources(manifest.read_text(path))
@@ -64,7 +69,7 @@ def validate_file(path: str) -> int:
         print(escape.line(f"{path}: {reason}"))
         return 1
     code = 0
-    for document, problems in manifest.format_problems(found):
+    for document, problems in manifest.format_problems(found, for_cluster=for_cluster):
         if not problems:
             print(escape.line(_describe_valid(document)))
             for remark in manifest.find_warnings(document, found):

@@ -15,7 +15,7 @@ from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.cli import parsing
 from fedoperator.cli.commands.plan import capacity, line, model_size
 from fedoperator.cli.commands.plan.capacity import format_amount
-from fedoperator.client import manifest
+from fedoperator.client import cluster_fields, manifest
 from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import format_bytes, format_duration, pluralize
 from fedoperator.forecast import estimate, transfers
@@ -96,8 +96,10 @@ def add_parser(commands: parsing.Commands) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    document = manifest.load_valid(options.file).training
-    spec = TrainingSpec.model_validate(document["spec"])
+    for_cluster = bool(options.cluster or options.context or options.kubeconfig)
+    document = manifest.load_valid(options.file, for_cluster=for_cluster).training
+    given = document if for_cluster else cluster_fields.fill_in(document, sized=False)
+    spec = TrainingSpec.model_validate(given["spec"])
     name = document["metadata"].get("name") or "training"
     model = model_size.resolve(spec, options.model, options.parameters, dict(options.claim))
     private = _plan_noise(spec, options)
@@ -109,8 +111,8 @@ def run(options: argparse.Namespace) -> int:
         name=name, namespace=namespace or "default", uid="00000000", generation=1, spec=spec
     )
     missing = list(capacity.check_exchange_size(training, needs))
-    remarks: list[str] = []
-    if options.cluster or options.context or options.kubeconfig:
+    remarks = cluster_fields.describe_missing(document)
+    if for_cluster:
         from fedoperator.client.kube import KubeClient
 
         seen = capacity.read_cluster(KubeClient(namespace, options.kubeconfig, options.context))
