@@ -30,9 +30,9 @@ spec:
   quorum: {minimum: 3}
   strategy: {name: FedAvg, normBound: 10}   # above the norm of any update
   participants:
-  - {name: north, site: north}              # a site chooses its data, and keeps its identity
-  - {name: south, site: south}
-  - name: west
+  - name: west                              # the first participant makes the initial adapter
     data: {claimName: west}
     scratch: {claimName: west-scratch}      # for its privacy ledger
     identity: {secretName: west}
+  - {name: north, site: north}              # a site chooses its data, and keeps its identity
+  - {name: south, site: south}
