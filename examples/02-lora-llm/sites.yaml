@@ -27,7 +27,7 @@ spec:
   # Sealed updates need the next four fields.
   adapters: {aggregation: FrozenA, rank: 8} # the kind of LoRA whose updates can simply be added
   weight: {by: Uniform}
-  quorum: {minimum: 3}
+  quorum: {minimum: 3, deadline: 1h}        # a round waits this long for a site
   strategy: {name: FedAvg, normBound: 10}   # above the norm of any update
   participants:
   - name: west                              # the first participant makes the initial adapter
