@@ -2,11 +2,12 @@
 
 import re
 from collections.abc import Iterator
+from datetime import datetime, timedelta
 from typing import Annotated, Any, Literal
 
 from pydantic import Field
 
-from fedoperator.api.base import Model, Rule, ShortText, StatusModel
+from fedoperator.api.base import MessageText, Model, Rule, ShortText, StatusModel
 from fedoperator.api.trainer import TrainerFields
 
 KIND = "FederatedSite"
@@ -51,12 +52,59 @@ class SiteSpec(Model):
     locks the site out."""
 
 
+MAX_TRAININGS = 20
+"""Number of trainings that a site's status remembers."""
+
+STALE_AFTER = timedelta(minutes=3)
+"""A running gateway never leaves a site Connected whose `lastContact` is older than this."""
+
+STOPPED, INCOMPATIBLE = "Stopped", "Incompatible"
+"""The values of `SiteStatus.reason`."""
+
+ConsentState = Literal["Pending", "Given", "Refused", "Withdrawn"]
+CheckState = Literal["Passed", "Failed"]
+
+
+class SiteTraining(StatusModel):
+    """What a site has reported about one training."""
+
+    name: ShortText
+    """Name of the FederatedTraining."""
+
+    uid: ShortText
+    """Uid of the FederatedTraining, which tells it from an earlier one of the same name."""
+
+    consents: dict[str, ConsentState] = Field(default_factory=dict)
+    """The data owner's answer for each participant at the site: Pending, Given, Refused or
+    Withdrawn. A site reports it only while the participant has a task."""
+
+    check: CheckState | None = None
+    """Whether the latest `fedtrain site check` has Passed or Failed, if the owner shared that."""
+
+    has_result: bool | None = None
+    """True once the site has stored the final model."""
+
+    activity: ShortText = ""
+    """The site's unfinished tasks in this training, with the progress of their transfers."""
+
+
 class SiteStatus(StatusModel):
     """What the gateway, to which sites connect, knows about the site."""
 
     state: Literal["Unknown", "Connected", "Away"] = "Unknown"
     """Unknown: the site has never connected. Connected: the site's agent asks for work. Away: the
-    site's agent has been silent for 90 seconds."""
+    site's agent has been silent for 90 seconds, or `reason` says why it is gone."""
+
+    reason: ShortText = ""
+    """Why the site is Away, if that is known. Stopped: its agent was shut down. Incompatible: its
+    agent's version cannot work with the gateway."""
+
+    message: MessageText = ""
+    """Explanation of why the site is Away, and what to do about it."""
+
+    last_contact: datetime | None = None
+    """Time of the site's last request. The gateway updates it about once a minute, so a site that
+    is Connected with an older time shows that the gateway is not running."""
 
     since: ShortText = ""
     """Time of the last change of the site's state."""
@@ -69,6 +117,18 @@ class SiteStatus(StatusModel):
 
     work: ShortText = ""
     """The site's tasks, as a short text for a column of `kubectl get`."""
+
+    trainings: list[SiteTraining] = Field(default_factory=list, max_length=MAX_TRAININGS)
+    """What the site has reported about each of its latest trainings."""
+
+    def find_training(self, uid: str) -> SiteTraining | None:
+        return next((one for one in self.trainings if one.uid == uid), None)
+
+    def is_stale(self, now: datetime) -> bool:
+        """Whether the site is Connected only because no gateway has updated its status."""
+        if self.state != "Connected" or self.last_contact is None:  # older gateways write none
+            return False
+        return now - self.last_contact > STALE_AFTER
 
 
 def _site_trainers(spec: Any) -> Iterator[TrainerFields]:

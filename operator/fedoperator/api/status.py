@@ -26,7 +26,7 @@ class ParticipantCounts(StatusModel):
     """Number of participants invited in this round, even if later removed from the spec."""
 
     running: int = 0
-    """Number of participants whose pods are all ready."""
+    """Number of participants whose pods are all ready, except those whose site is away."""
 
     reported: int = 0
     """Number of participants in the state Reported or Accepted."""

@@ -184,7 +184,7 @@ def _count_participants(participants: Sequence[TaskStatus], quarantined: int) ->
     states = [p.state for p in participants]
     return ParticipantCounts(
         invited=len(states),
-        running=states.count("Running"),
+        running=sum(p.state == "Running" and p.reason != SITE_AWAY for p in participants),
         reported=states.count("Reported") + states.count("Accepted"),
         failed=sum(p.is_lost for p in participants),
         quarantined=quarantined,

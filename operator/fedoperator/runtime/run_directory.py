@@ -12,6 +12,7 @@
 With --listen, `sites.json` has the keys of the sites. `children/<workload>/` of a participant at a
 site has offer.json for the site, and state.json with the site's progress. `announcement.json` has
 what the sites are told about the training, and `confirmations.json` what they have confirmed.
+`site-status.json` has what the gateway knows about each site.
 """
 
 import contextlib

@@ -41,6 +41,7 @@ _ROUND_COLUMNS = (
 )
 _SITE_COLUMNS = (
     ("State", ".status.state", "string"),
+    ("Reason", ".status.reason", "string"),
     ("Since", ".status.since", "date"),
     ("Agent", ".status.agent", "string"),
     ("Work", ".status.work", "string"),

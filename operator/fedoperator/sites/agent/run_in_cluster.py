@@ -88,5 +88,6 @@ def run(options: ClusterOptions) -> None:
             agent.run(signals)
         finally:
             client.stop()
+            client.say_goodbye()
             namespace.close()
         _log.info("stopped", extra={"signal": signal.Signals(signals.received[0]).name})

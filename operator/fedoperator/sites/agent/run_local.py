@@ -119,6 +119,7 @@ def run(options: SiteOptions) -> int:
                 raise UsageError(f"no space is left in {folder.root}; {remedy}") from error
             finally:
                 client.stop()
+                client.say_goodbye()
                 runner.close()
                 executor.stop(should_kill=lambda: len(signals.received) > 1)
             name = signal.Signals(signals.received[0]).name

@@ -22,7 +22,7 @@ from aiohttp import web
 from fedoperator.common.errors import UsageError
 from fedoperator.runtime.gateway_process import OFFERS_CHANGED
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.gateway import certificate, lifecycle, request_body
+from fedoperator.sites.gateway import certificate, lifecycle, request_body, site_status
 from fedoperator.sites.gateway.file_store import FileTaskStore
 from fedoperator.sites.gateway.liveness import DEFAULT_TIMEOUT
 from fedoperator.sites.gateway.local_notices import LocalNotices
@@ -62,14 +62,17 @@ async def serve_local_run(out: Path, listener: socket.socket, tls: ssl.SSLContex
         # reading a model.
         silence = int(1000 * request_body.READ_TIMEOUT)
         listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, silence)
+    statuses = site_status.FileWriter(gateway, store, RunDir(out))
     await lifecycle.serve(
         gateway,
         gateway.build_app(),
         lambda runner: web.SockSite(runner, listener, ssl_context=tls, backlog=lifecycle.BACKLOG),
         *(store.run(), gateway.monitor_liveness(), end_with_the_run()),
+        statuses.run(),
         notices.run(),
         on_shutdown=catch_up,
     )
+    statuses.sync()
 
 
 def serve_cluster(options: argparse.Namespace) -> None:

@@ -26,6 +26,7 @@ class AgentSlot:
         duplicate_seen_at: When a second agent was last rejected, if ever.
         changed: Set when there is a new `nonce` or `duplicate_seen_at` for the admitted agent.
         polls: How many long polls the site's agents have started.
+        stopped: The id of the agent that last said goodbye, whose late requests do not count.
     """
 
     agent: str = ""
@@ -33,6 +34,7 @@ class AgentSlot:
     duplicate_seen_at: str = ""
     changed: asyncio.Event = field(default_factory=asyncio.Event)
     polls: int = 0
+    stopped: str = ""
     _decided: asyncio.Event = field(default_factory=asyncio.Event)
     _lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
@@ -59,6 +61,15 @@ class AgentSlot:
         if (agent, poll) == (self.agent, self.polls):
             self.agent = ""
             self._decided.set()
+
+    def vacate(self, agent: str) -> bool:
+        """Free the slot for good if this agent says goodbye. Returns False for any other agent."""
+        if not agent or self.agent not in ("", agent):
+            return False
+        self.agent, self.stopped = "", agent
+        self._decided.set()
+        self._notify()
+        return True
 
     def record_duplicate(self, time: str) -> None:
         """Tell the admitted agent that a second one was refused."""

@@ -1,13 +1,24 @@
-"""Tracks which sites have stopped polling. Their tasks wait with reason SiteAway, and do not
-fail."""
+"""Tracks which sites have stopped polling or said goodbye. Their tasks wait with reason SiteAway,
+and do not fail."""
 
 import asyncio
 from collections import defaultdict
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
+from fedoperator.api.site import INCOMPATIBLE, STOPPED
+
 DEFAULT_TIMEOUT = timedelta(seconds=90)
 """Time without a request after which a site is away."""
+
+
+@dataclass(frozen=True, slots=True)
+class Departure:
+    """Why a site is away, for `SiteStatus.reason` and `message`."""
+
+    reason: str
+    message: str
 
 
 class SiteLiveness:
@@ -19,6 +30,10 @@ class SiteLiveness:
         self._last_seen: dict[str, datetime] = {}
         self.agent_versions: dict[str, str] = {}
         """The version of each site's agent."""
+        self.last_contact: dict[str, datetime] = {}
+        """When each site's last request arrived."""
+        self.departures: dict[str, Departure] = {}
+        """The sites that are known to be away without waiting for the timeout."""
         self._open_requests: defaultdict[str, set[asyncio.Task[Any]]] = defaultdict(set)
 
     def track_request(self, site: str, agent: str) -> bool:
@@ -28,9 +43,29 @@ class SiteLiveness:
         new = site not in self._last_seen or self.away_message(site) is not None
         self._last_seen.setdefault(site, datetime.now(UTC))
         self.agent_versions[site] = agent
+        self.last_contact[site] = datetime.now(UTC)
+        self.departures.pop(site, None)
         self._open_requests[site].add(request)
         request.add_done_callback(lambda _: self._finish_request(site, request))
         return new
+
+    def record_goodbye(self, site: str, agent: str) -> None:
+        """Count the site as away, because its agent of version `agent` is shutting down."""
+        time = f"{datetime.now(UTC):%Y-%m-%d %H:%M} UTC"
+        message = f"{site}'s agent was stopped at {time}; ask its owner to start it again"
+        self._record_departure(site, agent, Departure(STOPPED, message))
+
+    def record_incompatible(self, site: str, agent: str, message: str) -> None:
+        """Count the site as away, because the gateway cannot work with its agent."""
+        self._record_departure(site, agent, Departure(INCOMPATIBLE, message))
+
+    def _record_departure(self, site: str, agent: str, departure: Departure) -> None:
+        self.agent_versions[site] = agent
+        self.last_contact[site] = datetime.now(UTC)
+        self.departures[site] = departure
+
+    def has_open_request(self, site: str) -> bool:
+        return bool(self._open_requests[site])
 
     def open_requests(self) -> list[asyncio.Task[Any]]:
         """All requests of sites that are not answered completely."""
@@ -48,6 +83,8 @@ class SiteLiveness:
 
     def away_message(self, site: str) -> str | None:
         """A message for the user if the site is away, else None."""
+        if site in self.departures:
+            return self.departures[site].message
         last = self._last_seen.get(site, self._started_at)
         if self._open_requests[site] or datetime.now(UTC) - last < self._timeout:
             return None

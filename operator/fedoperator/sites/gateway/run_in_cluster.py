@@ -61,6 +61,7 @@ async def serve(settings: GatewaySettings) -> None:
         watches.extend(await notices.watches())
         await informer.run()
 
+    statuses = site_status.ClusterWriter(gateway, store)
     application = gateway.build_app()
     application.on_response_prepare.append(metrics.on_response)
     admin = web.AppRunner(probes.build_app(metrics.render, liveness, readiness), access_log=None)
@@ -74,8 +75,9 @@ async def serve(settings: GatewaySettings) -> None:
                 runner, settings.host, settings.port, backlog=lifecycle.BACKLOG
             ),
             *(store.run(), notices.run(), watch(), gateway.monitor_liveness()),
-            site_status.sync_forever(store, gateway.liveness, gateway.slots),
+            statuses.run(),
         )
+        await statuses.flush()
     finally:
         await admin.cleanup()
         await session.close()

@@ -11,6 +11,7 @@
     POST /v1/offers/ID/output/FILE  stores a chunk of the output; the receipt publishes it.
     GET  /v1/trainings/UID/result/FILE  returns a file of the training's final model.
     POST /v1/trainings/UID/result   notes that the site has stored that model, or why it has not.
+    POST /v1/goodbye                notes that the site's agent is shutting down.
 
 Reports, chunks and receipts may also come by PUT, which older agents use, and which web application
 firewalls reject by default.
@@ -45,7 +46,7 @@ from fedoperator.resources.site_notices import (
 from fedoperator.resources.site_protocol import Offer, Progress
 from fedoperator.rounds.observed import SITE_AWAY, UPLOAD_FAILING, UPLOADING
 from fedoperator.sites import keys
-from fedoperator.sites.gateway import health, request_body
+from fedoperator.sites.gateway import health, request_body, versions
 from fedoperator.sites.gateway.base_models import BaseModels
 from fedoperator.sites.gateway.confirmations import ConfirmationTracker
 from fedoperator.sites.gateway.duplicate_agents import AgentSlot
@@ -55,6 +56,7 @@ from fedoperator.sites.gateway.model_files import find_model
 from fedoperator.sites.gateway.notice_board import NoticeBoard
 from fedoperator.sites.gateway.patches import PatchHandlers, describe_patches
 from fedoperator.sites.gateway.results import ResultHandlers
+from fedoperator.sites.gateway.site_records import SiteRecords
 from fedoperator.sites.gateway.task_store import SiteTask, TaskStore, get_task, update_progress
 from fedoperator.sites.gateway.transfer_handlers import (
     EXCHANGE_FAILED,
@@ -94,6 +96,7 @@ class Gateway:
         self._liveness_timeout = liveness_timeout
         self.liveness = SiteLiveness(liveness_timeout)
         self.slots: defaultdict[str, AgentSlot] = defaultdict(AgentSlot)
+        self.records = SiteRecords()
         self._shutting_down = asyncio.Event()
 
     def build_app(self) -> web.Application:
@@ -105,6 +108,8 @@ class Gateway:
         application.add_routes(
             [
                 web.get("/v1/offers", self._require_auth(self._handle_list)),
+                web.post("/v1/goodbye", self._handle_goodbye),
+                *(web.get(path, self._handle_other_version) for path in versions.OTHER_PATHS),
                 web.post(offer, self._require_auth(self._handle_progress)),
                 web.put(offer, self._require_auth(self._handle_progress)),
                 web.get(f"{offer}/model/{{file}}", self._require_auth(transfer.send_model_file)),
@@ -143,15 +148,40 @@ class Gateway:
         """Put the tasks of silent sites on hold, until cancelled."""
         while True:
             await asyncio.sleep(self._liveness_timeout.total_seconds() / 20)
-            for site, tasks in self._store.tasks_by_site().items():
-                message = self.liveness.away_message(site)
-                for task in tasks.values():
-                    if message is not None and task.progress.reason != SITE_AWAY:
-                        with contextlib.suppress(RequestError):
-                            # Ignore a withdrawn task; the next pass repeats a failed write.
-                            await update_progress(
-                                self._store, task, task.progress.with_hold(SITE_AWAY, message)
-                            )
+            for site in list(self._store.tasks_by_site()):
+                await self._hold_tasks_if_away(site)
+
+    async def _hold_tasks_if_away(self, site: str) -> None:
+        for task in self._store.tasks_by_site().get(site, {}).values():
+            message = self.liveness.away_message(site)
+            is_news = task.progress.reason != SITE_AWAY or site in self.liveness.departures
+            if message is not None and is_news:
+                with contextlib.suppress(RequestError):
+                    # Ignore a withdrawn task; `monitor_liveness` repeats a failed write.
+                    await update_progress(
+                        self._store, task, task.progress.with_hold(SITE_AWAY, message)
+                    )
+
+    async def _handle_goodbye(self, request: web.Request) -> web.StreamResponse:
+        """Count the site as away at once, unless another agent works for it."""
+        site = self._authenticate(request)
+        if self.slots[site].vacate(_agent_id(request)):
+            self.liveness.record_goodbye(site, _agent_version(request))
+            self.records.changed.set()
+            _log.info("%s has stopped its agent", site)
+            await self._hold_tasks_if_away(site)
+        return web.Response(status=204)
+
+    async def _handle_other_version(self, request: web.Request) -> web.StreamResponse:
+        """Tell both the agent and the coordinator that their versions cannot work together."""
+        site, agent = self._authenticate(request), _agent_version(request)
+        message = versions.describe_mismatch(site, agent, request.match_info.get("api"))
+        if not self.liveness.has_open_request(site):  # or else the site also has a working agent
+            if self.liveness.away_message(site) != message:
+                _log.warning("%s", message)
+            self.liveness.record_incompatible(site, agent, message)
+            await self._hold_tasks_if_away(site)
+        raise RequestError(404, "VersionMismatch", message)
 
     def _require_auth(
         self, handler: Handler
@@ -183,6 +213,8 @@ class Gateway:
         """Refuse a site's second agent, and tell the coordinator and the first agent about it.
         Agents of version 0.1.0 send no id, and are always admitted."""
         agent, slot = _agent_id(request), self.slots[site]
+        if agent and agent == slot.stopped:
+            raise RequestError(409, "AgentStopped", "this agent has said goodbye")
         if not agent or await slot.admit(agent):
             return
         if _is_open(request):  # otherwise this is a late request of an agent that has ended
@@ -192,7 +224,7 @@ class Gateway:
 
     async def _mark_connected(self, request: web.Request, site: str) -> None:
         """Note that the site is connected, and take its tasks off hold."""
-        agent = escape.line(request.headers.get("Fedtrain-Agent", "unknown")[:40])
+        agent = _agent_version(request)
         is_other_version = self.liveness.agent_versions.get(site) != agent
         if self.liveness.track_request(site, agent) or is_other_version:
             _log.info("%s has connected with agent version %s", site, agent)
@@ -251,6 +283,8 @@ class Gateway:
         except (ValueError, RecursionError) as error:
             raise RequestError(400, "ProgressInvalid", str(error)[:300]) from error
         current = get_task(self._store, site, task.offer.id).progress
+        if not current.is_finished:
+            self.records.record_consent(task, progress)
         is_held = current.reason in (EXCHANGE_FULL, EXCHANGE_FAILED)
         if is_held and progress.reason in (UPLOADING, UPLOAD_FAILING):
             # The gateway knows better than the site what stops this upload.
@@ -261,6 +295,10 @@ class Gateway:
 
 def _agent_id(request: web.Request) -> str:
     return request.headers.get(keys.AGENT_HEADER, "")[:64]
+
+
+def _agent_version(request: web.Request) -> str:
+    return escape.line(request.headers.get("Fedtrain-Agent", "unknown")[:40])[:80]
 
 
 def _is_open(request: web.Request) -> bool:

@@ -41,6 +41,9 @@ from fedtrain import contract
 
 T = TypeVar("T")
 
+GOODBYE_TIMEOUT = 2.0
+"""Seconds for which an agent that stops waits for the gateway to take note."""
+
 _AGENT_ID = secrets.token_hex(16)
 """Identifies this start of the agent. It is never stored, because a copied folder would copy it."""
 
@@ -116,7 +119,32 @@ class GatewayClient:
     def start_poll(self, cursor: str, read: Callable[[Response], T]) -> Future[T]:
         """Start a request for the offers, whose failure delays no other kind of request."""
         request = self._build_request("GET", ["offers"], {"after": cursor} if cursor else {}, {})
-        return self._start_in_turn(self._poll_pacer, lambda: self._send(request, read))
+
+        def send() -> T:
+            try:
+                return self._send(request, read)
+            except GatewayRejected as error:
+                if (error.status, error.reason) != (404, "NotFound"):
+                    raise
+                what = f"{self._name} does not serve the API of this agent ({contract.VERSION})"
+                remedy = "check the path in its URL, or ask the coordinator to upgrade fedtrain"
+                raise GatewayRejected(404, "VersionMismatch", f"{what}; {remedy}") from error
+
+        return self._start_in_turn(self._poll_pacer, send)
+
+    def say_goodbye(self) -> None:
+        """After `stop`, try once to tell the gateway that this agent is shutting down."""
+
+        def send() -> None:
+            # A gateway that is older or unreachable notices the silence after 90 s instead.
+            with contextlib.suppress(GatewayError):
+                headers = {"Content-Type": "application/json"}
+                self._send(self._build_request("POST", ["goodbye"], {}, headers, b"{}"), read_json)
+
+        if self.pacer.last_response_at is not None:
+            thread = threading.Thread(target=send, name="fedtrain-goodbye", daemon=True)
+            thread.start()
+            thread.join(GOODBYE_TIMEOUT)
 
     def start_write(self, *path: str, body: bytes, **query: str) -> Future[Any]:
         """Start to send a JSON document, such as a report or a receipt."""

@@ -1,0 +1,79 @@
+"""Collects what sites report about trainings: their consent, their check, and the result's arrival.
+
+`site_status` stores these records in each site's status, where they outlast the gateway.
+"""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+
+from fedoperator.api.site import MAX_TRAININGS, CheckState, ConsentState, SiteTraining
+from fedoperator.resources.site_protocol import Progress
+from fedoperator.sites.gateway.task_store import SiteTask
+
+_CONSENT_BY_REASON: Mapping[str, ConsentState | None] = {
+    "ConsentMissing": "Pending",
+    "ConsentRefused": "Refused",
+    "ConsentWithdrawn": "Withdrawn",
+    **dict.fromkeys(("AgentTooOld", "OfferInvalid", "BaseModelMissing")),
+}
+"""An agent rejects an invalid offer before it looks at the consent, and gets as far as any other
+report only with consent."""
+
+
+class SiteRecords:
+    """What sites have reported to this gateway. `changed` is set by each new record."""
+
+    def __init__(self) -> None:
+        self._by_site: defaultdict[str, dict[str, SiteTraining]] = defaultdict(dict)
+        self.changed = asyncio.Event()
+
+    def record(
+        self,
+        site: str,
+        training: str,
+        uid: str,
+        *,
+        consents: Mapping[str, ConsentState] | None = None,
+        check: CheckState | None = None,
+        has_result: bool | None = None,
+    ) -> None:
+        """Note facts about a site's part in a training, and keep those that are not given.
+
+        The name and uid of the training must be the coordinator's own, not a site's words.
+        """
+        known = self._by_site[site]
+        facts = SiteTraining(
+            name=training, uid=uid, consents=dict(consents or {}), check=check, has_result=has_result
+        )
+        if (new := _update(known.get(training), facts)) != known.get(training):
+            known.pop(training, None)
+            known[training] = new
+            if len(known) > MAX_TRAININGS:
+                del known[next(iter(known))]
+            self.changed.set()
+
+    def record_consent(self, task: SiteTask, report: Progress) -> None:
+        """Note what a site's report about a task says about its owner's consent."""
+        if (consent := _CONSENT_BY_REASON.get(report.reason, "Given")) is not None:
+            offered = task.offer.task
+            consents = {offered.participant: consent}
+            self.record(task.site, offered.training, offered.uid, consents=consents)
+
+    def merge(self, site: str, stored: Iterable[SiteTraining]) -> dict[str, SiteTraining]:
+        """The site's `stored` records, updated with this gateway's; by name, the newest last."""
+        merged = {one.name: one for one in stored}
+        for name, facts in self._by_site.get(site, {}).items():
+            merged[name] = _update(merged.pop(name, None), facts)
+        return merged
+
+
+def _update(old: SiteTraining | None, facts: SiteTraining) -> SiteTraining:
+    """Add facts to a record. A new training of the same name inherits nothing."""
+    if old is None or old.uid != facts.uid:
+        return facts
+    return old.replace(
+        consents=old.consents | facts.consents,
+        check=facts.check or old.check,
+        has_result=old.has_result if facts.has_result is None else facts.has_result,
+    )
