@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 from benchmarks import page, programs
-from benchmarks.atsites import large, many, patched, small
+from benchmarks.atsites import large, listing, many, patched, small
 
 HOW = """\
 The gateway, the agents and the scripts are real processes on one machine. A busy machine lengthens
@@ -36,7 +36,9 @@ the times, but hardly changes memory and processor time.
   although other programs of this machine have loaded them too.
 - **Many sites**: `fedtrain run --listen` trains with one participant here and one at each site. One
   process simulates the agents, and each agent sends the global model back as its update. In round 2
-  a tenth of the agents falls silent after the start of their work."""
+  a tenth of the agents falls silent after the start of their work.
+- **Site list**: the time of the whole command, five times, while a real gateway serves the
+  simulated agents. For the cluster, etcd and kube-apiserver run on the same machine."""
 
 
 def measure(nbytes: int, sites: int, only: Sequence[str] = ()) -> Iterator[page.Row]:
@@ -53,6 +55,10 @@ def measure(nbytes: int, sites: int, only: Sequence[str] = ()) -> Iterator[page.
         ),
         "small": ("a small model and a script with numpy", small.measure),
         "many": (f"{sites} sites with one gateway", lambda home: many.measure(home, sites)),
+        "list": (
+            f"`fedtrain site list` with {sites} sites",
+            lambda home: listing.measure(home, sites),
+        ),
     }
     if "large" in (only or scenarios):
         programs.require("nginx", "curl", "openssl")
@@ -70,7 +76,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--bytes", type=float, default=2e9, help="size of the large model")
     parser.add_argument("--sites", type=int, default=500, help="number of simulated sites")
-    names = ("large", "patched", "small", "many")
+    names = ("large", "patched", "small", "many", "list")
     parser.add_argument("--only", action="append", default=[], choices=names)
     parser.add_argument("--print", action="store_true", help="write no page to results/")
     given = parser.parse_args(arguments)

@@ -41,7 +41,7 @@ SITE = f"""{FRONT_MATTER}
 A `FederatedSite` (short name `feds`) lets the agent of a [site](../how-to/sites.md) connect to the
 coordinator's gateway. The coordinator creates it, usually with `fedtrain site add`, and a
 participant refers to it by name in `participants[].site`. It holds only digests of the site's keys,
-so it is not a secret. `kubectl get feds` shows which sites are connected.
+so it is not a secret. `fedtrain site list` shows the status of all sites.
 """
 CONSENT = f"""{FRONT_MATTER}
 # FederatedConsent

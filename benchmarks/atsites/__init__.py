@@ -4,6 +4,7 @@
 `patched` Measures the memory of agent and gateway while a site also patches a large model.
 `small`   Measures the memory that a site needs for a small model.
 `many`    Measures one gateway with 500 simulated sites; `crowd` simulates their agents.
+`listing` Measures `fedtrain site list` with as many sites, on a machine and on a cluster.
 
 `site`    Runs the agent of a site.
 `line`    Breaks the connections between an agent and nginx.

@@ -3481,7 +3481,8 @@ spec:
                       from the spec.
                     type: integer
                   running:
-                    description: Number of participants whose pods are all ready.
+                    description: Number of participants whose pods are all ready, except those whose
+                      site is away.
                     type: integer
                   reported:
                     description: Number of participants in the state Reported or Accepted.

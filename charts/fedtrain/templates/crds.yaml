@@ -4462,7 +4462,8 @@ spec:
                       from the spec.
                     type: integer
                   running:
-                    description: Number of participants whose pods are all ready.
+                    description: Number of participants whose pods are all ready, except those whose
+                      site is away.
                     type: integer
                   reported:
                     description: Number of participants in the state Reported or Accepted.
@@ -6771,6 +6772,9 @@ spec:
     - name: State
       type: string
       jsonPath: .status.state
+    - name: Reason
+      type: string
+      jsonPath: .status.reason
     - name: Since
       type: date
       jsonPath: .status.since
@@ -6818,12 +6822,30 @@ spec:
             properties:
               state:
                 description: 'Unknown: the site has never connected. Connected: the site''s agent
-                  asks for work. Away: the site''s agent has been silent for 90 seconds.'
+                  asks for work. Away: the site''s agent has been silent for 90 seconds, or `reason`
+                  says why it is gone.'
                 enum:
                 - Unknown
                 - Connected
                 - Away
                 type: string
+              reason:
+                description: 'Why the site is Away, if that is known. Stopped: its agent was shut
+                  down. Incompatible: its agent''s version cannot work with the gateway.'
+                maxLength: 253
+                title: text
+                type: string
+              message:
+                description: Explanation of why the site is Away, and what to do about it.
+                maxLength: 2048
+                title: text
+                type: string
+              lastContact:
+                format: date-time
+                type: string
+                description: Time of the site's last request. The gateway updates it about once a
+                  minute, so a site that is Connected with an older time shows that the gateway is
+                  not running.
               since:
                 description: Time of the last change of the site's state.
                 maxLength: 253
@@ -6845,6 +6867,57 @@ spec:
                 maxLength: 253
                 title: text
                 type: string
+              trainings:
+                description: What the site has reported about each of its latest trainings.
+                items:
+                  description: What a site has reported about one training.
+                  properties:
+                    name:
+                      description: Name of the FederatedTraining.
+                      maxLength: 253
+                      title: text
+                      type: string
+                    uid:
+                      description: Uid of the FederatedTraining, which tells it from an earlier one
+                        of the same name.
+                      maxLength: 253
+                      title: text
+                      type: string
+                    consents:
+                      description: 'The data owner''s answer for each participant at the site: Pending,
+                        Given, Refused or Withdrawn. A site reports it only while the participant
+                        has a task.'
+                      type: object
+                      additionalProperties:
+                        enum:
+                        - Pending
+                        - Given
+                        - Refused
+                        - Withdrawn
+                        type: string
+                    check:
+                      enum:
+                      - Passed
+                      - Failed
+                      type: string
+                      description: Whether the latest `fedtrain site check` has Passed or Failed,
+                        if the owner shared that.
+                    hasResult:
+                      type: boolean
+                      description: True once the site has stored the final model.
+                    activity:
+                      description: The site's unfinished tasks in this training, with the progress
+                        of their transfers.
+                      maxLength: 253
+                      title: text
+                      type: string
+                  required:
+                  - name
+                  - uid
+                  type: object
+                maxItems: 20
+                type: array
+                x-kubernetes-list-type: atomic
             type: object
         required:
         - spec

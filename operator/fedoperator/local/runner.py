@@ -4,7 +4,7 @@ import math
 import os
 import signal
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -15,6 +15,7 @@ from fedoperator.api.training import Training
 from fedoperator.common.errors import UsageError
 from fedoperator.local import base_model, console, site_wait, validation
 from fedoperator.local.console import Console
+from fedoperator.local.participant_edits import ParticipantWatcher
 from fedoperator.local.site_keys import SiteKeyWatcher
 from fedoperator.local.tracker_process import TrackerProcess
 from fedoperator.resources.site_notices import IDLE_PHASES
@@ -97,8 +98,11 @@ def run(options: RunOptions) -> int:
         with Signals() as signals:
             executor.on_hub_report = signals.wake
             tracking = TrackerProcess(folder, training, output)
+            runner = Runner(folder, training, executor, tracking, output, gateway)
+            if gateway is not None and options.file is not None:
+                watcher = ParticipantWatcher(options.file, options.document, machine, output)
+                runner.apply_edits = watcher.update
             try:
-                runner = Runner(folder, training, executor, tracking, output, gateway)
                 code = runner.run(options, signals)
                 runner.wait_for_sites(training.status.phase, options.wait_for_sites, signals)
                 return code
@@ -142,6 +146,8 @@ class Runner:
         self._blocked_since: float | None = None
         self._has_tried = False
         """Whether this run has started real work, so that earlier failures don't end it."""
+        self.apply_edits: Callable[[Training], Training] = lambda training: training
+        """Returns the training with the changes that its file may get while it runs."""
 
     def run(self, options: RunOptions, signals: Signals) -> int:
         """Reconcile until the training ends, gets stuck or is signaled; return the exit code."""
@@ -152,6 +158,7 @@ class Runner:
             self._console.info(f"resuming at round {status.round}")
         while not signals.received:
             changed = self._executor.poll()
+            self._training = self.apply_edits(self._training)
             plan = self._decide()
             changed |= self._commit(plan)
             self._console.refresh(self._training, self._get_round(self._training.status.round))

@@ -8,13 +8,16 @@ from html import escape
 
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import Training
-from fedoperator.report import markup, page_data, sections, summary
+from fedoperator.report import markup, page_data, sections, sites_table, summary
+from fedoperator.report.sites_table import SiteView
 from fedtrain import contract
 
 _SCRIPTS = ("draw.js", "curves.js", "gantt.js", "round.js", "page.js")
 
 
-def render(training: Training, records: Sequence[FederatedRound]) -> str:
+def render(
+    training: Training, records: Sequence[FederatedRound], sites: Sequence[SiteView] = ()
+) -> str:
     """Render the report from the training's FederatedRounds, given in any order."""
     found = page_data.collect(training, records)
     style = _asset("page.css")
@@ -45,7 +48,7 @@ def render(training: Training, records: Sequence[FederatedRound]) -> str:
 </header>
 <main>
 <noscript><p class="note">The plots need JavaScript; the tables below do not.</p></noscript>
-{_body(found)}
+{_body(found)}{_sites(sites)}
 </main>
 <footer>{escape(training.namespace)}/{escape(training.name)}, uid {escape(training.uid)},
 generation {training.generation}. fedtrain {contract.VERSION}.</footer>
@@ -76,6 +79,15 @@ def _body(found: page_data.ReportData) -> str:
         _section("lineage", "Lineage", sections.render_lineage(found)),
     ]
     return "\n".join(filter(None, parts))
+
+
+def _sites(sites: Sequence[SiteView]) -> str:
+    if not sites:
+        return ""
+    headers, rows = sites_table.tabulate(sites, None, of_one_training=True)
+    table = markup.table("table-sites", "The sites when this report was made", headers, rows)
+    problems = "".join(map(markup.note, sites_table.list_problems(sites)))
+    return "\n" + _section("sites", "Sites", table + problems)
 
 
 _TIME = """<figure id="timing"><figcaption><p>Starting ends when the first pods are ready,

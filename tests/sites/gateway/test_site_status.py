@@ -25,7 +25,9 @@ def test_a_new_gateway_keeps_what_is_known_about_a_site_that_does_not_connect(ol
     [(STARTING, 1, "Connected"), (STARTING, 10, "Away"), (SETTLED, 1, "Away")],
 )
 def test_a_site_stays_connected_only_across_a_quick_restart(timeout, minutes, state):
-    old = SiteStatus(state="Connected", agent="0.2.0", last_contact=NOW - timedelta(minutes=minutes))
+    old = SiteStatus(
+        state="Connected", agent="0.2.0", last_contact=NOW - timedelta(minutes=minutes)
+    )
     new = update_connection(old, "north", SiteLiveness(timeout), NOW)
     assert (new.state, new.agent, new.last_contact) == (state, "0.2.0", old.last_contact)
     assert bool(new.message) == (state == "Away")

@@ -1,16 +1,18 @@
 """`fedtrain describe NAME`: show a training's status, metrics and problems."""
 
 import argparse
+import sys
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from fedoperator.api.round import FederatedRound, TaskStatus
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.cli import parsing, table
-from fedoperator.client import training_reader
+from fedoperator.cli.commands.site.listing import print_sites
+from fedoperator.client import site_reader, training_reader
 from fedoperator.common import escape
 from fedoperator.common.formatting import (
     format_metrics,
@@ -19,6 +21,7 @@ from fedoperator.common.formatting import (
     seconds_between,
 )
 from fedoperator.report import baselines_table
+from fedoperator.report.sites_table import SiteView
 from fedoperator.rounds import abandonment, privacy_budget, quarantine, round_warnings
 from fedoperator.runtime.run_directory import NAMESPACE
 from fedtrain.contract import Role
@@ -28,6 +31,7 @@ _MAX_BUDGETS = 10
 """Maximum number of participants whose privacy budget `describe` shows."""
 _MAX_EVENTS = 10
 _MAX_ABANDONED = 3
+_MAX_SITES = 20
 _EVENT_FIELDS = ("lastTimestamp", "type", "reason", "message")
 
 
@@ -44,7 +48,9 @@ def add_parser(commands: parsing.Commands) -> None:
     parsing.add_cluster_flags(describe)
     parsing.add_output_flag(describe)
     describe.add_argument(
-        "--all", action="store_true", help=f"show all rounds (default: the last {_MAX_ROUNDS})"
+        "--all",
+        action="store_true",
+        help=f"show all rounds and sites (default: {_MAX_ROUNDS} and {_MAX_SITES})",
     )
     describe.set_defaults(act=run)
 
@@ -53,8 +59,12 @@ def run(options: argparse.Namespace) -> int:
     found = training_reader.resolve(options.name, options)
     training = found.get_training()
     records, events = found.list_rounds(training), found.list_events()
+    sites, sites_error = site_reader.view_training(found, training)
+    if sites_error:
+        print(escape.line(sites_error), file=sys.stderr)
     if options.output == "json":
-        parsing.print_json(to_json(training, records, events))
+        more = {"sites": [site.to_json() for site in sites]} if sites else {}
+        parsing.print_json(to_json(training, records, events) | more)
         return 0
     interrupted = not (found.is_active or training.status.terminal)
     for line in summarize(training, records, found.location, options.name, interrupted):
@@ -62,6 +72,7 @@ def run(options: argparse.Namespace) -> int:
     shown = [r for r in records if r.spec.round > 0][0 if options.all else -_MAX_ROUNDS :]
     _print_section(_ROUND_HEADERS, [_round_row(record) for record in shown])
     _print_baselines(training)
+    _print_sites(sites, len(sites) if options.all else _MAX_SITES)
     lost = [*list_dropouts(shown), *list_failed_evaluations(shown)]
     _print_section(("round", "missing", "reason", "message"), lost)
     if not training.status.terminal:
@@ -77,6 +88,17 @@ def _print_section(headers: Sequence[str], rows: Sequence[Sequence[object]]) -> 
     if rows:
         print()
         table.print_table(headers, rows)
+
+
+def _print_sites(sites: Sequence[SiteView], limit: int) -> None:
+    """Print up to `limit` sites, first those that are missing or have another problem."""
+    if not sites:
+        return
+    print()
+    ranked = sorted(sites, key=lambda site: (site.state != "Missing", not site.problem))
+    print_sites(ranked[:limit], datetime.now(UTC), of_one_training=True)
+    if len(sites) > limit:
+        print(f"and {len(sites) - limit} more sites, which --all shows")
 
 
 def _print_baselines(training: Training) -> None:

@@ -5,7 +5,8 @@ import sys
 from pathlib import Path
 
 from fedoperator.cli import parsing
-from fedoperator.client import training_reader
+from fedoperator.client import site_reader, training_reader
+from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 
 DESCRIPTION = """\
@@ -34,8 +35,11 @@ def run(options: argparse.Namespace) -> int:
 
     found = training_reader.resolve(options.name, options)
     training = found.get_training()
+    sites, sites_error = site_reader.view_training(found, training)
+    if sites_error:
+        print(escape.line(sites_error), file=sys.stderr)
     # JSON text can contain lone surrogates, which UTF-8 cannot encode.
-    text = page.render(training, found.list_rounds(training)).encode("utf-8", "replace")
+    text = page.render(training, found.list_rounds(training), sites).encode("utf-8", "replace")
     if options.out == "-":
         sys.stdout.buffer.write(text)
         return 0

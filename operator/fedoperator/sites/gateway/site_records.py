@@ -44,7 +44,11 @@ class SiteRecords:
         """
         known = self._by_site[site]
         facts = SiteTraining(
-            name=training, uid=uid, consents=dict(consents or {}), check=check, has_result=has_result
+            name=training,
+            uid=uid,
+            consents=dict(consents or {}),
+            check=check,
+            has_result=has_result,
         )
         if (new := _update(known.get(training), facts)) != known.get(training):
             known.pop(training, None)

@@ -192,7 +192,9 @@ class FileWriter:
         # Keep the sites that have left the run's file, because a typo may have removed them.
         names = sorted(self._stored.keys() | self._store.site_keys().keys())
         statuses = {
-            name: next_status(self._stored.get(name) or SiteStatus(), name, self._gateway, self._store)
+            name: next_status(
+                self._stored.get(name) or SiteStatus(), name, self._gateway, self._store
+            )
             for name in names
         }
         if statuses == self._stored:

@@ -6,13 +6,15 @@ from dataclasses import replace
 
 from fedoperator.cli import parsing
 from fedoperator.cli.commands.watch.render import ProgressPrinter
+from fedoperator.cli.commands.watch.sites import SitePrinter
 from fedoperator.client import training_reader
 from fedoperator.local import console
 
 _POLL_INTERVAL = 0.5
 DESCRIPTION = """\
-Follow a training until it ends, printing completed rounds, phase changes and anything that
-blocks it. On a terminal, you also get a progress bar and a live table of participants."""
+Follow a training until it ends, printing completed rounds, phase changes, changes at its sites
+and anything that blocks it. On a terminal, you also get a progress bar and a live table of
+participants."""
 
 
 def add_parser(commands: parsing.Commands) -> None:
@@ -44,7 +46,7 @@ def run(options: argparse.Namespace) -> int:
 
             remedy = "check the namespace (-n), or wait for it with --until-done"
             return stream.run(replace(found, remedy=remedy), output, wait=options.until_done)
-        printer = ProgressPrinter(output, found.get_round)
+        printer = ProgressPrinter(output, found.get_round, SitePrinter(output, found, 1.0).update)
         while (code := printer.update(found.get_training())) is None:
             time.sleep(_POLL_INTERVAL)
         return code

@@ -19,8 +19,12 @@ class ProgressPrinter:
     """Prints a training's changes. `get_round` looks up a FederatedRound by its number."""
 
     def __init__(
-        self, output: Console, get_round: Callable[[Training, int], FederatedRound | None]
+        self,
+        output: Console,
+        get_round: Callable[[Training, int], FederatedRound | None],
+        print_sites: Callable[[Training], None] = lambda _: None,
     ) -> None:
+        self._print_sites = print_sites
         self._console = output
         self._get_round = get_round
         self._last: Training | None = None
@@ -35,6 +39,7 @@ class ProgressPrinter:
         elif self._last.uid != training.uid:
             self._console.info(f"{training.name} was deleted and recreated")
             self._next_round = 1
+        self._print_sites(training)
         self._print_rounds(training)
         if self._last is None or _change_key(self._last.status) != _change_key(status):
             self._print_phase(training, first=self._last is None)

@@ -5,14 +5,18 @@ from collections.abc import Iterator
 
 from fedoperator.api.training import Training
 from fedoperator.cli.commands.watch.render import ProgressPrinter
+from fedoperator.cli.commands.watch.sites import SitePrinter
 from fedoperator.client import kube
 from fedoperator.client.training_reader import ClusterSource, TrainingNotFoundError
 from fedoperator.common import backoff
 from fedoperator.common.errors import UsageError
 from fedoperator.local.console import Console
+from fedoperator.report import sites_table
 
 _STREAM_SECONDS = 60
 """Duration of one watch. Rereading the training in between makes up for any lost events."""
+_SITES_SECONDS = 10
+"""Duration of one watch if the training has sites, whose changes cause no event."""
 _MIN_DELAY = 0.2
 """Seconds before the next watch, or before the next read of a training that does not exist yet."""
 _MAX_DELAY = 30.0
@@ -25,7 +29,8 @@ def run(found: ClusterSource, output: Console, *, wait: bool) -> int:
     once, and are retried indefinitely after that.
     """
     found.server.retry_timeout = 0.0  # `run` itself repeats failed requests
-    printer = ProgressPrinter(output, found.get_round)
+    sites = SitePrinter(output, found, _SITES_SECONDS / 2)
+    printer = ProgressPrinter(output, found.get_round, sites.update)
     seen, failures = False, 0
     while True:
         try:
@@ -55,7 +60,8 @@ def _watch_training(found: ClusterSource) -> Iterator[Training]:
     always start from the current state, because an old resourceVersion may have expired."""
     training = found.get_training()
     yield training
-    query = {"watch": "true", "timeoutSeconds": str(_STREAM_SECONDS)}
+    seconds = _SITES_SECONDS if sites_table.list_names(training) else _STREAM_SECONDS
+    query = {"watch": "true", "timeoutSeconds": str(seconds)}
     query |= {"fieldSelector": f"metadata.name={found.name}"}
     path, read_timeout = found.server.resource_path(), _STREAM_SECONDS + 30
     for line in found.server.stream_lines(path, read_timeout, **query):

@@ -1,0 +1,68 @@
+"""Follows spec.participants in the file of `fedtrain run --listen`, so that a site can join or
+leave the training without a restart."""
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+from fedoperator.api.training import Training
+from fedoperator.client import manifest
+from fedoperator.common.errors import UsageError
+from fedoperator.common.file_stamps import Stamp, read_stamp
+from fedoperator.local import site_keys, validation
+from fedoperator.local.console import Console
+from fedoperator.runtime import site_offers
+from fedoperator.runtime.local_commands import Machine
+
+
+class ParticipantWatcher:
+    """Applies edits of the participants in `file`, whose training was `document` at the start."""
+
+    def __init__(
+        self, file: Path, document: dict[str, Any], machine: Machine, output: Console
+    ) -> None:
+        self._file = file
+        self._document = document
+        self._machine = machine
+        self._console = output
+        self._stamp: Stamp = None
+
+    def update(self, training: Training) -> Training:
+        """Return the training with the file's participants, or unchanged after saying why."""
+        if (stamp := read_stamp(self._file)) == self._stamp or training.status.terminal:
+            return training
+        self._stamp = stamp
+        try:
+            return self._apply(manifest.load(str(self._file)), training)
+        except manifest.UnreadableError:
+            return training  # `SiteKeyWatcher` reports a file that is not YAML
+        except UsageError as error:
+            for line in str(error).splitlines():
+                self._console.warn(f"{self._file}: {line}")
+            self._console.warn(f"{self._file}: the training continues with the same participants")
+            return training
+
+    def _apply(self, found: manifest.Manifest, training: Training) -> Training:
+        old, new = self._document["spec"], found.training.get("spec")
+        if not isinstance(new, dict):
+            raise UsageError("spec: is missing")
+        fields = sorted(map(str, (old.keys() | new.keys()) - {"participants"}))
+        if others := [f"spec.{name}" for name in fields if old.get(name) != new.get(name)]:
+            remedy = "to apply this, press Ctrl-C and rerun the same command"
+            self._console.warn(f"{self._file}: {', '.join(others)} changed; {remedy}")
+        if new.get("participants") == old["participants"]:
+            return training
+        document = {**self._document, "spec": {**old, "participants": new.get("participants")}}
+        edited = validation.validate_training(document, training)
+        # A site that is already in the training may lack its FederatedSite, which revokes it.
+        known: dict[str, Sequence[str]] = {p.site: () for p in training.spec.participants if p.site}
+        validation.check_sites(edited.spec, {**known, **site_keys.collect_keys(found.sites)[0]})
+        if problems := list(self._machine.find_problems(site_offers.without_sites(edited.spec))):
+            raise UsageError("\n".join(problems))
+        self._machine.folder.write_training(edited)
+        self._document = document
+        before, after = ({p.name for p in one.spec.participants} for one in (training, edited))
+        for verb, names in (("added", after - before), ("removed", before - after)):
+            for name in sorted(names):
+                self._console.info(f"{verb} the participant {name}")
+        return edited
