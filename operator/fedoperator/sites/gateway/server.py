@@ -273,6 +273,7 @@ class Gateway:
 
     def _record_result(self, site: str, notice: TrainingNotice, report: ResultReport) -> None:
         self.confirmations.record_result(site, report)
+        self.records.record(site, notice.name, notice.uid, has_result=not report.reason)
 
     async def _handle_progress(self, request: web.Request, site: str) -> web.StreamResponse:
         """Store the progress that the site reports."""
