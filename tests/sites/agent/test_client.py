@@ -151,7 +151,15 @@ def test_one_thread_at_a_time_asks_a_gateway_that_is_away(coordinator: Coordinat
         assert all(other.exception(PATIENCE) is None for other in others if other not in failed)
 
 
-def test_sites_without_a_gateway_ask_once_a_minute_at_most_and_at_different_times() -> None:
+def test_an_agent_that_has_waited_for_long_still_asks_every_ten_seconds() -> None:
+    client = GatewayClient("http://127.0.0.1:8443", SITE, keys.generate_key())  # sends nothing
+    for pacer in (client.pacer, client._poll_pacer):
+        for _ in range(100):
+            pacer.record_failure(time.monotonic())
+        assert 0 < pacer.remaining <= 10
+
+
+def test_failing_transfers_retry_once_a_minute_at_most_and_at_different_times() -> None:
     def pause(failures: int) -> float:
         pace = Pacer()
         for _ in range(failures):

@@ -50,6 +50,7 @@ from fedoperator.sites.agent.transport.errors import (
     SecondAgent,
 )
 from fedoperator.sites.agent.transport.responses import Response, read_json
+from fedoperator.sites.agent.transport.retry_pacing import MAX_POLL_DELAY
 from fedoperator.sites.agent.transport.transfers import Transfers
 from fedoperator.sites.consent_check import Consent, consent_name
 from fedtrain.contract import Role
@@ -59,6 +60,7 @@ POLL_INTERVAL = 1.0
 RETRY_DELAY = 30.0
 """Seconds before repeating a request that was rejected or failed locally."""
 _SWEEP_INTERVAL = 600.0  # between searches for models that are no longer used
+_RETRYING = f"retrying at least every {MAX_POLL_DELAY:g} s"
 _COUNT_RETRY_DELAY = 5.0  # before trying again to record an upload in the consent
 _BUSY_POLL_INTERVAL = 0.01  # while each poll starts or stops processes
 _GATEWAY, _QUESTION, _CLUSTER, _SECOND_AGENT = "gateway", "question", "cluster", "second agent"
@@ -479,10 +481,10 @@ class Agent:
             self.cursor = ""
         elif isinstance(error, GatewayRejected) and error.retryable:
             self.terminal.set_status(
-                _GATEWAY if name == _GATEWAY else _REPORTS, f"{error}; retrying"
+                _GATEWAY if name == _GATEWAY else _REPORTS, f"{error}; {_RETRYING}"
             )
         elif isinstance(error, GatewayUnavailable):  # the client delays the next request
-            self.terminal.set_status(_GATEWAY, f"{error}; retrying")
+            self.terminal.set_status(_GATEWAY, f"{error}; {_RETRYING}")
             if isinstance(error, KeyRefused) and (message := self.on_key_refused()):
                 self.terminal.log(message)
         elif is_gone and self.tasks is not None:

@@ -47,7 +47,7 @@ class ClusterOptions:
 class LogTerminal(Terminal):
     """Writes the agent's messages to the log, because the agent on a cluster has no terminal."""
 
-    def log(self, text: str) -> None:
+    def _print(self, text: str) -> None:
         _log.info(text)
 
 
@@ -79,7 +79,7 @@ def run(options: ClusterOptions) -> None:
             runner=JobRunner(namespace, options.name, options.security),
             client=client,
             consents=ClusterConsentStore(namespace, folder),
-            terminal=LogTerminal(),
+            terminal=LogTerminal(folder.root),
             requests=PendingRequests(signals.wake),
             transfers=Transfers(client, folder),
             on_key_refused=rotation.handle_refusal,

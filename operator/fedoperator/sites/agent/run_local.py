@@ -65,7 +65,7 @@ def run(options: SiteOptions) -> int:
             raise UsageError(f"--out {folder.root} belongs to `fedtrain run`; use another folder")
         roster = None if options.identity is None else _roster_fingerprint(options.identity)
         storage.prepare(folder)
-        terminal = Terminal()
+        terminal = Terminal(folder.root)
         known = key_file.read(folder.root / "key", "remove it to have a new one generated")
         key = known or keys.generate_key()
         client = GatewayClient(options.url, options.name, key, options.ca)
@@ -112,6 +112,9 @@ def run(options: SiteOptions) -> int:
             )
             try:
                 agent.run(signals)
+            except UsageError as error:  # the command prints it
+                terminal.record(str(error))
+                raise
             except OSError as error:
                 if not contract.is_disk_full(error):
                     raise

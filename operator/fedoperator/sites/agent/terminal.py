@@ -1,16 +1,33 @@
-"""Prints the agent's messages, and holds them back while a consent prompt is open."""
+"""Prints the agent's messages with their times, and copies them to a log file of bounded size."""
 
+import os
 import sys
 from collections.abc import Container
+from datetime import datetime
+from pathlib import Path
 
 from fedoperator.common import escape
 
+LOG_FILE = "agent.log"
+"""The file in the agent's folder with its latest messages; `agent.log.1` has those before."""
+
+LOG_LIMIT = 2**20
+"""Size in bytes at which the log file is rotated."""
+
+_APPEND = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
+
 
 class Terminal:
-    """The agent's standard output; `is_interactive` if someone there can answer a prompt."""
+    """The agent's standard output; `is_interactive` if someone there can answer a prompt.
 
-    def __init__(self) -> None:
+    Args:
+        folder: The agent's folder, which gets the log file.
+    """
+
+    def __init__(self, folder: Path | None = None) -> None:
         self.is_interactive = sys.stdin.isatty() and sys.stdout.isatty()
+        self._file = None if folder is None else folder / LOG_FILE
+        self._is_file_failing = False
         self._shown: dict[str, str] = {}
         self._held: list[str] | None = None
 
@@ -22,11 +39,24 @@ class Terminal:
                 self.log(escape.line(text))
 
     def log(self, text: str) -> None:
-        """Print a text that is safe for a terminal."""
-        if self._held is None:
-            print(text, flush=True)
+        """Print and record a text that is safe for a terminal. Only its first line gets the time,
+        so that a manifest in it can be pasted."""
+        self._print(text)
+        self.record(text)
+
+    def record(self, text: str) -> None:
+        """Append a text to the log file only. The agent keeps working if that fails."""
+        if self._file is None:
+            return
+        time = datetime.now().astimezone().isoformat(" ", "seconds")
+        try:
+            _append(self._file, f"{time} {text}\n")
+        except OSError as error:
+            if not self._is_file_failing:
+                self._print(escape.line(f"cannot write to {self._file}: {error.strerror}"))
+            self._is_file_failing = True
         else:
-            self._held.append(text)
+            self._is_file_failing = False
 
     def retain_topics(self, topics: Container[str]) -> None:
         """Forget the last text about each topic that is not in `topics`."""
@@ -39,5 +69,22 @@ class Terminal:
     def release(self) -> None:
         """Print the lines that `hold` has kept back."""
         held, self._held = self._held or [], None
-        for text in held:
-            self.log(text)
+        for line in held:
+            print(line, flush=True)
+
+    def _print(self, text: str) -> None:
+        line = f"{datetime.now().astimezone():%Y-%m-%d %H:%M:%S} {text}"
+        if self._held is None:
+            print(line, flush=True)
+        else:
+            self._held.append(line)
+
+
+def _append(path: Path, text: str) -> None:
+    # Messages may quote a script's error, and thus data, so only this user may read them.
+    with open(os.open(path, _APPEND, 0o600), "ab") as file:
+        file.write(text.encode(errors="backslashreplace"))
+        size = file.tell()
+    if size >= LOG_LIMIT:
+        path.replace(path.with_name(f"{path.name}.1"))
+        os.close(os.open(path, _APPEND, 0o600))

@@ -34,7 +34,7 @@ from fedoperator.sites.agent.transport.responses import (
     parse_error,
     read_json,
 )
-from fedoperator.sites.agent.transport.retry_pacing import Pacer
+from fedoperator.sites.agent.transport.retry_pacing import MAX_POLL_DELAY, Pacer
 from fedoperator.sites.agent.transport.trust import Trust
 from fedoperator.sites.chunks import Chunk
 from fedtrain import contract
@@ -65,13 +65,13 @@ class GatewayClient:
             keys.AGENT_HEADER: _AGENT_ID,
             "User-Agent": f"fedtrain/{contract.VERSION}",
         }
-        self.pacer = Pacer()
+        self.pacer = Pacer(limit=MAX_POLL_DELAY)
         self.meter = Meter()
         self.upload_sizer = chunk_sizing.UploadSizer()
         self.download_sizer = chunk_sizing.Sizer(
             chunk_sizing.INITIAL_RANGE_BYTES, chunk_sizing.MAX_RANGE_BYTES
         )
-        self._poll_pacer = Pacer(self.pacer)
+        self._poll_pacer = Pacer(self.pacer, MAX_POLL_DELAY)
         self._write_methods = ["POST", "PUT"]  # the one that has worked last comes first
         self._forks: weakref.WeakSet[GatewayClient] = weakref.WeakSet()
         self._forks_lock = threading.Lock()

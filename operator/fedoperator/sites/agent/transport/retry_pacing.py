@@ -14,6 +14,10 @@ from fedoperator.sites.agent.transport.errors import RequestCancelled
 MIN_DELAY, MAX_DELAY = 1.0, 60.0
 """Shortest and longest pause after a failure, in seconds."""
 
+MAX_POLL_DELAY = 10.0
+"""Longest pause between two requests for offers, or two reports. A connected agent polls as often,
+so the gateway can bear it, and a site notices a coordinator soon after its start."""
+
 
 @dataclass(slots=True)
 class _Group:
@@ -26,14 +30,15 @@ class _Group:
 
 
 class Pacer:
-    """Backs off for 1 to 60 s while one kind of request fails; thread-safe.
+    """Backs off for 1 to 60 s, or `limit`, while one kind of request fails; thread-safe.
 
     Only one thread gets a turn per delay, in order of arrival. The poll, the reports and each
     transfer have a pacer of their own, because a proxy may break one of them and pass the others.
     When one of these `sibling`s recovers, the others try again at once.
     """
 
-    def __init__(self, sibling: "Pacer | None" = None) -> None:
+    def __init__(self, sibling: "Pacer | None" = None, limit: float = MAX_DELAY) -> None:
+        self._limit = limit
         self._group: _Group = _Group() if sibling is None else sibling._group
         self._changed = self._group.changed
         self._waiting: deque[object] = deque()
@@ -53,7 +58,7 @@ class Pacer:
 
     @property
     def _delay(self) -> float:
-        return backoff.delay(self._failures, 2.0, MAX_DELAY)
+        return backoff.delay(self._failures, 2.0, min(self._limit, MAX_DELAY))
 
     def wait_for_turn(self) -> float:
         """Wait until a request may start, and return that time. Raises RequestCancelled."""
