@@ -120,7 +120,7 @@ class BaseModel(Model):
 
     digest: BaseDigest | None = None
     """Digest that the base model's files must have at every participant. Default: the digest of the
-    first participant's base model when the training begins."""
+    base model at the participant that makes the initial model."""
 
     @property
     def claim(self) -> BaseCopy | None:

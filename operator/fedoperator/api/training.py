@@ -205,7 +205,8 @@ class Participant(Model):
 
 
 class Init(Model):
-    """Start from the weights that the training script builds at the first participant."""
+    """Start from the weights that the training script builds at the first participant. If that is
+    at a site which does not deliver them, and the quorum can do without it, the next is asked."""
 
 
 class InitialModel(Model):

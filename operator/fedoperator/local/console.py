@@ -12,7 +12,7 @@ from fedoperator.api.training import Training
 from fedoperator.common import escape
 from fedoperator.common.formatting import align_columns, format_metrics, join_first, seconds_between
 from fedoperator.report import baselines_table
-from fedoperator.rounds import quarantine, training_status
+from fedoperator.rounds import evaluation, quarantine, training_status
 from fedoperator.rounds.plan import Event
 
 _IN_ROUND_LINE = frozenset({"RoundPublished", "Evaluated", "Succeeded", "Failed"})
@@ -133,7 +133,7 @@ def is_round_complete(record: FederatedRound | None) -> bool:
     """Whether a round's result is final: abandoned, or published and evaluated."""
     if record is None or not record.status.is_over or record.spec.round == 0:
         return False
-    return not any(evaluation.is_open for evaluation in record.status.evaluation)
+    return not any(task.is_open for task in record.status.evaluation)
 
 
 def format_round(record: FederatedRound, rounds: int) -> str:
@@ -149,13 +149,15 @@ def format_round(record: FederatedRound, rounds: int) -> str:
         format_metrics(status.metrics),
         f"worst {status.worst}" if status.worst else "",
         f"without {join_first(missing, 5)}" if missing else "",
+        evaluation.describe_missed(status.evaluation),
         f"quarantined {join_first(excluded, 5)}" if excluded else "",
         _format_elapsed(status.started_at, status.published_at),
     )
 
 
 def format_success(status: TrainingStatus) -> str:
-    return _join(f"Succeeded: {status.message}", format_metrics(status.metrics))
+    metrics = format_metrics(status.metrics) + status.metrics_note
+    return _join(f"Succeeded: {status.message}", metrics)
 
 
 def format_result(training: Training, exchange: Path) -> str:

@@ -35,7 +35,7 @@ def _headline(training: Training) -> str:
     status, spec = training.status, training.spec
     words = [f"{status.published_rounds} of {spec.rounds} rounds"]
     words += [f"{len(status.abandoned_rounds)} abandoned"] if status.abandoned_rounds else []
-    words += [status.score.replace("=", " ")] if status.score else []
+    words += [status.score.replace("=", " ") + status.metrics_note] if status.score else []
     words += [pluralize(len(spec.participants), "participant"), spec.strategy.name]
     if status.started_at and status.finished_at:
         words.append(format_duration((status.finished_at - status.started_at).total_seconds()))

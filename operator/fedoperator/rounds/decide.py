@@ -18,6 +18,7 @@ from fedoperator.rounds import (
     deadline,
     events,
     exchange_setup,
+    initial_model,
     job_results,
     model_fetch,
     phases,
@@ -257,6 +258,8 @@ def _next_wake_up(
                 retries_at = task.not_before if task.state == "Retrying" else None
                 moments += [retries_at, deadline.due_at(role, task, status, spec.quorum)]
                 moments.append(deadline.extension_ends_at(role, task, spec.quorum))
+                if role is Role.INIT:
+                    moments.append(initial_model.turn_ends_at(context, task))
             # A pod that was ready and is not ready any more may be unable to terminate.
             is_pending = job is not None and job.state is WorkloadState.PENDING
             if task.state == "Invited" or (task.state == "Running" and is_pending):

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 from fedoperator.api.round import FederatedRound, TaskStatus, any_open
 from fedoperator.api.training import Training, TrainingSpec
+from fedoperator.common.formatting import join_first
 
 BY_ALL = "Participants"
 
@@ -51,6 +52,12 @@ def list_evaluators(spec: TrainingSpec) -> list[str]:
     if spec.evaluation.by == BY_ALL:
         return sorted(p.name for p in spec.participants)
     return [spec.evaluation.by]
+
+
+def describe_missed(tasks: Sequence[TaskStatus]) -> str:
+    """`not evaluated by north (Late)`, or "" if no evaluator is missing from the metrics."""
+    missing = [f"{t.name} ({t.reason or t.state})" for t in tasks if t.state in ("Failed", "Late")]
+    return f"not evaluated by {join_first(missing, 3)}" if missing else ""
 
 
 def _has_no_evaluator(tasks: Sequence[TaskStatus]) -> bool:

@@ -7,7 +7,14 @@ from fedoperator.api.round import FederatedRound, Rounds, RoundStatus, TaskStatu
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import TrainingSpec
 from fedoperator.common.formatting import pluralize
-from fedoperator.rounds import abandonment, deadline, privacy_budget, quarantine, round_warnings
+from fedoperator.rounds import (
+    abandonment,
+    deadline,
+    initial_model,
+    privacy_budget,
+    quarantine,
+    round_warnings,
+)
 from fedoperator.rounds.plan import Event
 
 _WARNING_STATES = frozenset({"Retrying", "Failed", "Late", "Rejected"})
@@ -26,6 +33,7 @@ def build_events(
         old_status = old.status if old else RoundStatus()
         previous = rounds_after.get(number - 1)
         earlier = previous.status if previous else RoundStatus()
+        found.extend(initial_model.list_events(spec, old_status, rnd.status))
         found.extend(_round_events(number, old_status, rnd.status, earlier))
         if _is_evaluated(rnd.status) and not _is_evaluated(old_status):
             found.extend(_missing_metric_events(spec, number, rnd.status))
@@ -85,7 +93,8 @@ def _round_events(
         if (p.state, p.attempt) != (old.state, old.attempt):
             reason = p.reason or p.state
             text = f"round {number}, participant {p.name}, attempt {p.attempt}: {p.message}"
-            yield Event(reason=reason, message=f"{text} ({p.state})", warning=True, cause=p.message)
+            text += "" if p.state == reason else f" ({p.state})"
+            yield Event(reason=reason, message=text, warning=True, cause=p.message)
     if after.misses > before.misses and after.phase != "Opening":
         text = f"round {number}: quorum not met; inviting the failed participants again"
         yield Event(reason="QuorumMissed", message=text, warning=True)

@@ -23,6 +23,7 @@ from fedoperator.rounds import (
     early_stopping,
     evaluation,
     exchange_setup,
+    initial_model,
     job_results,
     metric_spread,
     personalization,
@@ -138,9 +139,7 @@ def _advance_preparing(context: Context, rnd: FederatedRound) -> RoundStatus:
 
 def _advance_initializing(context: Context, rnd: FederatedRound) -> RoundStatus:
     status, spec = rnd.status, context.spec
-    # If spec.model names no claim, the first participant's script makes the initial model.
-    name = "" if spec.model.claim_name is not None else spec.participants[0].name
-    init = status.init or TaskStatus(name=name)
+    init = status.init or TaskStatus(name=initial_model.find_first(spec))
     if init.state == "Reported":
         folder = contract.global_folder(rnd.spec.round, init.attempt)
         declared = spec.model.base.digest if spec.model.base is not None else None
@@ -150,10 +149,7 @@ def _advance_initializing(context: Context, rnd: FederatedRound) -> RoundStatus:
         return status.replace(phase="Published", published_at=context.now, global_model=model)
     if spec.suspend:
         return status
-    # If the first participant changed, the new one takes over unless the old one is running.
-    if init.name != name and (init.state != "Running" or spec.participant(init.name) is None):
-        init = retry.reinvite(init).replace(name=name)
-    return status.replace(init=init)
+    return status.replace(init=initial_model.assign(context, init))
 
 
 def _advance_training(context: Context, rnd: FederatedRound) -> RoundStatus:

@@ -16,6 +16,7 @@ from fedoperator.rounds import (
     early_stopping,
     evaluation,
     exchange_setup,
+    initial_model,
     model_fetch,
     personalization,
     privacy_budget,
@@ -235,6 +236,8 @@ def _describe_success(training: Training, rounds: Rounds) -> Problem:
     text = f"{pluralize(count, 'round')} published"
     text += f", {abandoned} abandoned" if abandoned else ""
     text += f"; spec.stop on {spec.stop.metric} was met" if early and spec.stop else ""
+    if missed := evaluation.describe_missed(rounds[max(rounds)].status.evaluation):
+        text += f"; the last model was {missed}"
     text += baselines.describe_missing(baselines.compare(training, rounds))
     return Problem(reason="StoppedEarly" if early else "AllRoundsDone", message=text)
 
@@ -317,6 +320,7 @@ def _find_blocker(context: Context, rounds: Rounds) -> tuple[Problem, bool]:
                 _ROLE_PREFIX.get(role, "")
                 + _describe_task(worst)
                 + _describe_other_away_sites(worst, stuck)
+                + (initial_model.describe_way_out(training.spec) if role is Role.INIT else "")
             )
             problem = Problem(reason=worst.reason, message=text)
             return problem, able < needed or endless
