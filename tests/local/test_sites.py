@@ -197,6 +197,33 @@ def test_a_training_ends_without_a_site_that_failed_and_the_site_hears_it(sites:
     assert answers[-1]["work"] == {}
 
 
+@nightly
+@pytest.mark.parametrize("first", ["a", "b"])
+def test_the_run_keeps_listening_after_the_script_has_failed_at_a_site_that_it_needs(
+    sites: AtSites, first: str
+) -> None:
+    """The site fails to train, or to make the initial model if its participant is the first."""
+    sites.write(rounds=1, retries=0, quorum={"minimum": 2, "deadline": "1h"})
+    training, site = yaml.safe_load_all(sites.federation.file.read_text())
+    training["spec"]["participants"].sort(key=lambda one: one["name"] != first)
+    sites.federation.file.write_text(yaml.safe_dump_all([training, site]))
+    process = sites.federation.start(*sites.listen)
+    sites.report(state="Failed", reason="BadData", message="see the log", exit=65)
+    sites.federation.wait_for(
+        lambda: process.poll() is not None or any(n.endswith("-b-4") for n in fail_all(sites))
+    )
+    assert process.poll() is None
+
+
+def fail_all(sites: AtSites) -> list[str]:
+    """Report that the script has failed in each open task of the site; return their ids."""
+    work = sites.work()["work"]
+    names = [name for name, entry in work.items() if entry["state"] != "Failed"]
+    for name in names:
+        sites.ask("PUT", f"offers/{name}", json={"state": "Failed", "reason": "Bad", "exit": 65})
+    return names
+
+
 def test_a_sites_only_key_is_revoked_and_restored_by_editing_the_file(sites: AtSites) -> None:
     sites.federation.start(*sites.listen)
     assert sites.ask("GET", "offers").status == 200

@@ -148,10 +148,12 @@ class Runner:
         """Whether this run has started real work, so that earlier failures don't end it."""
         self.apply_edits: Callable[[Training], Training] = lambda training: training
         """Returns the training with the changes that its file may get while it runs."""
+        self._is_listening = False
+        """Whether it has a gateway, which a site's owner needs after fixing a failure there."""
 
     def run(self, options: RunOptions, signals: Signals) -> int:
         """Reconcile until the training ends, gets stuck or is signaled; return the exit code."""
-        status = self._training.status
+        status, self._is_listening = self._training.status, options.gateway is not None
         if status.terminal:
             self._console.info("this training has already finished; use another --out to rerun it")
         elif status.round:
@@ -275,7 +277,7 @@ class Runner:
         # Retries leave the phase Blocked for a while, so only a new global model resets the timer.
         if self._blocked_since is None or status.phase != "Blocked":
             return None
-        unrecoverable = self._has_tried and self._is_unrecoverable()
+        unrecoverable = self._has_tried and not self._is_listening and self._is_unrecoverable()
         timeout = math.inf if give_up_after is None else give_up_after.total_seconds()
         if time.monotonic() - self._blocked_since < (0.0 if unrecoverable else timeout):
             return None
@@ -296,7 +298,7 @@ class Runner:
             # `fedtrain run`, unlike a cluster, waits for no new checkpoint and no new image.
             retries = self._training.spec.retries
             retries_used_up = init.failure == Failure.COUNTED and init.failures > retries
-            return retries_used_up or init.failure == Failure.DATA
+            return retries_used_up or init.failure in (Failure.DATA, Failure.CONTRACT)
         return bool(last) and all(
             one.state == "Failed" and one.failure not in ("", Failure.FREE) for one in last
         )

@@ -140,7 +140,8 @@ def _describe_progress(
     phase = status.phase + (
         "" if seconds is None else f" after {timedelta(seconds=round(seconds))}"
     )
-    yield "Status", f"Interrupted (was {phase})" if interrupted else phase
+    is_cut_short = interrupted and status.phase != "Suspended"
+    yield "Status", f"Interrupted (was {phase})" if is_cut_short else phase
     abandoned = ", ".join(map(str, status.abandoned_rounds or ()))
     done = f"{status.published_rounds} of {spec.rounds} completed"
     yield "Rounds", f"{done}; abandoned: {abandoned}" if abandoned else done
@@ -207,6 +208,8 @@ def _describe_problems(
 def _next_step(training: Training, name: str, interrupted: bool) -> str:
     is_local, spec = training.namespace == NAMESPACE, training.spec
     rerun = f"rerun `fedtrain run FILE --out {name}`"
+    if any(participant.site is not None for participant in spec.participants):
+        rerun += " with the same --listen"  # without it, the sites' participants would train here
     match training.status.phase:
         case "Succeeded" if spec.adapters is not None or spec.recipe is not None:
             merge = "" if spec.adapters is None else " --merge"
@@ -218,7 +221,7 @@ def _next_step(training: Training, name: str, interrupted: bool) -> str:
         case "Suspended":
             return f"unset spec.suspend, then {rerun}" if is_local else f"fedtrain resume {name}"
         case "Blocked":
-            then = f", then {rerun}" if is_local else "; the training resumes automatically"
+            then = f", then {rerun}" if interrupted else "; the training resumes automatically"
             return f"fix the problem above{then}"
     return f"{rerun} to resume" if interrupted else ""
 
