@@ -9,7 +9,7 @@ from fedoperator.resources import labels, pod_status
 from fedoperator.resources.metadata import View, get_label, is_deleting
 from fedoperator.resources.remote_job_status import read_progress
 from fedoperator.resources.site_protocol import Progress
-from fedoperator.resources.task_result import TaskResult
+from fedoperator.resources.task_result import TaskResult, reason_at_site
 from fedoperator.rounds.observed import (
     SITE_AWAY,
     STARTUP_GRACE,
@@ -101,6 +101,7 @@ def apply_progress(workload: WorkloadStatus, progress: Progress) -> WorkloadStat
         # The update is finished, and a site whose line is down cannot report this itself.
         reason, message = UPLOAD_FAILING, f"the upload is interrupted: {message}"
     if state is WorkloadState.FAILED:
+        reason = reason_at_site(reason)  # an older agent passes on the script's reason
         outcome = TaskResult.from_exit_code(progress.exit, reason, message, progress.result)
     else:
         problem = Problem(reason=reason, message=message) if reason else None

@@ -7,6 +7,10 @@ from typing import Any, Self
 from fedoperator.rounds.observed import Failure, Problem, WorkloadState, WorkloadStatus
 from fedtrain.contract import Exit
 
+SITE_DISK_FAILED = "SiteDiskFailed"
+
+_EXCHANGE_REASONS = ("ExchangeFull", "ExchangeNotWritable", "ExchangeUnreadable", "ExchangeFailed")
+
 _FAILURES: Mapping[int | None, Failure] = {
     Exit.CONTRACT: Failure.CONTRACT,
     Exit.DATA: Failure.DATA,
@@ -40,6 +44,12 @@ class TaskResult:
         return replace(
             job, state=self.state, problem=self.problem, result=self.result, failure=self.failure
         )
+
+
+def reason_at_site(reason: str) -> str:
+    """The reason of a script's failure at a site. What the script calls the exchange is the site's
+    disk there, so a larger claim at the coordinator would not help."""
+    return SITE_DISK_FAILED if reason in _EXCHANGE_REASONS else reason
 
 
 def exit_code_for_failure(failure: Failure | None) -> Exit:

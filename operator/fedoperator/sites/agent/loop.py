@@ -25,9 +25,11 @@ from fedoperator.rounds.observed import Problem, WorkloadStatus
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.runtime.signals import Signals
 from fedoperator.sites.agent import (
+    disk_space,
     nofollow,
     offer_list,
     privacy_ledgers,
+    retention,
     storage,
     unfinished_downloads,
 )
@@ -59,7 +61,8 @@ POLL_INTERVAL = 1.0
 """Seconds between checks of the owner's consents."""
 RETRY_DELAY = 30.0
 """Seconds before repeating a request that was rejected or failed locally."""
-_SWEEP_INTERVAL = 600.0  # between searches for models that are no longer used
+_SWEEP_INTERVAL = 60.0  # between searches for files that are no longer used
+_ROOM_RETRY_DELAY = 5.0  # before checking again whether the disk has room for an update
 _RETRYING = f"retrying at least every {MAX_POLL_DELAY:g} s"
 _COUNT_RETRY_DELAY = 5.0  # before trying again to record an upload in the consent
 _BUSY_POLL_INTERVAL = 0.01  # while each poll starts or stops processes
@@ -90,7 +93,8 @@ class Agent:
         fetched: The tasks for which this process has downloaded a model or an update set.
         resident: The uids of the trainings whose scripts may stay running between tasks.
         verified: (training uid, base model digest) → the file stats when that digest last matched.
-        swept_at: When the agent started or last looked for unused models, in monotonic seconds.
+        repeated: The uid of the workload that was discarded because its output was gone.
+        swept_at: When the agent started or last looked for unused files, in monotonic seconds.
     """
 
     folder: RunDir
@@ -112,6 +116,7 @@ class Agent:
     fetched: set[str] = field(default_factory=set)
     resident: frozenset[str] = frozenset()
     verified: dict[tuple[str, str | None], base_models.FileStats] = field(default_factory=dict)
+    repeated: dict[str, str] = field(default_factory=dict)
     swept_at: float = field(default_factory=time.monotonic)
 
     def run(self, signals: Signals) -> None:
@@ -127,7 +132,7 @@ class Agent:
             changed = self.runner.poll()
             self._stop_tasks_without_consent()
             changed |= self.runner.manage_idle(self.consents, self.resident, datetime.now(UTC))
-            self._remove_idle_models()
+            self._sweep()
             if self.duplicate_error:
                 self._exit_as_duplicate()
             if self.tasks is not None:
@@ -151,11 +156,21 @@ class Agent:
                 self._log(f"stopping {offer_id}: the consent no longer allows it")
                 self.runner.stop(workload)
 
-    def _remove_idle_models(self) -> None:
-        """Delete the models of finished trainings, even if the gateway never responds again."""
+    def _sweep(self) -> None:
+        """Delete the files of finished trainings, even if the gateway never responds again."""
         if time.monotonic() - self.swept_at >= _SWEEP_INTERVAL:
-            storage.remove_idle_models(self.folder, self.runner.statuses())
+            retention.sweep(self.folder, self.runner, self._list_open_offers())
             self.swept_at = time.monotonic()
+
+    def _list_open_offers(self) -> list[Offer]:
+        """The gateway also lists finished tasks, but their files are no longer needed."""
+        return [one.offer for one in (self.tasks or {}).values() if one.offer and not one.is_finished]
+
+    def _remove_unneeded(self) -> None:
+        offers = self._list_open_offers()
+        resumable = unfinished_downloads.list_resumable(self.folder)
+        storage.remove_unneeded(self.folder, offers, resumable)
+        base_models.remove_abandoned(self.folder, offers)
 
     def _exit_as_duplicate(self) -> NoReturn:
         """Stop all tasks and exit, because the site has another agent. Jobs would otherwise outlive
@@ -184,11 +199,9 @@ class Agent:
             self.terminal.set_status(
                 _SECOND_AGENT, f"{message}; replace the key unless it is yours"
             )
-        offers = [task.offer for task in self.tasks.values() if task.offer]
         self.transfers.cancel_withdrawn(self.tasks)
-        resumable = unfinished_downloads.list_resumable(self.folder)
-        storage.remove_unneeded(self.folder, offers, resumable)
-        base_models.remove_abandoned(self.folder, offers)
+        self._remove_unneeded()
+        self.repeated = {name: uid for name, uid in self.repeated.items() if name in self.tasks}
         self.reported = {name: last for name, last in self.reported.items() if name in self.tasks}
         self.problems = {name: why for name, why in self.problems.items() if name in self.tasks}
         self.setbacks = {name: why for name, why in self.setbacks.items() if name in self.tasks}
@@ -254,11 +267,20 @@ class Agent:
             self._ensure_base_model(offer, task.base_files)
         elif step.action is Action.FETCH:
             self._obtain_model(offer, task)
+        elif step.action is Action.SEND and workload and self._must_repeat(offer, workload):
+            self.runner.stop(workload)
         elif step.action is Action.SEND:
             self._upload_output(offer, spec)
         elif step.action is Action.ASK:
             self._prompt_owner(offer)
         return False
+
+    def _must_repeat(self, offer: Offer, workload: WorkloadStatus) -> bool:
+        """Whether to run a task once more, because a restored coordinator asks for an output that
+        it had confirmed, and that the agent has therefore deleted."""
+        if storage.has_output(self.folder, offer):
+            return False
+        return self.repeated.setdefault(offer.id, workload.uid) == workload.uid
 
     def _has_base_model(self, offer: Offer, decision: ConsentDecision) -> bool:
         """Whether no base model is needed, or the cached one is unchanged since it was hashed."""
@@ -295,6 +317,11 @@ class Agent:
         """Start the processes or the Job for an offer, and return whether that worked."""
         name = f"start {offer.id}"
         if not self.requests.can_start(name):
+            return False
+        self._remove_unneeded()  # such as the previous model, now that the next one is here
+        if (shortage := disk_space.find_shortage(self.folder, offer)) is not None:
+            self.problems[offer.id] = shortage
+            self.requests.delay(name, _ROOM_RETRY_DELAY)
             return False
         try:
             storage.remove_key_holder_output(self.folder, offer)

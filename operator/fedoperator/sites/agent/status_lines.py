@@ -2,6 +2,7 @@
 
 from fedoperator.common.formatting import format_bytes
 from fedoperator.resources.site_protocol import Offer
+from fedoperator.resources.task_result import SITE_DISK_FAILED, reason_at_site
 from fedoperator.rounds.observed import WorkloadState
 from fedoperator.sites.agent.steps import Action, NextStep, TaskState
 from fedoperator.sites.agent.transport.meter import TransferStatus
@@ -39,6 +40,8 @@ def format_status(offer_id: str, state: TaskState, step: NextStep, command: str)
         return f"{title} is waiting for consent: {why}; to answer, run `{command}`"
     if workload is None and state.unmet:
         return f"{title} cannot start: {'; '.join(state.unmet)}"
+    if step.action is Action.START and state.problem and state.problem.reason == SITE_DISK_FAILED:
+        return f"{title} cannot start: {state.problem.message}"
     if step.action is Action.FETCH and state.problem is not None:
         return f"{title} could not download its files: {state.problem.message}"
     if state.transfer is not None and step.action in (Action.FETCH, Action.SEND):
@@ -52,7 +55,7 @@ def format_status(offer_id: str, state: TaskState, step: NextStep, command: str)
         state.problem or workload.problem,
         "failed" if workload.finished else "is waiting",
     )
-    return f"{title} {verb}: {problem.reason}: {problem.message}" if problem else ""
+    return f"{title} {verb}: {reason_at_site(problem.reason)}: {problem.message}" if problem else ""
 
 
 def _format_transfer(verb: str, transfer: TransferStatus) -> str:

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from fedoperator.resources.site_protocol import Progress, extract_unsigned
-from fedoperator.resources.task_result import exit_code_for_failure
+from fedoperator.resources.task_result import exit_code_for_failure, reason_at_site
 from fedoperator.rounds.observed import (
     DOWNLOAD_FAILING,
     DOWNLOADING,
@@ -173,8 +173,9 @@ def _failed_progress(workload: WorkloadStatus, upload_problem: Problem | None) -
         # Let the coordinator try again, because the next attempt makes another output.
         code, reason, message = Exit.TRY_AGAIN, upload_problem.reason, _redact(upload_problem)
     else:
-        code, message = exit_code_for_failure(workload.failure), REDACTED_MESSAGE
-        reason = workload.problem.reason if workload.problem else "Failed"
+        reason = reason_at_site(workload.problem.reason) if workload.problem else "Failed"
+        code = exit_code_for_failure(workload.failure)
+        message = _MESSAGES.get(reason, REDACTED_MESSAGE)
         if code is Exit.VERDICTS and workload.key.role is Role.OPEN:
             result = extract_unsigned(workload.result)
     return Progress(state="Failed", reason=reason, message=message, exit=int(code), result=result)

@@ -49,6 +49,11 @@ def output_folder(folder: RunDir, offer: Offer) -> Path:
     return training_folder(folder, offer) / offer.task.output
 
 
+def has_output(folder: RunDir, offer: Offer) -> bool:
+    """Whether anything is where the task publishes its output."""
+    return os.path.lexists(output_folder(folder, offer))
+
+
 def upload_state_file(folder: RunDir, offer: Offer) -> Path:
     """The file that lists the chunks of the output that the gateway has confirmed."""
     return folder.root / "sent" / offer.id
@@ -180,7 +185,7 @@ def make_folders(folder: RunDir, offer: Offer) -> None:
 def remove_unneeded(
     folder: RunDir, offers: Collection[Offer], resumable: Collection[Path] = ()
 ) -> None:
-    """Delete the models and outputs of all rounds in which the site has no task.
+    """Delete the models and outputs of all rounds without one of the unfinished `offers`.
 
     A training's latest global model stays, because the next task may need it or a patch for it,
     and so do the `resumable` downloads. After a day without a task, all its files go, except what
@@ -193,16 +198,12 @@ def remove_unneeded(
     needed = {path.parent for offer in offers for path in _needed_paths(folder, offer)}
     used = {training_folder(folder, offer) for offer in offers}
     exchange = folder.exchange
-    staged = {staging_folder(folder, offer).name for offer in offers}
-    for path in nofollow.list_folder(exchange, exchange / STAGING):
-        name = path.name.removeprefix(contract.TEMPORARY_PREFIX).removeprefix(PATCHING_PREFIX)
-        if name not in staged and path not in resumable:
-            nofollow.remove(exchange, path)
+    remove_downloads(folder, offers, resumable)
     for training in set(exchange.iterdir()) - {exchange / STAGING}:
         if training in used:
             os.utime(training, follow_symlinks=False)
         elif _is_idle(training):
-            _remove_training(folder, training)
+            remove_training(folder, training)
         # The highest round need not have a model: a key holder gets the round's set of updates.
         latest = [path.parent for path in list_models(folder, training)[-1:]]
         rounds = nofollow.list_folder(exchange, training / "global")
@@ -212,6 +213,17 @@ def remove_unneeded(
         for round_folder in (*models, *outputs):
             if round_folder not in needed and round_folder.name != contract.HUB_FILE:
                 nofollow.remove(exchange, round_folder)
+
+
+def remove_downloads(
+    folder: RunDir, offers: Collection[Offer], resumable: Collection[Path]
+) -> None:
+    """Delete the partial downloads that are neither for one of the `offers` nor `resumable`."""
+    staged = {staging_folder(folder, offer).name for offer in offers}
+    for path in nofollow.list_folder(folder.exchange, folder.exchange / STAGING):
+        name = path.name.removeprefix(contract.TEMPORARY_PREFIX).removeprefix(PATCHING_PREFIX)
+        if name not in staged and path not in resumable:
+            nofollow.remove(folder.exchange, path)
 
 
 def remove_idle_models(folder: RunDir, workloads: Mapping[str, WorkloadStatus]) -> None:
@@ -240,8 +252,14 @@ def _round_number(path: Path) -> int:
     return int(path.name) if path.name.isdecimal() else -1
 
 
-def _remove_training(folder: RunDir, training: Path) -> None:
-    """Delete a training's logs, models, outputs and mid-round checkpoints.
+def remove_training(folder: RunDir, training: Path) -> None:
+    """Delete a training's logs, models, outputs and mid-round checkpoints."""
+    remove_logs_and_checkpoints(folder, training)
+    nofollow.remove(folder.exchange, training)
+
+
+def remove_logs_and_checkpoints(folder: RunDir, training: Path) -> None:
+    """Delete the logs of a training's scripts, and their mid-round checkpoints.
 
     What participants have saved in `scratch` stays: states, local layers and models, and their own
     files. The name of the folder `training` ends in the first 8 characters of the uid, and the
@@ -253,7 +271,6 @@ def _remove_training(folder: RunDir, training: Path) -> None:
     for participant_dir in nofollow.list_folder(scratch, scratch):
         for participant in nofollow.list_folder(scratch, participant_dir / training.name):
             nofollow.remove(scratch, participant / "midround")
-    nofollow.remove(folder.exchange, training)
 
 
 def _needed_paths(folder: RunDir, offer: Offer) -> Iterator[Path]:

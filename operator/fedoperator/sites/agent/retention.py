@@ -1,0 +1,62 @@
+"""Deletes what trainings have left at the site by the clock, because a coordinator that has
+finished may never respond again. Results, the audit log, ledgers and consents are never deleted."""
+
+import os
+import time
+from collections.abc import Collection
+from pathlib import Path
+
+from fedoperator.resources.site_protocol import Offer
+from fedoperator.rounds.observed import WorkloadState, WorkloadStatus
+from fedoperator.runtime.run_directory import RunDir
+from fedoperator.sites.agent import nofollow, storage, unfinished_downloads
+from fedoperator.sites.agent.runner.base import Runner
+from fedoperator.sites.agent.transport import base_models
+from fedtrain.contract import Role
+
+UNSENT_RETENTION = 30 * 24 * 3600.0
+"""Seconds for which an output waits for a coordinator that has not confirmed it."""
+
+
+def sweep(folder: RunDir, runner: Runner, offers: Collection[Offer]) -> None:
+    """Delete the models, logs, checkpoints and partial downloads of trainings that have had no work
+    for a day. `offers` are the unfinished ones that the gateway listed last."""
+    workloads = runner.statuses()
+    running = {name[:8] for name, workload in workloads.items() if not workload.finished}
+    active, unsent = set(running), set()
+    for training in nofollow.list_folder(folder.exchange, folder.exchange):
+        if training.name == storage.STAGING:
+            continue
+        uid = training.name[-8:]
+        if uid in running:  # a task may outlast its gateway by days
+            os.utime(training, follow_symlinks=False)
+            continue
+        idle = time.time() - training.lstat().st_mtime
+        if idle <= storage.UNUSED_RETENTION:
+            active.add(uid)
+        elif idle <= UNSENT_RETENTION:
+            storage.remove_logs_and_checkpoints(folder, training)
+            if _has_outputs(folder, training) or _has_initial_model(workloads.items(), uid):
+                unsent.add(uid)
+        else:
+            storage.remove_training(folder, training)
+    storage.remove_idle_models(folder, workloads)
+    for name, workload in list(workloads.items()):
+        # Its record may quote an error, and on a cluster its pods hold the logs.
+        is_awaited = name[:8] in unsent and workload.state is WorkloadState.SUCCEEDED
+        ended_at = workload.ended_at or workload.created_at
+        is_old = time.time() - ended_at.timestamp() > storage.UNUSED_RETENTION
+        if name[:8] not in active and is_old and not is_awaited:
+            runner.stop(workload)
+    storage.remove_downloads(folder, offers, unfinished_downloads.list_resumable(folder))
+    base_models.remove_abandoned(folder, offers)
+
+
+def _has_outputs(folder: RunDir, training: Path) -> bool:
+    participants = nofollow.list_folder(folder.exchange, training / "updates")
+    rounds = (path for one in participants for path in nofollow.list_folder(folder.exchange, one))
+    return any(nofollow.list_folder(folder.exchange, path) for path in rounds)
+
+
+def _has_initial_model(workloads: Collection[tuple[str, WorkloadStatus]], uid: str) -> bool:
+    return any(name[:8] == uid and one.key.role is Role.INIT for name, one in workloads)
