@@ -48,7 +48,7 @@ def test_the_next_participant_takes_over_from_a_site_that_fails(failure, reason)
     cluster.fail(asked(cluster), failure, reason)
     assert asked(cluster.settle()).participant == "south"
     (event,) = (one for one in cluster.events if one.warning)
-    assert event.reason == "InitialModelReassigned"
+    assert event.reason == cluster.training.status.reason == "InitialModelReassigned"
     assert f"south for the initial model instead of north: {reason}" in event.message
     assert cluster.run_to_end().training.status.phase == "Succeeded"
 
@@ -113,4 +113,5 @@ def test_the_task_leaves_a_participant_that_is_removed_during_its_turn():
     cluster = initializing(minimum=1)
     cluster.fail(asked(cluster), Failure.DATA, "ConsentRefused")
     north, _, east = (one.to_dict() for one in cluster.settle().training.spec.participants)
-    assert asked(cluster.edit_spec(participants=[east, north]).settle()).participant == "east"
+    cluster.edit_spec(participants=[east, north]).settle().succeed_all(Role.PREPARE)
+    assert asked(cluster).participant == "east"

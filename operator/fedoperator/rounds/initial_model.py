@@ -13,7 +13,7 @@ from fedoperator.api.round import RoundStatus, TaskStatus
 from fedoperator.api.training import TrainingSpec
 from fedoperator.rounds import retry
 from fedoperator.rounds.context import Context
-from fedoperator.rounds.observed import DOWNLOADING, SITE_AWAY, STARTUP_GRACE, UPLOADING
+from fedoperator.rounds.observed import DOWNLOADING, SITE_AWAY, STARTUP_GRACE, UPLOADING, Problem
 from fedoperator.rounds.plan import Event
 from fedtrain.contract import Role
 
@@ -93,9 +93,16 @@ def describe_way_out(spec: TrainingSpec) -> str:
     return ""
 
 
+def describe_turn(spec: TrainingSpec, task: TaskStatus | None) -> Problem | None:
+    """Who has the task instead of whom, if it has moved."""
+    if not takes_turns(spec) or task is None or not (task.is_live and task.last_failure):
+        return None
+    text = f"asking {task.name} for the initial model instead of {task.last_failure}"
+    return Problem(reason="InitialModelReassigned", message=text[:900])
+
+
 def list_events(spec: TrainingSpec, before: RoundStatus, after: RoundStatus) -> Iterator[Event]:
     """The event for a task that has moved to the next participant."""
     old, new = before.init, after.init
-    if takes_turns(spec) and old and new and old.name != new.name and new.last_failure:
-        text = f"asking {new.name} for the initial model instead of {new.last_failure}"
-        yield Event(reason="InitialModelReassigned", message=text[:900], warning=True)
+    if old and new and old.name != new.name and (turn := describe_turn(spec, new)):
+        yield Event(reason=turn.reason, message=turn.message, warning=True)

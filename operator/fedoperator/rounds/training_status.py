@@ -327,7 +327,7 @@ def _find_blocker(context: Context, rounds: Rounds) -> tuple[Problem, bool]:
     for _, task in current.tasks():
         if task.reason == deadline.UPLOAD_OVERDUE:
             return Problem(reason=task.reason, message=_describe_task(task)), False
-    return _NO_PROBLEM, False
+    return initial_model.describe_turn(training.spec, current.init) or _NO_PROBLEM, False
 
 
 def _find_stuck_preparation(rounds: Rounds) -> TaskStatus | None:

@@ -1,4 +1,4 @@
-"""A site's full disk is called that at both ends, and no task trains without room for its update."""
+"""A site's full disk is called that at both ends, and no task trains without room."""
 
 import json
 import shutil

@@ -164,7 +164,9 @@ class Agent:
 
     def _list_open_offers(self) -> list[Offer]:
         """The gateway also lists finished tasks, but their files are no longer needed."""
-        return [one.offer for one in (self.tasks or {}).values() if one.offer and not one.is_finished]
+        return [
+            one.offer for one in (self.tasks or {}).values() if one.offer and not one.is_finished
+        ]
 
     def _remove_unneeded(self) -> None:
         offers = self._list_open_offers()
