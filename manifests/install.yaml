@@ -4944,7 +4944,8 @@ spec:
                 properties:
                   init:
                     description: Start from the weights that the training script builds at the first
-                      participant.
+                      participant. If that is at a site which does not deliver them, and the quorum
+                      can do without it, the next is asked.
                     properties: {}
                     type: object
                   claimName:
@@ -5021,8 +5022,8 @@ spec:
                         title: digest
                         type: string
                         description: 'Digest that the base model''s files must have at every participant.
-                          Default: the digest of the first participant''s base model when the training
-                          begins.'
+                          Default: the digest of the base model at the participant that makes the
+                          initial model.'
                     type: object
                     x-kubernetes-validations:
                     - message: set either hub or claimName
