@@ -17,8 +17,7 @@ from fedoperator.rounds.observed import Problem
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent import nofollow, storage
 from fedtrain import contract
-from fedtrain.contract import ParticipantTask, Role
-from fedtrain.contract.codecs import CODECS
+from fedtrain.contract import CODECS, ParticipantTask, Role
 
 _SCHEMA_LIMIT = 2**25
 _MAX_DIMENSIONS = 16
