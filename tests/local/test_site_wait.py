@@ -76,7 +76,7 @@ class Site:
 
     def ask(self, method: str, path: str, **options: Any) -> Any:
         headers = {"Authorization": keys.authorization_header("north", self.key)}
-        retries = urllib3.Retry(connect=100, backoff_factor=0.1, backoff_max=0.2)
+        retries = urllib3.Retry(total=300, read=0, backoff_factor=0.1, backoff_max=0.2)
         url = f"http://{self.address}/v1/{path}"
         headers |= {"Connection": "close", **options.pop("headers", {})}
         return urllib3.request(method, url, headers=headers, retries=retries, timeout=60, **options)
