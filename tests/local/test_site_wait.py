@@ -32,6 +32,8 @@ STORED, FULL = ResultReport(digest=DIGEST), ResultReport(digest=DIGEST, reason="
         (Confirmation(is_due=True, can_fetch=True, is_away=True), False, True, "not connected"),
         (Confirmation(is_due=True, can_fetch=False), False, False, "upgrade"),
         (Confirmation(is_due=True, can_fetch=True, result=FULL), False, False, "SiteDiskFailed"),
+        (Confirmation(is_due=True, result=FULL, is_outdated=True), True, True, "SiteDiskFailed"),
+        (Confirmation(is_due=True, result=STORED, is_outdated=True), False, False, ""),
         (Confirmation(is_busy=True, can_fetch=False), True, True, "has stopped at north"),
         (Confirmation(is_busy=True, is_away=True), False, True, "has stopped at north"),
     ],
@@ -168,10 +170,13 @@ def test_rerunning_a_finished_training_serves_the_site_that_missed_its_end(site:
     site.ask("GET", "offers")  # as an older agent asks
     assert "has not reached north (agent too old)" in run.communicate(timeout=60)[1]
 
+    run, body = federation.start(site.listen), {"digest": notice["result"]["digest"]}
+    site.ask("POST", f"trainings/{uid}/result", json=body | {"reason": "SiteDiskFailed"})
+    assert "has not reached north (SiteDiskFailed)" in run.communicate(timeout=60)[1]
+
     run = federation.start(site.listen)
     model = site.ask("GET", f"trainings/{uid}/result/model.safetensors")
     assert model.data == federation.model.read_bytes()
-    body = {"digest": notice["result"]["digest"]}
     assert site.ask("POST", f"trainings/{uid}/result", json=body).status == 204
     out, err = run.communicate(timeout=60)
     assert (run.returncode, err) == (0, "")

@@ -28,7 +28,8 @@ def is_awaited(site: Confirmation, *, is_rerun: bool) -> bool:
     of the missing sites, so a rerun also waits for those that are away."""
     if site.is_away and not is_rerun:
         return False
-    return site.is_busy or (site.is_due and site.result is None and site.can_fetch is not False)
+    has_failed = site.result is not None and not site.is_outdated
+    return site.is_busy or (site.lacks_result and not has_failed and site.can_fetch is not False)
 
 
 def describe_missing(sites: Mapping[str, Confirmation]) -> Iterator[str]:
@@ -79,7 +80,9 @@ def wait_for_sites(
             break
         if is_current and not has_printed and waited >= _QUIET_SECONDS:
             what = "fetch the final model" if phase == "Succeeded" else "stop"
-            names, most = join_first(awaited, _MAX_NAMES), format_duration(limit.total_seconds())
+            names = join_first(awaited, _MAX_NAMES)
+            # The console would escape the no-break spaces in a duration.
+            most = " ".join(format_duration(limit.total_seconds()).split())
             output.info(f"waiting up to {most} for {names} to {what}; Ctrl-C ends the wait")
             has_printed = True
         signals.wait(_POLL_INTERVAL)

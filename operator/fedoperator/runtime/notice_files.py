@@ -29,6 +29,7 @@ class Confirmation:
         is_away: Whether its agent has stopped, or has been silent for too long.
         can_fetch: Whether its agent is new enough to fetch the model; None until it connects.
         result: Its last report about the model.
+        is_outdated: Whether that report went to an earlier gateway, so that a failure may be over.
     """
 
     is_busy: bool = False
@@ -36,6 +37,7 @@ class Confirmation:
     is_away: bool = False
     can_fetch: bool | None = None
     result: ResultReport | None = None
+    is_outdated: bool = False
 
     @property
     def has_result(self) -> bool:
@@ -47,7 +49,7 @@ class Confirmation:
 
     def after_restart(self) -> Self:
         """The facts that still hold for a new gateway."""
-        return type(self)(is_busy=self.is_busy, result=self.result if self.has_result else None)
+        return type(self)(is_busy=self.is_busy, result=self.result, is_outdated=True)
 
     def to_document(self) -> dict[str, Any]:
         return {
@@ -56,6 +58,7 @@ class Confirmation:
             "away": self.is_away,
             "canFetch": self.can_fetch,
             "result": self.result and self.result.to_document(),
+            "outdated": self.is_outdated,
         }
 
     @classmethod
@@ -67,6 +70,7 @@ class Confirmation:
             is_away=document["away"],
             can_fetch=document["canFetch"],
             result=None if result is None else ResultReport.from_document(result),
+            is_outdated=document["outdated"],
         )
 
 

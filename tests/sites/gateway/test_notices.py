@@ -69,7 +69,6 @@ def test_only_a_contributor_gets_the_model_and_never_the_servers_state(
     assert report(coordinator, north, digest=f"sha256:{'0' * 64}") == 400
     assert report(coordinator, north, digest=notice.result.digest, reason="/srv/a") == 400
     assert report(coordinator, north, digest=notice.result.digest) == 204
-    until(lambda: coordinator.confirmation(north).has_result)
     assert coordinator.confirmation(north).result == ResultReport(digest=notice.result.digest)
     assert not coordinator.confirmation(south).is_due
 

@@ -6,7 +6,7 @@ nothing of notices.
 """
 
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any
 
@@ -19,6 +19,8 @@ class ConfirmationTracker:
 
     def __init__(self) -> None:
         self.sites: defaultdict[str, Confirmation] = defaultdict(Confirmation)
+        self.save: Callable[[], None] = lambda: None
+        """Called before a report on the model is answered, because an agent sends it only once."""
 
     def record_poll(
         self, site: str, features: str, cursor: str, listing: Mapping[str, Any]
@@ -34,7 +36,8 @@ class ConfirmationTracker:
             self.sites[site] = replace(self.sites[site], is_busy=True)
 
     def record_result(self, site: str, report: ResultReport) -> None:
-        self.sites[site] = replace(self.sites[site], result=report)
+        self.sites[site] = replace(self.sites[site], result=report, is_outdated=False)
+        self.save()
 
 
 def _has_work(listing: Mapping[str, Any]) -> bool:

@@ -30,6 +30,7 @@ class LocalNotices:
         self._saved = notice_files.read_confirmations(folder)
         for site, confirmation in self._saved.sites.items():
             gateway.confirmations.sites[site] = confirmation.after_restart()
+        gateway.confirmations.save = self.save
 
     async def run(self) -> None:
         """Follow the announcement and save the confirmations, until cancelled."""
