@@ -802,8 +802,17 @@ spec:
               sent:
                 description: Counters of the task outputs that have left the site. The agent counts
                   an output before it sends the first byte, and again if it continues the upload after
-                  a restart, so the counters can be too high, but not too low.
+                  a restart, so the counters can be too high, but not too low. They start again once
+                  the owner allows a new training of the same name; `fedtrain site log` lists the
+                  outputs of all trainings.
                 properties:
+                  training:
+                    example: 1a2b3c4d-0000-4000-8000-000000000000
+                    maxLength: 64
+                    pattern: ^[0-9a-f]{8}[-0-9a-z]{0,56}$
+                    title: uid of a training
+                    type: string
+                    description: UID of the training whose outputs are counted.
                   updates:
                     description: Number of task outputs that the site has begun to send.
                     type: integer
@@ -814,5 +823,16 @@ spec:
                     format: date-time
                     type: string
                     description: Time at which the site began to send its last task output.
+                  earlier:
+                    type: integer
+                    description: Number of task outputs that the site sent for earlier trainings of
+                      the same name.
                 type: object
+              log:
+                maxLength: 253
+                title: text
+                type: string
+                description: Number and digest of an entry of the site's audit log. One of the site's
+                  consents holds the last entry, so that `fedtrain site log --verify` notices if the
+                  log's end is changed.
             type: object

@@ -1,5 +1,8 @@
-"""A site's privacy ledger outlives its Helm release."""
+"""A site's privacy ledger and audit log outlive its Helm release."""
 
+import json
+
+from fedoperator.cli.commands.site import claim_reader
 from fedoperator.sites.agent.runner import workloads
 from tests.support.chart.documents import only
 from tests.support.chart.site_values import VALUES
@@ -7,4 +10,16 @@ from tests.support.chart.site_values import VALUES
 
 def test_helm_keeps_the_claim_with_the_ledger(rendered):
     claim = only(rendered(VALUES), "PersistentVolumeClaim", workloads.CLAIM)
-    assert claim["metadata"]["annotations"] == {"helm.sh/resource-policy": "keep"}
+    assert claim["metadata"]["annotations"]["helm.sh/resource-policy"] == "keep"
+
+
+def test_the_claim_says_how_to_read_it_without_the_agent(rendered):
+    documents = rendered({**VALUES, "imagePullSecrets": [{"name": "pull"}]})
+    annotations = only(documents, "PersistentVolumeClaim", workloads.CLAIM)["metadata"][
+        "annotations"
+    ]
+    settings = json.loads(annotations[claim_reader.SETTINGS_ANNOTATION])
+    pod = only(documents, "Deployment", "fedtrain-agent")["spec"]["template"]["spec"]
+    assert settings["containers"] == [{"name": "agent", "image": pod["containers"][0]["image"]}]
+    assert settings["imagePullSecrets"] == pod["imagePullSecrets"]
+    assert settings["securityContext"]["fsGroup"] == pod["securityContext"]["fsGroup"]

@@ -97,7 +97,7 @@ data:
 {{- end }}
 {{- if .Values.site.exchange.size }}
 ---
-# The agent's files: models from the coordinator, outputs for it, and the site's privacy ledger.
+# The agent's files: models from the coordinator, outputs for it, the privacy ledger and the audit log.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
@@ -106,6 +106,13 @@ metadata:
   annotations:
     # Without the ledger, the site would forget its limit and what its patients have spent.
     helm.sh/resource-policy: keep
+    # How `fedtrain site log` reads the claim once the agent is uninstalled.
+    {{- $reader := pick .Values "imagePullSecrets" "nodeSelector" "tolerations" }}
+    {{- $_ := set $reader "containers" (list (dict "name" "agent" "image" (include "fedtrain.image" .))) }}
+    {{- with .Values.site.fsGroup }}
+    {{- $_ := set $reader "securityContext" (dict "fsGroup" (int64 .) "fsGroupChangePolicy" "OnRootMismatch") }}
+    {{- end }}
+    fedtrain.dev/reader: {{ toJson $reader | quote }}
   labels:
     {{- include "fedtrain.siteLabels" . | nindent 4 }}
 spec:

@@ -291,7 +291,11 @@ class ConsentSpec(Model):
 class SentCounters(StatusModel):
     """Counters of the task outputs that have left the site. The agent counts an output before it
     sends the first byte, and again if it continues the upload after a restart, so the counters can
-    be too high, but not too low."""
+    be too high, but not too low. They start again once the owner allows a new training of the same
+    name; `fedtrain site log` lists the outputs of all trainings."""
+
+    training: Uid | None = None
+    """UID of the training whose outputs are counted."""
 
     updates: int = 0
     """Number of task outputs that the site has begun to send."""
@@ -301,6 +305,9 @@ class SentCounters(StatusModel):
 
     last: datetime | None = None
     """Time at which the site began to send its last task output."""
+
+    earlier: int | None = None
+    """Number of task outputs that the site sent for earlier trainings of the same name."""
 
 
 class ConsentStatus(StatusModel):
@@ -325,3 +332,7 @@ class ConsentStatus(StatusModel):
     after a task, as set by `fedtrain site run --resident`. If unset, it ends with each task."""
 
     sent: SentCounters = SentCounters()
+
+    log: ShortText | None = None
+    """Number and digest of an entry of the site's audit log. One of the site's consents holds the
+    last entry, so that `fedtrain site log --verify` notices if the log's end is changed."""

@@ -85,6 +85,8 @@ class Consent:
         elif allow is not None and allow.training == requested.training and _is_expired(allow, now):
             state = "Over"
         changes = {"asked": requested, "state": state, "refusals": list(blockers)}
+        if (sent := self._current_counters()) != self.status.sent:
+            changes["sent"] = sent
         return dataclasses.replace(self, status=self.status.model_copy(update=changes))
 
     def with_ledgers(self, ledgers: Mapping[str, str]) -> Self:
@@ -99,9 +101,21 @@ class Consent:
 
     def status_after_upload(self, size: int, now: datetime) -> ConsentStatus:
         """The status after another output, of `size` bytes, has left the site."""
-        old = self.status.sent
-        sent = SentCounters(updates=old.updates + 1, bytes=old.bytes + size, last=now)
+        old, allow = self._current_counters(), self.spec.allow
+        uid = old.training if allow is None else allow.training
+        sent = old.replace(training=uid, updates=old.updates + 1, bytes=old.bytes + size, last=now)
         return self.status.model_copy(update={"sent": sent})
+
+    def _current_counters(self) -> SentCounters:
+        """The counters of the training that the owner allows. A mere request does not reset them,
+        or a coordinator could do so at will."""
+        sent, asked, allow = self.status.sent, self.status.asked, self.spec.allow
+        if sent.updates and sent.training is None and asked is not None:  # written by 0.1.0
+            sent = sent.replace(training=asked.training)
+        if allow is None or sent.training in (None, allow.training):
+            return sent
+        earlier = (sent.earlier or 0) + sent.updates
+        return SentCounters(training=allow.training, updates=0, bytes=0, earlier=earlier)
 
 
 def parse_consent(name: str, document: dict[str, Any]) -> tuple[Consent, list[FieldProblem]]:
@@ -112,7 +126,10 @@ def parse_consent(name: str, document: dict[str, Any]) -> tuple[Consent, list[Fi
     try:
         status = ConsentStatus.model_validate(document.get("status") or {})
     except pydantic.ValidationError:  # another version wrote the status; the agent replaces it
-        status = ConsentStatus(sent=_read_sent(document["status"]))
+        old = document["status"]
+        mark = old.get("log") if isinstance(old, dict) else None
+        kept = mark[:100] if isinstance(mark, str) else None
+        status = ConsentStatus(sent=_read_sent(old), log=kept)
     return Consent(name=name, spec=spec, status=status), []
 
 

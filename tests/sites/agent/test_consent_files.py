@@ -317,6 +317,7 @@ def test_outputs_that_left_are_counted(consents: FileConsentStore) -> None:
     consents.check(an_offer(), NOW)
     consents.count_upload(an_offer(), 50, LATER)
     sent = document_of(consents)["status"]["sent"]
+    assert sent.pop("training") == an_offer().task.uid
     assert sent == {"updates": 2, "bytes": 150, "last": "2028-01-24T00:00:00Z"}
     assert consents.check(an_offer(), NOW).violations == []
 

@@ -4,7 +4,7 @@ holder reuses neither a set nor an opening."""
 from concurrent.futures import Future
 from dataclasses import replace
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 
@@ -70,6 +70,7 @@ class Site:
             requests=PendingRequests(lambda: None),
             transfers=Mock(read_status=lambda _: None, fetch_model=self.fetch),
         )
+        self.agent.recorder = MagicMock(read_status=lambda _: None)
 
     def set_file(self, offer: Offer) -> Path:
         return storage.model_folder(self.folder, offer) / SET_FILE

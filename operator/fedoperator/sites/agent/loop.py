@@ -14,7 +14,6 @@ from datetime import UTC, datetime
 from http import HTTPStatus
 from typing import NoReturn, TypeVar
 
-from fedoperator.api.consent import ConsentSpec
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import format_bytes
@@ -33,6 +32,7 @@ from fedoperator.sites.agent import (
     storage,
     unfinished_downloads,
 )
+from fedoperator.sites.agent.audit_recorder import AuditRecorder, NotRecorded
 from fedoperator.sites.agent.consent.base import ConsentDecision, ConsentStore
 from fedoperator.sites.agent.offer_list import OfferedTask
 from fedoperator.sites.agent.outgoing_files import Output
@@ -64,7 +64,7 @@ RETRY_DELAY = 30.0
 _SWEEP_INTERVAL = 60.0  # between searches for files that are no longer used
 _ROOM_RETRY_DELAY = 5.0  # before checking again whether the disk has room for an update
 _RETRYING = f"retrying at least every {MAX_POLL_DELAY:g} s"
-_COUNT_RETRY_DELAY = 5.0  # before trying again to record an upload in the consent
+_RECORD_RETRY_DELAY = 5.0  # before trying again to record a task or an upload
 _BUSY_POLL_INTERVAL = 0.01  # while each poll starts or stops processes
 _GATEWAY, _QUESTION, _CLUSTER, _SECOND_AGENT = "gateway", "question", "cluster", "second agent"
 _REPORTS, _NOTICES = "reports", "notices"
@@ -118,6 +118,10 @@ class Agent:
     verified: dict[tuple[str, str | None], base_models.FileStats] = field(default_factory=dict)
     repeated: dict[str, str] = field(default_factory=dict)
     swept_at: float = field(default_factory=time.monotonic)
+    recorder: AuditRecorder = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.recorder = AuditRecorder(self.folder, self.consents, self.terminal.log)
 
     def run(self, signals: Signals) -> None:
         """Poll until a signal arrives. Raises UsageError if the site has another agent."""
@@ -140,6 +144,7 @@ class Agent:
                 for offer_id in sorted(self.tasks.keys() | started.keys()):
                     task, workload = self.tasks.get(offer_id), started.get(offer_id)
                     changed |= self._advance_task(offer_id, task, workload, offer_id in newest)
+            self.recorder.poll(self.tasks or ())
         except errors.ClusterError as error:  # the next poll tries again
             self.terminal.set_status(_CLUSTER, f"waiting for the cluster's API server: {error}")
             return False
@@ -242,7 +247,7 @@ class Agent:
             workload=workload,
             reported=self.reported.get(offer_id),
             problem=self.problems.get(offer_id),
-            transfer=self.transfers.read_status(offer_id),
+            transfer=self.transfers.read_status(offer_id) or self.recorder.read_status(offer_id),
             setback=self.setbacks.get(offer_id, ""),
         )
         step = next_step(state)
@@ -262,7 +267,6 @@ class Agent:
             return workload.finished
         if offer is None or task is None or decision.consent is None:
             return False
-        spec = decision.consent.spec
         if step.action is Action.START:
             return self._start_task(offer, decision.consent)
         if step.action is Action.FETCH and not has_base:
@@ -272,7 +276,7 @@ class Agent:
         elif step.action is Action.SEND and workload and self._must_repeat(offer, workload):
             self.runner.stop(workload)
         elif step.action is Action.SEND:
-            self._upload_output(offer, spec)
+            self._upload_output(offer, decision.consent)
         elif step.action is Action.ASK:
             self._prompt_owner(offer)
         return False
@@ -328,7 +332,14 @@ class Agent:
         try:
             storage.remove_key_holder_output(self.folder, offer)
             storage.make_folders(self.folder, offer)
-            self.runner.start(offer, consent)
+            with self.recorder.record_task(offer, consent):
+                self.runner.start(offer, consent)
+        except NotRecorded as error:
+            if self.problems.get(offer.id) != error.problem:
+                self._log(f"{format_title(offer)} cannot start: {error}")
+            self.problems[offer.id] = error.problem
+            self.requests.delay(name, _RECORD_RETRY_DELAY)
+            return False
         except (errors.RequestRejected, errors.NameTaken, nofollow.NotRegular) as error:
             self._log(f"{format_title(offer)} cannot start: {error}")
             self.problems[offer.id] = Problem(reason="JobRefused", message=str(error))
@@ -447,14 +458,14 @@ class Agent:
                 name, self.transfers.fetch_base(offer, files), on_provided, offer.id
             )
 
-    def _upload_output(self, offer: Offer, spec: ConsentSpec) -> None:
-        """Record the upload in the consent's status, and only then start it."""
+    def _upload_output(self, offer: Offer, consent: Consent) -> None:
+        """Record the upload in the audit log and the consent, and only then start it."""
 
         def sent(_: None) -> None:
             self.terminal.log(f"{format_title(offer)} sent {format_bytes(output.size)}")
             self.reported[offer.id] = UPLOADED
 
-        name = f"upload {offer.id}"
+        name, spec = f"upload {offer.id}", consent.spec
         if not self.requests.can_start(name):
             return
         if (problem := privacy_ledgers.check_upload(self.folder, offer, spec.give)) is not None:
@@ -467,12 +478,8 @@ class Agent:
         except (OSError, ValueError) as error:
             self.problems[offer.id] = transfers.classify_error(error)
             return
-        try:
-            self.consents.count_upload(offer, output.size, datetime.now(UTC))
-        except (UsageError, OSError) as error:
-            why = f"the upload cannot be recorded in the consent: {error}"
-            self._log(f"{format_title(offer)} cannot upload yet: {why}")
-            self.requests.delay(name, _COUNT_RETRY_DELAY)
+        if not self.recorder.record_upload(offer, consent, output):
+            self.requests.delay(name, _RECORD_RETRY_DELAY)
             return
         self._track_request(name, self.transfers.upload(offer, output), sent, offer.id)
 

@@ -134,7 +134,8 @@ def _uncounted_claims(
     root, claims = folder.root / participant_path(offer, given).parent, set()
     for consent in consents:
         asked, other = consent.status.asked, consent.spec.give
-        has_spent = asked is not None and asked.budget is not None and consent.status.sent.updates
+        has_sent = consent.status.sent.updates or consent.status.sent.earlier
+        has_spent = asked is not None and asked.budget is not None and has_sent
         if not has_spent or other.scratch is None or other.scratch == given.scratch:
             continue
         assert asked is not None

@@ -61,7 +61,7 @@ def download(found: ClusterSource, model: GlobalModel, out: Path, image: str | N
     incomplete, and OSError if `out` is not writable or the connection is reset."""
     training = found.get_training()
     server = found.server
-    with _temporary_pod(
+    with temporary_pod(
         server, build_pod(training, image or _choose_image(server, training))
     ) as name:
         out.mkdir(parents=True, exist_ok=True)
@@ -71,7 +71,7 @@ def download(found: ClusterSource, model: GlobalModel, out: Path, image: str | N
 def download_base(found: ClusterSource, out: Path, image: str | None) -> None:
     """Copy the base model that was fetched from the hub into `out`. Raises like `download`."""
     training, server = found.get_training(), found.server
-    with _temporary_pod(
+    with temporary_pod(
         server, build_pod(training, image or _choose_image(server, training))
     ) as name:
         receive(server, name, f"{MOUNT}/{BASE_FOLDER}", out, is_base=True)
@@ -91,13 +91,32 @@ def build_pod(training: Training, image: str) -> dict[str, Any]:
     trainer = training.spec.trainer.to_dict()
     given = (scheduling.to_dict() if scheduling else {}) | trainer
     wanted = ("imagePullSecrets", "nodeSelector", "tolerations", "runtimeClassName")
-    folder = model_root(training)
+    settings = {field: given[field] for field in wanted if given.get(field)}
+    return build_reader_pod(
+        f"{training.name[:40]}-download-{uuid.uuid4().hex[:8]}",
+        training.namespace,
+        image,
+        volumes.claim_name(training),
+        {"mountPath": MOUNT, "subPath": model_root(training)},
+        {"securityContext": context, **settings},
+    )
+
+
+def build_reader_pod(
+    name: str,
+    namespace: str,
+    image: str,
+    claim: str,
+    mount: dict[str, str],
+    settings: dict[str, Any],
+) -> dict[str, Any]:
+    """An idle pod with a claim, read-only at `mount`. `settings` are further fields of its spec."""
     return {
         "apiVersion": "v1",
         "kind": "Pod",
         "metadata": {
-            "name": f"{training.name[:40]}-download-{uuid.uuid4().hex[:8]}",
-            "namespace": training.namespace,
+            "name": name,
+            "namespace": namespace,
             # No training label, or the training's Services and NetworkPolicies would select it.
             "labels": {"app.kubernetes.io/managed-by": "fedtrain-cli"},
         },
@@ -107,8 +126,7 @@ def build_pod(training: Training, image: str) -> dict[str, Any]:
             "terminationGracePeriodSeconds": 0,
             "automountServiceAccountToken": False,
             "enableServiceLinks": False,
-            "securityContext": context,
-            **{field: given[field] for field in wanted if given.get(field)},
+            **settings,
             "containers": [
                 {
                     "name": CONTAINER,
@@ -119,22 +137,10 @@ def build_pod(training: Training, image: str) -> dict[str, Any]:
                         **jobs.CONTAINER_SECURITY_CONTEXT,
                         "readOnlyRootFilesystem": True,
                     },
-                    "volumeMounts": [
-                        {
-                            "name": "exchange",
-                            "mountPath": MOUNT,
-                            "subPath": folder,
-                            "readOnly": True,
-                        }
-                    ],
+                    "volumeMounts": [{"name": "exchange", **mount, "readOnly": True}],
                 }
             ],
-            "volumes": [
-                {
-                    "name": "exchange",
-                    "persistentVolumeClaim": {"claimName": volumes.claim_name(training)},
-                }
-            ],
+            "volumes": [{"name": "exchange", "persistentVolumeClaim": {"claimName": claim}}],
         },
     }
 
@@ -157,7 +163,7 @@ def _choose_image(server: KubeClient, training: Training) -> str:
 
 
 @contextmanager
-def _temporary_pod(server: KubeClient, document: dict[str, Any]) -> Iterator[str]:
+def temporary_pod(server: KubeClient, document: dict[str, Any]) -> Iterator[str]:
     """Create the pod, yield its name once it is running, and delete it afterwards."""
     name = document["metadata"]["name"]
     server.post(server.core_path("pods"), document)
@@ -202,6 +208,23 @@ def receive(
 ) -> None:
     """Stream `folder` from the pod to `out` as a tar archive. A base model (`is_base`) may have
     subdirectories, and hard links between identical files."""
+    command = ["python", "-c", _TAR_SCRIPT, folder, *(["--base"] if is_base else [])]
+    with open_archive(server, name, command, folder) as archive:
+        # Extract regular files only, never outside `out`, and ignore their modes.
+        for member in archive:
+            content = archive.extractfile(member) if member.isfile() else None
+            path = member.name.removeprefix("./") if is_base else Path(member.name).name
+            if content is not None and (is_base_file(path) or not is_base):
+                (out / path).parent.mkdir(parents=True, exist_ok=True)
+                with (out / path).open("xb") as file:
+                    shutil.copyfileobj(content, file, _CHUNK_BYTES)
+
+
+@contextmanager
+def open_archive(
+    server: KubeClient, name: str, command: list[str], what: str
+) -> Iterator[tarfile.TarFile]:
+    """Stream the tar archive that `command` prints in the pod. Raises UsageError about `what`."""
     try:
         with translate_errors():
             response = _stream.stream(
@@ -209,7 +232,7 @@ def receive(
                 name,
                 server.namespace,
                 container=CONTAINER,
-                command=["python", "-c", _TAR_SCRIPT, folder, *(["--base"] if is_base else [])],
+                command=command,
                 stdout=True,
                 stderr=True,
                 stdin=False,
@@ -223,14 +246,7 @@ def receive(
     incoming: Any = ExecStream(response.sock)
     try:
         with tarfile.open(fileobj=incoming, mode="r|") as archive:
-            # Extract regular files only, never outside `out`, and ignore their modes.
-            for member in archive:
-                content = archive.extractfile(member) if member.isfile() else None
-                path = member.name.removeprefix("./") if is_base else Path(member.name).name
-                if content is not None and (is_base_file(path) or not is_base):
-                    (out / path).parent.mkdir(parents=True, exist_ok=True)
-                    with (out / path).open("xb") as file:
-                        shutil.copyfileobj(content, file, _CHUNK_BYTES)
+            yield archive
     except (
         tarfile.TarError,
         ValueError,
@@ -238,7 +254,7 @@ def receive(
         websocket.WebSocketException,
     ) as error:  # tarfile raises ValueError or OverflowError for impossible names or times
         why = incoming.last_error or str(error)
-        raise UsageError(f"{folder} was not copied: {why}") from error
+        raise UsageError(f"{what} was not copied: {why}") from error
     finally:
         response.close()
 

@@ -8,7 +8,7 @@ from fedoperator.api import base
 from fedoperator.api.base import NAME_LIMIT as NAME_LIMIT
 from fedoperator.api.base import NAME_PATTERN as NAME_PATTERN
 from fedoperator.cli import parsing
-from fedoperator.cli.commands.site import add, listing, models
+from fedoperator.cli.commands.site import add, listing, log, models
 
 ABOUT = "Join a coordinator's trainings from behind your own firewall, or register such a site."
 RUN = """\
@@ -31,6 +31,7 @@ def add_parser(commands: parsing.Commands) -> None:
     subcommands = site.add_subparsers(title="commands", metavar="COMMAND", required=True)
     add.add_parser(subcommands)
     listing.add_parser(subcommands)
+    log.add_parser(subcommands)
     models.add_parser(subcommands)
     run = parsing.add_command(
         subcommands, "run", help="run the site agent", description=RUN, exits=EXIT_CODES

@@ -47,6 +47,12 @@ class ConsentStore(Protocol):
     def count_upload(self, offer: Offer, size: int, now: datetime) -> None:
         """Record that `size` bytes are about to leave the site. Raises UsageError or OSError."""
 
+    def read_all(self) -> dict[str, Consent | None]:
+        """All consents by name, with None for an invalid one."""
+
+    def save_log_mark(self, name: str, mark: str) -> None:
+        """Write `status.log` of a consent. Raises UsageError or OSError."""
+
 
 def check_base_copy(offer: Offer) -> Iterator[str]:
     """Ask for a copy of the base model if the offer needs one. The script might otherwise load some

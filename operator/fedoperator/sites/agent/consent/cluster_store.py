@@ -15,7 +15,7 @@ from fedoperator.sites import allowlist
 from fedoperator.sites.agent import privacy_ledgers
 from fedoperator.sites.agent.consent.base import ConsentDecision, check_base_copy
 from fedoperator.sites.agent.namespace_cache import NamespaceCache
-from fedoperator.sites.consent_check import consent_name, find_violations, parse_consent
+from fedoperator.sites.consent_check import Consent, consent_name, find_violations, parse_consent
 from fedtrain.contract import ParticipantTask, Role, strategy_info
 
 
@@ -64,6 +64,18 @@ class ClusterConsentStore:
         if errors:
             raise UsageError(f"the consent {name} is invalid: {errors[0]}")
         self._write(document, consent.status_after_upload(size, now))
+
+    def read_all(self) -> dict[str, Consent | None]:
+        found: dict[str, Consent | None] = {}
+        for name, document in sorted(self._namespace.consents.items()):
+            if not is_deleting(document):
+                consent, errors = parse_consent(name, document)
+                found[name] = None if errors else consent
+        return found
+
+    def save_log_mark(self, name: str, mark: str) -> None:
+        document = self._namespace.consents[name]
+        self._write(document, parse_consent(name, document)[0].status.replace(log=mark))
 
     def _find_unmet(self, offer: Offer, document: Object, spec: ConsentSpec) -> Iterator[str]:
         yield from _unmet_requirements(offer, spec)

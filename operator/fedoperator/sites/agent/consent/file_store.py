@@ -139,6 +139,18 @@ class FileConsentStore:
         name = consent_name(offer)
         yaml_file.update(self._path(name), status=self.read(name).status_after_upload(size, now))
 
+    def read_all(self) -> dict[str, Consent | None]:
+        names = {path.stem for path in self.folder.glob("[!.]*.yaml")} | self._files.keys()
+        files = {name: self._load_stable(name) for name in sorted(names)}
+        return {
+            name: None if file.errors else file.consent
+            for name, file in files.items()
+            if file.version is not None
+        }
+
+    def save_log_mark(self, name: str, mark: str) -> None:
+        yaml_file.update(self._path(name), status=self.read(name).status.replace(log=mark))
+
     def read(self, name: str) -> Consent:
         """Read a consent. Raises UsageError if its file is missing or invalid."""
         found = yaml_file.load(self._path(name))

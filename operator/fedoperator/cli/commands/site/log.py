@@ -1,0 +1,164 @@
+"""`fedtrain site log`: show, verify, export or copy a site's audit log."""
+
+import argparse
+import sys
+import tempfile
+from collections.abc import Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from fedoperator.cli import parsing, table
+from fedoperator.common import escape
+from fedoperator.common.errors import UsageError
+from fedoperator.sites.audit import formats, log, verify
+from fedoperator.sites.audit.log import Mark
+from fedoperator.sites.audit.verify import Verdict
+
+if TYPE_CHECKING:
+    from fedoperator.sites.consent_check import Consent
+
+DESCRIPTION = """\
+Show the site's audit log: each consent that was given, changed or withdrawn, each task that
+started, and each result that left. The command always checks the log's hash chain, and fails if
+a line was changed or removed.
+
+Without Kubernetes, pass the directory of `fedtrain site run` as --out. On a cluster, a temporary
+pod reads the agent's claim, which also works after `helm uninstall`."""
+
+_RESULTS = "results"
+
+
+def add_parser(commands: parsing.Commands) -> None:
+    parser = parsing.add_command(
+        commands,
+        "log",
+        help="show what a site allowed, ran and sent",
+        description=DESCRIPTION,
+        exits={0: "the log is intact", 1: "the log was changed, or cannot be read"},
+    )
+    what = parser.add_mutually_exclusive_group()
+    what.add_argument("--verify", action="store_true", help="print only whether the log is intact")
+    what.add_argument("--csv", action="store_true", help="print all fields as CSV")
+    what.add_argument(
+        "--copy",
+        metavar="DIR",
+        type=Path,
+        help="copy the log, the consents and the final models from a cluster to a new directory",
+    )
+    parser.add_argument(
+        "--expect",
+        metavar="ENTRY",
+        type=_parse_mark,
+        help="also require this entry, as printed by an earlier --verify",
+    )
+    parser.add_argument(
+        "--out", metavar="DIR", type=Path, help="agent directory, or a copy made with --copy"
+    )
+    parsing.add_cluster_flags(parser)
+    parser.add_argument(
+        "--image", help="image with Python for the temporary pod (default: the agent's)"
+    )
+    parser.set_defaults(act=run)
+
+
+def run(options: argparse.Namespace) -> int:
+    if options.out is not None and options.copy is not None:
+        raise UsageError(f"--copy is for a cluster; the files are already in {options.out}")
+    try:
+        if options.out is not None:
+            verdict = _check_folder(options.out, options.expect)
+        elif options.copy is not None:
+            verdict = _copy(options)
+        else:
+            with tempfile.TemporaryDirectory() as folder:
+                _fetch(options, Path(folder), [log.FOLDER])
+                verdict = _check_folder(Path(folder), options.expect)
+    except OSError as error:
+        raise UsageError(f"the audit log cannot be read: {error}") from error
+    if options.csv:
+        formats.write_csv(verdict.entries, sys.stdout)
+    elif not options.verify and options.copy is None:
+        table.print_table(formats.TABLE_HEADS, [formats.build_row(one) for one in verdict.entries])
+    sys.stdout.flush()
+    for note in verdict.notes:
+        print(escape.line(f"note: {note}"), file=sys.stderr)
+    if verdict.problems:
+        problems = "".join(f"\n  {escape.line(problem)}" for problem in verdict.problems)
+        raise UsageError(f"the audit log is not intact; compare it with a backup:{problems}")
+    if options.verify or options.copy is not None:
+        last = f"its last entry is {verdict.last}" if verdict.entries else "it has no entries"
+        print(f"the audit log is intact, and {last}")
+    return 0
+
+
+def _check_folder(root: Path, expected: Mark | None) -> Verdict:
+    from fedoperator.api.consent import ConsentSpec
+    from fedoperator.sites.agent.consent.file_store import FileConsentStore
+    from fedoperator.sites.audit import decisions
+
+    if not any((root / name).is_dir() for name in (log.FOLDER, "consents", "sent")):
+        raise UsageError(f"--out {root} is not the folder of a site's agent")
+    consents = FileConsentStore(root / "consents").read_all()
+    marks = _collect_marks(root, consents) | ({} if expected is None else {"--expect": expected})
+    verdict = verify.verify(log.read_lines(root), marks)
+    latest = decisions.find_latest(verdict.entries)
+    specs = {name: None if one is None else one.spec for name, one in consents.items()}
+    verdict.notes.extend(
+        f"the consent {name} has changed, which the agent has not recorded yet"
+        for name in sorted(specs.keys() | latest.keys())
+        if decisions.list_changes(name, specs.get(name, ConsentSpec()), latest.get(name))
+    )
+    return verdict
+
+
+def _collect_marks(root: Path, consents: Mapping[str, "Consent | None"]) -> dict[str, Mark]:
+    head = log.read_head(root)
+    marks = {} if head == log.START else {f"{log.FOLDER}/{log.HEAD_FILE}": head}
+    for name, consent in consents.items():
+        if consent is not None and consent.status.log is not None:
+            try:
+                marks[f"the consent {name}"] = log.parse_mark(consent.status.log)
+            except ValueError as error:
+                raise UsageError(f"status.log of the consent {name}: {error}") from error
+    return marks
+
+
+def _copy(options: argparse.Namespace) -> Verdict:
+    """Copy into a temporary directory first, so that a partial copy never looks complete."""
+    target: Path = options.copy
+    if target.exists() and (not target.is_dir() or any(target.iterdir())):
+        raise UsageError(f"--copy {target} already exists; name a new directory")
+    target.parent.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=target.parent, prefix=".fedtrain-") as folder:
+        (copy := Path(folder, "copy")).mkdir(mode=0o700)
+        _fetch(options, copy, [log.FOLDER, _RESULTS])
+        copy.rename(target)
+    for path in (target / log.FOLDER, *sorted((target / _RESULTS).glob("*"))):
+        print(escape.line(f"copied {path}"))
+    return _check_folder(target, options.expect)
+
+
+def _fetch(options: argparse.Namespace, root: Path, folders: list[str]) -> None:
+    """Make `root` look like an agent's folder, with the cluster's consents and these `folders`."""
+    from fedoperator.api.consent import PLURAL
+    from fedoperator.cli.commands.site import claim_reader
+    from fedoperator.client.kube import KubeClient
+    from fedoperator.common.yaml_text import dump_yaml
+
+    remedy = "set KUBECONFIG, or pass the agent's directory as --out"
+    server = KubeClient(options.namespace, options.kubeconfig, options.context, remedy=remedy)
+    for name in (log.FOLDER, "consents"):
+        (root / name).mkdir()
+    # The consents come first, so that the log has every entry that they name.
+    for found in server.list(server.resource_path(PLURAL)):
+        name = found["metadata"]["name"]
+        document = {**found, "metadata": {"name": name}}
+        (root / "consents" / f"{name}.yaml").write_text(dump_yaml(document), "utf-8")
+    claim_reader.copy_folders(server, folders, root, options.image)
+
+
+def _parse_mark(text: str) -> Mark:
+    try:
+        return log.parse_mark(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from error

@@ -1,0 +1,218 @@
+"""Writes the agent's part of the audit log: decisions, tasks and results.
+
+A task or a result is recorded before the agent acts, and it waits for as long as that fails.
+"""
+
+import contextlib
+import json
+from collections.abc import Callable, Container, Iterator
+from datetime import UTC, datetime
+
+from fedoperator.api.consent import ConsentSpec
+from fedoperator.common import escape
+from fedoperator.common.errors import UsageError
+from fedoperator.kube import errors
+from fedoperator.resources.site_protocol import Offer
+from fedoperator.rounds.observed import Problem
+from fedoperator.runtime.local_commands import NO_IMAGE
+from fedoperator.runtime.run_directory import RunDir
+from fedoperator.sites.agent.consent.base import ConsentStore
+from fedoperator.sites.agent.outgoing_files import Output
+from fedoperator.sites.agent.transport.meter import TransferStatus
+from fedoperator.sites.audit import decisions, log
+from fedoperator.sites.audit.log import Entry, Mark
+from fedoperator.sites.consent_check import Consent
+from fedtrain.contract import Receipt, Role
+
+_DIGEST_LIMIT = 200
+
+
+class NotRecorded(OSError):
+    """The audit log cannot be written."""
+
+    @property
+    def problem(self) -> Problem:
+        return Problem(reason="SiteDiskFailed", message=str(self))
+
+
+class AuditRecorder:
+    """Appends to the audit log in `folder`, and keeps its last digest in a consent's status."""
+
+    def __init__(self, folder: RunDir, consents: ConsentStore, show: Callable[[str], None]) -> None:
+        self._root = folder.root
+        self._consents = consents
+        self._show = show
+        self._decisions: dict[str, Entry] | None = None
+        self._compared: dict[str, ConsentSpec | None] = {}
+        self._saved = log.START
+        self._mismatches: set[str] = set()
+        self._unused: dict[str, Entry] = {}
+        self._blocked: dict[str, TransferStatus] = {}
+        self._error = ""
+
+    def poll(self, offered: Container[str]) -> None:
+        """Record what the owner has changed, and update `status.log`. Raises ClusterError."""
+        self._unused = {name: one for name, one in self._unused.items() if name in offered}
+        self._blocked = {name: one for name, one in self._blocked.items() if name in offered}
+        try:
+            consents = self._consents.read_all()
+            for name in sorted(consents.keys() | self._load_decisions().keys()):
+                consent = consents.get(name, Consent(name=name))
+                self._record_decision(name, None if consent is None else consent.spec)
+            # If the owner is changing the consent just now, the next poll tries again.
+            with contextlib.suppress(UsageError, errors.Conflict, errors.Gone):
+                self._save_mark([consent for consent in consents.values() if consent is not None])
+        except OSError as error:
+            if str(error) != self._error:
+                self._show(escape.line(f"{error}; retrying"))
+            self._error = str(error)
+        else:
+            self._error = ""
+
+    @contextlib.contextmanager
+    def record_task(self, offer: Offer, consent: Consent) -> Iterator[None]:
+        """Record a task that the block starts. Raises NotRecorded."""
+        self._record_once(offer, consent, describe_task(offer, consent))
+        yield
+        del self._unused[offer.id]
+
+    def record_upload(self, offer: Offer, consent: Consent, output: Output) -> bool:
+        """Record an output in the log and in `status.sent`, and return whether it may leave.
+        Otherwise `read_status` says why not. Raises ClusterError."""
+        try:
+            self._record_once(offer, consent, describe_result(offer, output))
+            self._consents.count_upload(offer, output.size, datetime.now(UTC))
+        except NotRecorded as error:
+            problem = error.problem
+        except (UsageError, OSError) as error:
+            reason = "SiteDiskFailed" if isinstance(error, OSError) else "ConsentMissing"
+            message = f"the upload cannot be recorded in the consent: {error}"
+            problem = Problem(reason=reason, message=message)
+        else:
+            del self._unused[offer.id]
+            self._blocked.pop(offer.id, None)
+            return True
+        self._blocked[offer.id] = TransferStatus(percent=0, total=output.size, problem=problem)
+        return False
+
+    def read_status(self, offer_id: str) -> TransferStatus | None:
+        """The status of an upload that cannot start because it cannot be recorded."""
+        return self._blocked.get(offer_id)
+
+    def _record_once(self, offer: Offer, consent: Consent, entry: Entry) -> None:
+        """Append an entry, unless the last try already did so and then failed."""
+        self._record_decision(consent.name, consent.spec)
+        if json.dumps(self._unused.get(offer.id)) != json.dumps(entry):  # NaN equals no NaN
+            self._append(entry)
+            self._unused[offer.id] = entry
+
+    def _record_decision(self, name: str, spec: ConsentSpec | None) -> None:
+        latest = self._load_decisions()
+        if name not in self._compared or self._compared[name] != spec:
+            for entry in decisions.list_changes(name, spec, latest.get(name)):
+                self._append(entry)
+                latest[name] = entry
+            self._compared[name] = spec
+
+    def _load_decisions(self) -> dict[str, Entry]:
+        if self._decisions is None:
+            with self._explain_errors():
+                self._decisions = decisions.find_latest(log.read_entries(self._root))
+            self._compared = {}
+        return self._decisions
+
+    def _save_mark(self, consents: list[Consent]) -> None:
+        """Store the last entry's digest in the consent that it is about, or else in another."""
+        with self._explain_errors():
+            last = next(log.read_backwards(self._root), None)
+        if last is None or last[0] == self._saved or not consents:
+            return
+        mark, name = last[0], decisions.name_consent(last[1])
+        consent = next((one for one in consents if one.name == name), consents[0])
+        if consent.status.log != str(mark):
+            mark = self._record_mismatch(consent) or mark
+            self._consents.save_log_mark(consent.name, str(mark))
+        self._saved = mark
+
+    def _record_mismatch(self, consent: Consent) -> Mark | None:
+        """If the log lacks the consent's old mark, record that before the mark is overwritten."""
+        old = consent.status.log
+        if old is None or old in self._mismatches:
+            return None
+        with self._explain_errors(), contextlib.suppress(ValueError):
+            if log.has_entry(self._root, log.parse_mark(old)):
+                return None
+        training, _, participant = consent.name.partition(".")
+        about = {"training": training, "participant": participant}
+        mark = self._append({"event": log.MISMATCH, **about, "expected": old})
+        self._show("the audit log was changed or replaced; run `fedtrain site log --verify`")
+        self._mismatches.add(old)
+        self._decisions = None  # the log may have lost them
+        return mark
+
+    def _append(self, entry: Entry) -> Mark:
+        fields = dict(entry)
+        with self._explain_errors():
+            return log.append(self._root, fields.pop("event"), fields)
+
+    @contextlib.contextmanager
+    def _explain_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            path, why = self._root / log.FOLDER / log.LOG_FILE, error.strerror or error
+            raise NotRecorded(
+                f"the audit log {path} cannot be written ({why}), and nothing starts or leaves "
+                "without it; free some space, or correct its permissions"
+            ) from error
+
+
+def describe_task(offer: Offer, consent: Consent) -> Entry:
+    """The entry for a task; its `digest` is that of the image, or of the scripts on a machine."""
+    task, trainer = offer.task, offer.trainer
+    code: Entry = {}
+    if trainer.image not in (None, NO_IMAGE):
+        image, _, digest = str(trainer.image).partition("@")
+        code = {"digest": digest or None, "image": image}
+    return {
+        **_identify("task", offer),
+        **code,
+        "command": [*(trainer.command or ()), *(trainer.args or ())],
+        "parameters": dict(task.parameters) or None,
+        "model": None if task.model is None else task.model.digest,
+    }
+
+
+def describe_result(offer: Offer, output: Output) -> Entry:
+    """The entry for an output, whose figures are those of its receipt as it leaves the site."""
+    digest = json.loads(output.receipt).get("digest")
+    entry = {
+        **_identify("result", offer),
+        "bytes": output.size,
+        "digest": digest[:_DIGEST_LIMIT] if isinstance(digest, str) else None,
+        "files": output.sizes or None,
+        "receipt": log.hash_line(output.receipt.encode()),
+    }
+    if offer.task.role is Role.INIT:
+        return entry
+    receipt = Receipt.from_json(output.receipt)
+    return entry | {
+        "samples": receipt.samples,
+        "steps": receipt.steps,
+        "epsilon": receipt.epsilon,
+        "metrics": dict(receipt.metrics),
+        "before": dict(receipt.before) or None,
+    }
+
+
+def _identify(event: str, offer: Offer) -> Entry:
+    task = offer.task
+    return {
+        "event": event,
+        "training": task.training,
+        "uid": task.uid,
+        "participant": task.participant,
+        "role": task.role.capitalize(),
+        "round": task.round,
+        "attempt": task.attempt,
+    }

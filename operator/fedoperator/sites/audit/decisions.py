@@ -1,0 +1,78 @@
+"""Compares consents with the audit log, so that an owner's decision is recorded however it was
+made: at the prompt, with `fedtrain consent`, in an editor or with kubectl."""
+
+import json
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any
+
+from fedoperator.api.consent import ConsentSpec
+from fedoperator.sites.audit import log
+from fedoperator.sites.audit.log import Entry
+
+GIVEN, CHANGED = "consent given", "consent changed"
+WITHDRAWN, REFUSED = "consent withdrawn", "consent refused"
+
+DELETED, INVALID = "the consent was deleted or emptied", "the consent is invalid"
+"""Reasons why a consent no longer has an answer."""
+
+_PARTS = ("allow", "give", "leaves")
+
+
+def name_consent(entry: Entry) -> str:
+    """The name of the consent that an entry is about."""
+    return f"{entry.get('training')}.{entry.get('participant')}"
+
+
+def find_latest(entries: Iterable[Entry]) -> dict[str, Entry]:
+    """The last recorded decision for each consent, by its name."""
+    events = (GIVEN, CHANGED, WITHDRAWN, REFUSED)
+    return {name_consent(entry): entry for entry in entries if entry["event"] in events}
+
+
+def list_changes(name: str, spec: ConsentSpec | None, latest: Entry | None) -> list[Entry]:
+    """The entries that bring the log from its `latest` decision to `spec`, which is None if the
+    consent is invalid and empty if it is missing."""
+    training, _, participant = name.partition(".")
+    latest = latest or {"event": None}
+    allowed = latest.get("uid") if latest["event"] in (GIVEN, CHANGED) else None
+    allow, refuse = (None, None) if spec is None else (spec.allow, spec.refuse)
+    changes: list[Entry] = []
+    if allowed is not None and (allow is None or allow.training != allowed):
+        reason = INVALID if spec is None else DELETED
+        if allow or refuse:
+            reason = "refused" if refuse == allowed else "answered for another training"
+        changes.append({"event": WITHDRAWN, "uid": allowed, "reason": reason})
+    is_known = refuse == latest.get("uid") and (
+        latest["event"] == REFUSED or latest.get("reason") == "refused"
+    )
+    if refuse is not None and refuse != allowed and not is_known:
+        changes.append({"event": REFUSED, "uid": refuse})
+    if spec is not None and allow is not None:
+        terms = spec.model_dump(
+            mode="json", by_alias=True, exclude_defaults=True, include=set(_PARTS)
+        )
+        digest = log.hash_line(json.dumps(terms, sort_keys=True).encode())
+        given = {"uid": allow.training, "digest": digest, **_hide_variables(terms)}
+        if allow.training != allowed:
+            changes.append({"event": GIVEN, **given})
+        elif digest != latest.get("digest"):
+            changed = list(_list_changed_fields(latest, given)) or ["give.env"]
+            changes.append({"event": CHANGED, "changed": changed, **given})
+    return [{"training": training, "participant": participant, **one} for one in changes]
+
+
+def _hide_variables(terms: Mapping[str, Any]) -> dict[str, Any]:
+    """Keep the data folder, but not the values of the site's other variables, such as passwords."""
+    give = terms.get("give", {})
+    if "env" not in give:
+        return dict(terms)
+    env = {name: value if name == "DATA" else "(hidden)" for name, value in give["env"].items()}
+    return {**terms, "give": {**give, "env": env}}
+
+
+def _list_changed_fields(old: Entry, new: Entry) -> Iterator[str]:
+    for part in _PARTS:
+        before, after = (one[part] if isinstance(one.get(part), dict) else {} for one in (old, new))
+        for name in sorted(before.keys() | after.keys()):
+            if before.get(name) != after.get(name):
+                yield f"{part}.{name}"

@@ -1,0 +1,71 @@
+"""Finds the lines of an audit log that were changed, removed or inserted."""
+
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
+
+from fedoperator.sites.audit import log
+from fedoperator.sites.audit.log import Entry, Mark
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Verdict:
+    """The outcome of a check. The log is intact if there are no `problems`; `notes` are things
+    that can also happen to an untouched log."""
+
+    entries: list[Entry]
+    last: Mark
+    problems: list[str]
+    notes: list[str]
+
+
+def verify(lines: Iterable[bytes], marks: Mapping[str, Mark]) -> Verdict:
+    """Check the chain, and that it has each of the `marks`, whose keys say who holds them.
+
+    Read the marks before the lines, because the agent may be appending.
+    """
+    entries, problems, notes = list[Entry](), list[str](), list[str]()
+    last, seen, stray, position = log.START, set[Mark](), list[bytes](), 0
+    for position, line in enumerate(lines, 1):
+        if (entry := log.parse(line)) is None:
+            stray.append(line)
+            continue
+        digest = log.hash_line(b"\n".join(stray)) if stray else None
+        if entry["event"] == log.TORN_LINE and entry.get("digest") != digest:
+            problems.append(f"the incomplete line before line {position} was changed or removed")
+        elif entry["event"] != log.TORN_LINE and stray:
+            problems.append(f"line {position - len(stray)} is not an entry")
+        problems += _check_link(last, entry, position)
+        if entry["event"] == log.MISMATCH:
+            problems.append(
+                f"at {entry['time']}, the agent found that the log lacked the entry "
+                f"{entry.get('expected')}"
+            )
+        last, stray = Mark(entry["number"], log.hash_line(line)), []
+        entries.append(entry)
+        seen.add(last)
+    if stray:
+        notes.append(
+            f"line {position - len(stray) + 1} is incomplete, as after a crash; the agent acts "
+            "only on complete entries, and will continue below it"
+        )
+    numbers = {mark.number for mark in seen}
+    for holder, mark in marks.items():
+        if mark not in seen:
+            fault = "was changed" if mark.number in numbers else "is missing"
+            problems.append(f"entry {mark.number} {fault}, according to {holder}")
+    held = max((mark.number for mark in marks.values()), default=0)
+    if held < last.number:
+        notes.append(f"nothing holds the digest of entry {last.number}, so the end is unchecked")
+    return Verdict(entries=entries, last=last, problems=problems, notes=notes)
+
+
+def _check_link(last: Mark, entry: Entry, position: int) -> Iterator[str]:
+    number, expected = entry["number"], last.number + 1
+    if number == expected + 1:
+        yield f"entry {expected} is missing before line {position}"
+    elif number > expected:
+        yield f"entries {expected} to {number - 1} are missing before line {position}"
+    elif number < expected:
+        yield f"line {position} has entry {number} instead of {expected}"
+    elif entry["previous"] != last.digest:
+        yield f"entry {last.number} was changed, according to line {position}"

@@ -1,0 +1,62 @@
+"""Text from a coordinator or a script stays text in the log, the table and the CSV."""
+
+import csv
+import io
+import json
+from pathlib import Path
+
+import pytest
+
+from fedoperator.sites.audit import log
+from tests.support.sites.audit_logs import site_log
+
+TEXTS = [
+    '=HYPERLINK("http://x.invalid")',
+    "+1+1",
+    "-1+1",
+    "@SUM(A1)",
+    "\t=1+1",
+    "\r=1+1",
+    "a\n=1+1",
+    "a;=1+1",
+    'a;"=1+1',
+    'a",=1+1',
+    "\x1b[2J\x1b]0;title\x07\x9b\u202e\ud800",
+]
+
+
+@pytest.fixture
+def root(tmp_path: Path) -> Path:
+    for text in TEXTS:
+        metrics = {text: -0.5, "nan": float("nan"), "huge": 10**400}
+        fields = {"training": text, "digest": text, "reason": text, "metrics": metrics}
+        log.append(tmp_path, "result", fields | {"round": 2, "epsilon": 1.5})
+    return tmp_path
+
+
+@pytest.mark.parametrize("delimiter", ",;")
+def test_no_cell_of_the_csv_is_a_formula(root: Path, delimiter: str, capsys) -> None:
+    assert site_log(root, "--csv") == 0
+    rows = list(csv.reader(io.StringIO(capsys.readouterr().out), delimiter=delimiter))
+    assert len(rows) == 1 + len(TEXTS)
+    assert [cell for row in rows for cell in row if cell.lstrip().startswith(tuple("=+-@"))] == []
+
+
+def test_the_csv_keeps_the_values(root: Path, capsys) -> None:
+    site_log(root, "--csv")
+    row = next(csv.DictReader(io.StringIO(capsys.readouterr().out)))
+    assert (row["training"], row["round"], row["epsilon"]) == (f"'{TEXTS[0]}", "2", "1.5")
+    assert json.loads(row["metrics"]) == {TEXTS[0]: -0.5, "nan": "nan", "huge": 10**400}
+
+
+@pytest.mark.parametrize("options", [(), ("--csv",)])
+def test_nothing_controls_the_terminal(root: Path, options: tuple[str, ...], capsys) -> None:
+    assert site_log(root, *options) == 0
+    for text, heads in ((capsys.readouterr().out, 1), ((root / "audit/log.jsonl").read_text(), 0)):
+        assert text.count("\n") == heads + len(TEXTS)
+        assert text.replace("\n", "").isprintable()
+
+
+def test_another_folder_is_not_taken_for_an_empty_log(tmp_path: Path, capsys) -> None:
+    assert site_log(tmp_path, "--verify") == 1
+    assert "not the folder of a site's agent" in capsys.readouterr().err
