@@ -6,7 +6,7 @@ nothing of notices.
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
 from typing import Any
 
@@ -19,8 +19,8 @@ class ConfirmationTracker:
 
     def __init__(self) -> None:
         self.sites: defaultdict[str, Confirmation] = defaultdict(Confirmation)
-        self.save: Callable[[], None] = lambda: None
-        """Called before a report on the model is answered, because an agent sends it only once."""
+        self.wait_for_save: Callable[[], Awaitable[object]] | None = None
+        """Awaited before a report on the model is answered, because an agent sends it only once."""
 
     def record_poll(
         self, site: str, features: str, cursor: str, listing: Mapping[str, Any]
@@ -35,9 +35,10 @@ class ConfirmationTracker:
         if _has_work(listing):
             self.sites[site] = replace(self.sites[site], is_busy=True)
 
-    def record_result(self, site: str, report: ResultReport) -> None:
+    async def record_result(self, site: str, report: ResultReport) -> None:
         self.sites[site] = replace(self.sites[site], result=report, is_outdated=False)
-        self.save()
+        if self.wait_for_save is not None:
+            await self.wait_for_save()
 
 
 def _has_work(listing: Mapping[str, Any]) -> bool:

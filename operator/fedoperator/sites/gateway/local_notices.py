@@ -30,7 +30,9 @@ class LocalNotices:
         self._saved = notice_files.read_confirmations(folder)
         for site, confirmation in self._saved.sites.items():
             gateway.confirmations.sites[site] = confirmation.after_restart()
-        gateway.confirmations.save = self.save
+        self._next_save = asyncio.Event()
+        # Reports share a save, because hundreds of sites may send theirs at the same time.
+        gateway.confirmations.wait_for_save = lambda: self._next_save.wait()
 
     async def run(self) -> None:
         """Follow the announcement and save the confirmations, until cancelled."""
@@ -68,3 +70,5 @@ class LocalNotices:
         if current != self._saved:
             notice_files.write_confirmations(self._folder, current)
             self._saved = current
+        self._next_save.set()
+        self._next_save = asyncio.Event()

@@ -2,7 +2,7 @@
 
 import asyncio
 import json
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 from aiohttp import web
 
@@ -18,7 +18,9 @@ class ResultHandlers:
     """Handles the requests under /v1/trainings. `on_report` gets each valid report of a site."""
 
     def __init__(
-        self, board: NoticeBoard, on_report: Callable[[str, TrainingNotice, ResultReport], None]
+        self,
+        board: NoticeBoard,
+        on_report: Callable[[str, TrainingNotice, ResultReport], Awaitable[None]],
     ) -> None:
         self._board = board
         self._on_report = on_report
@@ -43,7 +45,7 @@ class ResultHandlers:
         if report.digest != notice.result.digest:
             message = f"digest: the final model has {notice.result.digest}"
             raise RequestError(400, "ReportInvalid", message)
-        self._on_report(site, notice, report)
+        await self._on_report(site, notice, report)
         return web.Response(status=204)
 
     async def _find(self, request: web.Request, site: str) -> tuple[TrainingNotice, ModelFiles]:

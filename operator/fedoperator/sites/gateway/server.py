@@ -271,9 +271,9 @@ class Gateway:
 
         return await asyncio.to_thread(build)
 
-    def _record_result(self, site: str, notice: TrainingNotice, report: ResultReport) -> None:
-        self.confirmations.record_result(site, report)
+    async def _record_result(self, site: str, notice: TrainingNotice, report: ResultReport) -> None:
         self.records.record(site, notice.name, notice.uid, has_result=not report.reason)
+        await self.confirmations.record_result(site, report)
 
     async def _handle_progress(self, request: web.Request, site: str) -> web.StreamResponse:
         """Store the progress that the site reports."""
