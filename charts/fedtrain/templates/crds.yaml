@@ -105,6 +105,18 @@ spec:
                     additionalProperties:
                       maxLength: 8192
                       type: string
+                  scripts:
+                    maxProperties: 500
+                    type: object
+                    description: 'Without Kubernetes: the digest of each `*.py` file in and below
+                      the command''s working directory, and of the other scripts and settings that
+                      the command names, by path. If one of them changes or a script is added, the
+                      agent asks again. By default, the scripts may change.'
+                    additionalProperties:
+                      example: sha256:<64 hex digits>
+                      maxLength: 71
+                      pattern: ^sha256:[0-9a-f]{64}$
+                      type: string
                   base:
                     description: 'The training''s base model, if it names one with spec.model.base.hub.
                       Default: the consent covers no such training, and the site downloads no base
@@ -594,6 +606,18 @@ spec:
                     additionalProperties:
                       maxLength: 8192
                       type: string
+                  scripts:
+                    maxProperties: 500
+                    type: object
+                    description: 'Without Kubernetes: the digest of each `*.py` file in and below
+                      the command''s working directory, and of the other scripts and settings that
+                      the command names, by path. If one of them changes or a script is added, the
+                      agent asks again. By default, the scripts may change.'
+                    additionalProperties:
+                      example: sha256:<64 hex digits>
+                      maxLength: 71
+                      pattern: ^sha256:[0-9a-f]{64}$
+                      type: string
                   base:
                     description: 'The training''s base model, if it names one with spec.model.base.hub.
                       Default: the consent covers no such training, and the site downloads no base
@@ -767,6 +791,46 @@ spec:
                 required:
                 - training
                 - roles
+                type: object
+              context:
+                description: Facts that help the owner judge the latest request. The consent does
+                  not depend on them.
+                properties:
+                  coordinator:
+                    maxLength: 2048
+                    title: text
+                    type: string
+                    description: Address of the coordinator's gateway.
+                  rounds:
+                    type: integer
+                    description: Number of rounds that the coordinator plans.
+                  keyHolders:
+                    items:
+                      maxLength: 253
+                      title: text
+                      type: string
+                    maxItems: 3
+                    type: array
+                    description: Key holders of a training with a roster. If the list is empty, updates
+                      are only signed.
+                    x-kubernetes-list-type: atomic
+                  isRosterRead:
+                    type: boolean
+                    description: Whether `keyHolders` comes from the site's own copy of the roster.
+                      Otherwise the coordinator has stated them.
+                  scriptsFolder:
+                    maxLength: 8192
+                    type: string
+                    description: 'Without Kubernetes: working directory of the command.'
+                  hasUncheckedScripts:
+                    type: boolean
+                    description: 'Without Kubernetes: whether that directory is too large for `scripts`
+                      to cover all of it.'
+                  dataFolder:
+                    maxLength: 8192
+                    type: string
+                    description: 'Without Kubernetes: the agent''s own variable DATA, which the script
+                      inherits by default.'
                 type: object
               state:
                 description: 'Asked: the site does not start the requested work yet, and `refusals`

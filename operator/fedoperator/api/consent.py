@@ -48,6 +48,9 @@ DEFAULT_LEDGER = "default"
 LEDGERS_LIMIT = 64
 """Largest number of privacy ledgers in the status of a FederatedConsent."""
 
+SCRIPTS_LIMIT = 500
+"""Largest number of files whose digests a FederatedConsent holds."""
+
 RoleName = Literal["Init", "Train", "Evaluate", "Personalize", "Open", "Alone"]
 Text = Annotated[str, Field(max_length=8192)]
 
@@ -145,6 +148,11 @@ class Permissions(Model):
 
     env: Annotated[dict[str, Text], Field(max_length=128)] = {}
     """Environment variables of the command, with their values."""
+
+    scripts: Annotated[dict[str, BaseDigest], Field(max_length=SCRIPTS_LIMIT)] | None = None
+    """Without Kubernetes: the digest of each `*.py` file in and below the command's working
+    directory, and of the other scripts and settings that the command names, by path. If one of them
+    changes or a script is added, the agent asks again. By default, the scripts may change."""
 
     base: HubBaseModel | None = None
     """The training's base model, if it names one with spec.model.base.hub. Default: the consent
@@ -310,11 +318,39 @@ class SentCounters(StatusModel):
     """Number of task outputs that the site sent for earlier trainings of the same name."""
 
 
+class RequestContext(StatusModel):
+    """Facts that help the owner judge the latest request. The consent does not depend on them."""
+
+    coordinator: MessageText | None = None
+    """Address of the coordinator's gateway."""
+
+    rounds: int | None = None
+    """Number of rounds that the coordinator plans."""
+
+    key_holders: Annotated[list[ShortText], Field(max_length=3)] | None = None
+    """Key holders of a training with a roster. If the list is empty, updates are only signed."""
+
+    is_roster_read: bool | None = None
+    """Whether `keyHolders` comes from the site's own copy of the roster. Otherwise the coordinator
+    has stated them."""
+
+    scripts_folder: Text | None = None
+    """Without Kubernetes: working directory of the command."""
+
+    has_unchecked_scripts: bool | None = None
+    """Without Kubernetes: whether that directory is too large for `scripts` to cover all of it."""
+
+    data_folder: Text | None = None
+    """Without Kubernetes: the agent's own variable DATA, which the script inherits by default."""
+
+
 class ConsentStatus(StatusModel):
     """The report of the site's agent to the owner of the data."""
 
     asked: Permissions | None = None
     """The training's latest request. Copy it to spec.allow to allow exactly what it asks for."""
+
+    context: RequestContext | None = None
 
     state: Literal["Asked", "Allowed", "Refused", "Over"] = "Asked"
     """Asked: the site does not start the requested work yet, and `refusals` says why. Allowed: the

@@ -224,7 +224,7 @@ def test_on_a_terminal_the_agent_asks_and_saves_the_answer(agent: Agent) -> None
     while b"Allow?" not in said:
         assert select.select([ours], [], [], 30)[0], said
         said += os.read(ours, 4096)
-    assert b'"python", "train.py"' in said
+    assert b"python train.py" in said
     assert agent.processes == []
     os.write(ours, b"y\n")
     assert over(agent, offer).state == "Succeeded"

@@ -250,9 +250,9 @@ def test_texts_of_the_coordinator_stay_texts(
     consents.prompt(offer)
     said = capsys.readouterr().out
     assert all(line.isprintable() for line in said.split("\n"))
-    (args,) = (line for line in said.split("\n") if line.startswith("  args"))
-    assert args.endswith(r'["\u001b[2J\u202ex\n  image       none\r\x9b1m"]')
-    assert sum(line.startswith("  image") for line in said.split("\n")) == 1
+    (command,) = (line for line in said.split("\n") if line.startswith("  Command"))
+    assert command.endswith(r'train.py "\u001b[2J\u202ex\n  image       none\r\u009b1m"')
+    assert sum(line.lower().startswith("  image") for line in said.split("\n")) == 1
 
 
 def test_the_command_allows_with_data_and_date(

@@ -135,7 +135,7 @@ def test_the_question_shows_what_is_spent(
         FileConsentStore(folder.root / "consents").check(offer(budget=BUDGET), NOW)
         answers(monkeypatch, "y\n")
         assert main.main(["consent", NAME, "--out", str(folder.root)]) == 0
-        return capsys.readouterr().out
+        return " ".join(capsys.readouterr().out.split())
 
     assert "ledger is new" in asked()
     spent = ledger.record(folder.scratch("another-name"), LINE).epsilon(1e-5)
@@ -163,7 +163,7 @@ def test_keys_that_were_pressed_before_the_question_do_not_answer_it(
         monkeypatch.setattr("builtins.input", answered)
         agreed = prompt.ask(consent, prompt.allow_spec(consent, NOW), "hospital-a")
     os.close(keyboard)
-    assert agreed == (answer == b"y\n")
+    assert (agreed is not None) == (answer == b"y\n")
 
 
 def test_an_open_question_ends_when_it_is_answered_elsewhere(

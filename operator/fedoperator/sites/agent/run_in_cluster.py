@@ -12,6 +12,7 @@ from fedoperator.runtime.signals import Signals
 from fedoperator.sites import keys
 from fedoperator.sites.agent import key_file, storage
 from fedoperator.sites.agent.consent.cluster_store import ClusterConsentStore
+from fedoperator.sites.agent.consent.context import Coordinator
 from fedoperator.sites.agent.key_rotation import KeyRotation
 from fedoperator.sites.agent.loop import Agent
 from fedoperator.sites.agent.namespace_cache import NamespaceCache
@@ -74,11 +75,12 @@ def run(options: ClusterOptions) -> None:
             use_key=client.use_key,
             format_hint=lambda key: _format_hint(options.name, key),
         )
-        agent = Agent(
+        coordinator = Coordinator(options.url, lambda: agent.trainings)
+        agent: Agent = Agent(
             folder=folder,
             runner=JobRunner(namespace, options.name, options.security),
             client=client,
-            consents=ClusterConsentStore(namespace, folder),
+            consents=ClusterConsentStore(namespace, folder, coordinator),
             terminal=LogTerminal(folder.root),
             requests=PendingRequests(signals.wake),
             transfers=Transfers(client, folder),

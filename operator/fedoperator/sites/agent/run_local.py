@@ -1,6 +1,7 @@
 """Prepares the folder of `fedtrain site run`, and runs the agent until a signal asks it to stop."""
 
 import contextlib
+import json
 import os
 import signal
 import subprocess
@@ -16,7 +17,9 @@ from fedoperator.runtime.run_directory import RunDir
 from fedoperator.runtime.signals import Signals
 from fedoperator.sites import keys
 from fedoperator.sites.agent import key_file, storage
+from fedoperator.sites.agent.consent.context import Coordinator
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
+from fedoperator.sites.agent.consent.scripts import SiteScripts
 from fedoperator.sites.agent.key_rotation import KeyRotation
 from fedoperator.sites.agent.loop import Agent
 from fedoperator.sites.agent.pending_requests import PendingRequests
@@ -94,7 +97,7 @@ def run(options: SiteOptions) -> int:
             if options.resident is not None:
                 limit = parse_duration(options.resident).total_seconds()
                 runner = ResidentRunner(machine, executor, limit, signals.wake, terminal.log)
-            agent = Agent(
+            agent: Agent = Agent(
                 folder=folder,
                 runner=runner,
                 client=client,
@@ -104,6 +107,10 @@ def run(options: SiteOptions) -> int:
                     allow_all=options.allow_all,
                     roster=roster,
                     resident=options.resident,
+                    key_holders=_read_key_holders(options.identity),
+                    scripts=SiteScripts(machine.scripts, folder.root),
+                    coordinator=Coordinator(options.url, lambda: agent.trainings),
+                    log=terminal.log,
                 ),
                 terminal=terminal,
                 requests=PendingRequests(signals.wake),
@@ -132,6 +139,13 @@ def run(options: SiteOptions) -> int:
 
 def _format_hint(name: str, key: str) -> str:
     return f"add this site to the training's file:\n{key_file.site_manifest(name, key)}"
+
+
+def _read_key_holders(identity: Path | None) -> list[str] | None:
+    """The key holders of the site's roster, which `_roster_fingerprint` has validated."""
+    if identity is None:
+        return None
+    return [str(name) for name in json.loads((identity / "roster.json").read_bytes())["holders"]]
 
 
 def _roster_fingerprint(identity: Path) -> str:

@@ -28,8 +28,9 @@ is stored in the FederatedConsent NAME in the site's cluster. Without Kubernetes
 directory of `fedtrain site run` as --out, and the answer is stored in DIR/consents/NAME.yaml.
 You can also edit the object or the file directly; the agent picks up changes immediately.
 
-If the request changes, you have to approve it again. To withdraw consent, use --refuse or delete
-the FederatedConsent or the file. Running work then stops, and nothing is uploaded."""
+If the request changes, or without Kubernetes one of your scripts, you have to approve it again.
+To withdraw consent, use --refuse or delete the FederatedConsent or the file. Running work then
+stops, and nothing is uploaded."""
 
 
 def add_parser(commands: parsing.Commands) -> None:
@@ -100,13 +101,19 @@ def run(options: argparse.Namespace) -> int:
     if not options.refuse:
         until = options.until or datetime.now(UTC) + prompt.DEFAULT_VALIDITY
         wanted = _with_resources(prompt.allow_spec(consent, until), options)
+        on_cluster = options.out is None
+        if options.data is not None and not on_cluster:
+            folder = _resolve_directory("--data", options.data)
+            wanted = prompt.with_data_folder(consent, wanted, folder)
         try:
-            agreed = prompt.ask(consent, wanted, consents.site)
+            agreed = prompt.ask(
+                consent, wanted, consents.site, flags=consents.flags, on_cluster=on_cluster
+            )
         except EOFError as error:
             raise UsageError(
                 "no answer received, so nothing was saved; run this in a terminal"
             ) from error
-        spec = wanted if agreed else prompt.decline_spec(consent)
+        spec = agreed or prompt.decline_spec(consent)
     consents.save(options.name, spec)
     print(escape.line(f"{options.name} {_describe_answer(spec, changed=spec != consent.spec)}"))
     return 0
@@ -126,7 +133,7 @@ def _open_store(options: argparse.Namespace) -> "FileConsentStore | ClusterConse
 
 def _with_resources(spec: "ConsentSpec", options: argparse.Namespace) -> "ConsentSpec":
     """Add the claims, directories, Secret and ledger from the flags to spec.give."""
-    given = _cluster_resources(options) if options.out is None else _local_resources(spec, options)
+    given = _cluster_resources(options) if options.out is None else _local_resources(options)
     if options.ledger is not None:
         given["ledger"] = options.ledger
     return spec.model_copy(update={"give": spec.give.model_copy(update=given)})
@@ -148,10 +155,8 @@ def _cluster_resources(options: argparse.Namespace) -> dict[str, object]:
     return given
 
 
-def _local_resources(spec: "ConsentSpec", options: argparse.Namespace) -> dict[str, object]:
+def _local_resources(options: argparse.Namespace) -> dict[str, object]:
     given: dict[str, object] = {}
-    if options.data is not None:
-        given["env"] = {**spec.give.env, DATA: _resolve_directory("--data", options.data)}
     if options.base is not None:
         given["base_folder"] = _resolve_directory("--base", options.base)
     for flag, instead in (

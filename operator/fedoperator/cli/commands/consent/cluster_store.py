@@ -18,6 +18,7 @@ class ClusterConsentStore:
     def __init__(self, server: KubeClient) -> None:
         self._server = server
         self._document: Document = {}
+        self.flags = f"-n {server.namespace}"
 
     def read(self, name: str) -> Consent:
         """Raises UsageError if the FederatedConsent is missing or invalid."""

@@ -14,6 +14,7 @@ from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites import allowlist
 from fedoperator.sites.agent import privacy_ledgers
 from fedoperator.sites.agent.consent.base import ConsentDecision, check_base_copy
+from fedoperator.sites.agent.consent.context import Coordinator, with_context
 from fedoperator.sites.agent.namespace_cache import NamespaceCache
 from fedoperator.sites.consent_check import Consent, consent_name, find_violations, parse_consent
 from fedtrain.contract import ParticipantTask, Role, strategy_info
@@ -22,7 +23,10 @@ from fedtrain.contract import ParticipantTask, Role, strategy_info
 class ClusterConsentStore:
     """Creates a FederatedConsent for each participant, and writes its status."""
 
-    def __init__(self, namespace: NamespaceCache, folder: RunDir) -> None:
+    def __init__(
+        self, namespace: NamespaceCache, folder: RunDir, coordinator: Coordinator | None = None
+    ) -> None:
+        self._coordinator = coordinator or Coordinator()
         self._namespace = namespace
         self._folder = folder
 
@@ -42,6 +46,7 @@ class ClusterConsentStore:
             unmet = [] if violations else list(self._find_unmet(offer, document, consent.spec))
             new = consent.with_request(offer, now, [*violations, *unmet])
             new = new.with_ledgers(privacy_ledgers.describe(self._folder))
+            new = with_context(new, self._coordinator.describe(offer, consent))
         except InvalidOffer as invalid:
             return ConsentDecision(consent, [str(invalid)])
         if is_newest and new.status != consent.status:

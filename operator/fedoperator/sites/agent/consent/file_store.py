@@ -5,10 +5,11 @@ prompt, with `fedtrain consent`, or in an editor.
 """
 
 import contextlib
+import os
 import shlex
 import time
-from collections.abc import Iterator
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -18,10 +19,13 @@ from fedoperator.common.errors import UsageError
 from fedoperator.resources.site_protocol import InvalidOffer, Offer
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent import privacy_ledgers
-from fedoperator.sites.agent.consent import prompt, yaml_file
+from fedoperator.sites.agent.consent import prompt, request_text, yaml_file
 from fedoperator.sites.agent.consent.base import ConsentDecision, check_base_copy
+from fedoperator.sites.agent.consent.context import Coordinator, with_context
+from fedoperator.sites.agent.consent.scripts import SiteScripts
 from fedoperator.sites.agent.consent.yaml_file import ConsentFile
 from fedoperator.sites.consent_check import Consent, consent_name, find_violations
+from fedtrain.contract import DATA_ENV
 
 EDIT_GRACE = 2.0
 """Seconds until a file counts as deleted or invalid, because editors save in several steps."""
@@ -35,6 +39,9 @@ class FileConsentStore:
         site: The site's name in prompts.
         roster: The fingerprint of the roster that the site has accepted, if it signs its updates.
         resident: The agent's --resident, which each request shows to the owner.
+        key_holders: Those of that roster.
+        scripts: The agent's scripts. Only the agent has them, and only it checks offers.
+        log: Prints a line for the owner.
         _declined: The last declined request of each consent, which is not asked again.
     """
 
@@ -43,6 +50,10 @@ class FileConsentStore:
     allow_all: bool = False
     roster: str | None = None
     resident: str | None = None
+    key_holders: Sequence[str] | None = None
+    scripts: SiteScripts | None = None
+    coordinator: Coordinator = field(default_factory=Coordinator)
+    log: Callable[[str], None] = print
     _files: dict[str, ConsentFile] = field(default_factory=dict)
     _broken_since: dict[str, float] = field(default_factory=dict)
     _declined: dict[str, Permissions] = field(default_factory=dict)
@@ -63,6 +74,8 @@ class FileConsentStore:
             return ConsentDecision(file.consent, ["the consent file is invalid", *file.errors])
         try:
             violations, give = find_violations(file.consent, offer, now), file.consent.spec.give
+            if not violations and self.scripts and (allow := file.consent.spec.allow):
+                violations = self.scripts.find_changes(allow, give)
             unmet: list[str] = []
             if not violations:
                 unmet += self._check_roster(offer)
@@ -71,6 +84,7 @@ class FileConsentStore:
             consent = file.consent.with_request(offer, now, [*violations, *unmet])
             consent = consent.with_ledgers(privacy_ledgers.describe(site))
             consent = consent.with_resident(self.resident)
+            consent = self._with_facts(consent, offer, file.consent)
         except InvalidOffer as invalid:
             return ConsentDecision(file.consent, [str(invalid)])
         has_new_status = is_newest and consent.status != file.consent.status
@@ -79,6 +93,23 @@ class FileConsentStore:
             with contextlib.suppress(UsageError):
                 yaml_file.update(self._path(name), status=consent.status)
         return ConsentDecision(consent, violations, unmet, give.base_folder is not None)
+
+    def _with_facts(self, consent: Consent, offer: Offer, old: Consent) -> Consent:
+        """Add the scripts' digests to the recorded request, and what else the question shows."""
+        context = self.coordinator.describe(offer, old)
+        if self.key_holders is not None and offer.task.roster == self.roster:
+            context = context.replace(key_holders=list(self.key_holders), is_roster_read=True)
+        if inherited := os.environ.get(DATA_ENV):
+            context = context.replace(data_folder=escape.line(inherited)[:8192])
+        if self.scripts is not None and (asked := consent.status.asked) is not None:
+            found = self.scripts.scan(asked, consent.spec.give)
+            status = consent.status.replace(asked=asked.replace(scripts=dict(found.digests)))
+            consent = replace(consent, status=status)
+            context = context.replace(
+                scripts_folder=escape.line(str(self.scripts.find_folder(consent.spec.give))),
+                has_unchecked_scripts=None if found.is_complete else True,
+            )
+        return with_context(consent, context)
 
     def prompt(self, offer: Offer) -> None:
         name = consent_name(offer)
@@ -93,16 +124,16 @@ class FileConsentStore:
             return current.is_usable and current.consent.spec != consent.spec
 
         try:
-            agreed = prompt.ask(consent, spec, self.site, has_changed)
+            agreed = prompt.ask(consent, spec, self.site, has_changed, flags=self.flags)
             if yaml_file.load(self._path(name)).consent.spec != consent.spec:
                 print(f"the consent {name} has a newer answer; yours is not saved")
                 return
-            self.save(name, spec if agreed else prompt.decline_spec(consent))
+            self.save(name, agreed or prompt.decline_spec(consent))
         except prompt.AnsweredElsewhere:
             print(f"the question about {name} was answered elsewhere", flush=True)
             return
         except EOFError:  # the terminal was closed; the owner can still run `fedtrain consent`
-            agreed = False
+            agreed = None
         except UsageError as error:  # the owner has just broken the consent's file
             print(escape.lines(str(error)))
             return
@@ -125,15 +156,30 @@ class FileConsentStore:
             message = f"the training has the roster {wanted}, but the site accepted {self.roster}"
             yield f"{message}; correct the training, or run `fedtrain keys accept` and start again"
 
-    def answer_command(self, offer: Offer) -> str:
+    @property
+    def flags(self) -> str:
+        """The options that select this site in a command."""
         out, here = self.folder.parent, Path.cwd()
         shown = out.relative_to(here) if out.is_relative_to(here) else out
-        return f"fedtrain consent {consent_name(offer)} --out {shlex.quote(str(shown))}"
+        return f"--out {shlex.quote(str(shown))}"
+
+    def answer_command(self, offer: Offer) -> str:
+        return f"fedtrain consent {consent_name(offer)} {self.flags}"
 
     def allow(self, offer: Offer) -> None:
         """Change the consent for the offer, so that it allows the coordinator's last request."""
         name, until = consent_name(offer), datetime.now(UTC) + prompt.DEFAULT_VALIDITY
-        self.save(name, prompt.allow_spec(self.read(name), until))
+        consent = self.read(name)
+        spec = prompt.allow_spec(consent, until)
+        if self.scripts is not None and spec.allow is not None:
+            # The status may be older than a change, and a running task would then be stopped.
+            found = self.scripts.scan(spec.allow, spec.give)
+            spec = spec.replace(allow=spec.allow.replace(scripts=dict(found.digests)))
+        self.save(name, spec)
+        if request_text.is_inherited(consent, spec):
+            self.log(
+                escape.line(f"the data of {name} is {request_text.describe_data(consent, spec)}")
+            )
 
     def count_upload(self, offer: Offer, size: int, now: datetime) -> None:
         name = consent_name(offer)

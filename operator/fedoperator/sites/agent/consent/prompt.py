@@ -1,23 +1,26 @@
 """Prompts the data owner for consent on a terminal, and turns the response into a spec."""
 
-import json
+import os
 import select
 import sys
 import termios
 from collections.abc import Callable
 from datetime import datetime, timedelta
+from pathlib import Path
 
-from fedoperator.api.consent import DEFAULT_LEDGER, ConsentSpec, Permissions
+from fedoperator.api.consent import ConsentSpec, Permissions
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
-from fedoperator.common.formatting import format_bytes
+from fedoperator.sites.agent.consent import layout, request_text
 from fedoperator.sites.consent_check import Consent
+from fedtrain.contract import DATA_ENV
 
 DEFAULT_VALIDITY = timedelta(days=365)
 """How long a consent lasts unless the owner chooses otherwise."""
 
 _PROMPT = "Allow? [y/N] "
 _POLL_INTERVAL = 0.2  # seconds between checks for an answer given elsewhere
+_LONG_REQUEST = 45  # lines, beyond which the top of a request has probably left the screen
 
 _ALONE_NOTE = "Alone: the site may repeat all rounds on its own data and send the metrics."
 
@@ -26,30 +29,81 @@ _RESIDENT_NOTE = (
     "(--resident), with your data loaded and its GPUs in use. Restart the agent to reload data."
 )
 
-_IF_ABSENT = {
-    "tensors": "all tensors of the model may leave the site",
-    "budget": "no privacy budget protects the patients",
-    "roster": "the updates are neither signed nor sealed",
-    "until": "never expires",
-}
-"""What it means for the data owner if a request leaves out one of these fields."""
-
 
 class AnsweredElsewhere(Exception):
     """The consent changed while the question was open."""
 
 
 def ask(
-    consent: Consent, spec: ConsentSpec, site: str, has_changed: Callable[[], bool] | None = None
-) -> bool:
-    """Ask whether `spec` may replace the consent's spec. Raises EOFError if the terminal is closed,
-    and AnsweredElsewhere if `has_changed` returns True first."""
+    consent: Consent,
+    spec: ConsentSpec,
+    site: str,
+    has_changed: Callable[[], bool] | None = None,
+    *,
+    flags: str = "",
+    on_cluster: bool = False,
+) -> ConsentSpec | None:
+    """Ask whether `spec` may replace the consent's spec. Returns it, with the data folder if the
+    answer names one, or None for a "no".
+
+    Args:
+        flags: The options that select this site in a command, such as `--out runs/site`.
+
+    Raises:
+        EOFError: The terminal is closed.
+        AnsweredElsewhere: `has_changed` has returned True before the answer came.
+    """
+    lines = format_request(consent, spec, site, flags=flags, on_cluster=on_cluster)
     try:
         _discard_input()
-        print("\n".join(format_request(consent, spec, site)), flush=True)
-        return _read_answer(has_changed).strip().lower() in ("y", "yes")
+        print("\n".join(lines), flush=True)
+        while True:
+            try:
+                return _parse_answer(_read_answer(has_changed), consent, spec, on_cluster)
+            except UsageError as error:
+                print(escape.line(str(error)), flush=True)
     except (OSError, termios.error) as error:
         raise EOFError("the terminal does not answer") from error
+
+
+def _parse_answer(
+    answer: str, consent: Consent, spec: ConsentSpec, on_cluster: bool
+) -> ConsentSpec | None:
+    """Raises UsageError for a mistake about the data, which must not refuse the training."""
+    word, _, folder = answer.strip().partition(" ")
+    agrees, folder = word.lower() in ("y", "yes"), folder.strip()
+    if agrees and not folder:
+        return spec
+    if not agrees and "/" not in word:
+        return None
+    if on_cluster:
+        raise UsageError("answer y or n; to name a claim, run the command again with --data")
+    if not agrees:
+        raise UsageError(f"to allow the training with this folder, answer: y {answer.strip()}")
+    if folder[0] == folder[-1] and folder[0] in "'\"":  # as when it is dragged into the terminal
+        folder = folder[1:-1]
+    chosen = with_data_folder(consent, spec, os.path.expanduser(folder))
+    print(escape.line(f"the data folder is {chosen.give.env[DATA_ENV]}"), flush=True)
+    return chosen
+
+
+def with_data_folder(consent: Consent, spec: ConsentSpec, folder: str) -> ConsentSpec:
+    """Give the script a data folder on this machine. Raises UsageError if it does not exist."""
+    if not os.path.isdir(folder):
+        raise UsageError(f"{folder!r} is not a folder; name an existing one")
+    data, allow, context = Path(folder).resolve(), spec.allow, consent.status.context
+    if allow is not None and allow.scripts and context is not None and context.scripts_folder:
+        # The agent has searched this folder for scripts, because it did not know that it is data.
+        root = Path(context.scripts_folder)
+        if data != root and data.is_relative_to(root):
+            scripts = {
+                name: digest
+                for name, digest in allow.scripts.items()
+                if not (root / name).is_relative_to(data)
+            }
+            allow = allow.replace(scripts=scripts)
+    give = spec.give.replace(env={**spec.give.env, DATA_ENV: str(data)})
+    return spec.replace(allow=allow, give=give)
 
 
 def _read_answer(has_changed: Callable[[], bool] | None) -> str:
@@ -70,37 +124,30 @@ def _discard_input() -> None:
         termios.tcflush(sys.stdin, termios.TCIFLUSH)
 
 
-def format_request(consent: Consent, spec: ConsentSpec, site: str) -> list[str]:
-    """Format the prompt without control characters. Each field is one line of JSON, so that the
-    coordinator's text cannot pass for another field."""
-    lines = [f"The coordinator asks {site} to consent to {consent.name}:", ""]
+def format_request(
+    consent: Consent, spec: ConsentSpec, site: str, *, flags: str = "", on_cluster: bool = False
+) -> list[str]:
+    """The lines of the question, without control characters."""
     assert spec.allow is not None
-    values = spec.allow.to_dict()
-    names = [field.alias or name for name, field in Permissions.model_fields.items()]
-    width = max(map(len, names))
-    for name in names:
-        if name == "base" and name not in values:
-            continue
-        text = json.dumps(values[name], ensure_ascii=False) if name in values else _IF_ABSENT[name]
-        lines.append(f"  {name:{width}}  {text}")
+    lines = [f"The coordinator asks {site} to consent to {consent.name}:", ""]
+    lines += request_text.describe_request(consent, spec, on_cluster=on_cluster)
     if "Alone" in spec.allow.roles:
         lines += ["", _ALONE_NOTE]
-    if spec.allow.base is not None and not (spec.give.base or spec.give.base_folder):
-        size = format_bytes(spec.allow.base.size)
-        lines += ["", f"The site will download the base model ({size}) once and keep it."]
-    if spec.allow.roster is not None:
-        lines += ["", "Updates are signed. They are sealed only if this roster names key holders."]
     if consent.status.resident is not None:
         lines += ["", *_RESIDENT_NOTE.format(consent.status.resident).splitlines()]
-    if consent.status.ledgers:
-        ledger = spec.give.ledger or DEFAULT_LEDGER
-        spent = consent.status.ledgers.get(ledger, "It does not exist until it has a limit.")
-        lines += ["", f'This training counts toward the privacy ledger "{ledger}".', spent]
     if consent.spec.allow is not None and not consent.status.refusals:
         lines += ["", "The current consent covers this request."]
     elif consent.spec.allow is not None:
-        lines += ["", "Under the current consent, the task is blocked by:"]
-        lines += [f"  {message}" for message in consent.status.refusals]
+        # Refusals quote the coordinator too, so they go above the facts that must stay in sight.
+        blockers = layout.format_rows(("Blocked by", one) for one in consent.status.refusals)
+        lines[1:1] = ["", *blockers]
+        lines += ["", "The current consent does not let the task start; see 'Blocked by' above."]
+    command = f"fedtrain site check {consent.name} {flags}".rstrip()
+    lines += ["", f"To try it on your data first, run `{command}`."]
+    if not on_cluster:
+        lines.append("To allow it and choose the data folder, answer `y FOLDER`.")
+    if len(lines) > _LONG_REQUEST:
+        lines.append(f"This request has {len(lines)} lines; scroll up to read all of them.")
     return [escape.line(line) for line in [*lines, ""]]
 
 

@@ -1,0 +1,41 @@
+"""Collects what the data owner needs to judge a request, but what no consent covers."""
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+
+from fedoperator.api.consent import RequestContext
+from fedoperator.resources.site_notices import TrainingNotice
+from fedoperator.resources.site_protocol import Offer
+from fedoperator.sites.consent_check import Consent
+from fedtrain.contract import Role
+
+
+@dataclass(frozen=True, slots=True)
+class Coordinator:
+    """The gateway's address, and a function that returns its latest notices by training uid."""
+
+    url: str | None = None
+    list_notices: Callable[[], Mapping[str, TrainingNotice] | None] = lambda: None
+
+    def describe(self, offer: Offer, old: Consent) -> RequestContext:
+        """What the coordinator says about the training. An older gateway sends no notices, and its
+        offers name the key holders only when they ask for an update."""
+        task, asked = offer.task, old.status.asked
+        is_same = asked is not None and asked.training == task.uid
+        known = old.status.context if is_same and old.status.context else RequestContext()
+        rounds, holders = task.budget["rounds"] if task.budget else None, known.key_holders
+        notices = self.list_notices()
+        if notices is not None and (notice := notices.get(task.uid)) is not None:
+            rounds, holders = notice.rounds or rounds, list(notice.key_holders)
+        if task.role is Role.TRAIN:
+            named = (task.sealing or {}).get("holders")
+            holders = [str(name)[:253] for name in named[:3]] if isinstance(named, list) else []
+        return RequestContext(
+            coordinator=self.url and self.url[:2048],
+            rounds=rounds,
+            key_holders=None if task.roster is None else holders,
+        )
+
+
+def with_context(consent: Consent, context: RequestContext) -> Consent:
+    return replace(consent, status=consent.status.replace(context=context))

@@ -1,0 +1,62 @@
+"""Lays out labeled rows, such that a coordinator's text can neither fake nor hide one.
+
+That text is quoted unless it is a plain word, and it is wrapped here rather than by the terminal,
+so it never reaches the column of the labels.
+"""
+
+import json
+import re
+import shutil
+from collections.abc import Iterable, Iterator
+
+Row = tuple[str, str]
+"""A label and a text. Rows with an empty label continue the one above."""
+
+_INDENT = 14
+_MAX_WIDTH = 100
+_MIN_WIDTH = 30
+_PLAIN = re.compile(r"[A-Za-z0-9_@%+=:./*-]+")
+_UNUSUAL = re.compile("[^ -~\u00c0-\u017f]")  # Latin letters are one column wide, and recognizable
+_WORD = re.compile(r'(?:"(?:\\.|[^"\\])*"|\S)+')
+
+
+def quote(text: str) -> str:
+    """A plain word as it is, and anything else as a JSON string. No two texts look the same."""
+    return text if _PLAIN.fullmatch(text) else _escape(json.dumps(text, ensure_ascii=False))
+
+
+def quote_all(texts: Iterable[str], separator: str = ", ") -> str:
+    return separator.join(map(quote, texts))
+
+
+def format_rows(rows: Iterable[Row]) -> list[str]:
+    """The rows as printable lines that fit the terminal."""
+    columns = shutil.get_terminal_size((_MAX_WIDTH, 24)).columns
+    width = max(_MIN_WIDTH, min(_MAX_WIDTH, columns)) - _INDENT
+    return [
+        f"  {'' if index else label}".ljust(_INDENT) + line
+        for label, text in rows
+        for index, line in enumerate(_wrap(_escape(text), width))
+    ]
+
+
+def _escape(text: str) -> str:
+    return _UNUSUAL.sub(lambda found: json.dumps(found[0])[1:-1].replace("\x7f", r"\u007f"), text)
+
+
+def _wrap(text: str, width: int) -> Iterator[str]:
+    """Break a text between words, but not within quotes. A word that fits no line is cut, and its
+    lines end in a backslash."""
+    line = ""
+    for word in _WORD.findall(text):
+        if line and len(line) + 1 + len(word) <= width:
+            line += f" {word}"
+            continue
+        if line:
+            yield line
+        start = 0
+        while len(word) - start > width:
+            yield word[start : start + width - 1] + "\\"
+            start += width - 1
+        line = word[start:]
+    yield line

@@ -1,0 +1,244 @@
+"""Describes a request for consent in words.
+
+The coordinator's text comes first and the site's own facts last, next to the prompt, so that a long
+command cannot push them off the screen.
+"""
+
+from collections.abc import Iterator, Sequence
+
+from fedoperator.api import recipe
+from fedoperator.api.consent import (
+    DEFAULT_LEDGER,
+    ConsentSpec,
+    Permissions,
+    RequestContext,
+    SiteSettings,
+    TaskLimits,
+)
+from fedoperator.common.formatting import format_bytes, join_first, pluralize
+from fedoperator.runtime.local_commands import NO_IMAGE
+from fedoperator.sites import script_digests
+from fedoperator.sites.agent.consent.layout import Row, format_rows, quote, quote_all
+from fedoperator.sites.consent_check import Consent
+from fedtrain.contract import DATA_ENV
+
+_MAX_SCRIPTS = 8
+_TASKS = {
+    "Init": "create the initial model",
+    "Train": "train",
+    "Evaluate": "evaluate",
+    "Personalize": "personalize",
+    "Open": "open sealed sums",
+    "Alone": "train alone",
+}
+_RECIPE_OPTIONS = ("files", "test-files", "hold-out", "column", "system-prompt", "micro-batch-size")
+_RECIPE_FLAGS = ("--one-record-per-patient", "--lora")
+
+
+def describe_request(consent: Consent, spec: ConsentSpec, *, on_cluster: bool = False) -> list[str]:
+    """Printable lines that say what `spec` allows, with the facts in the consent's status."""
+    allow, context = spec.allow, consent.status.context or RequestContext()
+    assert allow is not None
+    rows = [
+        *_describe_command(allow, spec.give, on_cluster),
+        *_describe_recipe(allow),
+        *_describe_scripts(allow, context),
+        *_describe_base_model(allow, spec.give),
+        ("Tasks", ", ".join(_TASKS[role] for role in allow.roles)),
+        ("Resources", _describe_limits(allow.most)),
+        ("Sends", _describe_outputs(allow, spec)),
+        ("Coordinator", quote(context.coordinator) if context.coordinator else "not recorded"),
+        ("Training", allow.training),
+        ("Rounds", _describe_rounds(context)),
+        ("Data", describe_data(consent, spec, on_cluster=on_cluster)),
+        *_describe_cluster_settings(spec.give),
+        ("Updates", _describe_protection(allow, context)),
+        *_describe_privacy(consent, allow, spec.give),
+        ("Expires", "never" if allow.until is None else f"{allow.until:%Y-%m-%d %H:%M %Z}"),
+    ]
+    return format_rows(rows)
+
+
+def describe_data(consent: Consent, spec: ConsentSpec, *, on_cluster: bool = False) -> str:
+    """The data that the script gets under `spec`, and who has chosen it."""
+    give, context = spec.give, consent.status.context or RequestContext()
+    theirs = None if spec.allow is None else spec.allow.env.get(DATA_ENV)
+    kept = ", kept from an earlier training of this name" if is_inherited(consent, spec) else ""
+    if on_cluster and give.data is None:
+        return "none; name a claim with --data"
+    if on_cluster and give.data is not None:
+        return f"the claim {give.data.claim_name}, read-only at {quote(give.data.mount_path)}{kept}"
+    if DATA_ENV in give.env:
+        return quote(give.env[DATA_ENV]) + kept
+    if theirs is not None:
+        return f"{quote(theirs)}, which the coordinator has chosen"
+    if context.data_folder is not None:
+        return f"{quote(context.data_folder)}, from ${DATA_ENV} in the agent's environment"
+    return "no folder is set"
+
+
+def is_inherited(consent: Consent, spec: ConsentSpec) -> bool:
+    """Whether `spec` gives a training the data that the owner had chosen for another one."""
+    old = consent.spec
+    answered = old.refuse if old.allow is None else old.allow.training
+    if spec.allow is None or answered in (None, spec.allow.training):
+        return False
+    before, now = ((one.give.data, one.give.env.get(DATA_ENV)) for one in (old, spec))
+    return before == now and any(now)
+
+
+def _describe_command(allow: Permissions, give: SiteSettings, on_cluster: bool) -> Iterator[Row]:
+    if on_cluster:
+        yield "Image", quote(allow.image)
+    elif allow.image != NO_IMAGE:
+        yield "Image", f"{quote(allow.image)} (unused, because this site runs no containers)"
+    words = quote_all([*allow.command, *allow.args], " ")
+    own = "the image's entry point " if on_cluster else "(empty) "
+    yield "Command", words if allow.command else own + words
+    variables = [
+        f"{quote(name)}={quote(value)}" for name, value in allow.env.items() if name not in give.env
+    ]
+    variables += [
+        f"{quote(name)}={quote(value)} (yours)"
+        for name, value in give.env.items()
+        if name != DATA_ENV or on_cluster
+    ]
+    for index, variable in enumerate(variables):
+        yield "" if index else "Variables", variable
+    if allow.parameters:
+        yield "Parameters", f"{quote_all(allow.parameters)} (the coordinator sets their values)"
+
+
+def _describe_recipe(allow: Permissions) -> Iterator[Row]:
+    """What fedtrain's own recipe reads, unless its arguments could mean something else."""
+    if tuple(allow.command) != recipe.COMMAND:
+        return
+    options: dict[str, list[str]] = {name: [] for name in _RECIPE_OPTIONS}
+    for argument in allow.args:
+        name, has_value, value = argument.partition("=")
+        if has_value and name.startswith("--") and name[2:] in options:
+            options[name[2:]].append(value)
+        elif argument not in _RECIPE_FLAGS:
+            yield "Recipe", "its arguments are unusual, so only the command says what it reads"
+            return
+    what = "a LoRA adapter" if "--lora" in allow.args else "all weights"
+    yield "Recipe", f"fedtrain's own script, which fine-tunes {what}"
+    files = f"{quote_all(options['files']) or 'none'} to train"
+    if options["test-files"]:
+        files += f"; {quote_all(options['test-files'])} to evaluate"
+    if options["hold-out"]:
+        files += f"; a share of {quote(options['hold-out'][-1])} is held out to evaluate"
+    yield "Files", files
+    yield "Columns", _describe_columns(options["column"])
+    if "--one-record-per-patient" in allow.args:
+        yield "", "The coordinator assumes that no patient has two records."
+
+
+def _describe_columns(arguments: Sequence[str]) -> str:
+    pairs = [argument.partition("=")[::2] for argument in arguments]
+    roles = {role for role, _ in pairs} - {"patient"}
+    if roles and roles <= {"prompt", "completion"}:
+        pairs += [(role, role) for role in ("prompt", "completion") if role not in roles]
+    parts = [f"{quote(name)} as {quote(role)}" for role, name in pairs]
+    if not roles:
+        parts.append(
+            "those that exist of messages, conversations, prompt, completion, instruction, input, "
+            "output, history, system, tools and text"
+        )
+    if all(role != "patient" for role, _ in pairs):
+        parts.append("patient if it exists")
+    return ", ".join(parts)
+
+
+def _describe_scripts(allow: Permissions, context: RequestContext) -> Iterator[Row]:
+    if allow.scripts is None:
+        return
+    where = f" in {quote(context.scripts_folder)}" if context.scripts_folder else ""
+    if allow.scripts:
+        words = {*allow.command, *allow.args}
+        names = sorted(allow.scripts, key=lambda name: (name not in words, name.count("/"), name))
+        yield "Scripts", join_first([quote(name) for name in names], _MAX_SCRIPTS) + where
+        digest = script_digests.combine(allow.scripts).removeprefix("sha256:")[:12]
+        yield "", f"Their digest is {digest}. A change needs your consent again."
+    else:
+        yield "Scripts", f"none{where}"
+    if context.has_unchecked_scripts:
+        yield "", "There are too many files to check them all; give the scripts their own folder."
+
+
+def _describe_base_model(allow: Permissions, give: SiteSettings) -> Iterator[Row]:
+    own = f"the claim {give.base.claim_name}" if give.base else quote(give.base_folder or "")
+    has_copy = bool(give.base or give.base_folder)
+    if (base := allow.base) is not None:
+        yield "Base model", f"{quote(base.hub)} at commit {quote(base.commit)}"
+        yield "", base.digest
+        download = f"The site will download the base model ({format_bytes(base.size)}) once"
+        yield "", f"The site uses your copy in {own}." if has_copy else f"{download} and keep it."
+    elif has_copy:
+        yield "Base model", f"your copy in {own}"
+
+
+def _describe_limits(most: TaskLimits) -> str:
+    ranks = most.processes_per_node
+    each = "" if ranks is None else f" with {ranks} process{'' if ranks == 1 else 'es'}"
+    text = (
+        f"up to {pluralize(most.nodes, 'node')}{each}{' each' if each and most.nodes > 1 else ''}"
+    )
+    limits = [f"{quote(name)}={quote(str(limit))}" for name, limit in most.resources.items()]
+    return f"{text}; per node {', '.join(limits)}" if limits else text
+
+
+def _describe_outputs(allow: Permissions, spec: ConsentSpec) -> str:
+    tensors = "all tensors"
+    if allow.tensors is not None and allow.tensors.include is not None:
+        tensors = f"the tensors {quote_all(allow.tensors.include)}"
+    if allow.tensors is not None and allow.tensors.exclude:
+        tensors += f" except {quote_all(allow.tensors.exclude)}"
+    if allow.budget is not None:
+        return f"updates of {tensors}, with noise; metrics stay at the site"
+    metrics = "the script's metrics"
+    if spec.leaves is not None:
+        names = quote_all(spec.leaves.metrics)
+        metrics = f"the metrics {names}" if names else "no metrics"
+    return f"updates of {tensors}; the numbers of samples and steps; {metrics}"
+
+
+def _describe_rounds(context: RequestContext) -> str:
+    planned = "not stated" if context.rounds is None else f"{context.rounds} planned"
+    return f"{planned}; the consent also covers further rounds"
+
+
+def _describe_cluster_settings(give: SiteSettings) -> Iterator[Row]:
+    if give.scratch is not None:
+        yield "Scratch", f"the claim {give.scratch.claim_name}"
+    if give.identity is not None:
+        yield "Identity", f"the Secret {give.identity.secret_name}"
+
+
+def _describe_protection(allow: Permissions, context: RequestContext) -> str:
+    if allow.roster is None:
+        return "neither signed nor sealed: the coordinator sees each of them"
+    roster = f"roster {allow.roster}"
+    if context.key_holders is None:
+        return f"signed, and sealed only if the {roster} names key holders"
+    if not context.key_holders:
+        return f"signed but not sealed: the coordinator sees each of them ({roster})"
+    holders = f"the key holders {quote_all(context.key_holders)}"
+    if context.is_roster_read:
+        return f"signed and sealed: the coordinator sees only sums, opened by {holders} ({roster})"
+    return (
+        f"signed and sealed, says the coordinator. It sees only sums if `fedtrain keys accept` "
+        f"showed you {holders} for the {roster}"
+    )
+
+
+def _describe_privacy(consent: Consent, allow: Permissions, give: SiteSettings) -> Iterator[Row]:
+    if (budget := allow.budget) is None:
+        yield "Privacy", "This training has no budget, so no epsilon bounds what it would reveal."
+    else:
+        most = f"epsilon {budget.epsilon:.15g} for each patient, at delta {budget.delta:.15g}"
+        yield "Privacy", f"This training would add at most {most}."
+    if consent.status.ledgers:
+        name = give.ledger or DEFAULT_LEDGER
+        spent = consent.status.ledgers.get(name, "It does not exist until it has a limit.")
+        yield "Ledger", f"{name}: {spent}"
