@@ -20,7 +20,7 @@ from fedoperator.sites.agent import privacy_ledgers
 from fedoperator.sites.agent.consent import prompt
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.agent.runner.workloads import build_pod_workload
-from fedoperator.sites.consent_check import Consent
+from fedoperator.sites.consent_check import Consent, build_request
 from fedtrain import contract
 from fedtrain.contract import Role
 from fedtrain.privacy import ledger
@@ -124,6 +124,11 @@ def test_a_limit_waits_for_the_ledgers_that_earlier_trainings_left_on_other_clai
     assert privacy_ledgers.check_start(folder, work, give("new"), [old])
     assert not privacy_ledgers.check_start(folder, work, give("old"), [old])
     assert not privacy_ledgers.check_start(folder, before, give("new"), [old])
+    successor = offer(budget=BUDGET, uid="0b0b0b0b-next")  # of the same name, so it resets `sent`
+    renewed = replace(old, spec=old.spec.replace(allow=build_request(successor)))
+    renewed = renewed.with_request(successor, NOW, [])
+    assert renewed.status.sent.updates == 0
+    assert privacy_ledgers.check_start(folder, work, give("new"), [renewed])
     shutil.copytree(RELEASED, folder.root / "scratch" / "old" / "privacy")
     assert not privacy_ledgers.check_start(folder, work, give("new"), [old])
 

@@ -74,6 +74,7 @@ def test_nothing_starts_or_leaves_while_the_log_cannot_be_written(agent: Agent) 
         agent.url = f"http://127.0.0.1:{wire.port}"
         agent.start("--yes")
         until(lambda: reason(agent, offer) == "SiteDiskFailed", 60)
+        until(lambda: "cannot start: the audit log" in agent.said, 60)
         assert agent.processes == []
         file.rmdir()
         until(lambda: agent.processes, 60)

@@ -7,8 +7,11 @@ from pathlib import Path
 
 import pytest
 
+from benchmarks.harness.coordinator import receipt_of
+from fedoperator.sites.agent.outgoing_files import Output
 from fedoperator.sites.audit import log
-from tests.support.sites.audit_logs import site_log
+from tests.support.sites.audit_logs import Site, site_log
+from tests.support.sites.offers import NOW, an_offer
 
 TEXTS = [
     '=HYPERLINK("http://x.invalid")',
@@ -60,3 +63,17 @@ def test_nothing_controls_the_terminal(root: Path, options: tuple[str, ...], cap
 def test_another_folder_is_not_taken_for_an_empty_log(tmp_path: Path, capsys) -> None:
     assert site_log(tmp_path, "--verify") == 1
     assert "not the folder of a site's agent" in capsys.readouterr().err
+
+
+def test_a_result_is_shown_as_its_receipt_leaves(tmp_path: Path, capsys) -> None:
+    site, offer, metric = Site(tmp_path), an_offer(), "\x1b[2Jloss"
+    site.consents.check(offer, NOW)
+    site.consents.allow(offer)
+    receipt = receipt_of(offer, 6, epsilon=2.5, metrics={metric: 0.25, "kept-back": 1})
+    (tmp_path / "receipt.json").write_text(receipt)
+    (tmp_path / "update.safetensors").write_text("update")
+    output = Output.read(tmp_path, tmp_path, offer, [metric])
+    assert site.recorder.record_upload(offer, site.consents.read("digits.hospital-a"), output)
+    assert site_log(tmp_path) == 0
+    row = capsys.readouterr().out.splitlines()[-1]
+    assert row.endswith("Train, epsilon 2.5, samples 10, \\x1b[2Jloss 0.25")

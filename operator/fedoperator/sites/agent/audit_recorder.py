@@ -64,7 +64,8 @@ class AuditRecorder:
                 self._save_mark([consent for consent in consents.values() if consent is not None])
         except OSError as error:
             if str(error) != self._error:
-                self._show(escape.line(f"{error}; retrying"))
+                what = "" if isinstance(error, NotRecorded) else "status.log cannot be written: "
+                self._show(escape.line(f"{what}{error}; retrying"))
             self._error = str(error)
         else:
             self._error = ""

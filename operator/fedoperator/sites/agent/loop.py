@@ -335,8 +335,6 @@ class Agent:
             with self.recorder.record_task(offer, consent):
                 self.runner.start(offer, consent)
         except NotRecorded as error:
-            if self.problems.get(offer.id) != error.problem:
-                self._log(f"{format_title(offer)} cannot start: {error}")
             self.problems[offer.id] = error.problem
             self.requests.delay(name, _RECORD_RETRY_DELAY)
             return False
