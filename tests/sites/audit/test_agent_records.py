@@ -1,5 +1,6 @@
 """A real agent's log, compared with what a proxy in front of the gateway saw."""
 
+import hashlib
 import os
 import random
 import re
@@ -12,6 +13,7 @@ import pytest
 from benchmarks.harness.coordinator import until
 from benchmarks.harness.relay import Recorder
 from fedoperator.runtime.run_directory import RunDir
+from fedoperator.sites import script_digests
 from fedoperator.sites.agent import storage
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedtrain.contract import Receipt
@@ -51,6 +53,8 @@ def test_a_result_is_in_the_log_before_its_first_byte_leaves(agent: Agent) -> No
     assert (result["round"], result["digest"]) == (1, receipt.digest)
     assert result["metrics"] == {"loss": 0.5, "ada": 1.0}
     consent = FileConsentStore(agent.out / "consents").read("digits.north")
+    assert task["scripts"] == {"train.py": f"sha256:{hashlib.sha256(SCRIPT.encode()).hexdigest()}"}
+    assert task["digest"] == script_digests.combine(consent.spec.allow.scripts)
     assert consent.status.log.startswith("3:")
 
     folder = RunDir(agent.out)

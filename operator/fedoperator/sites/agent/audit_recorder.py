@@ -16,6 +16,7 @@ from fedoperator.resources.site_protocol import Offer
 from fedoperator.rounds.observed import Problem
 from fedoperator.runtime.local_commands import NO_IMAGE
 from fedoperator.runtime.run_directory import RunDir
+from fedoperator.sites import script_digests
 from fedoperator.sites.agent.consent.base import ConsentStore
 from fedoperator.sites.agent.outgoing_files import Output
 from fedoperator.sites.agent.transport.meter import TransferStatus
@@ -170,9 +171,11 @@ class AuditRecorder:
 
 def describe_task(offer: Offer, consent: Consent) -> Entry:
     """The entry for a task; its `digest` is that of the image, or of the scripts on a machine."""
-    task, trainer = offer.task, offer.trainer
+    task, trainer, asked = offer.task, offer.trainer, consent.status.asked
     code: Entry = {}
-    if trainer.image not in (None, NO_IMAGE):
+    if asked is not None and asked.scripts is not None:
+        code = {"digest": script_digests.combine(asked.scripts), "scripts": asked.scripts}
+    elif trainer.image not in (None, NO_IMAGE):
         image, _, digest = str(trainer.image).partition("@")
         code = {"digest": digest or None, "image": image}
     return {
