@@ -96,6 +96,7 @@ nav:
   - Sites:
     - Connect remote sites: how-to/sites.md
     - Protect patient data: how-to/site-privacy.md
+    - See what left a site: how-to/site-log.md
     - Operate a site: how-to/site-operations.md
     - Train over slow networks: how-to/slow-networks.md
   - Cluster operations:
