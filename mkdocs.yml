@@ -95,6 +95,7 @@ nav:
     - Signatures and secure aggregation: how-to/identities.md
   - Sites:
     - Connect remote sites: how-to/sites.md
+    - Try a training first: how-to/site-check.md
     - Protect patient data: how-to/site-privacy.md
     - See what left a site: how-to/site-log.md
     - Operate a site: how-to/site-operations.md

@@ -550,6 +550,510 @@ spec:
                 required:
                 - metrics
                 type: object
+              check:
+                description: The owner's request to try a training once, which `fedtrain site check`
+                  writes and removes. It allows no task of the training, and nothing that the trial
+                  produces leaves the site.
+                properties:
+                  id:
+                    description: Identifies the request. The agent runs one trial for each id.
+                    example: hospital-a
+                    maxLength: 40
+                    minLength: 1
+                    pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
+                    title: name of lower-case letters, digits and -
+                    type: string
+                  allow:
+                    description: The request of the coordinator that the trial may run.
+                    properties:
+                      training:
+                        description: Uid of the training. A new training needs new consent, even if
+                          it has the same name.
+                        example: 1a2b3c4d-0000-4000-8000-000000000000
+                        maxLength: 64
+                        pattern: ^[0-9a-f]{8}[-0-9a-z]{0,56}$
+                        title: uid of a training
+                        type: string
+                      image:
+                        default: none
+                        description: Container image with its digest, or the word none for a site
+                          without containers.
+                        maxLength: 512
+                        pattern: ^(none|.+@sha256:[0-9a-f]{64})$
+                        title: image with a digest, or none
+                        type: string
+                      command:
+                        default: []
+                        description: Command that runs on each node.
+                        items:
+                          maxLength: 4096
+                          type: string
+                        maxItems: 256
+                        type: array
+                        x-kubernetes-list-type: atomic
+                      args:
+                        default: []
+                        description: Arguments that are appended to the command.
+                        items:
+                          maxLength: 4096
+                          type: string
+                        maxItems: 256
+                        type: array
+                        x-kubernetes-list-type: atomic
+                      env:
+                        default: {}
+                        description: Environment variables of the command, with their values.
+                        maxProperties: 128
+                        type: object
+                        additionalProperties:
+                          maxLength: 8192
+                          type: string
+                      scripts:
+                        maxProperties: 500
+                        type: object
+                        description: 'Without Kubernetes: the digest of each `*.py` file in and below
+                          the command''s working directory, and of the other scripts and settings
+                          that the command names, by path. If one of them changes or a script is added,
+                          the agent asks again. By default, the scripts may change.'
+                        additionalProperties:
+                          example: sha256:<64 hex digits>
+                          maxLength: 71
+                          pattern: ^sha256:[0-9a-f]{64}$
+                          type: string
+                      base:
+                        description: 'The training''s base model, if it names one with spec.model.base.hub.
+                          Default: the consent covers no such training, and the site downloads no
+                          base model.'
+                        properties:
+                          hub:
+                            description: Name of the model on the Hugging Face Hub, as the coordinator
+                              states it.
+                            example: HuggingFaceTB/SmolLM2-135M-Instruct
+                            maxLength: 193
+                            pattern: ^([A-Za-z0-9_][-A-Za-z0-9_.]*/)?[A-Za-z0-9_][-A-Za-z0-9_.]*$
+                            title: name of a model
+                            type: string
+                          commit:
+                            description: Commit of the model, as the coordinator states it.
+                            example: main
+                            maxLength: 253
+                            pattern: ^[A-Za-z0-9_][-A-Za-z0-9_.+]*(/[A-Za-z0-9_][-A-Za-z0-9_.+]*)*$
+                            title: branch, tag or commit
+                            type: string
+                          digest:
+                            description: Digest of the model's files, which the site checks.
+                            example: sha256:<64 hex digits>
+                            maxLength: 71
+                            pattern: ^sha256:[0-9a-f]{64}$
+                            title: digest
+                            type: string
+                          size:
+                            description: Bytes that the model's files may take on the site's disk.
+                            maximum: 17592186044416
+                            minimum: 0
+                            type: integer
+                        required:
+                        - hub
+                        - commit
+                        - digest
+                        - size
+                        type: object
+                      roles:
+                        description: 'Tasks that the site may run. Init: create the untrained initial
+                          model. Train: train the global model on the site''s data. Evaluate: measure
+                          it on that data. Personalize: train and measure a model that never leaves
+                          the site. Open: as a key holder, open the sum of a round''s sealed updates.
+                          Alone: repeat all rounds on the site''s data only, as a baseline, and send
+                          just the metrics. Neither Train nor Personalize covers Alone, so it needs
+                          its own consent.'
+                        items:
+                          enum:
+                          - Init
+                          - Train
+                          - Evaluate
+                          - Personalize
+                          - Open
+                          - Alone
+                          type: string
+                        maxItems: 6
+                        minItems: 1
+                        type: array
+                        x-kubernetes-list-type: atomic
+                      parameters:
+                        default: []
+                        description: Names of the parameters that the script gets. Their values may
+                          change in each round.
+                        items:
+                          maxLength: 253
+                          title: text
+                          type: string
+                        maxItems: 200
+                        type: array
+                        x-kubernetes-list-type: atomic
+                      tensors:
+                        description: 'Names of the tensors that may leave the site. Default: all tensors
+                          of the model may leave.'
+                        properties:
+                          include:
+                            items:
+                              maxLength: 253
+                              minLength: 1
+                              title: pattern of names
+                              type: string
+                            maxItems: 64
+                            minItems: 1
+                            type: array
+                            description: Patterns for the tensors that may leave the site. A training
+                              is covered only if every pattern in its spec.exchange.include is listed
+                              here. By default, all tensors may leave.
+                            x-kubernetes-list-type: atomic
+                          exclude:
+                            items:
+                              maxLength: 253
+                              minLength: 1
+                              title: pattern of names
+                              type: string
+                            maxItems: 64
+                            minItems: 1
+                            type: array
+                            description: Patterns for the tensors that must stay at the site. A training
+                              is covered only if its spec.exchange.exclude has all of them.
+                            x-kubernetes-list-type: atomic
+                        type: object
+                      budget:
+                        description: Largest privacy budget that the training may have. A training
+                          with a larger epsilon or delta, or with no budget, is not covered. By default,
+                          no budget is required.
+                        properties:
+                          epsilon:
+                            description: Maximum epsilon per patient over all rounds. Smaller is more
+                              private and needs more noise.
+                            exclusiveMinimum: true
+                            maximum: 100
+                            type: number
+                            minimum: 0
+                          delta:
+                            description: Probability with which the bound epsilon may fail. Choose
+                              a delta below 1 / (10 · n), where n is the number of patients at the
+                              largest participant.
+                            exclusiveMaximum: true
+                            exclusiveMinimum: true
+                            type: number
+                            minimum: 0
+                            maximum: 0.01
+                        required:
+                        - epsilon
+                        - delta
+                        type: object
+                      roster:
+                        example: 9f2c71d044abe1807b35c6aa10e2d94f
+                        maxLength: 64
+                        pattern: ^[0-9a-f]{32}$
+                        title: fingerprint of a roster
+                        type: string
+                        description: Fingerprint of the roster (all participants' public keys) for
+                          which this site signs updates. A training with another roster, or with none,
+                          is not covered. If the roster names key holders, every update is masked
+                          before it leaves the site. By default, any roster or none is allowed.
+                      most:
+                        description: 'The limits for one task of a training at the site: its pods,
+                          ranks and resources.'
+                        properties:
+                          nodes:
+                            default: 1
+                            description: Largest number of pods of one task.
+                            maximum: 1024
+                            minimum: 1
+                            type: integer
+                          processesPerNode:
+                            maximum: 64
+                            minimum: 1
+                            type: integer
+                            description: 'Largest number of ranks in each pod. Default: one rank for
+                              each accelerator in `resources`, or one rank without accelerators.'
+                          resources:
+                            default: {}
+                            description: Highest limit that a pod may have for each resource. If you
+                              list cpu, memory or ephemeral-storage, the training must set a limit
+                              for it; if you do not, pods may use any amount. GPUs and other extended
+                              resources are allowed only if listed.
+                            maxProperties: 16
+                            type: object
+                            additionalProperties:
+                              anyOf:
+                              - type: integer
+                              - type: string
+                              maxLength: 32
+                              pattern: ^([0-9]+([.][0-9]*)?|[.][0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,3})?$
+                              x-kubernetes-int-or-string: true
+                        type: object
+                        default: {}
+                      until:
+                        example: '2027-06-30T00:00:00Z'
+                        format: date-time
+                        maxLength: 35
+                        title: time
+                        type: string
+                        description: When the consent expires. By default, it lasts until the FederatedConsent
+                          is deleted.
+                    required:
+                    - training
+                    - roles
+                    type: object
+                  give:
+                    description: What the trial gets, in place of spec.give. Its scratch and ledger
+                      are always temporary.
+                    properties:
+                      data:
+                        description: PersistentVolumeClaim with the data that the participant trains
+                          on, mounted read-only.
+                        properties:
+                          claimName:
+                            description: Name of the PersistentVolumeClaim with the data, in the namespace
+                              of the training.
+                            example: hospital-a-data
+                            maxLength: 253
+                            minLength: 1
+                            pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                            title: name of a Kubernetes object
+                            type: string
+                          mountPath:
+                            default: /data
+                            description: Path of the data in the participant's containers.
+                            example: /data
+                            maxLength: 253
+                            pattern: ^(/([^./:]|[.][^./:])[^/:]*)+/?$
+                            title: absolute path without colons, . and ..
+                            type: string
+                        required:
+                        - claimName
+                        type: object
+                        x-kubernetes-map-type: atomic
+                        x-kubernetes-validations:
+                        - fieldPath: .mountPath
+                          messageExpression: '"%s hides /fedtrain, /tmp or /scratch, which fedtrain
+                            uses; use another path".format([self.mountPath])'
+                          rule: self.mountPath != '/fedtrain' && !self.mountPath.startsWith('/fedtrain/')
+                            && self.mountPath != '/tmp' && !self.mountPath.startsWith('/tmp/') &&
+                            self.mountPath != '/scratch' && !self.mountPath.startsWith('/scratch/')
+                      scratch:
+                        description: PersistentVolumeClaim for files that stay at the site from round
+                          to round.
+                        properties:
+                          claimName:
+                            description: Name of a PersistentVolumeClaim in the training's namespace.
+                              Only this participant may use it, and all of its pods mount it at the
+                              same time.
+                            example: hospital-a-data
+                            maxLength: 253
+                            minLength: 1
+                            pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                            title: name of a Kubernetes object
+                            type: string
+                        required:
+                        - claimName
+                        type: object
+                        x-kubernetes-map-type: atomic
+                      ledger:
+                        example: hospital-a
+                        maxLength: 40
+                        minLength: 1
+                        pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
+                        title: name of lower-case letters, digits and -
+                        type: string
+                        description: 'Privacy ledger in which the training counts, if you keep separate
+                          ledgers for separate groups of patients. It needs a limit, which `fedtrain
+                          privacy limit` sets. Default: the ledger named default, which all participants
+                          at the site share.'
+                      base:
+                        description: PersistentVolumeClaim with the site's own copy of the base model.
+                          A training that has a base model needs it, unless the model is in `allow.base`.
+                        properties:
+                          claimName:
+                            description: Name of the PersistentVolumeClaim with the base model, in
+                              the namespace of the training.
+                            example: hospital-a-data
+                            maxLength: 253
+                            minLength: 1
+                            pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                            title: name of a Kubernetes object
+                            type: string
+                          path:
+                            example: models/base.safetensors
+                            maxLength: 1024
+                            minLength: 1
+                            pattern: ^([^./]|[.][^./])[^/]*(/([^./]|[.][^./])[^/]*)*/?$
+                            title: relative path without . and ..
+                            type: string
+                            description: Folder of the base model on the claim. Defaults to the claim's
+                              root.
+                        required:
+                        - claimName
+                        type: object
+                      identity:
+                        description: The participant's secret key, and the roster of public keys that
+                          it has accepted.
+                        properties:
+                          secretName:
+                            description: Name of a Secret created from the folder that `fedtrain keys
+                              accept` wrote.
+                            example: hospital-a-data
+                            maxLength: 253
+                            minLength: 1
+                            pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                            title: name of a Kubernetes object
+                            type: string
+                        required:
+                        - secretName
+                        type: object
+                        x-kubernetes-map-type: atomic
+                      env:
+                        default: {}
+                        description: Environment variables that the site adds. They override those
+                          of the training.
+                        maxProperties: 128
+                        type: object
+                        additionalProperties:
+                          maxLength: 8192
+                          type: string
+                      trainer:
+                        description: Fields of spec.trainer that a site sets itself, instead of the
+                          training.
+                        properties:
+                          imagePullSecrets:
+                            items:
+                              description: A Secret with registry credentials in the namespace of
+                                the training.
+                              properties:
+                                name:
+                                  description: Name of the Secret.
+                                  example: hospital-a-data
+                                  maxLength: 253
+                                  minLength: 1
+                                  pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                                  title: name of a Kubernetes object
+                                  type: string
+                              required:
+                              - name
+                              type: object
+                            maxItems: 8
+                            type: array
+                            x-kubernetes-list-map-keys:
+                            - name
+                            x-kubernetes-list-type: map
+                            description: Secrets with credentials for the registry of the image.
+                          nodeSelector:
+                            maxProperties: 32
+                            type: object
+                            description: Labels that a node must have to run the pods.
+                            additionalProperties:
+                              maxLength: 253
+                              type: string
+                          tolerations:
+                            items:
+                              description: A toleration of node taints, as in core/v1.
+                              properties:
+                                key:
+                                  maxLength: 253
+                                  title: text
+                                  type: string
+                                  description: 'Key of the node taint. Default: the pods tolerate
+                                    taints with any key.'
+                                operator:
+                                  enum:
+                                  - Exists
+                                  - Equal
+                                  type: string
+                                  description: Exists matches any value of the taint, and Equal only
+                                    `value`. Equal if left out.
+                                value:
+                                  maxLength: 253
+                                  title: text
+                                  type: string
+                                  description: Value of the taint, if `operator` is Equal.
+                                effect:
+                                  enum:
+                                  - NoSchedule
+                                  - PreferNoSchedule
+                                  - NoExecute
+                                  type: string
+                                  description: 'Effect of the taint. Default: the pods tolerate taints
+                                    with any effect.'
+                                tolerationSeconds:
+                                  maximum: 9007199254740991
+                                  minimum: -9007199254740991
+                                  type: integer
+                                  description: Seconds for which the pods tolerate a NoExecute taint.
+                                    By default, there is no limit.
+                              type: object
+                            maxItems: 32
+                            type: array
+                            description: Tolerations of the pods for node taints.
+                            x-kubernetes-list-type: atomic
+                          runtimeClassName:
+                            example: hospital-a-data
+                            maxLength: 253
+                            minLength: 1
+                            pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                            title: name of a Kubernetes object
+                            type: string
+                            description: RuntimeClass of the pods.
+                          priorityClassName:
+                            example: hospital-a-data
+                            maxLength: 253
+                            minLength: 1
+                            pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                            title: name of a Kubernetes object
+                            type: string
+                            description: PriorityClass of the pods.
+                          sharedMemory:
+                            anyOf:
+                            - type: integer
+                            - type: string
+                            maxLength: 32
+                            pattern: ^([0-9]+([.][0-9]*)?|[.][0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,3})?$
+                            x-kubernetes-int-or-string: true
+                            description: 'Size of /dev/shm. Default: 64 MiB.'
+                        type: object
+                        default: {}
+                      folder:
+                        maxLength: 1024
+                        minLength: 1
+                        type: string
+                        description: 'Without Kubernetes: working directory of the command. Defaults
+                          to the agent''s --scripts.'
+                      baseFolder:
+                        maxLength: 1024
+                        minLength: 1
+                        type: string
+                        description: 'Without Kubernetes: folder with the site''s copy of the base
+                          model, in place of `base`.'
+                    type: object
+                    x-kubernetes-validations:
+                    - fieldPath: .env
+                      message: a variable's name is invalid, or reserved by fedtrain; use another
+                        name
+                      rule: '!has(self.env) || self.env.all(name, name.matches(''^[A-Za-z_][A-Za-z0-9_.-]*$'')
+                        && !(name in [''HOME'', ''LOCAL_RANK'', ''MASTER_ADDR'', ''MASTER_PORT'',
+                        ''RANK'', ''WORLD_SIZE'']) && !name.startsWith(''FEDTRAIN_'') && !name.startsWith(''PET_''))'
+                    default: {}
+                  timeLimit:
+                    default: 10m
+                    description: How long the script may run.
+                    example: 1h30m
+                    maxLength: 24
+                    minLength: 2
+                    pattern: ^([0-9]{1,5}h)?([0-9]{1,6}m)?([0-9]{1,8}s)?$
+                    title: duration
+                    type: string
+                  share:
+                    default: false
+                    description: Whether to tell the coordinator that the check has passed or failed.
+                    type: boolean
+                required:
+                - id
+                - allow
+                type: object
             type: object
             x-kubernetes-validations:
             - message: allow and refuse are mutually exclusive; remove one
@@ -899,4 +1403,48 @@ spec:
                 description: Number and digest of an entry of the site's audit log. One of the site's
                   consents holds the last entry, so that `fedtrain site log --verify` notices if the
                   log's end is changed.
+              check:
+                description: The progress or the outcome of the last trial that spec.check has requested.
+                properties:
+                  id:
+                    description: Id of the request.
+                    maxLength: 253
+                    title: text
+                    type: string
+                  state:
+                    description: 'Stopped: the trial has ended without showing whether the training
+                      would work.'
+                    enum:
+                    - Running
+                    - Passed
+                    - Failed
+                    - Stopped
+                    type: string
+                  reason:
+                    maxLength: 253
+                    title: text
+                    type: string
+                    description: Why the trial has failed or stopped, as one CamelCase word.
+                  message:
+                    maxLength: 2048
+                    title: text
+                    type: string
+                    description: What the trial is doing, or why it has failed or stopped.
+                  findings:
+                    description: What the trial has measured, one line for each topic.
+                    items:
+                      maxLength: 2048
+                      title: text
+                      type: string
+                    maxItems: 32
+                    type: array
+                    x-kubernetes-list-type: atomic
+                  details:
+                    maxLength: 8192
+                    type: string
+                    description: File in the agent's folder with what may quote data, such as an example
+                      record.
+                required:
+                - id
+                type: object
             type: object

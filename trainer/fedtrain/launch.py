@@ -41,6 +41,7 @@ from fedtrain.contract import (
 from fedtrain.errors import ContractError, FedtrainError, TryAgain
 from fedtrain.files import hub_download, publication
 from fedtrain.log import log
+from fedtrain.supervisor import trial_notes
 from fedtrain.supervisor.hang_detection import HangWatchdog
 from fedtrain.supervisor.outcome import CommandResult, Verdict, decide_verdict
 from fedtrain.supervisor.process import ProcessGroup
@@ -100,6 +101,8 @@ def _run(command: list[str], task: ParticipantTask, folder: Path) -> Verdict:
         except OSError as error:
             message = f"{command[0]!r} cannot be started: {error.strerror or error}"
             raise ContractError("CommandNotFound", message) from error
+        if node == 0 and trial_notes.is_trial():
+            trial_notes.record_end(process.tail())
         result = read_result(task.role, folder)
         if is_resident():
             # In a resident pod, the receipt of the first round may be deleted by now, and says

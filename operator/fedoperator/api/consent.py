@@ -274,6 +274,26 @@ class MetricsFilter(Model):
     """Names of the metrics that may leave the site. The agent removes all others."""
 
 
+class CheckRequest(Model):
+    """The owner's request to try a training once, which `fedtrain site check` writes and removes.
+    It allows no task of the training, and nothing that the trial produces leaves the site."""
+
+    id: Name
+    """Identifies the request. The agent runs one trial for each id."""
+
+    allow: Permissions
+    """The request of the coordinator that the trial may run."""
+
+    give: SiteSettings = SiteSettings()
+    """What the trial gets, in place of spec.give. Its scratch and ledger are always temporary."""
+
+    time_limit: Duration = "10m"
+    """How long the script may run."""
+
+    share: bool = False
+    """Whether to tell the coordinator that the check has passed or failed."""
+
+
 class ConsentSpec(Model):
     """An owner's decision about a training that asks to work with the owner's data."""
 
@@ -294,6 +314,8 @@ class ConsentSpec(Model):
     give: SiteSettings = SiteSettings()
     leaves: MetricsFilter | None = None
     """Metrics that may leave the site. Default: all metrics that the script reports may leave."""
+
+    check: CheckRequest | None = None
 
 
 class SentCounters(StatusModel):
@@ -344,6 +366,28 @@ class RequestContext(StatusModel):
     """Without Kubernetes: the agent's own variable DATA, which the script inherits by default."""
 
 
+class CheckReport(StatusModel):
+    """The progress or the outcome of the last trial that spec.check has requested."""
+
+    id: ShortText
+    """Id of the request."""
+
+    state: Literal["Running", "Passed", "Failed", "Stopped"] = "Running"
+    """Stopped: the trial has ended without showing whether the training would work."""
+
+    reason: ShortText | None = None
+    """Why the trial has failed or stopped, as one CamelCase word."""
+
+    message: MessageText | None = None
+    """What the trial is doing, or why it has failed or stopped."""
+
+    findings: Annotated[list[MessageText], Field(max_length=32)] = []
+    """What the trial has measured, one line for each topic."""
+
+    details: Text | None = None
+    """File in the agent's folder with what may quote data, such as an example record."""
+
+
 class ConsentStatus(StatusModel):
     """The report of the site's agent to the owner of the data."""
 
@@ -372,3 +416,5 @@ class ConsentStatus(StatusModel):
     log: ShortText | None = None
     """Number and digest of an entry of the site's audit log. One of the site's consents holds the
     last entry, so that `fedtrain site log --verify` notices if the log's end is changed."""
+
+    check: CheckReport | None = None

@@ -175,7 +175,7 @@ def build_job(workload: Workload, controller_image: str) -> Object:
             "parallelism": workload.nodes,
             "backoffLimit": 0,
             "podReplacementPolicy": "Failed",
-            "activeDeadlineSeconds": int(JOB_TIME_LIMIT.total_seconds()),
+            "activeDeadlineSeconds": _time_limit(workload),
             "podFailurePolicy": {"rules": _failure_rules(key.role)},
             "template": {
                 "metadata": {"labels": labels} | _kueue_topology_annotation(workload),
@@ -188,6 +188,14 @@ def build_job(workload: Workload, controller_image: str) -> Object:
             },
         },
     }
+
+
+def _time_limit(workload: Workload) -> int:
+    """Seconds after which Kubernetes ends a Job. The agent ends a trial earlier, unless it dies: it
+    allows the limit once for starting the pods, and once for running them."""
+    if workload.trial_seconds is None:
+        return int(JOB_TIME_LIMIT.total_seconds())
+    return 2 * workload.trial_seconds + 60
 
 
 def _remote_job_spec(workload: Workload) -> Object:
@@ -441,6 +449,8 @@ def environment(workload: Workload, root: str) -> dict[str, str]:
         if workload.trainer.hang_timeout is not None:
             timeout = parse_duration(workload.trainer.hang_timeout)
             variables[contract.HANG_ENV] = f"{timeout.total_seconds():g}"
+    if workload.trial_seconds is not None:
+        variables[contract.TRIAL_ENV] = "1"
     if workload.has_scratch:
         variables[contract.SCRATCH_ENV] = SCRATCH_PATH
         if workload.ledger is not None:

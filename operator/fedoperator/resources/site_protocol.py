@@ -72,6 +72,7 @@ class Offer:
     needs_copy: whether the base model is on a claim instead, so that the site needs its own copy.
     resident: whether the site may keep the script running for later tasks, if its owner allows it.
     idle_timeout: the training's limit in seconds for such a script's wait, if it has one.
+    trial_seconds: the time limit of a trial, which only the site sets for tasks of its own.
     """
 
     task: ParticipantTask
@@ -80,6 +81,7 @@ class Offer:
     needs_copy: bool = False
     resident: bool = False
     idle_timeout: int | None = None
+    trial_seconds: int | None = None
 
     @classmethod
     def from_workload(cls, workload: Workload) -> Self:

@@ -35,6 +35,7 @@ class Workload:
         job_uid: the Job whose resident pods get the task, or None if it gets its own pods.
         site: the FederatedSite that starts the pods, or None if they run in this cluster.
         ledger: at a cluster site, the folder of the participant's privacy ledger on the exchange.
+        trial_seconds: the time limit of a trial of `fedtrain site check`, or None for other work.
     """
 
     training: Training
@@ -49,6 +50,7 @@ class Workload:
     job_uid: str | None = None
     site: str | None = None
     ledger: str | None = None
+    trial_seconds: int | None = None
 
     @property
     def name(self) -> str:

@@ -30,6 +30,9 @@ NO_IMAGE = "none"
 GRACE_SECONDS = 10.0
 """Default time from SIGTERM to SIGKILL: enough to stop torchrun and save a small model."""
 
+TRIAL_SCRATCH = "scratch"
+"""A trial's scratch and ledger, in the folder of its stand-in training, which is deleted."""
+
 _PORTS = range(20_000, 30_000)
 
 LOOPBACK = "lo" if sys.platform == "linux" else "lo0"
@@ -83,7 +86,10 @@ class Machine:
         environment[contract.GRACE_ENV] = f"{grace_period(workload):g}"
         if self.runs_whole_training:
             environment[contract.FLUSH_ENV] = "0"
-        if workload.has_scratch:
+        if workload.has_scratch and workload.trial_seconds is not None:
+            Path(root, TRIAL_SCRATCH).mkdir(exist_ok=True)
+            environment[contract.SCRATCH_ENV] = str(Path(root, TRIAL_SCRATCH))
+        elif workload.has_scratch:
             name = workload.key.participant
             own = scratch.create(self.folder, name, workload.scratch, self.claims)
             environment[contract.SCRATCH_ENV] = str(own)

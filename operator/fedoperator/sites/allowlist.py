@@ -17,18 +17,37 @@ _LISTS = ("readOnlyClaims", "writableClaims", "secrets", "imagePullSecrets")
 
 
 def derive_entries(consents: Iterable[Object], now: datetime) -> list[Entry]:
-    """An entry for each FederatedConsent that allows an image at the time `now`."""
+    """An entry for each FederatedConsent that allows or tries an image at the time `now`."""
     entries = []
     for document in consents:
         metadata = document["metadata"]
         spec = consent_check.parse_consent(metadata["name"], document)[
             0
         ].spec  # empty if it has a mistake
-        if spec.allow is None or spec.allow.image == "none" or "deletionTimestamp" in metadata:
-            continue
-        if spec.allow.until is None or now < spec.allow.until:
-            entries.append(_make_entry(metadata, spec))
+        specs = [spec]
+        if spec.check is not None:  # a trial's scratch is an emptyDir
+            give = spec.check.give.model_copy(update={"scratch": None})
+            specs.append(ConsentSpec(allow=spec.check.allow, give=give))
+        found = [_make_entry(metadata, one) for one in specs if _allows_image(one, now)]
+        if found and "deletionTimestamp" not in metadata:
+            entries.append(_merge_entries(found[0], found[-1]))
     return entries
+
+
+def _allows_image(spec: ConsentSpec, now: datetime) -> bool:
+    allow = spec.allow
+    return allow is not None and allow.image != "none" and (not allow.until or now < allow.until)
+
+
+def _merge_entries(allowed: Entry, trial: Entry) -> Entry:
+    """A consent has one entry with one image, so a trial of another image takes its place for a
+    while. That image must not get the claims and Secrets that only the allowed one has."""
+    is_same = (allowed.image, allowed.runtime_class_name) == (trial.image, trial.runtime_class_name)
+    if allowed == trial or not is_same:
+        return trial
+    own, other = allowed.to_dict(), trial.to_dict()
+    lists = {name: list(dict.fromkeys(own[name] + other[name])) for name in _LISTS}
+    return Entry.model_validate(own | lists)
 
 
 def make_allowlist(entries: list[Entry]) -> Object:

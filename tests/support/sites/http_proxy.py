@@ -18,6 +18,7 @@ class Request:
     path: str
     headers: Mapping[str, str]
     size: int
+    body: bytes = field(default=b"", repr=False, compare=False)
 
 
 @dataclass
@@ -53,7 +54,7 @@ def http_proxy(
 
         def do_GET(self) -> None:
             body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-            request = Request(self.command, self.path, dict(self.headers), len(body))
+            request = Request(self.command, self.path, dict(self.headers), len(body), body)
             if status := proxy.refuse(request):
                 proxy.refused.append(request)
                 self.answer(status, b"<html>secret-page</html>", {}, "secret-phrase")

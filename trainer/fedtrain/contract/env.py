@@ -66,6 +66,9 @@ because one machine runs the whole training; otherwise it is unset."""
 GRACE_ENV = "FEDTRAIN_GRACE"
 """Seconds between SIGTERM and SIGKILL, the pod's termination grace period; 30 if unset."""
 
+TRIAL_ENV = "FEDTRAIN_TRIAL"
+"""Set if the task is a trial of `fedtrain site check`, whose output never leaves the site."""
+
 FETCH_KEYS = (
     *("HF_TOKEN", "HF_ENDPOINT", "HTTPS_PROXY", "HTTP_PROXY", "NO_PROXY"),
     *("HF_HUB_DOWNLOAD_TIMEOUT", "HF_HUB_ETAG_TIMEOUT"),

@@ -33,7 +33,7 @@ from fedtrain.files import publication
 from fedtrain.identity.statements import digest_task
 from fedtrain.participant import seeds
 from fedtrain.participant.sigterm import SigtermFlag
-from fedtrain.supervisor import outcome
+from fedtrain.supervisor import outcome, trial_notes
 from fedtrain.supervisor.heartbeat import Heartbeat
 
 DEFAULT_EVERY = timedelta(minutes=10)
@@ -66,10 +66,13 @@ class Checkpointer:
     _saved_at: float = 0.0
     _sync_steps: SyncSteps = field(init=False)
     _sigterm: SigtermFlag = field(default_factory=SigtermFlag)
+    _timer: trial_notes.StepTimer | None = None
 
     def __post_init__(self) -> None:
         self._sync_steps = SyncSteps(self.ranks)
         self._heartbeat = _get_heartbeat(self.ranks.rank)
+        if trial_notes.is_trial() and self.ranks.rank == 0:
+            self._timer = trial_notes.StepTimer()
         task = self.task
         if task is None or not round_state.is_persistent():
             return
@@ -109,6 +112,8 @@ class Checkpointer:
         """See `Round.step`."""
         self._steps += 1
         self._progress = progress
+        if self._timer is not None:
+            self._timer.tick()
         self._beat()
         if self._steps >= self._sync_steps.next:
             self._sync()
@@ -126,6 +131,8 @@ class Checkpointer:
     def close(self, *, submitted: bool) -> None:
         """End the round on this rank, and act on a SIGTERM that came after the last step."""
         self._heartbeat.beat(0, watched=False, saves=False)
+        if self._timer is not None:
+            self._timer.write()
         if submitted and self.ranks.rank == 0 and self._folder is not None:
             _remove(self._folder.parent)
         self._sigterm.uninstall(reraise=submitted)

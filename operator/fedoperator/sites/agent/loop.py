@@ -33,6 +33,8 @@ from fedoperator.sites.agent import (
     unfinished_downloads,
 )
 from fedoperator.sites.agent.audit_recorder import AuditRecorder, NotRecorded
+from fedoperator.sites.agent.check.checks import Checks
+from fedoperator.sites.agent.check.trial import Tools
 from fedoperator.sites.agent.consent.base import ConsentDecision, ConsentStore
 from fedoperator.sites.agent.offer_list import OfferedTask
 from fedoperator.sites.agent.outgoing_files import Output
@@ -94,6 +96,7 @@ class Agent:
         resident: The uids of the trainings whose scripts may stay running between tasks.
         verified: (training uid, base model digest) → the file stats when that digest last matched.
         repeated: The uid of the workload that was discarded because its output was gone.
+        checks: The owner's trials, which run and clean up tasks of their own.
         swept_at: When the agent started or last looked for unused files, in monotonic seconds.
     """
 
@@ -117,6 +120,7 @@ class Agent:
     resident: frozenset[str] = frozenset()
     verified: dict[tuple[str, str | None], base_models.FileStats] = field(default_factory=dict)
     repeated: dict[str, str] = field(default_factory=dict)
+    checks: Checks = field(default_factory=Checks)
     swept_at: float = field(default_factory=time.monotonic)
     recorder: AuditRecorder = field(init=False)
 
@@ -139,9 +143,12 @@ class Agent:
             self._sweep()
             if self.duplicate_error:
                 self._exit_as_duplicate()
+            changed |= self._advance_trials()
             if self.tasks is not None:
                 started, newest = self.runner.statuses(), _newest_offer_ids(self.tasks.values())
                 for offer_id in sorted(self.tasks.keys() | started.keys()):
+                    if self.checks.owns(offer_id):
+                        continue
                     task, workload = self.tasks.get(offer_id), started.get(offer_id)
                     changed |= self._advance_task(offer_id, task, workload, offer_id in newest)
             self.recorder.poll(self.tasks or ())
@@ -157,6 +164,7 @@ class Agent:
         now = datetime.now(UTC)
         for offer_id, workload in self.runner.statuses().items():
             is_running = not (workload.finished or workload.deleting)
+            is_running &= not self.checks.owns(offer_id)
             if is_running and not self.runner.is_allowed(workload, self.consents, now):
                 self._log(f"stopping {offer_id}: the consent no longer allows it")
                 self.runner.stop(workload)
@@ -169,9 +177,8 @@ class Agent:
 
     def _list_open_offers(self) -> list[Offer]:
         """The gateway also lists finished tasks, but their files are no longer needed."""
-        return [
-            one.offer for one in (self.tasks or {}).values() if one.offer and not one.is_finished
-        ]
+        listed = (one.offer for one in (self.tasks or {}).values() if not one.is_finished)
+        return [*filter(None, listed), *self.checks.offers]
 
     def _remove_unneeded(self) -> None:
         offers = self._list_open_offers()
@@ -287,6 +294,26 @@ class Agent:
         if storage.has_output(self.folder, offer):
             return False
         return self.repeated.setdefault(offer.id, workload.uid) == workload.uid
+
+    def _advance_trials(self) -> bool:
+        tools = Tools(
+            folder=self.folder,
+            runner=self.runner,
+            client=self.client,
+            consents=self.consents,
+            requests=self.requests,
+            provide_base=self._provide_base,
+        )
+        return self.checks.poll(tools, (self.tasks or {}).values(), self._log)
+
+    def _provide_base(self, offer: Offer, task: OfferedTask | None) -> bool | Problem:
+        """Get a trial's base model. Without a listed `task`, only a cached one will do."""
+        assert offer.base is not None
+        if self._has_base_model(offer, ConsentDecision()):
+            return True
+        if task is not None or (self.folder.root / base_models.subpath(offer.base.digest)).exists():
+            self._ensure_base_model(offer, {} if task is None else task.base_files)
+        return self.problems.pop(offer.id, False)
 
     def _has_base_model(self, offer: Offer, decision: ConsentDecision) -> bool:
         """Whether no base model is needed, or the cached one is unchanged since it was hashed."""

@@ -48,6 +48,11 @@ class NoticeBoard:
         found = sorted(by_site.get(site, {}).values(), key=lambda one: (one.is_idle, one.uid))
         return [self._build_notice(site, one)[0] for one in found[: site_notices.MAX_NOTICES]]
 
+    def find_name(self, site: str, uid: str) -> str | None:
+        """The name of the training `uid`, if it has a participant at the site."""
+        announcement = (self._by_site or {}).get(site, {}).get(uid)
+        return None if announcement is None else announcement.name
+
     def find_result(self, site: str, uid: str) -> tuple[TrainingNotice, ModelFiles] | None:
         """The notice and the final model of the training `uid`, if the site may have that model."""
         announcement = (self._by_site or {}).get(site, {}).get(uid)

@@ -11,6 +11,8 @@
     POST /v1/offers/ID/output/FILE  stores a chunk of the output; the receipt publishes it.
     GET  /v1/trainings/UID/result/FILE  returns a file of the training's final model.
     POST /v1/trainings/UID/result   notes that the site has stored that model, or why it has not.
+    POST /v1/trainings/UID/check    notes whether the site's check has passed.
+    GET  /v1/filler?bytes=N         returns filler, and POST discards it, to measure the line.
     POST /v1/goodbye                notes that the site's agent is shutting down.
 
 Reports, chunks and receipts may also come by PUT, which older agents use, and which web application
@@ -46,7 +48,7 @@ from fedoperator.resources.site_notices import (
 from fedoperator.resources.site_protocol import Offer, Progress
 from fedoperator.rounds.observed import SITE_AWAY, UPLOAD_FAILING, UPLOADING
 from fedoperator.sites import keys
-from fedoperator.sites.gateway import health, request_body, versions
+from fedoperator.sites.gateway import check_handlers, health, request_body, versions
 from fedoperator.sites.gateway.base_models import BaseModels
 from fedoperator.sites.gateway.confirmations import ConfirmationTracker
 from fedoperator.sites.gateway.duplicate_agents import AgentSlot
@@ -103,6 +105,7 @@ class Gateway:
         transfer = TransferHandlers(self._store, self._exchange, self._base_models)
         patches = PatchHandlers(self._store, self._exchange)
         results = ResultHandlers(self.notices, self._record_result)
+        checks = check_handlers.CheckHandler(self.records, self._find_training_name)
         offer, result = "/v1/offers/{id}", "/v1/trainings/{uid}/result"
         application = web.Application(middlewares=[error_middleware], client_max_size=RECEIPT_LIMIT)
         application.add_routes(
@@ -128,6 +131,9 @@ class Gateway:
                 web.get(f"{result}/{{file}}", self._require_auth(results.send_file)),
                 web.post(result, self._require_auth(results.receive_report)),
                 web.put(result, self._require_auth(results.receive_report)),
+                web.post("/v1/trainings/{uid}/check", self._require_auth(checks.record_outcome)),
+                web.get("/v1/filler", self._require_auth(check_handlers.send_filler)),
+                web.post("/v1/filler", self._require_auth(check_handlers.discard_filler)),
             ]
         )
         health.add_routes(application, self._store)
@@ -270,6 +276,12 @@ class Gateway:
             return _build_offer_list(tasks, notices, self._exchange, self._base_models)
 
         return await asyncio.to_thread(build)
+
+    def _find_training_name(self, site: str, uid: str) -> str | None:
+        """The name of a training in which the site takes part."""
+        tasks = (one.offer.task for one in self._store.tasks_by_site().get(site, {}).values())
+        offered = next((task.training for task in tasks if task.uid == uid), None)
+        return offered or self.notices.find_name(site, uid)
 
     async def _record_result(self, site: str, notice: TrainingNotice, report: ResultReport) -> None:
         self.records.record(site, notice.name, notice.uid, has_result=not report.reason)

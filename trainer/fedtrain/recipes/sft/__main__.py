@@ -24,10 +24,11 @@ from fedtrain.distributed.collective import get_rank
 from fedtrain.errors import ContractError, FedtrainError
 from fedtrain.recipes.data import DataOptions, TokenDataset, prepare
 from fedtrain.recipes.sft.model import has_fast_bf16, limit_length, load_model
+from fedtrain.recipes.sft.preview import describe_example
 from fedtrain.recipes.sft.private import PrivateRecipeTrainer, prepare_privately
 from fedtrain.recipes.sft.settings import parse_arguments, read_tuning
 from fedtrain.recipes.sft.trainer import RecipeTrainer
-from fedtrain.supervisor import outcome
+from fedtrain.supervisor import outcome, trial_notes
 from fedtrain.supervisor.task_reader import read_task
 
 
@@ -55,6 +56,8 @@ def train(args: argparse.Namespace, temporary: Path) -> None:
     if task is not None and task.budget is not None:
         read = functools.partial(prepare_privately, task, args.one_record_per_patient)
         kind = PrivateRecipeTrainer
+    elif trial_notes.is_trial():
+        read = functools.partial(prepare, log=trial_notes.describe_data)
     trainer = kind(
         model,
         tokenizer,
@@ -77,7 +80,9 @@ def train(args: argparse.Namespace, temporary: Path) -> None:
             max_length=limit_length(model, tuning.max_length),
         )
         cache = Path(os.environ.get(SCRATCH_ENV) or temporary) / "tokens"
-        return read(fedtrain.data_dir(), options, tokenizer, cache)
+        records, tests = read(fedtrain.data_dir(), options, tokenizer, cache)
+        describe_example(records if training else tests, tokenizer)
+        return records, tests
 
     def plan_round(rnd: fedtrain.Round) -> None:
         # A resident pod outlives a change of spec.rounds, so each round brings its own values.

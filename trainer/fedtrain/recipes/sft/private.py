@@ -21,6 +21,7 @@ from fedtrain.recipes.sft.batches import IGNORED, Batch, Records, pad_records
 from fedtrain.recipes.sft.logits import shift_labels
 from fedtrain.recipes.sft.settings import Tuning
 from fedtrain.recipes.sft.trainer import RecipeTrainer
+from fedtrain.supervisor import trial_notes
 
 DATA_LOG = "data.log"
 
@@ -98,6 +99,7 @@ def prepare_privately(
     def write_log(line: str) -> None:
         if get_rank() == 0:
             round_state.append(task, DATA_LOG, f"round {task.round}: {line}\n")
+            trial_notes.describe_data(line)
 
     file = round_state.participant_folder(task) / DATA_LOG
     try:
@@ -110,6 +112,8 @@ def prepare_privately(
             log(f"the numbers of read and skipped records stay at this participant, in {file}")
         return records
     # Raised outside of the handler, the error does not carry the original one into the pod's log.
+    if trial_notes.is_trial():  # its scratch is about to be deleted
+        raise DataError(reason, "the data cannot be used; the cause is in the check's details")
     raise DataError(
         reason, f"the data cannot be used; the cause stays at the participant, in {file}"
     )

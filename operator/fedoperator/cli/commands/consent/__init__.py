@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from fedoperator.api.consent import ConsentSpec
     from fedoperator.cli.commands.consent.cluster_store import ClusterConsentStore
     from fedoperator.sites.agent.consent.file_store import FileConsentStore
+    from fedoperator.sites.consent_check import Consent
 
 DATA = "DATA"
 """Without Kubernetes, the variable through which a script gets the --data directory."""
@@ -44,6 +45,33 @@ def add_parser(commands: parsing.Commands) -> None:
     parser.add_argument(
         "name", metavar="NAME", help="TRAINING.PARTICIPANT, as in `kubectl get fedc`"
     )
+    add_resource_flags(parser)
+    parser.add_argument(
+        "--scratch",
+        metavar="CLAIM",
+        help="PVC for state that never leaves the site; required for a privacy budget, for key "
+        "holders, SCAFFOLD, Ditto, local layers, and the codecs Int4, Int2 and TopK",
+    )
+    parser.add_argument(
+        "--ledger",
+        metavar="NAME",
+        type=parsing.parse_name,
+        help="privacy ledger to use for a separate group of patients; `default` is the site's "
+        "shared ledger",
+    )
+    answer = parser.add_mutually_exclusive_group()
+    answer.add_argument(
+        "--until", metavar="DATE", type=_parse_date, help="expiry date (default: one year from now)"
+    )
+    answer.add_argument(
+        "--refuse", action="store_true", help="refuse the training without prompting"
+    )
+    parser.set_defaults(act=run)
+
+
+def add_resource_flags(parser: argparse.ArgumentParser) -> None:
+    """Add the options that select a site and its data, which `fedtrain site check` shares."""
+    parser.set_defaults(scratch=None, ledger=None)
     parser.add_argument(
         "--data",
         metavar="CLAIM",
@@ -61,50 +89,26 @@ def add_parser(commands: parsing.Commands) -> None:
         ),
     )
     parser.add_argument(
-        "--scratch",
-        metavar="CLAIM",
-        help="PVC for state that never leaves the site; required for a privacy budget, for key "
-        "holders, SCAFFOLD, Ditto, local layers, and the codecs Int4, Int2 and TopK",
-    )
-    parser.add_argument(
         "--identity",
         metavar="SECRET",
         help="Secret with the participant's identity; required if the training has a roster",
-    )
-    parser.add_argument(
-        "--ledger",
-        metavar="NAME",
-        type=parsing.parse_name,
-        help="privacy ledger to use for a separate group of patients; `default` is the site's "
-        "shared ledger",
     )
     parsing.add_cluster_flags(parser)
     parser.add_argument(
         "--out", metavar="DIR", type=Path, help="agent directory of a site without Kubernetes"
     )
-    answer = parser.add_mutually_exclusive_group()
-    answer.add_argument(
-        "--until", metavar="DATE", type=_parse_date, help="expiry date (default: one year from now)"
-    )
-    answer.add_argument(
-        "--refuse", action="store_true", help="refuse the training without prompting"
-    )
-    parser.set_defaults(act=run)
 
 
 def run(options: argparse.Namespace) -> int:
     from fedoperator.sites.agent.consent import prompt
 
-    consents = _open_store(options)
+    consents = open_store(options)
     consent = consents.read(options.name)
     spec = prompt.refuse_spec(consent)
     if not options.refuse:
         until = options.until or datetime.now(UTC) + prompt.DEFAULT_VALIDITY
-        wanted = _with_resources(prompt.allow_spec(consent, until), options)
+        wanted = apply_flags(consent, prompt.allow_spec(consent, until), options)
         on_cluster = options.out is None
-        if options.data is not None and not on_cluster:
-            folder = _resolve_directory("--data", options.data)
-            wanted = prompt.with_data_folder(consent, wanted, folder)
         try:
             agreed = prompt.ask(
                 consent, wanted, consents.site, flags=consents.flags, on_cluster=on_cluster
@@ -119,7 +123,7 @@ def run(options: argparse.Namespace) -> int:
     return 0
 
 
-def _open_store(options: argparse.Namespace) -> "FileConsentStore | ClusterConsentStore":
+def open_store(options: argparse.Namespace) -> "FileConsentStore | ClusterConsentStore":
     """The consents in the --out directory if there is one, otherwise those on the cluster."""
     if options.out is not None:
         from fedoperator.sites.agent.consent.file_store import FileConsentStore
@@ -129,6 +133,18 @@ def _open_store(options: argparse.Namespace) -> "FileConsentStore | ClusterConse
     from fedoperator.client.kube import KubeClient
 
     return ClusterConsentStore(KubeClient(options.namespace, options.kubeconfig, options.context))
+
+
+def apply_flags(
+    consent: "Consent", spec: "ConsentSpec", options: argparse.Namespace
+) -> "ConsentSpec":
+    """`spec` with the data and everything else that the flags give to the script."""
+    from fedoperator.sites.agent.consent import prompt
+
+    spec = _with_resources(spec, options)
+    if options.data is None or options.out is None:
+        return spec
+    return prompt.with_data_folder(consent, spec, _resolve_directory("--data", options.data))
 
 
 def _with_resources(spec: "ConsentSpec", options: argparse.Namespace) -> "ConsentSpec":

@@ -8,7 +8,7 @@ from fedoperator.api import base
 from fedoperator.api.base import NAME_LIMIT as NAME_LIMIT
 from fedoperator.api.base import NAME_PATTERN as NAME_PATTERN
 from fedoperator.cli import parsing
-from fedoperator.cli.commands.site import add, listing, log, models
+from fedoperator.cli.commands.site import add, check, listing, log, models
 
 ABOUT = "Join a coordinator's trainings from behind your own firewall, or register such a site."
 RUN = """\
@@ -30,6 +30,7 @@ def add_parser(commands: parsing.Commands) -> None:
     site = commands.add_parser("site", help="run or register a remote site", description=ABOUT)
     subcommands = site.add_subparsers(title="commands", metavar="COMMAND", required=True)
     add.add_parser(subcommands)
+    check.add_parser(subcommands)
     listing.add_parser(subcommands)
     log.add_parser(subcommands)
     models.add_parser(subcommands)

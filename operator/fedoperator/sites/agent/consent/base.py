@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Protocol
 
+from fedoperator.api.consent import CheckReport, CheckRequest, SiteSettings
 from fedoperator.resources.site_protocol import Offer
 from fedoperator.sites.consent_check import Consent
 from fedtrain.contract import Role
@@ -43,6 +44,18 @@ class ConsentStore(Protocol):
 
     def answer_command(self, offer: Offer) -> str:
         """The command with which the owner answers the request."""
+
+    def save_check(self, name: str, report: CheckReport) -> None:
+        """Write a trial's report into a consent's status. Raises UsageError or OSError."""
+
+    def find_changed_scripts(self, request: CheckRequest) -> Sequence[str]:
+        """How the scripts differ from those that the owner has confirmed for a trial."""
+
+    def list_unmet(self, offer: Offer, give: SiteSettings) -> Sequence[str]:
+        """What the site would still need for an offer if the owner allowed it with `give`."""
+
+    def can_sign(self, offer: Offer, give: SiteSettings) -> bool:
+        """Whether the site has an identity for the offer's roster."""
 
     def count_upload(self, offer: Offer, size: int, now: datetime) -> None:
         """Record that `size` bytes are about to leave the site. Raises UsageError or OSError."""

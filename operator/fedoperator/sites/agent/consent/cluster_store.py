@@ -5,7 +5,14 @@ from datetime import datetime
 
 from fedoperator.api import API_VERSION
 from fedoperator.api.aggregation import CODECS_WITHOUT_SCRATCH
-from fedoperator.api.consent import KIND, ConsentSpec, ConsentStatus
+from fedoperator.api.consent import (
+    KIND,
+    CheckReport,
+    CheckRequest,
+    ConsentSpec,
+    ConsentStatus,
+    SiteSettings,
+)
 from fedoperator.common.errors import UsageError
 from fedoperator.resources.metadata import Object, is_deleting
 from fedoperator.resources.site_protocol import InvalidOffer, Offer
@@ -58,6 +65,21 @@ class ClusterConsentStore:
 
     def answer_command(self, offer: Offer) -> str:
         return f"fedtrain consent {consent_name(offer)} -n {self._namespace.name}"
+
+    def save_check(self, name: str, report: CheckReport) -> None:
+        document = self._namespace.consents[name]
+        status = parse_consent(name, document)[0].status
+        self._write(document, status.model_copy(update={"check": report}))
+
+    def find_changed_scripts(self, request: CheckRequest) -> list[str]:
+        return []  # the image's digest covers them
+
+    def list_unmet(self, offer: Offer, give: SiteSettings) -> list[str]:
+        unmet = _unmet_requirements(offer, ConsentSpec(give=give))
+        return [*unmet, *privacy_ledgers.check_start(self._folder, offer, give)]
+
+    def can_sign(self, offer: Offer, give: SiteSettings) -> bool:
+        return offer.task.roster is not None and give.identity is not None
 
     def count_upload(self, offer: Offer, size: int, now: datetime) -> None:
         name = consent_name(offer)

@@ -13,7 +13,13 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from pathlib import Path
 
-from fedoperator.api.consent import ConsentSpec, Permissions
+from fedoperator.api.consent import (
+    CheckReport,
+    CheckRequest,
+    ConsentSpec,
+    Permissions,
+    SiteSettings,
+)
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedoperator.resources.site_protocol import InvalidOffer, Offer
@@ -76,11 +82,7 @@ class FileConsentStore:
             violations, give = find_violations(file.consent, offer, now), file.consent.spec.give
             if not violations and self.scripts and (allow := file.consent.spec.allow):
                 violations = self.scripts.find_changes(allow, give)
-            unmet: list[str] = []
-            if not violations:
-                unmet += self._check_roster(offer)
-                unmet += check_base_copy(offer) if give.base_folder is None else ()
-                unmet += privacy_ledgers.check_start(site, offer, give)
+            unmet = [] if violations else self.list_unmet(offer, give)
             consent = file.consent.with_request(offer, now, [*violations, *unmet])
             consent = consent.with_ledgers(privacy_ledgers.describe(site))
             consent = consent.with_resident(self.resident)
@@ -121,14 +123,16 @@ class FileConsentStore:
 
         def has_changed() -> bool:
             current = yaml_file.load(self._path(name), file)
-            return current.is_usable and current.consent.spec != consent.spec
+            return current.is_usable and not _is_same_answer(current.consent, consent)
 
         try:
             agreed = prompt.ask(consent, spec, self.site, has_changed, flags=self.flags)
-            if yaml_file.load(self._path(name)).consent.spec != consent.spec:
+            latest = yaml_file.load(self._path(name)).consent
+            if not _is_same_answer(latest, consent):
                 print(f"the consent {name} has a newer answer; yours is not saved")
                 return
-            self.save(name, agreed or prompt.decline_spec(consent))
+            agreed = agreed and agreed.model_copy(update={"check": latest.spec.check})
+            self.save(name, agreed or prompt.decline_spec(replace(consent, spec=latest.spec)))
         except prompt.AnsweredElsewhere:
             print(f"the question about {name} was answered elsewhere", flush=True)
             return
@@ -181,6 +185,24 @@ class FileConsentStore:
                 escape.line(f"the data of {name} is {request_text.describe_data(consent, spec)}")
             )
 
+    def save_check(self, name: str, report: CheckReport) -> None:
+        status = self.read(name).status.model_copy(update={"check": report})
+        yaml_file.update(self._path(name), status=status)
+
+    def find_changed_scripts(self, request: CheckRequest) -> Sequence[str]:
+        return self.scripts.find_changes(request.allow, request.give) if self.scripts else ()
+
+    def list_unmet(self, offer: Offer, give: SiteSettings) -> Sequence[str]:
+        site = RunDir(self.folder.parent)
+        return [
+            *self._check_roster(offer),
+            *(check_base_copy(offer) if give.base_folder is None else ()),
+            *privacy_ledgers.check_start(site, offer, give),
+        ]
+
+    def can_sign(self, offer: Offer, give: SiteSettings) -> bool:
+        return self.roster is not None and offer.task.roster == self.roster
+
     def count_upload(self, offer: Offer, size: int, now: datetime) -> None:
         name = consent_name(offer)
         yaml_file.update(self._path(name), status=self.read(name).status_after_upload(size, now))
@@ -225,3 +247,9 @@ class FileConsentStore:
         self._broken_since.pop(name, None)
         self._files[name] = found
         return found
+
+
+def _is_same_answer(one: Consent, other: Consent) -> bool:
+    """Whether two specs differ at most in a request for a trial, which answers no question."""
+    first, second = (each.spec.model_dump(exclude={"check"}) for each in (one, other))
+    return first == second

@@ -66,6 +66,16 @@ def ask(
         raise EOFError("the terminal does not answer") from error
 
 
+def confirm(lines: list[str], question: str) -> bool:
+    """Print the lines, and ask a question that takes yes or no. Raises EOFError."""
+    try:
+        _discard_input()
+        print("\n".join(map(escape.line, lines)), flush=True)
+        return input(question).strip().lower() in ("y", "yes")
+    except (OSError, termios.error) as error:
+        raise EOFError("the terminal does not answer") from error
+
+
 def _parse_answer(
     answer: str, consent: Consent, spec: ConsentSpec, on_cluster: bool
 ) -> ConsentSpec | None:
@@ -160,7 +170,7 @@ def allow_spec(consent: Consent, until: datetime) -> ConsentSpec:
 def refuse_spec(consent: Consent) -> ConsentSpec:
     """A spec that refuses the whole training of the last request."""
     refuse = _last_request(consent).training
-    return consent.spec.model_copy(update={"allow": None, "refuse": refuse})
+    return consent.spec.model_copy(update={"allow": None, "refuse": refuse, "check": None})
 
 
 def decline_spec(consent: Consent) -> ConsentSpec:

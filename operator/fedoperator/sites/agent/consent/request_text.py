@@ -59,6 +59,23 @@ def describe_request(consent: Consent, spec: ConsentSpec, *, on_cluster: bool = 
     return format_rows(rows)
 
 
+def describe_trial(consent: Consent, spec: ConsentSpec, *, on_cluster: bool = False) -> list[str]:
+    """Printable lines that say what a trial of `spec` runs, and on which data."""
+    allow, context = spec.allow, consent.status.context or RequestContext()
+    assert allow is not None
+    rows = [
+        *_describe_command(allow, spec.give, on_cluster),
+        *_describe_recipe(allow),
+        *_describe_scripts(allow, context),
+        *_describe_base_model(allow, spec.give),
+        ("Resources", _describe_limits(allow.most)),
+        ("Coordinator", quote(context.coordinator) if context.coordinator else "not recorded"),
+        ("Data", describe_data(consent, spec, on_cluster=on_cluster)),
+        *_describe_cluster_settings(spec.give.model_copy(update={"scratch": None})),
+    ]
+    return format_rows(rows)
+
+
 def describe_data(consent: Consent, spec: ConsentSpec, *, on_cluster: bool = False) -> str:
     """The data that the script gets under `spec`, and who has chosen it."""
     give, context = spec.give, consent.status.context or RequestContext()

@@ -67,7 +67,8 @@ def build_process_workload(offer: Offer, given: SiteSettings) -> ProcessWorkload
         trainer=_merge_trainer(offer, given),
         base=None if given.base_folder is None else BaseCopy(claim_name=_BASE_CLAIM),
         secret=None if offer.task.roster is None else IDENTITY_SECRET,
-        ledger=str(privacy_ledgers.participant_path(offer, given)),
+        ledger=_find_ledger(offer, given),
+        trial_seconds=offer.trial_seconds,
     )
     return strip_script(workload)
 
@@ -75,18 +76,27 @@ def build_process_workload(offer: Offer, given: SiteSettings) -> ProcessWorkload
 def build_pod_workload(
     offer: Offer, given: SiteSettings, namespace: str, security: Security
 ) -> PodWorkload:
+    is_trial = offer.trial_seconds is not None
+    has_identity = not is_trial or offer.task.roster is not None
     workload = PodWorkload(
         training=_stand_in_training(offer, namespace, security),
         key=offer.key,
         task=offer.task,
         trainer=_merge_trainer(offer, given),
         data=given.data,
-        scratch=given.scratch,
+        scratch=None if is_trial else given.scratch,
         base=given.base,
-        secret=None if given.identity is None else given.identity.secret_name,
-        ledger=str(privacy_ledgers.participant_path(offer, given)),
+        secret=given.identity.secret_name if given.identity and has_identity else None,
+        ledger=_find_ledger(offer, given),
+        trial_seconds=offer.trial_seconds,
     )
     return strip_script(workload)
+
+
+def _find_ledger(offer: Offer, given: SiteSettings) -> str | None:
+    """The task's part of the site's ledger. A trial keeps a ledger on its own scratch instead."""
+    is_trial = offer.trial_seconds is not None
+    return None if is_trial else str(privacy_ledgers.participant_path(offer, given))
 
 
 def machine_for(offer: Offer, given: SiteSettings, machine: Machine) -> Machine:

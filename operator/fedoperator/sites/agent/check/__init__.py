@@ -1,0 +1,1 @@
+"""Runs the trials of `fedtrain site check`, of which nothing but filler leaves the site."""

@@ -1,0 +1,77 @@
+"""Turns what a trial has measured into the lines of its report, each as `Topic: text`."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from fedoperator.common.formatting import format_bytes, format_duration, pluralize
+from fedoperator.resources.task_result import SITE_DISK_FAILED
+from fedoperator.rounds.observed import Problem
+from fedoperator.sites.agent.check.files import Notes
+from fedoperator.sites.agent.check.line import LineSpeed
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DiskNeed:
+    """The bytes that a training needs in the agent's folder, as far as they are known, and the
+    bytes that are `free` without the trial's own files. `base` counts until it is downloaded."""
+
+    free: int
+    base: int = 0
+    model: int = 0
+    update: int = 0
+    scratch: int = 0
+
+    @property
+    def total(self) -> int:
+        # The agent keeps a global model until it has verified the next one.
+        return self.base + 2 * self.model + self.update + self.scratch
+
+    def describe(self) -> str:
+        parts = {
+            "the base model": self.base,
+            "two models": 2 * self.model,
+            "an update": self.update,
+            "scratch": self.scratch,
+        }
+        free, needs = format_bytes(self.free), [name for name, size in parts.items() if size]
+        if not needs:
+            return f"{free} free"
+        return f"{free} free, {format_bytes(self.total)} needed for {_join(needs)}"
+
+    def find_problem(self) -> Problem | None:
+        if self.total <= self.free:
+            return None
+        remedy = "make room in the agent's folder, or enlarge its volume"
+        return Problem(reason=SITE_DISK_FAILED, message=f"{self.describe()}; {remedy}")
+
+
+def describe_task(notes: Notes, seconds: float, *, has_finished: bool) -> Iterator[str]:
+    """The speed and memory of a task that ran for `seconds`."""
+    what = "the task took" if has_finished else "stopped at the time limit after"
+    parts = [f"{what} {format_duration(seconds)}"]
+    if notes.steps:
+        parts.append(pluralize(notes.steps, "step"))
+    if notes.step_seconds is not None:
+        each = notes.step_seconds
+        parts.append(f"{f'{1000 * each:.3g} ms' if each < 1 else format_duration(each)} per step")
+    elif not notes.steps:
+        parts.append("and the script reported no steps")
+    yield f"Time: {', '.join(parts)}"
+    if notes.memory is None:
+        yield "Memory: not measured, because the image has an older version of fedtrain"
+    else:
+        gpu = f", and {format_bytes(notes.gpu_memory)} on its GPU" if notes.gpu_memory else ""
+        yield f"Memory: {format_bytes(notes.memory)} at the peak of one process{gpu}"
+
+
+def describe_line(speed: LineSpeed, update: int) -> str:
+    """The line's speed, and how long an update of `update` bytes would take, if that is known."""
+    if speed.up is None or speed.down is None:
+        return f"Line: not measured; the gateway may be offline or older: {speed.error}"
+    rates = f"{format_bytes(int(speed.up))}/s up, {format_bytes(int(speed.down))}/s down"
+    each = f", about {format_duration(update / speed.up)} to send an update" if update else ""
+    return f"Line: {rates}{each}"
+
+
+def _join(names: list[str]) -> str:
+    return " and ".join(filter(None, [", ".join(names[:-1]), names[-1]]))

@@ -1,0 +1,84 @@
+"""Leaves notes for the agent while a task runs as a trial, for `fedtrain site check`.
+
+The notes are files next to the task's output folder, which the agent deletes with it.
+"""
+
+import contextlib
+import json
+import os
+import resource
+import sys
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+from fedtrain.common import atomic
+from fedtrain.contract import (
+    MOUNT,
+    ROOT_ENV,
+    TRIAL_DATA_FILE,
+    TRIAL_END_FILE,
+    TRIAL_ENV,
+    TRIAL_STEPS_FILE,
+)
+from fedtrain.supervisor.task_reader import read_task
+
+_WRITE_INTERVAL = 0.5  # seconds; the agent may stop a trial at any step
+
+
+def is_trial() -> bool:
+    return bool(os.environ.get(TRIAL_ENV))
+
+
+class StepTimer:
+    """Times a rank's steps, except the first, which includes loading data and warming up."""
+
+    def __init__(self) -> None:
+        self._steps = 0
+        self._first = self._last = 0.0
+        self._written = -_WRITE_INTERVAL
+
+    def tick(self) -> None:
+        self._steps, self._last = self._steps + 1, time.monotonic()
+        if self._steps == 1:
+            self._first = self._last
+        if self._last - self._written >= _WRITE_INTERVAL:
+            self.write()
+
+    def write(self) -> None:
+        self._written = time.monotonic()
+        notes: dict[str, float] = {"steps": self._steps, "memory": _peak(resource.RUSAGE_SELF)}
+        if self._steps > 1:
+            notes["stepSeconds"] = (self._last - self._first) / (self._steps - 1)
+        torch = sys.modules.get("torch")
+        if torch is not None and torch.cuda.is_initialized():
+            notes["gpuMemory"] = torch.cuda.max_memory_reserved()
+        with _notes_file(TRIAL_STEPS_FILE) as path:
+            atomic.replace_file(path, json.dumps(notes))
+
+
+def describe_data(line: str) -> None:
+    """Add a line about the data, which may quote it, on rank 0."""
+    if is_trial() and os.environ.get("RANK", "0") == "0":
+        with _notes_file(TRIAL_DATA_FILE) as path, path.open("a", encoding="utf-8") as file:
+            file.write(f"{line}\n")
+
+
+def record_end(tail: str) -> None:
+    """Note the peak memory of the command's largest process, and the end of its standard error."""
+    notes = {"memory": _peak(resource.RUSAGE_CHILDREN), "tail": tail}
+    with _notes_file(TRIAL_END_FILE) as path:
+        atomic.replace_file(path, json.dumps(notes))
+
+
+@contextlib.contextmanager
+def _notes_file(name: str) -> Iterator[Path]:
+    """Yield the path of a note. On a full disk, the task's own error says more than a note's."""
+    task = read_task()
+    assert task is not None, "a trial has a task"
+    with contextlib.suppress(OSError):
+        yield (Path(os.environ.get(ROOT_ENV, MOUNT)) / task.output).with_name(name)
+
+
+def _peak(who: int) -> int:
+    return resource.getrusage(who).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
