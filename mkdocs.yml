@@ -98,6 +98,7 @@ nav:
     - Try a training first: how-to/site-check.md
     - Protect patient data: how-to/site-privacy.md
     - See what left a site: how-to/site-log.md
+    - Get the model at a site: how-to/site-results.md
     - Operate a site: how-to/site-operations.md
     - Train over slow networks: how-to/slow-networks.md
   - Cluster operations:

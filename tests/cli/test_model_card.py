@@ -1,13 +1,14 @@
 """The model card of an export says what is known about the model, and nothing else."""
 
 import json
+import re
 
 import numpy as np
 import pytest
 import yaml
 
 from fedoperator.cli import main
-from fedoperator.cli.commands.export import model_card
+from fedoperator.runtime import model_card
 from tests.support import reports
 
 MANIFEST = {
@@ -23,7 +24,8 @@ def rows_of(card):
 
 
 def render(training):
-    return rows_of(model_card.render_card(MANIFEST, training, (None, None), is_adapter=False))
+    origin = training and model_card.Origin.from_training(training, MANIFEST["round"])
+    return rows_of(model_card.render_card(MANIFEST, origin, (None, None), is_adapter=False))
 
 
 @pytest.mark.parametrize(("evaluated", "shown"), [(3, "0.25"), (2, None)])
@@ -75,6 +77,22 @@ def test_a_card_has_the_recipes_system_prompt_as_text():
         "trainer": {"image": "recipes"},
         "participants": [{"name": "a", "data": {"claimName": "a"}}],
     }
-    training = reports.a_training(spec=spec)
-    card = model_card.render_card(MANIFEST, training, (None, None), is_adapter=False)
+    origin = model_card.Origin.from_training(reports.a_training(spec=spec), 3)
+    card = model_card.render_card(MANIFEST, origin, (None, None), is_adapter=False)
     assert card.endswith("\n\n    Be brief.\n    # <b>Really\n")
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["<img src=x>", "[a](b)", "https://example.org", "a | b", "`<b>`", "x\n# y", "\x1b[2J", "_a_"],
+)
+def test_a_value_from_the_coordinator_stays_text(text):
+    manifest = {**MANIFEST, "base_model": text, "last_accepted": {text: [3, 1]}}
+    origin = model_card.Origin(name="digits", system_prompt=text)
+    card = model_card.render_card(manifest, origin, ("org/model", text), is_adapter=True)
+    rows = rows_of("\n".join(line for line in card.split("\n") if line.startswith("|")))
+    for key in ("Digest of the base model", "Participants", "Revision of the base model"):
+        assert re.fullmatch("`[^`|]+`", rows[key])
+    assert card.replace("\n", "").isprintable()
+    prompt = card.partition("every request:\n\n")[2]
+    assert all(line.startswith("    ") for line in prompt.splitlines())

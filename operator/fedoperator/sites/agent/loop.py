@@ -39,6 +39,7 @@ from fedoperator.sites.agent.consent.base import ConsentDecision, ConsentStore
 from fedoperator.sites.agent.offer_list import OfferedTask
 from fedoperator.sites.agent.outgoing_files import Output
 from fedoperator.sites.agent.pending_requests import PendingRequests
+from fedoperator.sites.agent.results.keeper import ResultKeeper
 from fedoperator.sites.agent.runner.base import Runner
 from fedoperator.sites.agent.status_lines import format_status, format_title
 from fedoperator.sites.agent.steps import UPLOADED, Action, TaskState, next_step
@@ -84,6 +85,7 @@ class Agent:
 
     Args:
         on_key_refused: Called if the gateway rejects the key; returns a message to print, if any.
+        is_local: Whether the agent runs without Kubernetes.
         cursor: Identifies the last list of offers, so that the gateway can wait for a change.
         tasks: That list. Until it arrives, the agent only stops tasks that have lost their consent.
         trainings: The gateway's notices by training uid; None if it sends none, as older ones do.
@@ -108,6 +110,8 @@ class Agent:
     requests: PendingRequests
     transfers: Transfers
     on_key_refused: Callable[[], str] = str
+    is_local: bool = False
+    results: ResultKeeper = field(init=False)
     cursor: str = ""
     tasks: dict[str, OfferedTask] | None = None
     trainings: Mapping[str, TrainingNotice] | None = None
@@ -125,6 +129,14 @@ class Agent:
     recorder: AuditRecorder = field(init=False)
 
     def __post_init__(self) -> None:
+        self.results = ResultKeeper(
+            folder=self.folder,
+            client=self.client,
+            requests=self.requests,
+            read_consents=self.consents.read_all,
+            log=self.terminal.log,
+            is_local=self.is_local,
+        )
         self.recorder = AuditRecorder(self.folder, self.consents, self.terminal.log)
 
     def run(self, signals: Signals) -> None:
@@ -152,6 +164,8 @@ class Agent:
                     task, workload = self.tasks.get(offer_id), started.get(offer_id)
                     changed |= self._advance_task(offer_id, task, workload, offer_id in newest)
             self.recorder.poll(self.tasks or ())
+            if self.tasks is not None:
+                self.results.poll(self.trainings or {})
         except errors.ClusterError as error:  # the next poll tries again
             self.terminal.set_status(_CLUSTER, f"waiting for the cluster's API server: {error}")
             return False
@@ -493,6 +507,7 @@ class Agent:
         name, spec = f"upload {offer.id}", consent.spec
         if not self.requests.can_start(name):
             return
+        self.results.record_task(offer, spec.give)
         if (problem := privacy_ledgers.check_upload(self.folder, offer, spec.give)) is not None:
             self.problems[offer.id] = problem
             return
@@ -544,6 +559,9 @@ class Agent:
             self.terminal.set_status(
                 _GATEWAY if name == _GATEWAY else _REPORTS, f"{error}; {_RETRYING}"
             )
+        elif isinstance(error, GatewayAway):
+            line = self.results.explain_absence(f"{error}; {_RETRYING}")
+            self.terminal.set_status(_GATEWAY, line)
         elif isinstance(error, GatewayUnavailable):  # the client delays the next request
             self.terminal.set_status(_GATEWAY, f"{error}; {_RETRYING}")
             if isinstance(error, KeyRefused) and (message := self.on_key_refused()):

@@ -116,6 +116,7 @@ def run(options: SiteOptions) -> int:
                 requests=PendingRequests(signals.wake),
                 transfers=Transfers(client, folder),
                 on_key_refused=rotation.handle_refusal,
+                is_local=True,
             )
             try:
                 agent.run(signals)

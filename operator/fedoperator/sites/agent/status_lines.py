@@ -46,7 +46,7 @@ def format_status(offer_id: str, state: TaskState, step: NextStep, command: str)
         return f"{title} could not download its files: {state.problem.message}"
     if state.transfer is not None and step.action in (Action.FETCH, Action.SEND):
         verb = "download" if step.action is Action.FETCH else "upload"
-        return f"{title} {_format_transfer(verb, state.transfer)}"
+        return f"{title} {format_transfer(verb, state.transfer)}"
     if workload is None or step.action is not Action.WAIT:
         return ""
     if workload.state is WorkloadState.READY:
@@ -58,7 +58,7 @@ def format_status(offer_id: str, state: TaskState, step: NextStep, command: str)
     return f"{title} {verb}: {reason_at_site(problem.reason)}: {problem.message}" if problem else ""
 
 
-def _format_transfer(verb: str, transfer: TransferStatus) -> str:
+def format_transfer(verb: str, transfer: TransferStatus) -> str:
     if transfer.problem is not None:
         return f"cannot {verb}: {transfer.problem.message}; retrying"
     rate = "" if transfer.rate is None else f" at {format_bytes(transfer.rate)}/s"

@@ -10,9 +10,10 @@ import yaml
 
 from fedoperator.api.training import Training
 from fedoperator.cli import parsing
-from fedoperator.cli.commands.export import model_card
 from fedoperator.common.errors import UsageError
+from fedoperator.runtime import model_card
 from fedoperator.runtime.run_directory import RunDir
+from fedoperator.sites import results
 from fedtrain.contract import MANIFEST_FILE
 
 DESCRIPTION = """\
@@ -32,7 +33,8 @@ def add_parser(commands: parsing.Commands) -> None:
         "folder",
         metavar="DIR",
         type=Path,
-        help="model directory (global/ROUND/N), or the --out directory of a local run",
+        help="model directory (global/ROUND/N), the --out directory of a local run or of a site's "
+        "agent, or one of a site's results",
     )
     export.add_argument("out", metavar="OUT", type=Path, help="output directory, created if needed")
     add_options(export)
@@ -61,13 +63,26 @@ def add_options(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
+    if (found := results.find_result(options.folder)) is not None:
+        return _export_result(found, options)
     folder = model_folder(options.folder)
     is_run = folder != options.folder
     return export(folder, options, RunDir(options.folder).read_training() if is_run else None)
 
 
+def _export_result(folder: Path, options: argparse.Namespace) -> int:
+    """Export a site's result without the site's own figures, so that it can be passed on."""
+    result = results.read_result(folder)
+    # A site may have no access to the Hub.
+    base = results.find_base(folder, result) if options.merge and options.base is None else None
+    return export(model_folder(folder), options, result.origin, base)
+
+
 def export(
-    folder: Path, options: argparse.Namespace, training: Training | None, base: Path | None = None
+    folder: Path,
+    options: argparse.Namespace,
+    training: Training | model_card.Origin | None,
+    base: Path | None = None,
 ) -> int:
     """Export the global model in `folder` with its model card, and return the exit code.
 
@@ -112,7 +127,10 @@ def model_folder(given: Path) -> Path:
 
 
 def last_model(given: Path) -> Path:
-    """The latest model's directory if `given` is a run directory, otherwise `given` itself."""
+    """The latest model's directory if `given` is a run directory, the received model if it is a
+    site's result or folder, and otherwise `given` itself."""
+    if (result := results.find_result(given)) is not None:
+        return result / results.RECEIVED
     status = given / "status.yaml"
     try:
         if not status.exists():

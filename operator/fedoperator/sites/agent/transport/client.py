@@ -17,6 +17,7 @@ from typing import Any, Self, TypeVar
 
 import urllib3
 
+from fedoperator.resources import site_notices
 from fedoperator.rounds.observed import Problem
 from fedoperator.sites import chunks, keys
 from fedoperator.sites.agent.transport import chunk_sizing, connection, connection_errors
@@ -63,6 +64,7 @@ class GatewayClient:
             "Authorization": keys.authorization_header(site, key),
             "Fedtrain-Agent": contract.VERSION,
             keys.AGENT_HEADER: _AGENT_ID,
+            site_notices.FEATURES_HEADER: site_notices.RESULTS_FEATURE,
             "User-Agent": f"fedtrain/{contract.VERSION}",
         }
         self.pacer = Pacer(limit=MAX_POLL_DELAY)

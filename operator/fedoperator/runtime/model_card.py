@@ -1,0 +1,163 @@
+"""Writes the model card of an export: a README.md in the format of the Hugging Face Hub.
+
+At a site, the manifest and most of the origin come from the coordinator, so no value may become
+Markdown, HTML or a link.
+"""
+
+import json
+import os
+import re
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import Any, Self
+
+import yaml
+from pydantic import Field
+
+from fedoperator.api.base import StatusModel
+from fedoperator.api.training import Training
+from fedoperator.common import escape
+from fedtrain.contract import MANIFEST_FILE
+
+FILE = "README.md"
+ADAPTER_CONFIG = "adapter_config.json"
+_HUB_NAME = re.compile(r"\w[\w.-]*(/\w[\w.-]*)?")
+_CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f-\x9f\ud800-\udfff]")
+_PLAIN = re.compile(r"[A-Za-z0-9 ,.:+/'_-]*")
+_MARKUP = re.compile(r"://|www\.|(?<![A-Za-z0-9])_|_(?![A-Za-z0-9])", re.IGNORECASE)
+
+
+class Origin(StatusModel):
+    """What a card says about a model's training, beyond the manifest.
+
+    Attributes:
+        privacy: The result of `describe_budget`, or None if the budget is unknown.
+        metrics: The metrics of this very model.
+        hub, commit: The base model that the training fetched.
+    """
+
+    name: str
+    privacy: str | None = None
+    metrics: dict[str, float] = Field(default_factory=dict)
+    hub: str | None = None
+    commit: str | None = None
+    system_prompt: str | None = None
+
+    @classmethod
+    def from_training(cls, training: Training, round_number: int) -> Self:
+        """The origin of the training's global model of a round."""
+        spec, status = training.spec, training.status
+        return cls(
+            name=training.name,
+            privacy=describe_budget(spec.budget.to_dict() if spec.budget else None),
+            metrics=status.metrics if status.evaluated_round == round_number else {},
+            hub=status.base.hub if status.base else None,
+            commit=status.base.commit if status.base else None,
+            system_prompt=spec.recipe.system_prompt if spec.recipe else None,
+        )
+
+
+def describe_budget(budget: Mapping[str, Any] | None) -> str:
+    if budget is None:
+        return "none"
+    epsilon, delta = float(budget["epsilon"]), float(budget["delta"])
+    return f"at most epsilon {epsilon:g} for each patient, with delta {delta:g}"
+
+
+def write_card(folder: Path, out: Path, source: Training | Origin | None, base: str | None) -> None:
+    """Describe the global model in `folder`, unless `out` has a README.md already.
+
+    Args:
+        folder: The folder of the global model.
+        out: The folder of its export.
+        source: What is known about the training, which adds metrics and the privacy budget.
+        base: The value of `--base`.
+    """
+    if (out / FILE).exists():
+        return
+    manifest = json.loads((folder / MANIFEST_FILE).read_text(encoding="utf-8"))
+    if isinstance(source, Training):
+        source = Origin.from_training(source, manifest["round"])
+    is_adapter = (out / "adapter_model.safetensors").exists()
+    card = render_card(manifest, source, _find_base(folder, source, base), is_adapter=is_adapter)
+    (out / FILE).write_text(card, encoding="utf-8")
+
+
+def render_card(
+    manifest: Mapping[str, Any],
+    origin: Origin | None,
+    base: tuple[str | None, str | None],
+    *,
+    is_adapter: bool,
+) -> str:
+    """The card's text. `base` is the base model's name on the Hub and its revision, if known."""
+    name, revision = base
+    header = {
+        "base_model": name,
+        "library_name": "peft" if is_adapter else None,
+        "tags": ["fedtrain", "federated-learning"],
+    }
+    rows = {
+        "Base model": name,
+        "Revision of the base model": revision,
+        "Digest of the base model": manifest.get("base_model"),
+        "Rounds": manifest["round"],
+        "Participants": ", ".join(sorted(manifest.get("last_accepted", {}))) or None,
+        "Differential privacy": _describe_spent(manifest) if origin is None else origin.privacy,
+        "Digest of the global model": manifest["digest"],
+    }
+    if origin is not None:
+        rows |= {f"Metric {k}": f"{v:.4g}" for k, v in sorted(origin.metrics.items())}
+    lines = [
+        "---",
+        yaml.safe_dump({key: value for key, value in header.items() if value}) + "---\n",
+        f"# {'Federated model' if origin is None else quote(origin.name)}\n",
+        "This model was trained with fedtrain, by federated learning.\n",
+        "| | |\n|---|---|",
+        *(format_row((key, value)) for key, value in rows.items() if value is not None),
+    ]
+    if origin is not None and origin.system_prompt:
+        # In an indented block, Markdown and HTML in the prompt stay text.
+        prompt = [_CONTROL.sub("\ufffd", line) for line in origin.system_prompt.splitlines()]
+        lines += [
+            "\nIt was trained with this system prompt, so send it with every request:\n",
+            *(f"    {line}" for line in prompt),
+        ]
+    return "\n".join(lines) + "\n"
+
+
+def format_row(cells: Iterable[object]) -> str:
+    """A row of a Markdown table."""
+    return f"| {' | '.join(quote(str(cell)) for cell in cells)} |"
+
+
+def quote(text: str) -> str:
+    """Markdown that shows `text` literally, within one line or table cell."""
+    if _PLAIN.fullmatch(text) and not _MARKUP.search(text):
+        return text
+    return "`" + escape.line(text).replace("`", r"\x60").replace("|", r"\x7c") + "`"
+
+
+def _describe_spent(manifest: Mapping[str, Any]) -> str | None:
+    spent = [one["epsilon"] for one in manifest["accepted"] if one.get("epsilon") is not None]
+    # A manifest does not say what participants who missed its round have spent.
+    return f"epsilon {max(spent)} among the last round's participants" if spent else None
+
+
+def _find_base(
+    folder: Path, origin: Origin | None, given: str | None
+) -> tuple[str | None, str | None]:
+    """The base model's name and revision on the Hub. A folder means nothing to a card's reader."""
+    candidates: list[tuple[Any, Any]] = [] if given is None else [given.partition("@")[::2]]
+    path = folder / ADAPTER_CONFIG
+    try:
+        config = json.loads(path.read_text(encoding="utf-8")) if path.exists() else {}
+        candidates.append((config.get("base_model_name_or_path"), config.get("revision")))
+    except (ValueError, AttributeError):
+        pass  # A script may publish any text under this name, and then it names no base model.
+    if origin is not None:
+        candidates.append((origin.hub, origin.commit))
+    for name, revision in candidates:
+        if isinstance(name, str) and _HUB_NAME.fullmatch(name) and not os.path.isdir(name):
+            return name, revision or None
+    return None, None

@@ -1,0 +1,1 @@
+"""Tells the data owner how a training has ended, and stores its final model."""

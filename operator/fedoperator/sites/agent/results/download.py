@@ -1,0 +1,239 @@
+"""Downloads a training's final model, and publishes it in `results/` with a single rename.
+
+The work happens in `results/.tmp-<uid>/`, where any later attempt continues it.
+"""
+
+import contextlib
+import errno
+import itertools
+import json
+import os
+import secrets
+import shutil
+import time
+from collections.abc import Container
+from dataclasses import dataclass
+from pathlib import Path
+
+from fedoperator.common import files
+from fedoperator.common.errors import UsageError
+from fedoperator.common.formatting import format_bytes
+from fedoperator.common.yaml_text import dump_yaml
+from fedoperator.resources.site_notices import TrainingResult
+from fedoperator.runtime import model_card
+from fedoperator.runtime.run_directory import RunDir
+from fedoperator.sites import results
+from fedoperator.sites.agent import nofollow, storage
+from fedoperator.sites.agent.results import figures
+from fedoperator.sites.agent.results.history import Entry
+from fedoperator.sites.agent.transport import download, programs
+from fedoperator.sites.agent.transport.client import GatewayClient
+from fedoperator.sites.chunks import is_model_file
+from fedtrain import contract
+
+_EXPORT_PREFIX = "export-"
+_MANIFEST_LIMIT = 2**25
+
+
+class ResultInvalid(ValueError):
+    """The gateway has sent something that is not the announced model, or cannot be exported."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ResultDownload:
+    """The download of one training's final model.
+
+    Args:
+        is_local: Whether users open the result where the agent runs, so that an adapter can name
+            the site's copy of its base model.
+    """
+
+    folder: RunDir
+    uid: str
+    entry: Entry
+    notice: TrainingResult
+    is_local: bool
+
+    @property
+    def size(self) -> int:
+        return sum(self.notice.files.values())
+
+    @property
+    def _staging(self) -> Path:
+        return self.folder.root / results.FOLDER / f"{contract.TEMPORARY_PREFIX}{self.uid}"
+
+    @property
+    def _received(self) -> Path:
+        """Named after the digest, so that the rest of another model is never taken for it."""
+        return self._staging / self.notice.digest.partition(":")[2][:64]
+
+    @property
+    def _arriving(self) -> Path:
+        return self._received.with_name(contract.TEMPORARY_PREFIX + self._received.name)
+
+    def run(self, client: GatewayClient) -> Path:
+        """Store the result, unless it is there already, and return its folder.
+
+        Raises ResultInvalid, ModelDamaged, OSError, GatewayRejected and RequestCancelled.
+        """
+        target = self._choose_target()
+        if not os.path.lexists(target):
+            self._recover()
+            self._check_room()
+            self._reuse_local_copy()
+            route, notice = ("trainings", self.uid, "result"), self.notice
+            download.fetch_model_at(
+                client, route, notice.files, self._received, notice.digest, GatewayClient.retry
+            )
+            self._check_manifest()
+            self._publish(self._export(client), target)
+        shutil.rmtree(self._staging, ignore_errors=True)
+        return target
+
+    def _check_room(self) -> None:
+        """Raise OSError unless the rest of the model and its export fit on the disk."""
+        arrived = sum(
+            path.lstat().st_size for path in self._staging.glob("*/*") if is_model_file(path.name)
+        )
+        needed, free = 2 * self.size - arrived, shutil.disk_usage(self._staging).free
+        if needed > free:
+            sizes = f"it needs {format_bytes(needed)}, and {format_bytes(free)} are free"
+            raise OSError(errno.ENOSPC, sizes)
+
+    def _choose_target(self) -> Path:
+        """The folder that has this result already, or else the first name that is not taken."""
+        name = contract.training_folder(self.entry.name, self.uid)
+        for number in itertools.count(1):
+            path = self._staging.with_name(name if number == 1 else f"{name}-{number}")
+            if not os.path.lexists(path):
+                break
+            with contextlib.suppress(UsageError):  # the owner has put something else there
+                found = results.read_result(path)
+                if (found.uid, found.digest) == (self.uid, self.notice.digest):
+                    break
+        return path
+
+    def _recover(self) -> None:
+        """Keep what earlier attempts have downloaded of this model, and delete all the rest."""
+        self._staging.mkdir(parents=True, exist_ok=True)
+        for moved in self._staging.glob(
+            f"{_EXPORT_PREFIX}{self._received.name}-*/{results.RECEIVED}"
+        ):
+            moved.rename(self._received)
+        for path in set(self._staging.iterdir()) - {self._received, self._arriving}:
+            shutil.rmtree(path, ignore_errors=True)
+        for path in self._arriving.glob("*"):
+            if path.name not in self.notice.files:
+                path.unlink()
+
+    def _reuse_local_copy(self) -> None:
+        """Start from the tensors that the site has, because it evaluated this model.
+
+        A script may have changed them, but the download checks their digest. That does not cover
+        the text files, so those always come from the gateway.
+        """
+        exchange, wanted = self.folder.exchange, self.notice.digest
+        training = exchange / contract.training_folder(self.entry.name, self.uid)
+        models = storage.list_models(self.folder, training)
+        copy = next((m for m in models if storage.read_digest(self.folder, m) == wanted), None)
+        if copy is None or self._received.exists():
+            return
+        self._arriving.mkdir(exist_ok=True)
+        for name, size in self.notice.files.items():
+            path = self._arriving / name
+            is_complete = path.exists() and path.stat().st_size == size
+            if is_complete or not name.endswith(".safetensors"):
+                continue
+            with (
+                contextlib.suppress(OSError),  # the download fetches whatever is missing
+                nofollow.open_file(exchange, copy / name) as source,
+            ):
+                if os.fstat(source.fileno()).st_size == size:
+                    with path.open("wb") as target:
+                        shutil.copyfileobj(source, target)
+
+    def _check_manifest(self) -> None:
+        text = nofollow.read_text(
+            self._staging, self._received / contract.MANIFEST_FILE, _MANIFEST_LIMIT
+        )
+        manifest = json.loads(text)
+        if (manifest["training"], manifest["round"]) != (self.uid, self.notice.round):
+            shutil.rmtree(self._received)
+            raise ResultInvalid("its manifest names another training or round")
+
+    def _export(self, client: GatewayClient) -> Path:
+        """Convert the model, and describe it. The folder is new for each attempt, because the
+        process of a killed agent may still be writing to the last one."""
+        prefix = f"{_EXPORT_PREFIX}{self._received.name}-"
+        out = self._staging / f"{prefix}{secrets.token_hex(4)}"
+        base = self._find_local_base()
+        arguments = [str(self._received), str(out), *([] if base is None else [f"--base={base}"])]
+        with programs.preload_module(client, "fedtrain.export") as export:
+            code, last = export(arguments)
+        if code != os.EX_OK:
+            self._discard_if_damaged(client)
+            raise ResultInvalid(last or f"its conversion ended with exit code {code}")
+        result = self._describe()
+        model_card.write_card(self._received, out, result.origin, None)
+        with (out / model_card.FILE).open("a", encoding="utf-8") as card:
+            card.write(figures.render_section(self.entry, result.figures))
+            if base is not None:
+                card.write(
+                    "\nThe adapter loads its base model from the site's copy in "
+                    f"{model_card.quote(str(base))}. To use it on another machine, run "
+                    "`fedtrain export` on this folder.\n"
+                )
+        (out / results.RESULT_FILE).write_text(dump_yaml(result.to_dict()), encoding="utf-8")
+        return out
+
+    def _discard_if_damaged(self, client: GatewayClient) -> None:
+        """Let the next attempt download the model again if the disk has changed it since."""
+        with programs.preload_module(client, "fedtrain.verify") as verify:
+            if verify([str(self._received)])[0] == 1:
+                shutil.rmtree(self._received)
+
+    def _find_local_base(self) -> Path | None:
+        is_adapter = model_card.ADAPTER_CONFIG in self.notice.files
+        if not (self.is_local and is_adapter and self.entry.base):
+            return None
+        path = self.folder.root / self.entry.base
+        return path if path.is_dir() else None
+
+    def _describe(self) -> results.StoredResult:
+        entry, notice = self.entry, self.notice
+        origin = model_card.Origin(
+            name=entry.name,
+            privacy=entry.privacy,
+            hub=notice.card.base_hub,
+            commit=notice.card.base_commit,
+            system_prompt=notice.card.system_prompt,
+        )
+        return results.StoredResult(
+            uid=self.uid,
+            round=notice.round,
+            digest=notice.digest,
+            origin=origin,
+            base=entry.base,
+            figures=figures.select(entry, notice.digest),
+        )
+
+    def _publish(self, out: Path, target: Path) -> None:
+        self._received.rename(out / results.RECEIVED)
+        for path in (*out.rglob("*"), out):
+            if path.is_dir():
+                files.sync_directory(path)
+            else:
+                files.sync(path)
+        out.rename(target)
+        files.sync_directory(target.parent)
+
+
+def remove_abandoned(folder: RunDir, announced: Container[str]) -> None:
+    """Delete the unfinished downloads of results that have not moved for a day, and whose uids are
+    no longer `announced`."""
+    for path in (folder.root / results.FOLDER).glob(f"{contract.TEMPORARY_PREFIX}*"):
+        if path.name.removeprefix(contract.TEMPORARY_PREFIX) not in announced:
+            with contextlib.suppress(OSError):  # the download has just ended
+                written = max(one.lstat().st_mtime for one in (path, *path.rglob("*")))
+                if time.time() - written > storage.UNUSED_RETENTION:
+                    shutil.rmtree(path)

@@ -1,0 +1,83 @@
+"""What a site remembers about each training, in `trainings/<uid>.json` of the agent's folder."""
+
+import contextlib
+from collections.abc import Container
+from pathlib import Path
+
+from pydantic import Field
+
+from fedoperator.api.base import StatusModel
+from fedoperator.common.files import write_atomic
+
+FOLDER = "trainings"
+
+
+class Measurements(StatusModel):
+    """The metrics that one participant has measured.
+
+    Attributes:
+        evaluated: The metrics of the last few global models, by the digest of their tensors.
+        unread: Where an evaluation has left metrics that the agent could not read.
+    """
+
+    initial: dict[str, float] = Field(default_factory=dict)
+    alone: dict[str, float] = Field(default_factory=dict)
+    evaluated: dict[str, dict[str, float]] = Field(default_factory=dict)
+    unread: str | None = None
+
+
+class Entry(StatusModel):
+    """One training, as the site has seen it.
+
+    Attributes:
+        phase, round: The end or suspension that the agent has announced; "" while it runs.
+        participants: Those of the site's participants that have finished a task.
+        privacy: As in the model card's `Origin`, according to the site's own tasks.
+        base: As in `StoredResult`.
+        stored: The digest of the final model, once it is in `results/` and in the audit log.
+    """
+
+    name: str
+    phase: str = ""
+    round: int = 0
+    participants: dict[str, Measurements] = Field(default_factory=dict)
+    privacy: str | None = None
+    base: str | None = None
+    stored: str | None = None
+
+
+class History:
+    """The `entries` by uid. Changes take effect at once, and `flush` writes them to disk."""
+
+    def __init__(self, root: Path) -> None:
+        self._folder = root / FOLDER
+        self._changed: set[str] = set()
+        self.entries: dict[str, Entry] = {}
+        self.unreadable: list[Path] = []
+        for path in sorted(self._folder.glob("*.json")):
+            try:
+                self.entries[path.stem] = Entry.model_validate_json(path.read_bytes())
+            except (OSError, ValueError):
+                self.unreadable.append(path)
+
+    def put(self, uid: str, entry: Entry) -> None:
+        if self.entries.get(uid) != entry:
+            self.entries[uid] = entry
+            self._changed.add(uid)
+
+    def flush(self) -> None:
+        """Write the entries that have changed. Raises OSError, and can then be called again."""
+        for uid in sorted(self._changed):
+            self._folder.mkdir(exist_ok=True)
+            text = self.entries[uid].model_dump_json(by_alias=True)
+            write_atomic(self._folder / f"{uid}.json", text, durable=True)
+            self._changed.remove(uid)
+
+    def prune(self, listed: Container[str]) -> None:
+        """Forget the trainings that are not `listed`, unless the site took part in them."""
+        for uid, entry in list(self.entries.items()):
+            if uid not in listed and not entry.participants:
+                del self.entries[uid]
+                self._changed.discard(uid)
+                with contextlib.suppress(OSError):  # the agent's next start tries again
+                    (self._folder / f"{uid}.json").unlink()

@@ -1,0 +1,28 @@
+"""The lines that the agent prints about the end of a training."""
+
+from fedoperator.common.formatting import pluralize
+from fedoperator.resources import site_notices
+from fedoperator.resources.site_notices import TrainingNotice
+
+OFFLINE = "the coordinator is offline and no training is under way; waiting for the next one"
+
+_WITHHELD = {
+    site_notices.NOT_SHARED: "the coordinator does not share the final model (spec.shareResult)",
+    site_notices.NO_CONTRIBUTION: "this site gets no model, because it contributed no update",
+    site_notices.MODEL_MISSING: "the gateway cannot find the final model; ask the coordinator",
+}
+
+
+def format_phase(notice: TrainingNotice) -> str:
+    """Announce a phase in which nothing of the training runs."""
+    name, number = notice.name, notice.round
+    if notice.phase == "Suspended":
+        return f"{name} is suspended by the coordinator in round {number}"
+    if notice.phase == "Failed":
+        return f"{name} has failed in round {number}: {notice.reason or 'ask the coordinator why'}"
+    # A training that runs out of privacy budget gives up its last round, so only a model tells how
+    # many were completed.
+    if notice.result is not None:
+        return f"{name} has succeeded after {pluralize(notice.result.round, 'round')}"
+    why = _WITHHELD.get(notice.withheld, "the coordinator offers no final model")
+    return f"{name} has succeeded; {why}"

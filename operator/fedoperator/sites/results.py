@@ -1,0 +1,88 @@
+"""The final models that a site keeps, in `results/` of the agent's folder.
+
+`results/<training>-<uid8>/` is an export with a model card. It also holds `result.yaml`, and in
+`received/` the global model as it arrived, from which other exports can be made. A result appears
+with a single rename, and only the data owner deletes it.
+"""
+
+import os
+from pathlib import Path
+
+import yaml
+from pydantic import Field
+
+from fedoperator.api.base import StatusModel
+from fedoperator.common.errors import UsageError
+from fedoperator.common.files import open_regular
+from fedoperator.runtime.model_card import Origin
+
+FOLDER = "results"
+RECEIVED = "received"
+RESULT_FILE = "result.yaml"
+"""No file of a model can have this ending, so the coordinator cannot supply this one."""
+
+
+class Figures(StatusModel):
+    """The metrics of three models on one participant's data, as the site measured them."""
+
+    initial: dict[str, float] = Field(default_factory=dict)
+    alone: dict[str, float] = Field(default_factory=dict)
+    together: dict[str, float] = Field(default_factory=dict)
+
+
+class StoredResult(StatusModel):
+    """The content of `result.yaml`.
+
+    Attributes:
+        base: The site's copy of the base model, as an absolute path or relative to the agent's
+            folder, or None if it has no such folder.
+        figures: The site's own figures, by participant.
+    """
+
+    uid: str
+    round: int
+    digest: str
+    origin: Origin
+    base: str | None = None
+    figures: dict[str, Figures] = Field(default_factory=dict)
+
+
+def list_results(root: Path) -> list[Path]:
+    """The folders of the complete results in the agent's folder `root`."""
+    return sorted(path.parent for path in (root / FOLDER).glob(f"[!.]*/{RESULT_FILE}"))
+
+
+def read_result(folder: Path) -> StoredResult:
+    """Read a result's description. Raises UsageError."""
+    try:
+        with open_regular(folder / RESULT_FILE) as file:
+            return StoredResult.model_validate(yaml.safe_load(file))
+    except (OSError, ValueError, yaml.YAMLError) as error:
+        why = getattr(error, "strerror", None) or "it is damaged"
+        remedy = f"use the model in {folder / RECEIVED} instead"
+        raise UsageError(f"cannot read {folder / RESULT_FILE}: {why}; {remedy}") from error
+
+
+def find_result(given: Path) -> Path | None:
+    """`given` if it is a result, the only result if it is an agent's folder, and otherwise None.
+    Raises UsageError if an agent's folder has no result, or several."""
+    if os.path.isfile(given / RESULT_FILE) and not os.path.exists(given / "manifest.json"):
+        return given
+    is_site = any(os.path.isdir(given / name) for name in ("sent", "consents"))
+    if not is_site or os.path.exists(given / "status.yaml"):
+        return None
+    found = list_results(given)
+    if not found:
+        when = "the agent stores it when a training in which the site took part has succeeded"
+        raise UsageError(f"{given} has no final model yet; {when}")
+    if len(found) > 1:
+        raise UsageError(f"{given} has several results; pass one of {', '.join(map(str, found))}")
+    return found[0]
+
+
+def find_base(folder: Path, result: StoredResult) -> Path | None:
+    """The site's copy of the base model of the result in `folder`, if it is still there."""
+    if result.base is None:
+        return None
+    path = folder.resolve().parent.parent / result.base
+    return path if os.path.isdir(path) else None

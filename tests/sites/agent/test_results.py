@@ -1,0 +1,336 @@
+"""An agent announces the end of a training once, and stores the final model for its owner."""
+
+import itertools
+import json
+import os
+import shutil
+import signal
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+from safetensors.numpy import load_file
+
+from benchmarks.harness.coordinator import Coordinator, receipt_of, until
+from fedoperator.api.consent import ConsentSpec, SiteSettings
+from fedoperator.api.training import Scratch
+from fedoperator.cli import main
+from fedoperator.resources import site_notices
+from fedoperator.resources.site_notices import ResultReport
+from fedoperator.resources.site_protocol import Offer
+from fedoperator.runtime.run_directory import RunDir
+from fedoperator.sites import consent_check, results
+from fedoperator.sites.agent import storage
+from fedoperator.sites.agent.pending_requests import PendingRequests
+from fedoperator.sites.agent.results import download, figures, keeper, lines
+from fedoperator.sites.agent.results.history import Entry
+from fedoperator.sites.agent.transport.client import GatewayClient
+from fedoperator.sites.audit import log as audit_log
+from fedtrain.contract import ModelRef, Role
+from tests.support.nightly import nightly
+from tests.support.sites.agent import Agent, agent, over
+
+__all__ = ["agent"]  # fixtures
+
+pytestmark = pytest.mark.processes
+
+BUDGET = {"epsilon": 8, "delta": 1e-5, "rounds": 2}
+SIZES = itertools.count(1000)
+"""Each test has a model with another digest, because the gateway remembers earlier reports."""
+
+
+class Site:
+    """The keeper of the site north in this process, with a real gateway."""
+
+    def __init__(self, agent: Agent) -> None:
+        self.coordinator: Coordinator = agent.coordinator
+        self.folder = RunDir(agent.out)
+        self.folder.exchange.mkdir()
+        storage.prepare(self.folder)
+        self.client = GatewayClient(self.coordinator.url, "north", self.coordinator.keys["north"])
+        self.model = self.coordinator.model(
+            2, next(SIZES), strategy="FedAvg", contributors=["north"]
+        )
+        self.offer = self.coordinator.offer("north", self.model, role=Role.EVALUATE, number=2)
+        self.coordinator.withdraw(self.offer)
+        self.spec = ConsentSpec(allow=consent_check.build_request(self.offer))
+        self.said: list[str] = []
+        self.notices: Any = None
+        self.restart()
+
+    def restart(self) -> None:
+        self.requests = PendingRequests(lambda: None)
+        self.keeper = keeper.ResultKeeper(
+            folder=self.folder,
+            client=self.client,
+            requests=self.requests,
+            read_consents=lambda: {"digits.north": consent_check.Consent(name="", spec=self.spec)},
+            log=self.said.append,
+            is_local=True,
+        )
+
+    def write_receipt(self, offer: Offer, **metrics: float) -> None:
+        output = storage.output_folder(self.folder, offer)
+        output.mkdir(parents=True, exist_ok=True)
+        receipt = {**json.loads(receipt_of(offer, 0)), "metrics": metrics}
+        (output / "receipt.json").write_text(json.dumps(receipt))
+
+    def take_part(self) -> None:
+        self.write_receipt(self.offer, loss=0.25)
+        self.keeper.record_task(self.offer, self.spec.give)
+
+    def hear(self, phase: str) -> None:
+        """Let the coordinator enter a phase, and wait until the gateway lists it."""
+        self.coordinator.announce("north", phase=phase, model=self.model)
+
+        def is_listed() -> bool:
+            self.notices, _ = site_notices.parse_notices(self.client.request("GET", "offers"))
+            notice = (self.notices or {}).get(self.coordinator.uid)
+            return notice is not None and notice.phase == phase
+
+        until(is_listed)
+        self.poll()
+
+    def poll(self) -> None:
+        self.requests.run_callbacks()
+        self.keeper.poll(self.notices)
+
+    def reports(self, reason: str = "") -> None:
+        """Poll until the gateway has the site's report with this reason."""
+
+        def has_reported() -> bool:
+            self.poll()
+            found = self.coordinator.confirmation("north").result
+            return found == ResultReport(digest=self.model.digest, reason=reason)
+
+        until(has_reported, 60)
+
+    @property
+    def result(self) -> Path:
+        (found,) = results.list_results(self.folder.root)
+        return found
+
+    @property
+    def original(self) -> Path:
+        return self.coordinator.root / self.model.path
+
+    def assert_complete(self) -> None:
+        stored, sent = (load_file(at / "model.safetensors") for at in (self.result, self.original))
+        np.testing.assert_array_equal(stored["w"], sent["w"])
+        assert os.listdir(self.result.parent) == [self.result.name]
+        entries = [e for e in audit_log.read_entries(self.folder.root) if "folder" in e]
+        assert [(e["event"], e["digest"]) for e in entries] == [
+            ("model received", self.model.digest)
+        ]
+
+
+@pytest.fixture
+def site(agent: Agent, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
+    monkeypatch.setattr(keeper, "RETRY_DELAY", 0.05)
+    made = Site(agent)
+    yield made
+    made.client.stop()
+    print("\n".join(made.said))
+
+
+def damage(path: Path) -> None:
+    data = path.read_bytes()
+    path.write_bytes(data[:-1] + bytes([data[-1] ^ 1]))
+
+
+def test_the_model_is_stored_confirmed_and_announced_once(site: Site, tmp_path: Path) -> None:
+    site.take_part()
+    site.hear("Succeeded")
+    site.reports()
+    site.assert_complete()
+    assert "| loss | north | - | - | 0.25 |" in (site.result / "README.md").read_text()
+    assert site.said[0] == "digits has succeeded after 2 rounds"
+    assert site.keeper.explain_absence("fault") == lines.OFFLINE
+
+    assert main.main(["export", str(site.folder.root), str(tmp_path / "shared")]) == 0
+    card = (tmp_path / "shared" / "README.md").read_text()
+    assert "# digits" in card
+    assert "0.25" not in card
+
+    shutil.move(site.result, tmp_path / "moved")
+    said = list(site.said)
+    site.restart()
+    site.poll()
+    assert site.said == said
+
+
+@nightly
+def test_only_a_training_that_runs_makes_an_absent_gateway_a_fault(site: Site) -> None:
+    assert site.keeper.explain_absence("fault") == "fault"
+    seen = []
+    for phase in ("Training", "Suspended", "Training", "Failed"):
+        site.hear(phase)
+        site.poll()
+        seen.append(site.keeper.explain_absence("fault"))
+    assert seen == ["fault", lines.OFFLINE] * 2
+    assert [line.split()[2] for line in site.said] == ["suspended", "resumed", "failed"]
+
+
+@nightly
+def test_no_model_is_fetched_without_taking_part_or_after_a_refusal(site: Site) -> None:
+    site.hear("Succeeded")
+    site.reports("NoContribution")
+    allowed, site.spec = site.spec, ConsentSpec(refuse=site.coordinator.uid)
+    site.take_part()
+    site.reports("ConsentWithdrawn")
+    assert not (site.folder.root / "results").exists()
+    site.spec = allowed
+    site.reports()
+    site.assert_complete()
+
+
+@nightly
+@pytest.mark.parametrize("is_intact", [True, False])
+def test_a_copy_at_the_site_is_used_if_it_has_the_digest(site: Site, is_intact: bool) -> None:
+    copy = storage.model_folder(site.folder, site.offer)
+    shutil.copytree(site.original, copy)
+    (copy / "config.json").write_text("changed by a script")
+    # Only one of the two copies can pass the check.
+    damaged = (site.original if is_intact else copy) / "model.safetensors"
+    damage(damaged)
+    site.take_part()
+    site.hear("Succeeded")
+    site.reports()
+    damage(damaged)
+    site.assert_complete()
+    assert "digits" in (site.result / "config.json").read_text()
+
+
+@nightly
+def test_a_damaged_model_is_not_stored_until_the_coordinator_repairs_it(site: Site) -> None:
+    damage(site.original / "model.safetensors")
+    site.take_part()
+    site.hear("Succeeded")
+    site.reports("ResultDownloadFailed")
+    assert results.list_results(site.folder.root) == []
+    assert "run the same command again" in site.keeper.explain_absence("fault")
+    damage(site.original / "model.safetensors")
+    site.reports()
+    site.assert_complete()
+
+
+@nightly
+def test_a_full_disk_is_reported_at_both_ends(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    usage = shutil.disk_usage(site.folder.root)
+    with monkeypatch.context() as patch:
+        patch.setattr(shutil, "disk_usage", lambda _: usage._replace(free=6000))
+        site.take_part()
+        site.hear("Succeeded")
+        site.reports("SiteDiskFailed")
+    assert sum("make room" in line for line in site.said) == 1
+    site.reports()
+    site.assert_complete()
+
+
+@nightly
+@pytest.mark.parametrize("step", ["_export", "_publish", "rename", "append"])
+def test_an_attempt_that_ends_at_any_step_is_continued(
+    site: Site, monkeypatch: pytest.MonkeyPatch, step: str
+) -> None:
+    def fail(*_: object) -> None:
+        raise OSError("interrupted")
+
+    owner, name = {"rename": (download.files, "sync"), "append": (audit_log, "append")}.get(
+        step, (download.ResultDownload, step)
+    )
+    site.take_part()
+    with monkeypatch.context() as patch:
+        patch.setattr(owner, name, fail)
+        patch.setattr(keeper, "RETRY_DELAY", 1000.0)
+        site.hear("Succeeded")
+        site.reports("SiteDiskFailed")
+    assert bool(results.list_results(site.folder.root)) == (step == "append")
+    damage(site.original / "model.safetensors")  # a second download would fail
+    site.restart()
+    site.reports()
+    damage(site.original / "model.safetensors")
+    site.assert_complete()
+
+
+def test_figures_belong_to_the_models_that_were_measured(site: Site) -> None:
+    def measure(entry: Entry, role: Role, number: int, digest: str, **metrics: float) -> Entry:
+        model = ModelRef(path=f"global/{number}/1", digest=digest)
+        offer = replace(site.offer, task=replace(site.offer.task, role=role, round=number))
+        offer = replace(offer, task=replace(offer.task, model=model))
+        site.write_receipt(offer, **metrics)
+        return figures.add_task(entry, site.folder, offer, SiteSettings())
+
+    entry = measure(Entry(name="digits"), Role.EVALUATE, 0, "first", loss=3, bad=float("nan"))
+    entry = measure(entry, Role.EVALUATE, 2, "final+state", loss=1)
+    entry = measure(entry, Role.EVALUATE, 1, "late", loss=2)
+    entry = measure(entry, Role.ALONE, 2, "first", **{"loss": 1.5, "<b>\x1b": 0})
+    section = figures.render_section(entry, figures.select(entry, "final"))
+    assert "| loss | north | 3 | 1.5 | 1 |" in section
+    assert r"| `<b>\x1b` | north | - | 0 | - |" in section
+    assert "bad" not in section
+    section = figures.render_section(entry, figures.select(entry, "never evaluated"))
+    assert "| loss | north | 3 | 1.5 | - |" in section
+
+
+def test_with_a_budget_the_figures_come_from_the_scratch(site: Site) -> None:
+    offer = replace(site.offer, task=replace(site.offer.task, budget=BUDGET))
+    file = site.folder.scratch("north") / site.coordinator.root.name / "north" / "evaluations.jsonl"
+    file.parent.mkdir(parents=True)
+    written = [{"round": n, "attempt": 1, "metrics": {"loss": n / 4}} for n in (1, 2, 3)]
+    file.write_text("".join(json.dumps(line) + "\n" for line in written) + '{"rou')
+
+    def render(given: SiteSettings) -> str:
+        entry = figures.add_task(Entry(name="digits"), site.folder, offer, given)
+        assert "epsilon 8 " in entry.privacy
+        return figures.render_section(entry, figures.select(entry, site.model.digest))
+
+    assert "| - | - | 0.5 |" in render(SiteSettings())
+    assert "on the claim ward" in render(SiteSettings(scratch=Scratch(claim_name="ward")))
+    file.rename(file.with_name("elsewhere"))
+    file.symlink_to("elsewhere")
+    assert "could not read" in render(SiteSettings())
+
+
+def test_the_clean_up_deletes_only_abandoned_downloads(tmp_path: Path) -> None:
+    for name in (".tmp-old", ".tmp-announced", "digits-1a2b3c4d", ".tmp-recent"):
+        (tmp_path / "results" / name).mkdir(parents=True)
+        if name != ".tmp-recent":
+            os.utime(tmp_path / "results" / name, (0, 0))
+    download.remove_abandoned(RunDir(tmp_path), {"announced"})
+    kept = {".tmp-announced", "digits-1a2b3c4d", ".tmp-recent"}
+    assert set(os.listdir(tmp_path / "results")) == kept
+
+
+@pytest.mark.parametrize(("count", "words"), [(0, "no final model yet"), (2, "results/b")])
+def test_export_needs_exactly_one_result(tmp_path: Path, capsys, count: int, words: str) -> None:
+    (tmp_path / "sent").mkdir()
+    for name in "ab"[:count]:
+        (tmp_path / "results" / name).mkdir(parents=True)
+        (tmp_path / "results" / name / results.RESULT_FILE).touch()
+    assert main.main(["export", str(tmp_path), str(tmp_path / "out")]) != 0
+    assert words in capsys.readouterr().err
+
+
+@nightly
+def test_an_agent_that_is_killed_at_every_stage_stores_one_result(agent: Agent) -> None:
+    coordinator = agent.coordinator
+    agent.start("--yes")
+    assert over(agent, coordinator.offer("north", coordinator.model())).state == "Succeeded"
+    agent.stop(signal.SIGKILL)
+    model = coordinator.model(2, 20_000_000, strategy="FedAvg", contributors=["north"])
+    coordinator.announce("north", phase="Succeeded", model=model)
+    for stage in (".tmp-*/.tmp-*/model.safetensors", ".tmp-*/export-*", "digits-*"):
+        agent.start("--yes")
+        patterns = (f"results/{stage}", "results/digits-*")
+        until(lambda patterns=patterns: any(any(agent.out.glob(one)) for one in patterns), 60)
+        agent.stop(signal.SIGKILL)
+    agent.start("--yes")
+    until(lambda: coordinator.confirmation("north").result == ResultReport(digest=model.digest), 60)
+    (result,) = results.list_results(agent.out)
+    assert main.main(["models", "verify", str(result), f"--digest={model.digest}"]) == 0
+    assert load_file(result / "model.safetensors")["w"].shape == (20_000_000,)
+    assert sum(e["event"] == "model received" for e in audit_log.read_entries(agent.out)) == 1
+    assert agent.said.count("has succeeded") == 1
