@@ -50,7 +50,12 @@ def test_the_owner_allows_with_a_claim_and_then_refuses(kubectl, home, monkeypat
     assert main.main(["consent", NAME, *home, *options]) == 0
     said = capsys.readouterr().out
     assert "The coordinator asks this cluster to consent to" in said
+    assert "the claim ct-scans, read-only at /data" in said
     assert f"{NAME} is allowed until 2999-06-30" in said
+    assert main.main(["describe", NAME, *home]) == 0
+    assert "Consent:     allowed until 2999-06-30" in capsys.readouterr().out
+    assert main.main(["logs", NAME, *home]) == 1
+    assert "has no pods now" in capsys.readouterr().err
     spec = kubectl.read("fedc", NAME, home[1])["spec"]
     assert spec["allow"] == {**asked, "until": "2999-06-30T00:00:00Z"}
     assert spec["give"]["data"]["claimName"] == "ct-scans"

@@ -109,5 +109,10 @@ def test_no_changed_script_runs_and_only_the_site_learns_its_name(
     assert gateway.progress(second).message == SCRIPTS_CHANGED
     assert "train.py has changed" in agent.said
     assert not agent.processes
+    assert main.main(["describe", str(agent.out)]) == 0
+    described = capsys.readouterr().out
+    assert "Agent:       running" in described
+    assert "Blocked by:  train.py has changed" in described
     allow()
     assert over(agent, second).result["samples"] == 11
+    assert main.main(["logs", str(agent.out), "--round=2"]) == 0

@@ -10,7 +10,7 @@ from typing import Any
 from fedoperator.api.round import FederatedRound, TaskStatus
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training, TrainingSpec
-from fedoperator.cli import parsing, table
+from fedoperator.cli import own_site, parsing, table
 from fedoperator.cli.commands.site.listing import print_sites
 from fedoperator.client import site_reader, training_reader
 from fedoperator.common import escape
@@ -41,10 +41,11 @@ def add_parser(commands: parsing.Commands) -> None:
         "describe",
         help="show a training's status, metrics and problems",
         description=(
-            "Show a training's progress and metrics, what is blocking it, and what to do next."
+            "Show a training's progress and metrics, what is blocking it, and what to do next. "
+            "At a site, show the agent, its consents, what it has sent, and its results."
         ),
     )
-    parsing.add_training_name(describe)
+    own_site.add_arguments(describe)
     parsing.add_cluster_flags(describe)
     parsing.add_output_flag(describe)
     describe.add_argument(
@@ -56,6 +57,8 @@ def add_parser(commands: parsing.Commands) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
+    if (site := own_site.resolve(options)) is not None:
+        return _describe_site(site, options)
     found = training_reader.resolve(options.name, options)
     training = found.get_training()
     records, events = found.list_rounds(training), found.list_events()
@@ -81,6 +84,16 @@ def run(options: argparse.Namespace) -> int:
     _print_section(("condition", "status", "reason", "message"), conditions)
     recent = [[event.get(name) for name in _EVENT_FIELDS] for event in events[-_MAX_EVENTS:]]
     _print_section(("time", "type", "event", "message"), recent)
+    return 0
+
+
+def _describe_site(site: own_site.Site, options: argparse.Namespace) -> int:
+    from fedoperator.cli import site_summary
+
+    if options.output == "json":
+        parsing.print_json(site_summary.to_json(site))
+    else:
+        print("\n".join(site_summary.summarize(site)))
     return 0
 
 

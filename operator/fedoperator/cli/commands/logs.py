@@ -4,13 +4,13 @@ import argparse
 import sys
 import threading
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
 from fedoperator.api.training import Training
-from fedoperator.cli import parsing
+from fedoperator.cli import own_site, parsing
 from fedoperator.client import training_reader
 from fedoperator.client.training_reader import ClusterSource, LocalSource, Source
 from fedoperator.common import escape
@@ -30,7 +30,10 @@ from fedtrain.contract import Role
 DESCRIPTION = """\
 Print the logs of the training scripts and the aggregator for one round. Resident pods
 (spec.pods) log everything under the round in which they started. On a cluster, pods are kept for
-the last two rounds; a local run keeps all logs in DIR/logs."""
+the last two rounds; a local run keeps all logs in DIR/logs.
+
+At a site, print the logs of its own scripts. If several trainings match, this shows the one that
+has run last."""
 _FILE_POLL_INTERVAL = 0.2
 """Seconds between two reads of the logs in a folder."""
 _POD_POLL_INTERVAL = 1.0
@@ -41,7 +44,7 @@ def add_parser(commands: parsing.Commands) -> None:
     logs = parsing.add_command(
         commands, "logs", help="print the logs of a round", description=DESCRIPTION
     )
-    parsing.add_training_name(logs)
+    own_site.add_arguments(logs)
     parsing.add_cluster_flags(logs)
     logs.add_argument(
         "--round",
@@ -61,6 +64,8 @@ def add_parser(commands: parsing.Commands) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
+    if (own := own_site.resolve(options)) is not None:
+        return _print_site_logs(own, options)
     found = training_reader.resolve(options.name, options)
     training = found.get_training()
     if options.participant is not None and training.spec.party(options.participant) is None:
@@ -69,10 +74,65 @@ def run(options: argparse.Namespace) -> int:
         raise UsageError(f"--participant: {what}; it has {names}")
     site = training.spec.site_for(options.participant or "")
     wanted = LogFilter(options.round, options.participant, options.role, site)
+
+    def is_over() -> bool:
+        return wanted.is_over(found, found.get_training())
+
     if isinstance(found, LocalSource):
-        return _print_local_logs(found, wanted, options)
+        return _print_local_logs(
+            found.folder,
+            lambda: _list_log_files(found.folder, found.get_training()),
+            is_over,
+            wanted,
+            options,
+        )
     assert isinstance(found, ClusterSource)
-    return _print_pod_logs(found, wanted, options)
+    return _print_pod_logs(found, is_over, wanted, options)
+
+
+def _print_site_logs(site: own_site.Site, options: argparse.Namespace) -> int:
+    parties = [consent.name.partition(".")[::2] for consent in site.consents]
+    if options.participant is not None:
+        known = ", ".join(sorted({name for _, name in parties})) or "none"
+        if not (parties := [party for party in parties if party[1] == options.participant]):
+            raise UsageError(f"--participant: {options.participant} is not one of {known}")
+    if site.server is not None:
+        ((training, participant),) = parties
+        wanted = LogFilter(options.round, participant, options.role)
+        return _print_pod_logs(ClusterSource(site.server, training), lambda: False, wanted, options)
+    folder = site.folder
+    assert folder is not None
+    uid, training = _find_last_training(folder, parties)
+    names = [consent.name.partition(".")[2] for consent in site.consents]
+    chosen = {participant for name, participant in parties if name == training}
+
+    def list_logs() -> Iterator[LogSource]:
+        for path in sorted(folder.logs.glob(f"{uid}.*.log")):
+            log = parse_file_name(path.name.partition(".")[2], training, names)
+            if log is not None and log.participant in chosen:
+                yield replace(log, name=path.name)
+
+    if len({name for name, _ in parties}) > 1:
+        other = f"fedtrain logs TRAINING {site.flags}"
+        print(f"these are the logs of {training}; for others, run `{other}`", file=sys.stderr)
+    wanted = LogFilter(options.round, options.participant, options.role)
+    return _print_local_logs(folder, list_logs, lambda: not folder.is_locked, wanted, options)
+
+
+def _find_last_training(folder: RunDir, parties: list[tuple[str, str]]) -> tuple[str, str]:
+    """The uid and name of the training with the newest log of one of the (training, participant)
+    pairs. A site's logs are named like those of a local run, after the uid and a dot."""
+    found = []
+    for path in folder.logs.glob("*.*.log"):
+        uid, _, rest = path.name.partition(".")
+        for training, participant in parties:
+            log = parse_file_name(rest, training, [participant])
+            if log is not None and log.participant and rest.startswith(f"{training}-"):
+                found.append((path.lstat().st_mtime_ns, uid, training))
+    if not found:
+        what = f"{folder.logs} has no logs of these tasks, or only some with shortened names"
+        raise UsageError(f"{what}; `fedtrain describe` shows what the site is waiting for")
+    return max(found)[1:]
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,20 +197,21 @@ class LogSource:
         return " ".join(filter(None, [self.role, self.participant]))
 
 
-def _print_local_logs(found: LocalSource, wanted: LogFilter, options: argparse.Namespace) -> int:
-    training, tail = found.get_training(), options.tail
-    first = wanted.newest_round(list(_list_log_files(found.folder, training)))
+def _print_local_logs(
+    folder: RunDir,
+    list_logs: Callable[[], Iterable[LogSource]],
+    is_over: Callable[[], bool],
+    wanted: LogFilter,
+    options: argparse.Namespace,
+) -> int:
+    first, tail = wanted.newest_round(list(list_logs())), options.tail
     read: dict[str, int] = {}
     while True:
         # Check for the end first, or lines written just after the read could be missed.
-        over = not options.follow or wanted.is_over(found, training)
-        logs = [
-            log
-            for log in wanted.select(_list_log_files(found.folder, training))
-            if log.round >= first
-        ]
+        over = not options.follow or is_over()
+        logs = [log for log in wanted.select(list_logs()) if log.round >= first]
         for log in logs:
-            path, begin = found.folder.logs / log.name, read.get(log.name, 0)
+            path, begin = folder.logs / log.name, read.get(log.name, 0)
             try:
                 with open_regular(path) as file:
                     file.seek(begin)
@@ -170,7 +231,6 @@ def _print_local_logs(found: LocalSource, wanted: LogFilter, options: argparse.N
             return 0
         tail = None  # --tail applies only to the first read of the logs
         time.sleep(_FILE_POLL_INTERVAL)
-        training = found.get_training()
 
 
 def _list_log_files(folder: RunDir, training: Training) -> Iterator[LogSource]:
@@ -194,14 +254,19 @@ def parse_file_name(file: str, training: str, names: list[str]) -> LogSource | N
     return LogSource(name=file, role=role, round=int(number), participant=who, attempt=int(attempt))
 
 
-def _print_pod_logs(found: ClusterSource, wanted: LogFilter, options: argparse.Namespace) -> int:
+def _print_pod_logs(
+    found: ClusterSource,
+    is_over: Callable[[], bool],
+    wanted: LogFilter,
+    options: argparse.Namespace,
+) -> int:
     pods = _list_pod_logs(found)
     if not pods:
         raise UsageError(f"{found.name} has no pods now; pods are kept for two rounds")
     first = wanted.newest_round(pods)
     query = {} if options.tail is None else {"tailLines": str(options.tail)}
     if options.follow:
-        return _follow_pod_logs(found, wanted, first, options, query | {"follow": "true"})
+        return _follow_pod_logs(found, is_over, wanted, first, options, query | {"follow": "true"})
     logs = [log for log in wanted.select(pods) if log.round == first]
     for log in logs:
         if log.started:
@@ -214,6 +279,7 @@ def _print_pod_logs(found: ClusterSource, wanted: LogFilter, options: argparse.N
 
 def _follow_pod_logs(
     found: ClusterSource,
+    is_over: Callable[[], bool],
     wanted: LogFilter,
     first: int,
     options: argparse.Namespace,
@@ -236,7 +302,7 @@ def _follow_pod_logs(
                 print(f"{log.name}: {error}", file=sys.stderr)
 
     while True:
-        over = wanted.is_over(found, found.get_training())
+        over = is_over()
         logs = [log for log in wanted.select(_list_pod_logs(found)) if log.round >= first]
         for log in logs:
             if log.started and log.name not in threads:

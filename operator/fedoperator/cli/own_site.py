@@ -1,0 +1,104 @@
+"""Finds out whether the NAME of `describe` or `logs` means a site, and reads its consents."""
+
+import argparse
+import os
+import re
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from fedoperator.api.consent import PLURAL
+from fedoperator.client import training_reader
+from fedoperator.common.errors import UsageError
+from fedoperator.runtime.run_directory import RunDir
+
+if TYPE_CHECKING:
+    from fedoperator.client.kube import KubeClient
+    from fedoperator.sites.consent_check import Consent
+
+_CONSENT_NAME = re.compile(r"[a-z]([-a-z0-9]*[a-z0-9])?\.[a-z]([-a-z0-9]*[a-z0-9])?")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Site:
+    """An agent's folder or a site's namespace, with the consents that the user asks about.
+
+    Args:
+        flags: The options that select the site in a command.
+        errors: Why some consents are invalid, by their name.
+    """
+
+    flags: str
+    consents: list["Consent"]
+    errors: dict[str, str]
+    folder: RunDir | None = None
+    server: "KubeClient | None" = None
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add NAME and --out."""
+    parser.add_argument(
+        "name",
+        metavar="NAME",
+        help="training name on the cluster, or the --out directory of a local run; at a site, "
+        "TRAINING.PARTICIPANT or the agent's directory",
+    )
+    parser.add_argument(
+        "--out",
+        metavar="DIR",
+        type=Path,
+        help="agent directory in which to look for TRAINING or TRAINING.PARTICIPANT",
+    )
+
+
+def resolve(options: argparse.Namespace) -> Site | None:
+    """The site that NAME and --out select, or None if NAME is a coordinator's training."""
+    if options.out is not None:
+        if not _is_agent_folder(options.out):
+            remedy = "for a local run, pass its directory as NAME"
+            raise UsageError(f"--out {options.out} is not the directory of an agent; {remedy}")
+        return _read_folder(options.out, options.name)
+    if _is_agent_folder(Path(options.name)):
+        return _read_folder(Path(options.name), None)
+    if _CONSENT_NAME.fullmatch(options.name) and not os.path.lexists(options.name):
+        return _read_cluster(options)
+    return None
+
+
+def _is_agent_folder(path: Path) -> bool:
+    is_site = any(os.path.isdir(path / name) for name in ("sent", "consents"))
+    return is_site and not training_reader.is_run_dir(str(path))
+
+
+def _read_folder(given: Path, wanted: str | None) -> Site:
+    from fedoperator.sites.agent.consent import yaml_file
+    from fedoperator.sites.agent.consent.file_store import FileConsentStore
+
+    folder = RunDir(given.resolve())
+    store = FileConsentStore(folder.root / "consents")
+    paths = sorted(store.folder.glob("[!.]*.yaml"))
+    chosen = [path for path in paths if wanted in (None, path.stem, path.stem.partition(".")[0])]
+    if wanted is not None and not chosen:
+        names = ", ".join(path.stem for path in paths) or "none"
+        raise UsageError(f"{given} has no request {wanted[:90]!r}; its requests: {names}")
+    files = [yaml_file.load(path) for path in chosen]
+    errors = {file.consent.name: file.errors[0] for file in files if file.errors}
+    consents = [file.consent for file in files]
+    return Site(flags=store.flags, consents=consents, errors=errors, folder=folder)
+
+
+def _read_cluster(options: argparse.Namespace) -> Site:
+    from fedoperator.client.kube import KubeClient
+    from fedoperator.sites.consent_check import parse_consent
+
+    remedy = "set KUBECONFIG, or pass the agent's directory as --out"
+    server = KubeClient(options.namespace, options.kubeconfig, options.context, remedy=remedy)
+    document = server.read(server.resource_path(PLURAL, options.name))
+    if document is None:
+        what = f"namespace {server.namespace} has no FederatedConsent {options.name}"
+        raise UsageError(
+            f"{what}; check the namespace (-n), or pass the agent's directory as --out"
+        )
+    consent, problems = parse_consent(options.name, document)
+    errors = {options.name: str(problems[0])} if problems else {}
+    return Site(flags=f"-n {server.namespace}", consents=[consent], errors=errors, server=server)

@@ -1,0 +1,141 @@
+"""What `fedtrain describe` shows at a site: the agent, and each training that has asked for it."""
+
+import shlex
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from typing import Any
+
+from fedoperator.api.consent import DEFAULT_LEDGER
+from fedoperator.cli.own_site import Site
+from fedoperator.common import escape
+from fedoperator.common.formatting import format_bytes, pluralize
+from fedoperator.runtime import status_file
+from fedoperator.runtime.run_directory import RunDir
+from fedoperator.sites import results
+from fedoperator.sites.agent import privacy_ledgers
+from fedoperator.sites.agent.consent import request_text
+from fedoperator.sites.agent.results.history import History
+from fedoperator.sites.agent.terminal import LOG_FILE
+from fedoperator.sites.consent_check import Consent
+from fedtrain import contract
+
+_Fields = Iterator[tuple[str, str]]
+
+
+def summarize(site: Site) -> list[str]:
+    """A paragraph about the agent on a machine, and one for each consent."""
+    paragraphs = [list(_describe_consent(site, consent)) for consent in site.consents]
+    if site.folder is not None:
+        paragraphs.insert(0, list(_describe_agent(site, site.folder)))
+    lines = []
+    for fields in paragraphs:
+        lines += ["", *(escape.line(f"{label + ':':<13}{text}") for label, text in fields if text)]
+    return lines[1:]
+
+
+def to_json(site: Site) -> dict[str, Any]:
+    document: dict[str, Any] = {
+        "consents": [consent.to_object() for consent in site.consents],
+        "errors": site.errors,
+    }
+    if site.folder is not None:
+        document["running"] = site.folder.is_locked
+        document["results"] = [str(path) for path in results.list_results(site.folder.root)]
+    return document
+
+
+def _describe_agent(site: Site, folder: RunDir) -> _Fields:
+    state = "running" if folder.is_locked else "not running; `fedtrain site run` starts it"
+    yield "Agent", state
+    if (folder.root / LOG_FILE).exists():
+        yield "Log", str(folder.root / LOG_FILE)
+    for path in results.list_results(folder.root):
+        yield "Result", str(path)
+    if not site.consents:
+        yield "Requests", "none so far"
+
+
+def _describe_consent(site: Site, consent: Consent) -> _Fields:
+    status, asked = consent.status, consent.status.asked
+    yield "Name", consent.name + ("" if asked is None else f" (training {asked.training})")
+    if consent.name in site.errors:
+        yield "Consent", f"invalid, so nothing runs: {site.errors[consent.name]}"
+        return
+    if asked is None:
+        yield "Consent", "the coordinator has not asked yet"
+        return
+    history = {} if site.folder is None else History(site.folder.root).entries
+    ended = history.get(asked.training)
+    phase = "" if ended is None else ended.phase
+    yield "Coordinator", (status.context.coordinator if status.context else None) or ""
+    if ended is not None and phase:
+        yield "Status", f"{phase} (round {ended.round})"
+    rounds = status.context.rounds if status.context else None
+    yield "Rounds", "" if rounds is None or phase else f"{rounds} planned"
+    answer, is_allowed = _describe_answer(consent)
+    yield "Consent", answer
+    if is_allowed:
+        on_cluster = site.folder is None
+        yield "Data", request_text.describe_data(consent, consent.spec, on_cluster=on_cluster)
+    sent = f"{pluralize(status.sent.updates, 'result')}, {format_bytes(status.sent.bytes)}"
+    last = "" if status.sent.last is None else f", the last at {status.sent.last:%Y-%m-%d %H:%M %Z}"
+    has_sent = status.sent.updates and status.sent.training in (None, asked.training)
+    yield "Sent", sent + last if has_sent else "nothing"
+    yield "Ledger", _describe_ledger(site, consent)
+    failures = list(_list_failures(site, consent))
+    yield from (("Failed", failure) for failure in failures)
+    is_waiting = status.state != "Refused" and not phase
+    blockers = status.refusals if is_waiting and is_allowed and not _is_answered(consent) else []
+    when = " (when the agent last ran)" if site.folder and not site.folder.is_locked else ""
+    yield from (("Blocked by", blocker + when) for blocker in blockers)
+    if site.folder is not None and phase == "Succeeded":
+        name = contract.training_folder(consent.name.partition(".")[0], asked.training)
+        if (path := site.folder.root / results.FOLDER / name).is_dir():
+            yield "Next step", f"fedtrain export {shlex.quote(str(path))} OUT"
+    elif is_waiting and (blockers or not is_allowed) and consent.spec.refuse != asked.training:
+        remedy = "fix the problem above, or run " if blockers else ""
+        yield "Next step", f"{remedy}fedtrain consent {consent.name} {site.flags}"
+    elif failures:
+        yield "Next step", f"fedtrain logs {consent.name} {site.flags}"
+
+
+def _describe_answer(consent: Consent) -> tuple[str, bool]:
+    """The owner's answer to the last training that has asked, and whether it allows any work. The
+    status may be older, because the agent updates it only while it has a task."""
+    allow, asked = consent.spec.allow, consent.status.asked
+    assert asked is not None
+    if consent.spec.refuse == asked.training:
+        return "refused", False
+    if allow is None or allow.training != asked.training:
+        return "waiting for your answer", False
+    if allow.until is None:
+        return "allowed", True
+    is_valid = datetime.now(UTC) < allow.until
+    return f"{'allowed until' if is_valid else 'expired on'} {allow.until:%Y-%m-%d}", is_valid
+
+
+def _is_answered(consent: Consent) -> bool:
+    """Whether the status only says that an answer is missing, which the owner has given since."""
+    return consent.status.refusals in (
+        ["the data owner has not answered this request"],
+        ["the data owner has refused this training"],
+    )
+
+
+def _describe_ledger(site: Site, consent: Consent) -> str:
+    name = consent.spec.give.ledger or DEFAULT_LEDGER
+    if site.folder is not None and (site.folder.root / "scratch").is_dir():
+        return privacy_ledgers.describe(site.folder).get(name, "")
+    spent = consent.status.ledgers.get(name)
+    return "" if spent is None else f"{spent} (as of the last task)"
+
+
+def _list_failures(site: Site, consent: Consent) -> Iterator[str]:
+    """The failed tasks on a machine that the coordinator still lists."""
+    if site.folder is None or consent.status.asked is None:
+        return
+    for path in sorted(site.folder.children.glob(f"{consent.status.asked.training}.*")):
+        task = status_file.read(path.name, site.folder)
+        if task and task.problem and task.key.participant == consent.name.partition(".")[2]:
+            what = f"{task.key.role} in round {task.key.round}, attempt {task.key.attempt}"
+            yield f"{what}: {task.problem.reason}: {task.problem.message}"
