@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import json
 import os
+import resource
 import statistics
 import subprocess
 import sys
@@ -28,6 +29,9 @@ REPEATS = 5
 PATIENCE = 180
 """Seconds in which all sites must show as connected."""
 
+Times = list[tuple[float, float]]
+"""The wall time and the processor time of each run, in seconds."""
+
 _REPORT = {"state": "Ready", "transfer": "Uploading", "message": "uploaded 40% of 2 GiB"}
 
 
@@ -39,15 +43,18 @@ def measure(folder: Path, sites: int) -> list[Row]:
     with apiserver.api_server() as kubeconfig:
         on_cluster = _measure_cluster(kubeconfig, coordinator.keys, folder)
     return [
-        (what, "2 s", f"median {statistics.median(times):.2f} s, at most {max(times):.2f} s")
-        for what, times in (
-            ("from the folder of `fedtrain run`", on_machine),
-            ("from an API server", on_cluster),
-        )
+        ("from the folder of `fedtrain run`", "2 s", _format_times(on_machine)),
+        ("from an API server", "2 s", _format_times(on_cluster)),
     ]
 
 
-def _measure_machine(coordinator: Coordinator, names: list[str]) -> list[float]:
+def _format_times(times: Times) -> str:
+    wall, processor = zip(*times, strict=True)
+    spread = f"median {statistics.median(wall):.2f} s, at most {max(wall):.2f} s"
+    return f"{spread}; {statistics.median(processor):.2f} s of processor time"
+
+
+def _measure_machine(coordinator: Coordinator, names: list[str]) -> Times:
     coordinator.know(*names)
     folder, model = RunDir(coordinator.out), coordinator.model()
     training = validation.validate_training(many.training(coordinator.keys)[0], None)
@@ -59,7 +66,7 @@ def _measure_machine(coordinator: Coordinator, names: list[str]) -> list[float]:
         return asyncio.run(_time_list(coordinator.url, coordinator.keys, options, "uploaded 40%"))
 
 
-def _measure_cluster(kubeconfig: Path, known: Mapping[str, str], folder: Path) -> list[float]:
+def _measure_cluster(kubeconfig: Path, known: Mapping[str, str], folder: Path) -> Times:
     """No operator runs, so the sites have no tasks; their consents are from an earlier round."""
     kubectl = [str(binaries.built("kubectl")), f"--kubeconfig={kubeconfig}"]
     for words in (["create"], ["wait", "--for=condition=Established"]):
@@ -91,14 +98,14 @@ def _measure_cluster(kubeconfig: Path, known: Mapping[str, str], folder: Path) -
 
 async def _time_list(
     url: str, known: Mapping[str, str], options: list[str], expected: str
-) -> list[float]:
+) -> Times:
     """Wait until each site's row is Connected and has the `expected` text, then time the list."""
 
-    def run() -> tuple[float, bool]:
+    def run() -> tuple[tuple[float, float], bool]:
         command = [sys.executable, "-m", "fedoperator.cli", "site", "list", *options]
-        began = time.monotonic()
+        began, used = time.monotonic(), _sum_children_seconds()
         rows = subprocess.check_output(command, text=True, timeout=60).splitlines()
-        seconds = time.monotonic() - began
+        seconds = time.monotonic() - began, _sum_children_seconds() - used
         return seconds, sum(" Connected " in row and expected in row for row in rows) == len(known)
 
     async with (
@@ -115,6 +122,11 @@ async def _time_list(
     if not all(is_complete for _, is_complete in runs):
         raise ValueError("the list lacks some of the sites")
     return [seconds for seconds, _ in runs]
+
+
+def _sum_children_seconds() -> float:
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return usage.ru_utime + usage.ru_stime
 
 
 async def _simulate(session: aiohttp.ClientSession, site: str, key: str) -> None:

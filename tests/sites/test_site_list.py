@@ -55,6 +55,16 @@ async def test_a_cluster_shows_consent_goodbye_and_a_missing_site(
     assert [one["consents"] for one in north["trainings"]] == [{"north": "Pending"}]
     assert main.main(["describe", "digits", *home]) == 0
     assert "west: there is no FederatedSite" in capsys.readouterr().out
+    command = "-m", "fedoperator.cli", "watch", "digits", *home
+    watch = await asyncio.create_subprocess_exec(sys.executable, *command, stdout=subprocess.PIPE)
+    try:
+        async with asyncio.timeout(90):
+            await watch.stdout.readuntil(b"site north: Stopped")
+            await gateway.know("west")  # which changes nothing in the FederatedTraining
+            await watch.stdout.readuntil(b"site west: Unknown")
+    finally:
+        watch.kill()
+        await watch.communicate()
     assert await asyncio.to_thread(gateway.stop) == 0
 
 

@@ -25,9 +25,10 @@ globalModel.path is relative to DIR/exchange), rounds/ (one FederatedRound per r
 (script output) and exchange/ (models and updates).
 
 With --listen, participants that name a site train at that site. Append the FederatedSite printed
-by `fedtrain site run` to FILE, separated by ---. Sites keep working while this command is
-stopped; to stop them, set spec.suspend to true and rerun it. Rerunning a finished training serves
-its final model to the sites that lack it."""
+by `fedtrain site run` to FILE, separated by ---. Changes to FederatedSites and participants apply
+without a restart. Sites keep working while this command is stopped; to stop them, set
+spec.suspend to true and rerun it. Rerunning a finished training serves its final model to the
+sites that lack it."""
 
 EPILOG = """\
 Pod settings such as images, resources and volumes are ignored. Map each data claim to a
