@@ -130,3 +130,4 @@ def test_a_site_joins_a_running_training(tmp_path, capsys):
     sites = list_sites(capsys, out)
     assert (sites["north"]["state"], sites["south"]["state"]) == ("Stopped", "Disconnected")
     assert [one["consents"] for one in sites["south"]["trainings"]] == [{"south": "Given"}]
+    assert sites["south"]["trainings"][0]["hasResult"] is True
