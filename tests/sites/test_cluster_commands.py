@@ -72,6 +72,19 @@ def test_the_owner_allows_with_a_claim_and_then_refuses(kubectl, home, monkeypat
     assert kubectl.read("feda", "fedtrain-allowed", home[1])["spec"]["consents"] == []
 
 
+def test_a_check_while_the_question_is_open_does_not_lose_the_answer(kubectl, home, monkeypatch):
+    def check_and_agree(_: str) -> str:
+        status = json.dumps({"status": {"check": {"id": "check-1", "state": "Passed"}}})
+        kind = ("--subresource=status", "--type=merge", f"--patch={status}")
+        assert kubectl("patch", "fedc", NAME, home[1], *kind)[0] == 0
+        return "y"
+
+    asked = ask(kubectl, home)
+    monkeypatch.setattr("builtins.input", check_and_agree)
+    assert main.main(["consent", NAME, *home]) == 0
+    assert kubectl.read("fedc", NAME, home[1])["spec"]["allow"]["image"] == asked["image"]
+
+
 @pytest.mark.parametrize("end", ["deleted", "over"])
 def test_an_update_removes_a_consent_that_is(kubectl, home, monkeypatch, end):
     ask(kubectl, home)

@@ -76,6 +76,11 @@ class Consent:
         about = {"apiVersion": API_VERSION, "kind": KIND, "metadata": {"name": self.name}}
         return {**about, "spec": spec, "status": status}
 
+    def has_answer_of(self, other: "Consent") -> bool:
+        """Whether the specs differ at most in a request for a trial, which answers no question."""
+        first, second = (one.spec.model_dump(exclude={"check"}) for one in (self, other))
+        return first == second
+
     def with_request(self, offer: Offer, now: datetime, blockers: Sequence[str]) -> Self:
         """Record the offer, and what blocks it, in the status. Raises InvalidOffer."""
         requested = build_request(offer)

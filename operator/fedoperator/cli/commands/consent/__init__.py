@@ -2,6 +2,7 @@
 
 import argparse
 from datetime import UTC, datetime
+from http import HTTPStatus
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -22,6 +23,8 @@ if TYPE_CHECKING:
 
 DATA = "DATA"
 """Without Kubernetes, the variable through which a script gets the --data directory."""
+
+_SAVE_ATTEMPTS = 10
 
 DESCRIPTION = """\
 Review a coordinator's latest request to train on your data, then allow or refuse it. Your answer
@@ -118,9 +121,38 @@ def run(options: argparse.Namespace) -> int:
                 "no answer received, so nothing was saved; run this in a terminal"
             ) from error
         spec = agreed or prompt.decline_spec(consent)
-    consents.save(options.name, spec)
+    _save_answer(consents, consent, spec, is_refusal=options.refuse)
     print(escape.line(f"{options.name} {_describe_answer(spec, changed=spec != consent.spec)}"))
     return 0
+
+
+def _save_answer(
+    consents: "FileConsentStore | ClusterConsentStore",
+    asked: "Consent",
+    spec: "ConsentSpec",
+    *,
+    is_refusal: bool,
+) -> None:
+    """Save the answer to the question about `asked`. While that was open, the agent may have
+    written the status, and a check may have begun or ended. Raises UsageError."""
+    from fedoperator.client.kube import ApiError
+    from fedoperator.sites.agent.consent import prompt
+
+    for attempt in range(1, _SAVE_ATTEMPTS + 1):
+        latest = consents.read(asked.name)
+        if is_refusal:
+            spec = prompt.refuse_spec(latest)
+        elif not latest.has_answer_of(asked):
+            remedy = "run the command again"
+            raise UsageError(f"{asked.name} has a newer answer, so yours is not saved; {remedy}")
+        elif spec.allow is not None:
+            spec = spec.replace(check=latest.spec.check)
+        try:
+            consents.save(asked.name, spec)
+            return
+        except ApiError as error:
+            if error.status != HTTPStatus.CONFLICT or attempt == _SAVE_ATTEMPTS:
+                raise
 
 
 def open_store(options: argparse.Namespace) -> "FileConsentStore | ClusterConsentStore":

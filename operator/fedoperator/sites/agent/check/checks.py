@@ -1,5 +1,6 @@
 """Starts a trial for each request in a consent's spec.check, and writes its status.check."""
 
+import contextlib
 import functools
 import time
 from collections.abc import Callable, Iterable, Mapping
@@ -16,6 +17,7 @@ from fedoperator.sites.consent_check import Consent, consent_name, find_violatio
 from fedtrain.contract import Role
 
 _SWEEP_INTERVAL = 600.0
+_WITHDRAWN = "the owner has withdrawn the check"
 
 
 @dataclass(slots=True)
@@ -65,6 +67,8 @@ class Checks:
                 trial = Trial(name, request, tools, functools.partial(self._find, name, request))
                 self._running[name] = _Running(trial, trial.run(), CheckReport(id=request.id))
                 log(f"checking {name} at its owner's request")
+            elif consent is not None and name not in self._running:
+                _close_report(consent, tools)
         for name in list(self._running):
             changed |= self._advance(name, consents, tools, log)
         return changed
@@ -80,7 +84,7 @@ class Checks:
         before, request = running.report, running.trial.request
         is_wanted = consent is not None and consent.spec.check == request
         if not is_wanted:
-            running.trial.stop_reason = "the owner has withdrawn the check"
+            running.trial.stop_reason = _WITHDRAWN
         elif request.allow.until is not None and datetime.now(UTC) >= request.allow.until:
             running.trial.stop_reason = "the request has expired"
         if before.state == "Running":
@@ -122,6 +126,15 @@ class Checks:
             return None
         role = Role.TRAIN if self._trains.get(name) == offer.task.uid else Role.EVALUATE
         return Candidate(task=task, offer=offer, role=role, live=name in self._tasks)
+
+
+def _close_report(consent: Consent, tools: Tools) -> None:
+    """Correct the status of a trial that has ended after its request was withdrawn."""
+    report = consent.status.check
+    if report is not None and report.state == "Running":
+        stopped = CheckReport(id=report.id, state="Stopped", reason="Withdrawn", message=_WITHDRAWN)
+        with contextlib.suppress(UsageError):  # the owner has just broken the consent
+            tools.consents.save_check(consent.name, stopped)
 
 
 def _rank(offer: Offer, task: OfferedTask) -> tuple[bool, bool, int, int]:

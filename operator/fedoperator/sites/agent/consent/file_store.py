@@ -123,12 +123,12 @@ class FileConsentStore:
 
         def has_changed() -> bool:
             current = yaml_file.load(self._path(name), file)
-            return current.is_usable and not _is_same_answer(current.consent, consent)
+            return current.is_usable and not current.consent.has_answer_of(consent)
 
         try:
             agreed = prompt.ask(consent, spec, self.site, has_changed, flags=self.flags)
             latest = yaml_file.load(self._path(name)).consent
-            if not _is_same_answer(latest, consent):
+            if not latest.has_answer_of(consent):
                 print(f"the consent {name} has a newer answer; yours is not saved")
                 return
             agreed = agreed and agreed.model_copy(update={"check": latest.spec.check})
@@ -247,9 +247,3 @@ class FileConsentStore:
         self._broken_since.pop(name, None)
         self._files[name] = found
         return found
-
-
-def _is_same_answer(one: Consent, other: Consent) -> bool:
-    """Whether two specs differ at most in a request for a trial, which answers no question."""
-    first, second = (each.spec.model_dump(exclude={"check"}) for each in (one, other))
-    return first == second
