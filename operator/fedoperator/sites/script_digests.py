@@ -95,7 +95,7 @@ class ScriptScanner:
     def scan(self, folder: Path, command: Sequence[str], excluded: Iterable[Path] = ()) -> Scripts:
         """The scripts of `command`, which runs in `folder`. The `excluded` folders hold data."""
         skipped = {_identify(stats) for path in excluded if (stats := _stat(str(path))) is not None}
-        words = list(dict.fromkeys(_split_words(command)))
+        words = list(dict.fromkeys(split_words(command)))
         named = [
             path
             for path in (os.path.join(folder, word) for word in words[:_WORDS_LIMIT])
@@ -168,7 +168,7 @@ def combine(digests: Mapping[str, str]) -> str:
     )
 
 
-def _split_words(command: Sequence[str]) -> Iterator[str]:
+def split_words(command: Sequence[str]) -> Iterator[str]:
     """Whatever may be a file name: also in `--config=a.yaml` and in `sh -c "python train.py"`."""
     yield from command
     for argument in command:

@@ -163,3 +163,9 @@ def test_key_holders_are_remembered_for_one_training_only() -> None:
     assert Coordinator().describe(later, consent).key_holders == ["north", "south"]
     other = replace(later, task=replace(later.task, uid="5f0c1d2e-0000"))
     assert Coordinator().describe(other, consent).key_holders is None
+
+
+def test_a_key_holder_that_is_no_name_is_shown_as_text(consents: FileConsentStore) -> None:
+    offer = an_offer({"roster": ROSTER, "sealing": {"holders": ["\ud800\x1b" * 200]}})
+    offer = Offer.from_document(offer.to_document())
+    assert "ud800" in rows_of(question(consents, offer))["Updates"]

@@ -70,6 +70,17 @@ def test_the_folder_of_the_answer_is_data(consents, tmp_path, monkeypatch) -> No
     assert not consents.check(an_offer(), NOW).violations
 
 
+def test_a_script_in_the_data_folder_stays_covered(consents, tmp_path, monkeypatch) -> None:
+    (tmp_path / "study").mkdir()
+    for name in ("train.py", "net.py"):
+        (tmp_path / "study" / name).write_text("first")
+    offer = an_offer(command=["python", "study/train.py"])
+    consents.check(offer, NOW)
+    answers(monkeypatch, f"y {tmp_path / 'study'}\n")
+    consents.prompt(offer)
+    assert not consents.check(offer, NOW).violations
+
+
 def test_the_coordinator_cannot_declare_code_to_be_data(consents, tmp_path) -> None:
     (tmp_path / "lib").mkdir()
     (tmp_path / "lib/net.py").touch()

@@ -4,6 +4,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 
 from fedoperator.api.consent import RequestContext
+from fedoperator.common import escape
 from fedoperator.resources.site_notices import TrainingNotice
 from fedoperator.resources.site_protocol import Offer
 from fedoperator.sites.consent_check import Consent
@@ -29,7 +30,8 @@ class Coordinator:
             rounds, holders = notice.rounds or rounds, list(notice.key_holders)
         if task.role is Role.TRAIN:
             named = (task.sealing or {}).get("holders")
-            holders = [str(name)[:253] for name in named[:3]] if isinstance(named, list) else []
+            first = named[:3] if isinstance(named, list) else []
+            holders = [escape.line(str(name))[:253] for name in first]
         return RequestContext(
             coordinator=self.url and self.url[:2048],
             rounds=rounds,

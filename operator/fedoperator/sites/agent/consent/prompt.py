@@ -11,6 +11,7 @@ from pathlib import Path
 from fedoperator.api.consent import ConsentSpec, Permissions
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
+from fedoperator.sites import script_digests
 from fedoperator.sites.agent.consent import layout, request_text
 from fedoperator.sites.consent_check import Consent
 from fedtrain.contract import DATA_ENV
@@ -105,7 +106,10 @@ def with_data_folder(consent: Consent, spec: ConsentSpec, folder: str) -> Consen
     if allow is not None and allow.scripts and context is not None and context.scripts_folder:
         # The agent has searched this folder for scripts, because it did not know that it is data.
         root = Path(context.scripts_folder)
-        if data != root and data.is_relative_to(root):
+        # It goes on searching the folder if the command runs a script from there.
+        named = (root / word for word in script_digests.split_words([*allow.command, *allow.args]))
+        has_script = any(path.suffix == ".py" and path.is_relative_to(data) for path in named)
+        if data != root and data.is_relative_to(root) and not has_script:
             scripts = {
                 name: digest
                 for name, digest in allow.scripts.items()
