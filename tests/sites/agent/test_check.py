@@ -100,8 +100,10 @@ def test_only_filler_leaves_the_site_and_the_training_is_still_not_allowed(agent
     consent = read_consent(agent)
     assert consent.spec.to_dict() == type(consent.spec)().to_dict()
     assert consent.status.sent.updates == 0
-    outcomes = [one["outcome"] for one in log.read_entries(agent.out) if one["event"] == "trial"]
-    assert outcomes == ["Started", "Passed"]
+    entries = [one for one in log.read_entries(agent.out) if one["event"] == "trial"]
+    assert [one["outcome"] for one in entries] == ["Started", "Passed"]
+    assert entries[0]["command"] == [*offer.trainer.command, *(offer.trainer.args or ())]
+    assert entries[0]["data"] == str(agent.home / "data")
 
 
 @nightly

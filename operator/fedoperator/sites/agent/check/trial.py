@@ -22,7 +22,7 @@ from fedoperator.kube import errors
 from fedoperator.resources.site_protocol import InvalidOffer, Offer
 from fedoperator.resources.task_result import SITE_DISK_FAILED
 from fedoperator.rounds.observed import Failure, Problem, WorkloadState, WorkloadStatus
-from fedoperator.runtime.local_commands import TRIAL_SCRATCH
+from fedoperator.runtime.local_commands import NO_IMAGE, TRIAL_SCRATCH
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites import filler
 from fedoperator.sites.agent import storage
@@ -38,7 +38,7 @@ from fedoperator.sites.agent.transport.errors import GatewayError, RequestCancel
 from fedoperator.sites.agent.transport.transfers import classify_error
 from fedoperator.sites.audit import log
 from fedoperator.sites.consent_check import Consent
-from fedtrain.contract import ModelRef, Role
+from fedtrain.contract import DATA_ENV, ModelRef, Role
 
 T = TypeVar("T")
 Steps = Generator[str, None, T]
@@ -399,9 +399,15 @@ class Trial:
     def _record(self, **fields: object) -> None:
         """Append to the site's log. Raises OSError."""
         training, _, participant = self._name.partition(".")
-        allow = self.request.allow
+        allow, give = self.request.allow, self.request.give
         entry = {"training": training, "uid": allow.training, "participant": participant}
-        ran = {"image": allow.image, "scripts": allow.scripts}
+        folder = give.env.get(DATA_ENV) or allow.env.get(DATA_ENV)
+        ran = {
+            "image": None if allow.image == NO_IMAGE else allow.image,
+            "command": [*allow.command, *allow.args],
+            "scripts": allow.scripts,
+            "data": folder if give.data is None else give.data.claim_name,
+        }
         log.append(self._tools.folder.root, "trial", {**entry, **ran, **fields})
 
     def _watch(self, future: Future[T]) -> Future[T]:
