@@ -27,12 +27,14 @@ FEDTRAIN = (sys.executable, "-m", "fedoperator.cli")
 OFFLINE = {"PYTHONPATH": PATHS, "HF_HUB_OFFLINE": "1"}
 
 LORA_SCRIPT = """
+import json
 import fedtrain, peft, transformers
 
 base = transformers.AutoModelForCausalLM.from_pretrained(fedtrain.base_model())
 config = peft.LoraConfig(r=2, target_modules=["q_proj"], task_type="CAUSAL_LM")
 model = peft.get_peft_model(base, config)
-for rnd in fedtrain.rounds(model):
+files = {"adapter_config.json": json.dumps(config.to_dict(), default=list)}
+for rnd in fedtrain.rounds(model, files=files):
     for name, tensor in model.named_parameters():
         if "lora_B" in name:
             tensor.data += 0.5
