@@ -130,7 +130,9 @@ def _find_last_training(folder: RunDir, parties: list[tuple[str, str]]) -> tuple
             if log is not None and log.participant and rest.startswith(f"{training}-"):
                 found.append((path.lstat().st_mtime_ns, uid, training))
     if not found:
-        what = f"{folder.logs} has no logs of these tasks, or only some with shortened names"
+        what = f"{folder.logs} has no logs of this training"
+        if any(folder.logs.glob("*.*.log")):
+            what += ", or only some with shortened names"
         raise UsageError(f"{what}; `fedtrain describe` shows what the site is waiting for")
     return max(found)[1:]
 

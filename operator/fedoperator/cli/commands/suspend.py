@@ -34,7 +34,13 @@ def run(options: argparse.Namespace) -> int:
     found = training_reader.resolve(options.name, options)
     if not isinstance(found, training_reader.ClusterSource):
         how = "stop it with Ctrl-C, and rerun `fedtrain run` to resume"
-        if found.get_training().spec.suspend:
+        spec = found.get_training().spec
+        if options.suspend and any(participant.site for participant in spec.participants):
+            how = (
+                "to stop its sites too, press Ctrl-C, set spec.suspend to true in its file "
+                "and rerun `fedtrain run`"
+            )
+        if spec.suspend:
             how = "to resume it, set spec.suspend to false in its file and rerun `fedtrain run`"
         raise UsageError(f"{options.name} is a local run; {how}")
     training = found.get_training()

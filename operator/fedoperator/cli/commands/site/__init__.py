@@ -20,8 +20,9 @@ On first start, the agent prints a FederatedSite. Add it to the training's manif
 gateway accepts this site.
 
 To resume after Ctrl-C or a crash, rerun the same command. OUT contains key (keep it private),
-consents/, logs/ (script output), scratch/ (including the privacy ledger), base/ (cached base
-models) and exchange/ (models and updates)."""
+consents/, results/ (final models), audit/ (for `fedtrain site log`), agent.log, logs/ (script
+output), scratch/ (including the privacy ledger), base/ (cached base models) and exchange/ (models
+and updates)."""
 
 EXIT_CODES = {1: "refused", 130: "stopped by Ctrl-C"}
 
