@@ -6,6 +6,8 @@ which does not forward between their networks. The agent of the site reaches onl
 machine, which ends TLS and passes all connections on to the gateway.
 """
 
+import csv
+import io
 import os
 import re
 import subprocess
@@ -14,12 +16,17 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pytest
 import yaml
+from safetensors.numpy import load_file
+from sklearn.datasets import load_digits
 
 from benchmarks.harness.certificates import a_certificate
 from devcluster import binaries, cluster, settings, shell, stack
-from tests.support.e2e import NAMESPACE, helm, reaches, status_of, wait_until
+from fedtrain.identity.keys import SecretKey
+from fedtrain.identity.roster import Roster
+from tests.support.e2e import NAMESPACE, helm, reaches, record_of, status_of, wait_until
 from tests.support.kubectl import Kubectl
 from tests.support.sites.tls_proxy import an_entrance
 
@@ -54,9 +61,9 @@ def fedtrain(kubeconfig: Path, *words: str, typed: str = "") -> str:
         input=typed,
         capture_output=True,
         text=True,
-        timeout=120,
+        timeout=300,
     )
-    assert done.returncode == 0, done.stderr
+    assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
 
 
@@ -119,6 +126,19 @@ def create(hospital: Kubectl, document: dict[str, Any]) -> None:
     assert code == 0, said
 
 
+def a_claim(name: str, namespace: str) -> dict[str, Any]:
+    spec = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Mi"}}}
+    metadata = {"name": name, "namespace": namespace}
+    return {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": spec}
+
+
+@pytest.fixture(scope="module")
+def claims(hospital: Kubectl, entrance: str) -> None:
+    """Create the hospital's claims for its data and for a key holder's scratch volume."""
+    for name in ("ct-scans", "scratch"):
+        create(hospital, a_claim(name, SITE))
+
+
 def state_of_the_site() -> str:
     site = stack.get("federatedsite", "hospital-a", "-n", NAMESPACE)
     return site.get("status", {}).get("state", "Unknown")
@@ -168,10 +188,10 @@ def reason() -> str:
     return str(status_of("shared").get("reason"))
 
 
-def consent(hospital: Kubectl) -> dict[str, Any]:
+def consent(hospital: Kubectl, name: str = CONSENT) -> dict[str, Any]:
     """The status of the hospital's FederatedConsent."""
     found = hospital.read("federatedconsents", "-n", SITE)["items"]
-    statuses = [one.get("status", {}) for one in found if one["metadata"]["name"] == CONSENT]
+    statuses = [one.get("status", {}) for one in found if one["metadata"]["name"] == name]
     return statuses[0] if statuses else {}
 
 
@@ -189,12 +209,7 @@ def pods(hospital: Kubectl) -> list[str]:
     return [pod["status"]["phase"] for pod in found if pod["status"]["phase"] not in OVER]
 
 
-def test_the_owner_of_the_data_decides_what_runs_at_the_site(hospital, entrance):
-    claim = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Mi"}}}
-    metadata = {"name": "ct-scans", "namespace": SITE}
-    kind = {"apiVersion": "v1", "kind": "PersistentVolumeClaim"}
-    create(hospital, {**kind, "metadata": metadata, "spec": claim})
-
+def test_the_owner_of_the_data_decides_what_runs_at_the_site(hospital, claims):
     # The owner of the data has not given consent yet.
     training = a_training(
         stack.load_script("05-sites"), rounds=50, compression={"download": "Int8"}
@@ -240,11 +255,94 @@ def test_the_owner_of_the_data_decides_what_runs_at_the_site(hospital, entrance)
     assert log.count("is downloading the global model") <= 1, log
 
 
-def test_a_site_leaves_after_its_owner_has_deleted_the_consents(hospital, entrance):
+def an_identity(key: SecretKey, roster: Roster, namespace: str) -> dict[str, Any]:
+    texts = {"key": key.line + "\n", "roster.json": roster.to_json()}
+    metadata = {"name": f"{key.name}-identity", "namespace": namespace}
+    return {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": texts}
+
+
+def a_sealed_training(hospital: Kubectl) -> dict[str, Any]:
+    """The training of examples/05-sites, for which this creates the identities. Only hospital-a is
+    at a site. There is no privacy budget, which needs torch."""
+    names, holders = ("university", "hospital-a", "hospital-b"), ["hospital-a", "university"]
+    keys = {name: SecretKey.generate(name) for name in names}
+    roster = Roster.from_keys([key.public for key in keys.values()], holders)
+    federation: dict[str, Any] = yaml.safe_load(FEDERATION.read_text())
+    federation["metadata"] = {"name": "story", "namespace": NAMESPACE}
+    spec = federation["spec"]
+    spec["trainer"]["image"] = stack.load_script("05-sites")
+    spec |= {
+        "rounds": 2,
+        "privacy": {"roster": roster.fingerprint, "keyHolders": holders},
+        "strategy": {"normBound": 30.0},
+        "weight": {"by": "Uniform"},
+        "quorum": {"minimum": 3, "deadline": "1h"},
+    }
+    university, _, other = spec["participants"]
+    del other["site"]
+    for participant in (university, other):
+        participant["identity"] = {"secretName": f"{participant['name']}-identity"}
+        stack.apply(an_identity(keys[participant["name"]], roster, NAMESPACE))
+    university["scratch"] = {"claimName": "university"}
+    stack.apply(a_claim("university", NAMESPACE))
+    create(hospital, an_identity(keys["hospital-a"], roster, SITE))
+    return federation
+
+
+def listed(*words: str) -> bool:
+    """Whether a line of the coordinator's `fedtrain site list` has all `words`."""
+    lines = fedtrain(cluster.kubeconfig(), "site", "list", "-n", NAMESPACE).splitlines()
+    return any(set(words) <= set(line.split()) for line in lines)
+
+
+def test_a_hospital_checks_consents_audits_and_keeps_the_model(hospital, claims, tmp_path):
+    name = "story.hospital-a"
+    given = ("-n", SITE, "--data=ct-scans", "--scratch=scratch", "--identity=hospital-a-identity")
+    stack.apply(a_sealed_training(hospital))
+    wait_until("the hospital is asked", lambda: consent(hospital, name).get("state") == "Asked")
+
+    said = fedtrain(hospital.kubeconfig, "site", "check", name, *given, "--share", typed="y\n")
+    assert f"The check of {name} has passed" in said
+    assert "cannot be read" not in said
+    assert consent(hospital, name)["state"] == "Asked"
+    assert not consent(hospital, name).get("sent", {}).get("updates")
+    wait_until("the coordinator sees the check", lambda: listed("story", "Passed"), pause=3)
+
+    assert "is allowed until" in fedtrain(hospital.kubeconfig, "consent", name, *given, typed="y\n")
+    status = reaches("story", "Succeeded")
+    for number in (1, 2):
+        openings = record_of("story", number)["status"]["openings"]
+        assert [task["state"] for task in openings] == ["Reported"] * 2
+
+    def has_result() -> bool:
+        site = stack.get("federatedsite", "hospital-a", "-n", NAMESPACE)["status"]
+        return any(one["name"] == "story" and one.get("hasResult") for one in site["trainings"])
+
+    wait_until("the hospital has the model", has_result, pause=2)
+    copy = tmp_path / "copy"
+    said = fedtrain(hospital.kubeconfig, "site", "log", "-n", SITE, "--copy", str(copy))
+    assert "the audit log is intact" in said
+    table = fedtrain(hospital.kubeconfig, "site", "log", "--out", str(copy), "--csv")
+    rows = [row for row in csv.DictReader(io.StringIO(table)) if row["training"] == "story"]
+    assert {"trial", "consent given", "task", "model received"} <= {row["event"] for row in rows}
+    sent = [(row["role"], row["round"]) for row in rows if row["event"] == "result"]
+    assert sent == [("Train", "1"), ("Open", "1"), ("Train", "2"), ("Open", "2")]
+
+    # The hospital's copy scores what the university has reported for the final model.
+    (folder,) = (copy / "results").glob("story-*")
+    model, (images, labels) = load_file(folder / "model.safetensors"), load_digits(return_X_y=True)
+    answers = np.argmax(images[:360] / 16 @ model["weight"] + model["bias"], axis=1)
+    accuracy = np.mean(answers == labels[:360])
+    assert accuracy == pytest.approx(status["metrics"]["accuracy"], abs=1e-3)
+    assert accuracy > 0.8
+
+
+def test_a_site_leaves_after_its_owner_has_deleted_the_consents(hospital, claims):
     code, said = hospital("delete", "fedc", "--all", "-n", SITE)
     assert code == 0, said
     wait_until("the allowlist is gone", lambda: not hospital.read("feda", "-n", SITE)["items"])
     at_site(hospital, "uninstall", "--wait", "--timeout=120s")
-    claims = hospital.read("pvc", "-n", SITE)["items"]
-    assert [claim["metadata"]["name"] for claim in claims] == ["ct-scans", "fedtrain-site"]
+    kept = hospital.read("pvc", "-n", SITE)["items"]
+    assert [claim["metadata"]["name"] for claim in kept] == ["ct-scans", "fedtrain-site", "scratch"]
+    assert "consent given" in fedtrain(hospital.kubeconfig, "site", "log", "-n", SITE)
     stack.kubectl("delete", "feds", "hospital-a", "-n", NAMESPACE)
