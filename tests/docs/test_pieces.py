@@ -42,6 +42,9 @@ def whole(piece: dict[str, Any]) -> dict[str, Any] | None:
         pytest.fail(f"no fields of a training: {', '.join(sorted(unknown))}")
     # A recipe brings its own command.
     trainer = {"image": REST["trainer"]["image"]} if "recipe" in spec else REST["trainer"]
+    if any("site" in participant for participant in spec.get("participants", ())):
+        trainer = {**trainer, "image": f"{trainer['image']}@sha256:{'0' * 64}"}
+        spec = {"exchange": {"claimName": "fedtrain-sites"}, **spec}
     spec = {**REST, **spec, "trainer": {**trainer, **spec.get("trainer", {})}}
     if any(key in spec for key in ("stop", "keep")):
         spec.setdefault("evaluation", {})
