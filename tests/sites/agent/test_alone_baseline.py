@@ -27,7 +27,7 @@ def test_a_consent_for_all_other_roles_does_not_cover_it() -> None:
     answer = prompt.allow_spec(asked, NOW + prompt.DEFAULT_VALIDITY)
     text = "\n".join(prompt.format_request(asked, answer, "hospital-a"))
     assert "Alone: the site may repeat all rounds" in text
-    assert refusal in text
+    assert refusal in " ".join(text.split())  # the question wraps long lines
     assert find_violations(replace(asked, spec=answer), offer, NOW) == []
 
 

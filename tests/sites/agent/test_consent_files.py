@@ -171,8 +171,8 @@ def test_a_changed_request_is_asked_again_and_says_what_changed(
     consents.check(changed, NOW)
     answers(monkeypatch, "y\n")
     consents.prompt(changed)
-    said = capsys.readouterr().out
-    assert 'args: the request has ["--all"], but the consent allows ["--part", "0"]' in said
+    question = " ".join(capsys.readouterr().out.split())  # it wraps long lines
+    assert 'args: the request has ["--all"], but the consent allows ["--part", "0"]' in question
     assert consents.check(changed, NOW).violations == []
     assert len(consents.check(an_offer(), NOW).violations) == 1
 

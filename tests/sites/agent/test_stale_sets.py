@@ -64,7 +64,9 @@ class Site:
             ),
             client=Mock(start_poll=lambda *_: Future(), start_write=lambda *_, **__: Future()),
             consents=Mock(
-                check=lambda *_, **__: ConsentDecision(consent=Mock()), answer_command=lambda _: ""
+                check=lambda *_, **__: ConsentDecision(consent=Mock()),
+                answer_command=lambda _: "",
+                read_all=dict,
             ),
             terminal=Mock(),
             requests=PendingRequests(lambda: None),
