@@ -33,6 +33,12 @@ from fedoperator.api.validation import messages, validate
 from fedoperator.api.validation.validate import FieldProblem
 from fedoperator.resources.site_protocol import InvalidOffer, Offer
 
+NO_REQUESTS = (
+    "none yet; a site is asked when it gets its first task, which is usually after another "
+    "participant has created the initial model"
+)
+"""What an owner is told instead of an empty list of requests."""
+
 CHECKED_FIELDS = frozenset(
     {"task.training", "task.participant", "task.uid", "task.role", "task.parameters"}
     | {"task.include", "task.exclude", "task.budget", "task.roster"}

@@ -25,9 +25,10 @@ class ClusterConsentStore:
         path, namespace = self._server.resource_path(PLURAL), self._server.namespace
         found = self._server.read(f"{path}/{name}")
         if found is None:
-            known = ", ".join(one["metadata"]["name"] for one in self._server.list(path)) or "none"
+            known = ", ".join(one["metadata"]["name"] for one in self._server.list(path))
             raise UsageError(
-                f"namespace {namespace} has no request {name!r}; its requests: {known}"
+                f"namespace {namespace} has no request {name!r}; "
+                f"its requests: {known or consent_check.NO_REQUESTS}"
             )
         self._document = found
         read, problems = consent_check.parse_consent(name, found)

@@ -88,6 +88,7 @@ def _confirm(consent: Consent, spec: ConsentSpec, options: argparse.Namespace) -
         "",
         f"It stops after {options.time_limit} at most, spends no privacy budget, and its results "
         "are deleted.",
+        "Without a global model, the script first runs to create one, with the same limit.",
         f"The agent sends up to {format_bytes(filler.MAX_TOTAL_BYTES)} of filler to measure the "
         f"line. The coordinator learns {outcome}.",
         "",

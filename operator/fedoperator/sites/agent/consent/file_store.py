@@ -30,7 +30,7 @@ from fedoperator.sites.agent.consent.base import ConsentDecision, check_base_cop
 from fedoperator.sites.agent.consent.context import Coordinator, with_context
 from fedoperator.sites.agent.consent.scripts import SiteScripts
 from fedoperator.sites.agent.consent.yaml_file import ConsentFile
-from fedoperator.sites.consent_check import Consent, consent_name, find_violations
+from fedoperator.sites.consent_check import NO_REQUESTS, Consent, consent_name, find_violations
 from fedtrain.contract import DATA_ENV
 
 EDIT_GRACE = 2.0
@@ -223,8 +223,10 @@ class FileConsentStore:
         """Read a consent. Raises UsageError if its file is missing or invalid."""
         found = yaml_file.load(self._path(name))
         if found.version is None:
-            names = ", ".join(sorted(path.stem for path in self.folder.glob("*.yaml"))) or "none"
-            raise UsageError(f"{self.folder} has no request {name[:90]!r}; its requests: {names}")
+            names = ", ".join(sorted(path.stem for path in self.folder.glob("*.yaml")))
+            raise UsageError(
+                f"{self.folder} has no request {name[:90]!r}; its requests: {names or NO_REQUESTS}"
+            )
         if found.errors:
             raise UsageError("\n".join(found.errors))
         return found.consent
