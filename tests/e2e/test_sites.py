@@ -297,7 +297,7 @@ def listed(*words: str) -> bool:
 
 def test_a_hospital_checks_consents_audits_and_keeps_the_model(hospital, claims, tmp_path):
     name = "story.hospital-a"
-    given = ("-n", SITE, "--data=ct-scans", "--scratch=scratch", "--identity=hospital-a-identity")
+    given = ("-n", SITE, "--data=ct-scans", "--identity=hospital-a-identity")
     stack.apply(a_sealed_training(hospital))
     wait_until("the hospital is asked", lambda: consent(hospital, name).get("state") == "Asked")
 
@@ -308,7 +308,8 @@ def test_a_hospital_checks_consents_audits_and_keeps_the_model(hospital, claims,
     assert not consent(hospital, name).get("sent", {}).get("updates")
     wait_until("the coordinator sees the check", lambda: listed("story", "Passed"), pause=3)
 
-    assert "is allowed until" in fedtrain(hospital.kubeconfig, "consent", name, *given, typed="y\n")
+    said = fedtrain(hospital.kubeconfig, "consent", name, *given, "--scratch=scratch", typed="y\n")
+    assert f"{name} is allowed until" in said
     status = reaches("story", "Succeeded")
     for number in (1, 2):
         openings = record_of("story", number)["status"]["openings"]
