@@ -233,6 +233,13 @@ CASES: dict[str, Values] = {
         site__gateway="https://fed.example.org",
         site__exchange__size="1Gi",
     ),
+    "a site whose claim's group the cluster chooses": put_all(
+        {},
+        site__name="hospital-a",
+        site__gateway="https://fed.example.org",
+        site__exchange__size="1Gi",
+        site__fsGroup=None,
+    ),
     "an open policy": put_all({}, networkPolicy__enabled=True),
     "a dashboard that nobody looks for": put_all(
         {}, dashboard__labels=None, dashboard__annotations=None
