@@ -7,7 +7,7 @@ disappear when the veth pair is deleted.
 
 import pathlib
 
-from devcluster import settings, shell
+from devcluster import report, settings, shell
 
 LINK = settings.NAME
 PEER = "eth0"
@@ -48,7 +48,12 @@ def remove(netns: pathlib.Path) -> None:
     """Delete the cluster's link to the host with its routes, and the cluster's network
     namespace."""
     if (pathlib.Path("/sys/class/net") / LINK).exists():
-        shell.run("ip", "link", "delete", LINK)
+        try:
+            shell.run("ip", "link", "delete", LINK)
+        except report.DevclusterError as error:
+            # The kernel deletes the link itself, a moment after its namespace has ended.
+            if "Cannot find device" not in str(error):
+                raise
     if _exists(netns):
         shell.run("umount", netns)
     netns.unlink(missing_ok=True)
