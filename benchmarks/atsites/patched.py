@@ -71,7 +71,7 @@ def _watch_programs(agent: Site, is_done: Callable[[], bool], what: str) -> Coun
             # A process that has ended meanwhile has no memory to measure.
             with contextlib.suppress(OSError, IndexError):
                 words = Path(f"/proc/{pid}/cmdline").read_text().split("\0")
-                for name in set(words).intersection(PROGRAMS):
+                for name in {word.removesuffix(".__main__") for word in words} & set(PROGRAMS):
                     peaks[name] = max(peaks[name], memory.peak(pid))
         return is_done()
 
