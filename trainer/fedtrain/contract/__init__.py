@@ -15,6 +15,7 @@ from fedtrain.contract.env import *
 from fedtrain.contract.hub import *
 from fedtrain.contract.patches import *
 from fedtrain.contract.paths import *
+from fedtrain.contract.record_counts import *
 from fedtrain.contract.results import *
 from fedtrain.contract.strategies import *
 from fedtrain.contract.tasks import *

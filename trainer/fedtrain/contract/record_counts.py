@@ -1,0 +1,40 @@
+"""How a recipe tells a site's agent what became of the records. The counts stay at the site."""
+
+import dataclasses
+import json
+from dataclasses import dataclass
+from typing import Self
+
+RECORD_COUNTS_FILE = "records.json"
+"""File in `FEDTRAIN_LEDGER` with the `RecordCounts` of a task that has a privacy budget."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RecordCounts:
+    """The exact counts for the files that a task trained or evaluated on.
+
+    Attributes:
+        used, skipped: number of records that were usable, and that were not.
+        people: number of people with a usable record.
+        failed: number of passes over a usable record that raised an error, and counted as zero.
+    """
+
+    used: int
+    skipped: int
+    people: int
+    failed: int = 0
+
+    def to_json(self) -> str:
+        return json.dumps(dataclasses.asdict(self)) + "\n"
+
+    @classmethod
+    def from_json(cls, text: str | bytes) -> Self:
+        """Parse the counts, ignoring those of later versions. Raises ValueError."""
+        try:
+            document = json.loads(text)
+            counts = {field.name: document[field.name] for field in dataclasses.fields(cls)}
+        except (KeyError, TypeError, RecursionError) as error:
+            raise ValueError(f"not the counts of records: {error}") from error
+        if any(type(count) is not int or count < 0 for count in counts.values()):
+            raise ValueError("the counts of records must be whole numbers from 0")
+        return cls(**counts)
