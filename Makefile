@@ -67,7 +67,7 @@ demo: ## Start a real cluster here, install the chart, and run the first example
 
 # Each worker has one thread, and runs whole files, whose tests share fixtures.
 TEST = $(RUN) OMP_NUM_THREADS=1 pytest -q --dist loadfile --no-loadscope-reorder
-ALONE = not apiserver and not cluster and not nightly
+ALONE = not apiserver and not cluster and not release
 
 # The compiled kernel for sums and codecs; without a C compiler, numpy does its work.
 KERNEL = trainer/fedtrain/kernel/libkernel.so
@@ -99,8 +99,8 @@ FORKING = tests/aggregation tests/files tests/hub
 test: tools check ## All tests but the nightly ones, on a real API server and a real cluster too
 	$(TEST) -n 2 -m "(thorough or processes) and $(ALONE)" $(FORKING)
 	$(TEST) -n 3 -m "(thorough or processes) and $(ALONE)" $(addprefix --ignore=,$(FORKING))
-	$(TEST) -n 3 -m "apiserver and not cluster and not nightly"
-	$(TEST) -n 3 -m "cluster and not nightly"
+	$(TEST) -n 3 -m "apiserver and not cluster and not release"
+	$(TEST) -n 3 -m "cluster and not release"
 
 # On two cores each part takes up to an hour, without building its tools.
 PARTS = tests cluster fuzz lowest newest older newer crashes mixes outages
@@ -109,12 +109,12 @@ GANG = tests/controller/test_gang_scheduling.py
 .PHONY: nightly $(addprefix nightly-,$(PARTS))
 nightly: $(addprefix nightly-,$(PART)) ## The long tests, in ten parts: make nightly PART=crashes
 nightly-tests: tools proxies # tests that `make test` skips; PART=crashes does what test_crashes.py does
-	$(TEST) -n 2 -m "nightly and not cluster" $(addprefix --ignore=,$(FORKING)) \
+	$(TEST) -n 2 -m "release and not cluster" $(addprefix --ignore=,$(FORKING)) \
 		--ignore=tests/faults/test_crashes.py --ignore=$(GANG)
 nightly-cluster: tools # tests on a real cluster that `make test` skips
-	$(TEST) -n 2 -m "nightly and cluster"
+	$(TEST) -n 2 -m "release and cluster"
 nightly-fuzz: tools # the aggregator's long tests, five minutes of fuzzing, new examples for properties
-	$(TEST) -n 2 -m nightly $(FORKING)
+	$(TEST) -n 2 -m release $(FORKING)
 	FEDTRAIN_FUZZ_SECONDS=300 $(TEST) -n 0 tests/aggregation/test_fuzz.py
 	$(TEST) -n 2 --hypothesis-profile=night -m "not processes and $(ALONE)"
 # Warnings that old packages cause in each other: torch 2.9, matplotlib 3.9 and peft 0.18.
@@ -123,15 +123,15 @@ WARNINGS_lowest = -W "ignore:TypedStorage is deprecated:UserWarning" \
 	-W "ignore:Could not find a config file in:UserWarning"
 nightly-lowest nightly-newest: nightly-%: tools # with the oldest and the newest dependencies
 	venv=$$($(PYTHON) .ci/venv dev $*) && PATH="$$venv/bin:$$PATH" OMP_NUM_THREADS=1 \
-		pytest -q --dist loadfile -n 2 $(WARNINGS_$*) -m "not apiserver and not cluster and not nightly" \
+		pytest -q --dist loadfile -n 2 $(WARNINGS_$*) -m "not apiserver and not cluster and not release" \
 		--ignore=tests/strategies/test_against_byzfl.py # byzfl's torchvision needs the pinned torch
 nightly-older: tools # tests with an API server, on the oldest supported Kubernetes
-	FEDTRAIN_KUBERNETES=1.32 $(TEST) -n 4 -m "apiserver and not nightly" tests/api \
+	FEDTRAIN_KUBERNETES=1.32 $(TEST) -n 4 -m "apiserver and not release" tests/api \
 		tests/controller tests/kube tests/resources tests/sites/*/test_kubernetes*.py \
 		--ignore=tests/api/test_random_trainings_finish.py # it would build all controllers of that version
 nightly-newer: tools # tests with an API server and gang scheduling, on the newest Kubernetes
 	FEDTRAIN_KUBERNETES=1.37 $(TEST) -n 0 $(GANG)
-	FEDTRAIN_KUBERNETES=1.37 $(TEST) -n 3 -m "apiserver and not cluster and not nightly"
+	FEDTRAIN_KUBERNETES=1.37 $(TEST) -n 3 -m "apiserver and not cluster and not release"
 nightly-crashes: tools # the operator is killed at every write, in every scenario
 	$(RUN) python -m tests.faults
 nightly-mixes: tools # random double crashes and mixes of faults

@@ -29,7 +29,7 @@ for profile, examples in (("day", 25), ("night", 500)):  # pytest --hypothesis-p
         profile,
         deadline=None,
         max_examples=examples,
-        # Only the nightly run draws new examples; all other runs repeat the same ones, so that no
+        # Only `make soak` draws new examples; all other runs repeat the same ones, so that no
         # test fails by chance.
         derandomize=profile == "day",
         suppress_health_check=[hypothesis.HealthCheck.too_slow],

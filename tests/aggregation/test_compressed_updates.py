@@ -8,7 +8,7 @@ import pytest
 
 from fedtrain.contract import MODEL_FILE
 from fedtrain.files import codecs
-from tests.support.nightly import crossed
+from tests.support.tiers import crossed
 from tests.support.tiles import set_tile_bytes
 
 pytestmark = pytest.mark.processes

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from fedtrain.contract import Message, ParticipantTask, PrepareTask, Role
-from tests.support.nightly import crossed
+from tests.support.tiers import crossed
 
 pytestmark = pytest.mark.processes
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.nightly import some
+from tests.support.tiers import some
 
 pytestmark = pytest.mark.processes
 
@@ -43,7 +43,7 @@ def fuzzer(
 
 
 def test_the_fuzzer_finds_no_broken_law(tmp_path: Path) -> None:
-    # Only the nightly run draws new cases, so that the tests of a commit never fail by chance.
+    # Only `make soak` draws new cases, so that the tests of a commit never fail by chance.
     seed = str(int(time.time()) // 86_400) if "FEDTRAIN_FUZZ_SECONDS" in os.environ else "1"
     words = ("--seconds", str(SECONDS), "--seed", seed, "--keep", str(tmp_path))
     ended = fuzzer(*words, timeout=SECONDS + 120)

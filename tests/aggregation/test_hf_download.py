@@ -12,9 +12,9 @@ from fedtrain import contract, launch
 from fedtrain.contract import Exit, Message, Role
 from fedtrain.files.base_model import compute_digest
 from tests.support.hf_mirror import MODEL, NEW, OLD, TOKEN, Mirror
-from tests.support.nightly import nightly
 from tests.support.resources.rendering import job_of, pod_of
 from tests.support.rounds.simulator import a_cluster
+from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.processes
 
@@ -73,7 +73,7 @@ def test_a_failure_names_cause_and_remedy_but_no_value_of_the_secret(hub, tmp_pa
     assert all(word in said.message for word in ("no answer", "Secret hub", "fetchEgress"))
 
 
-@nightly
+@for_release
 def test_a_gated_model_is_fetched_with_the_token_through_the_proxy(hub, tmp_path):
     (gone := Mirror()).stop()
     secret = {"HF_ENDPOINT": gone.url, "HTTP_PROXY": hub.url}
@@ -85,7 +85,7 @@ def test_a_gated_model_is_fetched_with_the_token_through_the_proxy(hub, tmp_path
     assert "Connection refused" in said.message
 
 
-@nightly
+@for_release
 @pytest.mark.parametrize(
     ("secret", "base", "code", "reason"),
     [

@@ -13,7 +13,7 @@ from fedtrain.files.manifest import Manifest
 from tests.support.aggregation.hostile.processes import aggregated
 from tests.support.aggregation.hostile.rounds import Attack, published
 from tests.support.aggregation.hostile.values import VALUES
-from tests.support.nightly import some
+from tests.support.tiers import some
 
 pytestmark = pytest.mark.processes
 

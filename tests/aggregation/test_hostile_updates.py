@@ -26,7 +26,7 @@ from tests.support.aggregation.hostile.rounds import (
 )
 from tests.support.aggregation.hostile.sound import SOUND
 from tests.support.aggregation.hostile.values import VALUES, everywhere
-from tests.support.nightly import crossed, nightly, some
+from tests.support.tiers import crossed, for_release, some
 
 pytestmark = pytest.mark.processes
 
@@ -51,7 +51,9 @@ def attacked(rounds: Iterable[Any]) -> list[Any]:
     only one strategy.
     """
     return [
-        pytest.param(one, name, marks=() if name == by_day["name"] else nightly, id=f"{one}-{name}")
+        pytest.param(
+            one, name, marks=() if name == by_day["name"] else for_release, id=f"{one}-{name}"
+        )
         for one, by_day in zip(rounds, itertools.cycle(KINDS), strict=False)
         for name in NAMES
     ]

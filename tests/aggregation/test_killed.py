@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.nightly import nightly, some
+from tests.support.tiers import for_release, some
 
 pytestmark = pytest.mark.processes
 
@@ -130,7 +130,7 @@ def test_leftovers_of_a_dead_aggregation_are_removed_by_the_next_number(
     assert sorted(entry.name for entry in folder.iterdir()) == [mine.name, "2"]
 
 
-@pytest.mark.parametrize("step", [6, pytest.param(1, marks=nightly)])
+@pytest.mark.parametrize("step", [6, pytest.param(1, marks=for_release)])
 def test_a_kill_never_leaves_an_incomplete_published_folder(
     prepared: tuple[Any, int, str], step: int
 ) -> None:

@@ -18,7 +18,7 @@ from fedtrain.contract import AggregateTask, global_folder
 from tests.support.aggregation.federation import Federation
 from tests.support.aggregation.hostile.processes import aggregated, running
 from tests.support.aggregation.hostile.rounds import copied, published_by
-from tests.support.nightly import crossed, nightly
+from tests.support.tiers import crossed, for_release
 
 pytestmark = pytest.mark.processes
 
@@ -102,7 +102,7 @@ def test_a_run_after_a_kill_at_a_middle_tensor_publishes_the_same_bytes(
     assert one.killed_and_run_again("killed", (middle,)) == one.bytes
 
 
-@nightly
+@for_release
 @pytest.mark.parametrize("setting", SETTINGS)
 def test_a_run_after_a_kill_at_any_tensor_publishes_the_same_bytes(
     prepared: Callable[[str], Round], setting: str
@@ -117,7 +117,7 @@ def test_a_run_after_a_kill_at_any_tensor_publishes_the_same_bytes(
 
 @pytest.mark.parametrize(
     "setting",
-    [pytest.param(name, marks=() if name == "two shards" else nightly) for name in SETTINGS],
+    [pytest.param(name, marks=() if name == "two shards" else for_release) for name in SETTINGS],
 )
 def test_a_later_aggregation_removes_the_leftovers_of_a_killed_one(
     prepared: Callable[[str], Round], setting: str

@@ -18,7 +18,7 @@ from fedtrain.files.modelfiles import open_model
 from fedtrain.files.schema import Schema, TensorSpec
 from tests.support.aggregation.federation import Federation, read_tensors
 from tests.support.models.adapters import LAYERS, an_adapter, best, loaded, product
-from tests.support.nightly import some
+from tests.support.tiers import some
 
 pytestmark = pytest.mark.thorough
 

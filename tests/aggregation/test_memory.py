@@ -21,7 +21,7 @@ import numpy as np
 import pytest
 
 from fedtrain.contract import AggregateTask, encode_task, global_folder
-from tests.support.nightly import nightly, some
+from tests.support.tiers import for_release, some
 
 pytestmark = pytest.mark.processes
 
@@ -198,7 +198,11 @@ STRATEGIES: list[dict[str, Any]] = [
 
 @pytest.mark.parametrize(
     "precision",
-    [pytest.param("Float32", marks=nightly), pytest.param("Float64", marks=nightly), "Exact"],
+    [
+        pytest.param("Float32", marks=for_release),
+        pytest.param("Float64", marks=for_release),
+        "Exact",
+    ],
 )
 def test_large_updates_are_aggregated_in_constant_memory(
     few_large: Any, a_limit: Make, precision: str

@@ -26,7 +26,7 @@ from tests.support.aggregation.patches import (
     to_bytes,
 )
 from tests.support.models.adapters import an_adapter
-from tests.support.nightly import crossed, nightly, some
+from tests.support.tiers import crossed, for_release, some
 from tests.support.tiles import set_tile_bytes
 
 pytestmark = pytest.mark.thorough
@@ -69,7 +69,7 @@ def test_every_codec_gives_the_model_of_the_naive_twin_with_any_shards(tmp_path,
     [
         ({"name": "TopK", "fraction": 0.5, "block": 1031}, INT2, None),
         (None, {"name": "Int8", "block": 4096}, 4 * 4096),
-        pytest.param(INT2, INT2, 1024, marks=nightly),
+        pytest.param(INT2, INT2, 1024, marks=for_release),
     ],
     ids=["pieces end within blocks", "pieces are shorter than blocks", "many tiles"],
 )

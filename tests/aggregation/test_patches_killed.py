@@ -11,9 +11,9 @@ from fedtrain.aggregation.entrypoint import main
 from tests.support.aggregation.federation import environment
 from tests.support.aggregation.kill_points import forked
 from tests.support.aggregation.patches import INT2, PatchedTraining, a_model, hash_files
-from tests.support.nightly import nightly
+from tests.support.tiers import for_release
 
-pytestmark = [pytest.mark.processes, nightly]
+pytestmark = [pytest.mark.processes, for_release]
 
 
 def run_shards(root, task, kill):

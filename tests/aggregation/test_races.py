@@ -22,7 +22,7 @@ from tests.support.aggregation.hostile.rounds import (
     unprivileged,
 )
 from tests.support.aggregation.hostile.values import holds
-from tests.support.nightly import crossed
+from tests.support.tiers import crossed
 
 pytestmark = pytest.mark.processes
 

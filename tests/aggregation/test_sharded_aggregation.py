@@ -20,7 +20,7 @@ from fedtrain.contract import Message, ModelRef, Receipt, encode_task
 from fedtrain.files.modelfiles import open_model
 from fedtrain.files.publication import Publication
 from tests.support.aggregation.hostile.rounds import copied
-from tests.support.nightly import nightly, some
+from tests.support.tiers import for_release, some
 
 Make = Callable[..., Any]
 TRAINER = Path(__file__).parents[2] / "trainer"
@@ -123,13 +123,13 @@ def with_adam(a_round: Make) -> Any:
 @pytest.mark.parametrize(
     ("strategy", "shards"),
     [
-        pytest.param("FedAvg", 2, marks=nightly),
-        pytest.param("FedAvg", 3, marks=nightly),
-        pytest.param("FedAvg", 7, marks=nightly),
-        pytest.param("FedAdam", 2, marks=nightly),
-        pytest.param("FedAdam", 7, marks=nightly),
-        pytest.param("Median", 3, marks=nightly),
-        pytest.param("Krum", 2, marks=nightly),
+        pytest.param("FedAvg", 2, marks=for_release),
+        pytest.param("FedAvg", 3, marks=for_release),
+        pytest.param("FedAvg", 7, marks=for_release),
+        pytest.param("FedAdam", 2, marks=for_release),
+        pytest.param("FedAdam", 7, marks=for_release),
+        pytest.param("Median", 3, marks=for_release),
+        pytest.param("Krum", 2, marks=for_release),
         ("Krum", 3),
         ("CenteredClipping", 2),
     ],
@@ -288,7 +288,7 @@ def with_a_kill(federation: Any, victim: int, at: int, names: tuple[str, ...], n
     "point",
     # By day, this test kills shard 0 just before it publishes the model; the next test kills a
     # shard earlier.
-    [*(pytest.param(point, marks=nightly) for point in POINTS[:-1]), POINTS[-1]],
+    [*(pytest.param(point, marks=for_release) for point in POINTS[:-1]), POINTS[-1]],
     ids=str,
 )
 def test_after_a_killed_shard_the_next_attempt_gives_the_same_model(
@@ -342,7 +342,7 @@ this shard's earlier run.
 
 
 @pytest.mark.processes
-@pytest.mark.parametrize("when", ["before", pytest.param("after", marks=nightly)])
+@pytest.mark.parametrize("when", ["before", pytest.param("after", marks=for_release)])
 def test_a_shard_succeeds_if_its_earlier_part_is_published_meanwhile(
     a_round: Make, when: str
 ) -> None:

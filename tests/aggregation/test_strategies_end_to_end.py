@@ -21,7 +21,7 @@ from fedtrain.contract import (
 from fedtrain.errors import TryAgain
 from fedtrain.files import page_cache
 from fedtrain.strategies import STRATEGIES, create_strategy
-from tests.support.nightly import crossed
+from tests.support.tiers import crossed
 from tests.support.tiles import set_tile_bytes
 
 pytestmark = pytest.mark.processes

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from benchmarks.mean import mean_of
 from fedtrain.aggregation.reduce.sums import GROUP, create_sum, fixed_point_exponent, to_fp32
-from tests.support.nightly import crossed
+from tests.support.tiers import crossed
 
 pytestmark = pytest.mark.thorough
 

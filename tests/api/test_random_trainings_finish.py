@@ -21,7 +21,7 @@ def test_an_accepted_training_ends_or_says_what_it_waits_for() -> None:
 
 
 @pytest.mark.apiserver
-@pytest.mark.nightly
+@pytest.mark.release
 def test_some_generated_trainings_end_without_disturbing_others() -> None:
     ends = random_runs.run(2, "ci")
     assert ends.total() == 2

@@ -9,7 +9,7 @@ from tests.support.api import validation_parity
 
 
 @pytest.mark.apiserver
-@pytest.mark.parametrize("count", [500, pytest.param(1500, marks=pytest.mark.nightly)])
+@pytest.mark.parametrize("count", [500, pytest.param(1500, marks=pytest.mark.release)])
 async def test_rules_and_api_server_agree_on_generated_trainings(transport, count) -> None:
     tallies = await validation_parity.compared(transport, f"judged-{count}", count, "test")
     for tally in tallies.values():

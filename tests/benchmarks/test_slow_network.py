@@ -169,7 +169,7 @@ sys.exit(benchmark.main(["--weights=2e6", "--rounds=3", "--print"]))
 """
 
 
-@pytest.mark.nightly
+@pytest.mark.release
 def test_a_system_that_fails_does_not_lose_the_next_row(namespaces, tmp_path) -> None:
     """The benchmark ends all descendants of its process, so it gets a process of its own."""
     command = [sys.executable, "-c", FAILS_FIRST]

@@ -12,8 +12,8 @@ from fedoperator.cli.commands.allowlist import sync
 from tests.support.chart.documents import Document, HelmError
 from tests.support.chart.installed_site import NAME, Hospital, a_backup, try_job, wait_for
 from tests.support.kubectl import Kubectl
-from tests.support.nightly import nightly
 from tests.support.sites.offers import PINNED
+from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.apiserver
 
@@ -48,7 +48,7 @@ def read_images(hospital: Hospital) -> Document:
     return hospital.agent.read(hospital.agent.core_path("configmaps", "fedtrain-allowed"))["data"]
 
 
-@nightly
+@for_release
 @pytest.mark.parametrize("server_side", ["true", "false"], ids=["Helm 4", "as Helm 3"])
 def test_an_upgrade_keeps_the_key_and_changes_or_removes_the_ca(helm, tmp_path, server_side):
     def read_secret(hospital: Hospital) -> dict[str, str]:
@@ -90,7 +90,7 @@ def test_an_upgrade_carries_the_consents_over(helm, tmp_path):
         assert hospital.read_allowlist() == carried, "from now on, only the owner writes it"
 
 
-@nightly
+@for_release
 def test_an_upgrade_after_a_failed_hook_or_a_rollback_makes_the_allowlist_again(helm, tmp_path):
     with apiserver.api_server() as kubeconfig:
         hospital = install_released(helm, kubeconfig, tmp_path)
@@ -121,7 +121,7 @@ def check_limits(hospital: Hospital, job: Document) -> None:
 
 # Kubernetes needs up to 30 s to notice each new CRD. For `make test`, test_admission.py does by
 # hand what the garbage collector and the namespace controller do here.
-@nightly
+@for_release
 def test_a_site_harms_no_other_jobs_and_keeps_its_limits_whatever_is_deleted(helm, tmp_path):
     audit = {"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": [{"level": "None"}]}
     with played.control_plane([], audit, tmp_path) as cluster:

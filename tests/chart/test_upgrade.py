@@ -20,7 +20,7 @@ from tests.support.e2e import (
     status_of,
     wait_until,
 )
-from tests.support.nightly import nightly
+from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.cluster
 
@@ -152,7 +152,7 @@ def test_helm_test_passes(installed):
 
 # `make test` checks in tests/controller/test_operator.py that an operator without a permission is
 # not ready.
-@nightly
+@for_release
 def test_helm_test_fails_when_the_operator_has_lost_a_right(installed):
     is_ready(True)
     role = stack.get("role", "fedtrain", "-n", NAMESPACE)

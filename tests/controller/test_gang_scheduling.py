@@ -50,7 +50,7 @@ async def served(harness: ControllerHarness) -> bool:
 @pytest.fixture
 def podgroups(served: bool) -> None:
     if not served:
-        pytest.skip("this Kubernetes has no PodGroups; run `make nightly PART=newer`")
+        pytest.skip("this Kubernetes has no PodGroups; run `make for_release PART=newer`")
 
 
 async def groups(harness: ControllerHarness) -> dict[str, dict]:
@@ -58,7 +58,7 @@ async def groups(harness: ControllerHarness) -> dict[str, dict]:
     return {group["metadata"]["name"]: group for group in found["items"]}
 
 
-@pytest.mark.nightly
+@pytest.mark.release
 async def test_every_job_of_several_pods_has_a_podgroup_that_goes_with_it(harness, podgroups):
     await harness.apply(with_nodes(2, "north", "south"))
     await to_training(harness)
@@ -71,7 +71,7 @@ async def test_every_job_of_several_pods_has_a_podgroup_that_goes_with_it(harnes
     assert (owner["kind"], owner["uid"]) == ("Job", jobs[NORTH]["metadata"]["uid"])
 
 
-@pytest.mark.nightly
+@pytest.mark.release
 async def test_a_single_pod_needs_none(harness, podgroups):
     await harness.apply(with_nodes(1, "north"))
     await to_training(harness)
@@ -79,7 +79,7 @@ async def test_a_single_pod_needs_none(harness, podgroups):
 
 
 @pytest.mark.parametrize("replied", [False, True])
-@pytest.mark.nightly
+@pytest.mark.release
 async def test_a_crash_between_job_and_podgroup_is_repaired_by_the_next_reconcile(
     harness, podgroups, replied
 ):
@@ -104,7 +104,7 @@ async def test_a_crash_between_job_and_podgroup_is_repaired_by_the_next_reconcil
     assert any(v.startswith("GET") and "podgroups" in v for v in harness.attempted) is replied
 
 
-@pytest.mark.nightly
+@pytest.mark.release
 async def test_a_podgroup_name_with_another_owner_is_reported_and_retried(harness, podgroups):
     foreign = {
         "metadata": {"name": NORTH},
@@ -133,7 +133,7 @@ async def test_without_podgroups_an_event_says_so_and_the_training_continues(har
     assert "schedulingGroup" not in (await harness.jobs())[NORTH]["spec"]["template"]["spec"]
 
 
-@pytest.mark.nightly
+@pytest.mark.release
 @pytest.mark.parametrize(("gang", "waiting"), [(True, 2), (False, 1)])
 async def test_a_real_scheduler_places_a_whole_participant_or_nothing_of_it(
     podgroups, tmp_path, gang, waiting

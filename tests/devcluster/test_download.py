@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from devcluster import download
-from tests.support.nightly import nightly
+from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.processes
 
@@ -104,7 +104,7 @@ def test_after_a_failed_download_kubernetes_is_compiled(assets):
     assert COMPILING in ended.stderr
 
 
-@nightly  # downloads 150 MB
+@for_release  # downloads 150 MB
 @needs_micromamba
 def test_the_download_happens_once_and_is_repeated_if_it_was_interrupted(assets):
     folder = pathlib.Path(assets().stdout.strip())

@@ -11,7 +11,7 @@ import pytest
 
 from devcluster.ports import free_ports
 from fedtrain.files.tensorfile import TensorFile
-from tests.support.nightly import nightly
+from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.processes
 
@@ -124,7 +124,7 @@ def test_a_failure_of_one_rank_is_the_outcome_of_all(forked: Any) -> None:
     assert said["killed"][:2] == (75, "ScriptKilled")
 
 
-@nightly
+@for_release
 def test_a_node_that_lost_its_peers_lets_the_guilty_one_fail_first(exchange: Any) -> None:
     exchange.publish_initial(script())
     failing = script("if rank == 1: raise ValueError('bad sector')")
@@ -159,7 +159,7 @@ def test_numpy_models_never_load_torch(exchange: Any, numpy_script: str) -> None
         assert ended.code == 0, ended.log
 
 
-@nightly
+@for_release
 def test_numpy_models_never_load_torch_under_torchruns_agent(
     exchange: Any, numpy_script: str
 ) -> None:

@@ -22,9 +22,9 @@ from fedtrain.contract import ROOT_ENV, SCRATCH_ENV, TASK_ENV
 from fedtrain.errors import ContractError
 from fedtrain.files.tensorfile import TensorFile
 from fedtrain.models.factory import create_weights
-from tests.support.nightly import nightly
 from tests.support.participant import failing_ranks, random_models
 from tests.support.participant.exchange import inherited_environment
+from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.processes
 
@@ -69,7 +69,7 @@ def test_two_ranks_publish_and_load_what_a_plain_process_does(
         assert told == random_models.life(tmp_path / seed, int(seed)), seed
 
 
-@nightly  # forkrun hangs with four ranks of this program, cause unknown; torchrun can start them
+@for_release  # forkrun hangs with four ranks of this program, cause unknown; torchrun does not
 def test_four_ranks_publish_and_load_what_a_plain_process_does(tmp_path: Path, small: None) -> None:
     torchrun = [sys.executable, "-m", "torch.distributed.run", "--standalone", "--nproc-per-node=4"]
     run([*torchrun, str(PROGRAM), str(tmp_path), *map(str, range(8, 24))])

@@ -9,7 +9,7 @@ import pytest
 import yaml
 
 from tests.support.docs import DOCS, ROOT, blocks, run, write_files
-from tests.support.nightly import nightly
+from tests.support.tiers import for_release
 
 PAGES = {name: DOCS / "how-to" / f"from-{name}.md" for name in ("flower", "flare")}
 OURS = ("task.py", "train.py", "federation.yaml")
@@ -24,7 +24,7 @@ def test_both_pages_have_the_same_model_and_the_same_script_of_ours() -> None:
     assert {name: flower[name] for name in OURS} == {name: flare[name] for name in OURS}
 
 
-@nightly
+@for_release
 @pytest.mark.processes
 def test_our_side_learns_the_digits(tmp_path: Path) -> None:
     folder = tmp_path / "ours"

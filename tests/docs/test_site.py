@@ -17,7 +17,7 @@ from playwright.sync_api import Page
 
 from tests.support.browser import Reader, overflow
 from tests.support.docs import DOCS
-from tests.support.nightly import nightly
+from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.processes
 SHOTS = os.environ.get("FEDTRAIN_SHOTS")
@@ -183,7 +183,7 @@ LONG = (
 
 @pytest.mark.parametrize(
     ("opened", "width"),
-    [("light", 360), pytest.param("dark", 1600, marks=nightly)],
+    [("light", 360), pytest.param("dark", 1600, marks=for_release)],
     indirect=["opened"],
 )
 def test_no_page_is_wider_than_its_window(

@@ -12,7 +12,7 @@ import pytest
 
 from devcluster import cluster, stack
 from tests.support.e2e import NAMESPACE, a_federation, pods, reaches, record_of, wait_until
-from tests.support.nightly import nightly
+from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.cluster
 
@@ -49,7 +49,7 @@ def status(seen: tuple[dict, str]) -> dict:
     return seen[0]
 
 
-@nightly
+@for_release
 def test_logs_are_followed_from_round_to_round(seen: tuple[dict, str]) -> None:
     assert seen[1].count("aggregate: aggregated 3 updates with FedAvg") == 2
 

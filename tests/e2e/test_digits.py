@@ -14,7 +14,7 @@ import yaml
 from devcluster import prometheus, stack
 from generate import metrics as table
 from tests.support.e2e import NAMESPACE, publish_script, reaches, record_of
-from tests.support.nightly import nightly
+from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.cluster
 
@@ -36,9 +36,9 @@ def a_short(example: str, image: str, pods: str) -> dict:
     return federation
 
 
-@pytest.fixture(scope="module", params=["00-first", pytest.param("01-digits", marks=nightly)])
+@pytest.fixture(scope="module", params=["00-first", pytest.param("01-digits", marks=for_release)])
 def example(request: pytest.FixtureRequest) -> str:
-    """The digits example in numpy; `make nightly` adds the example in torch, whose image has
+    """The digits example in numpy; `make test-release` adds the example in torch, whose image has
     gigabytes.
     """
     return request.param

@@ -25,7 +25,7 @@ from tests.support.e2e import (
     reaches,
     record_of,
 )
-from tests.support.nightly import nightly
+from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.cluster
 
@@ -148,7 +148,7 @@ def trainer(installed: str) -> dict[str, Any]:
     return {"image": stack.load_recipes()}
 
 
-@nightly
+@for_release
 def test_the_recipe_fine_tunes_a_pretrained_model_and_its_merged_export_opens(
     trainer: dict[str, Any], hub: dict[str, Any], tmp_path: Path
 ) -> None:

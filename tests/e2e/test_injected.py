@@ -11,9 +11,9 @@ import pytest
 
 from devcluster import cluster, stack
 from tests.support.e2e import NAMESPACE, a_federation, pods, reaches, record_of
-from tests.support.nightly import nightly
+from tests.support.tiers import for_release
 
-pytestmark = [pytest.mark.cluster, nightly]
+pytestmark = [pytest.mark.cluster, for_release]
 
 INJECTED = [f"mesh-{number}" for number in range(5)]
 PARTICIPANTS = [f"site-{number:02d}" for number in range(20)]

@@ -13,7 +13,7 @@ from tests.support.e2e import (
     record_of,
     running_pod,
 )
-from tests.support.nightly import nightly
+from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.cluster
 
@@ -47,7 +47,7 @@ def digests(name: str) -> dict[int, str]:
 
 # `make test` kills operators in tests/faults, and replaces their pod in
 # tests/chart/test_upgrade.py.
-@nightly
+@for_release
 def test_the_operators_pod_killed_while_a_round_trains(installed, calm):
     expected = undisturbed()
     stack.apply(a_large_federation("no-operator", installed))
@@ -69,7 +69,7 @@ def test_a_participants_pod_killed_mid_training(installed, calm):
     assert digests("no-pod") == undisturbed()
 
 
-@nightly
+@for_release
 def test_the_aggregators_pod_killed_mid_sum(installed, calm):
     stack.apply(a_large_federation("no-sum", installed))
     kill(running_pod("no-sum", "fedtrain.dev/role=aggregate"))

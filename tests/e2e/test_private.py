@@ -15,7 +15,7 @@ from tests.support.e2e import (
     wait_until,
 )
 
-pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
+pytestmark = [pytest.mark.cluster, pytest.mark.release]
 
 SCRIPT = """
 import torch

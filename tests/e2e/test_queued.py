@@ -15,9 +15,9 @@ from tests.support.e2e import (
     status_of,
     wait_until,
 )
-from tests.support.nightly import nightly
+from tests.support.tiers import for_release
 
-pytestmark = [pytest.mark.cluster, nightly]
+pytestmark = [pytest.mark.cluster, for_release]
 
 EVICTIONS = 10
 

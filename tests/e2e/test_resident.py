@@ -16,7 +16,7 @@ from tests.support.e2e import (
     status_of,
     wait_until,
 )
-from tests.support.nightly import nightly
+from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.cluster
 
@@ -104,7 +104,7 @@ def test_a_participant_that_is_killed_comes_back_and_the_others_stay(installed, 
     assert {n["fedtrain.dev/round"] for n in others} == {"1"}, "the others kept their pods"
 
 
-@nightly
+@for_release
 def test_the_hub_and_the_operator_are_killed_and_nothing_changes(installed, cold):
     stack.apply(a_resident_federation("warm-hub", installed, pods="Resident"))
     in_round("warm-hub", 2)
@@ -116,7 +116,7 @@ def test_the_hub_and_the_operator_are_killed_and_nothing_changes(installed, cold
     assert digests("warm-hub") == cold
 
 
-@nightly
+@for_release
 def test_pods_that_are_idle_for_long_are_ended(installed):
     spec = {"selection": {"fraction": 0.3, "minimum": 2, "seed": 3}, "idleTimeout": "1s"}
     federation = a_resident_federation("warm-idle", installed, pods="Resident", **spec)

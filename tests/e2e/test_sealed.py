@@ -11,7 +11,7 @@ from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.roster import Roster
 from tests.support.e2e import NAMESPACE, a_federation, reaches, record_of
 
-pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
+pytestmark = [pytest.mark.cluster, pytest.mark.release]
 
 NAMES = ("north", "south", "west")
 

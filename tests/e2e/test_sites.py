@@ -30,7 +30,7 @@ from tests.support.e2e import NAMESPACE, helm, reaches, record_of, status_of, wa
 from tests.support.kubectl import Kubectl
 from tests.support.sites.tls_proxy import an_entrance
 
-pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
+pytestmark = [pytest.mark.cluster, pytest.mark.release]
 
 NUMBER = settings.NUMBER + 1
 """The number of the hospital's cluster, which FEDTRAIN_CLUSTER selects."""

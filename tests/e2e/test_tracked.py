@@ -9,7 +9,7 @@ from devcluster import settings, stack
 from tests.support.e2e import NAMESPACE, a_federation, helm, reaches, record_of, wait_until
 from tests.support.tracking.mlflow_server import mlflow_server, runs, steps
 
-pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
+pytestmark = [pytest.mark.cluster, pytest.mark.release]
 
 
 @pytest.fixture

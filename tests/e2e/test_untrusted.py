@@ -7,9 +7,9 @@ import yaml
 
 from devcluster import stack
 from tests.support.e2e import NAMESPACE, pods, reaches, record_of
-from tests.support.nightly import nightly
+from tests.support.tiers import for_release
 
-pytestmark = [pytest.mark.cluster, nightly]
+pytestmark = [pytest.mark.cluster, for_release]
 
 EXAMPLE = pathlib.Path(__file__).parents[2] / "examples" / "04-untrusted"
 REASONS = ("NotFinite", "DigestMismatch", "BaseMismatch", "ReceiptInvalid", "NotARegularFile")

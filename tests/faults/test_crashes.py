@@ -1,7 +1,7 @@
 """Kills the operator at one in thirty possible points; each training must come to the same end.
 
-`make nightly` plays all scenarios, kills the operator at all points, and adds random crashes and
-mixes of faults.
+`make test-release` plays all scenarios, kills the operator at all points, and adds random
+crashes and mixes of faults.
 """
 
 import pytest
@@ -9,7 +9,7 @@ import pytest
 from tests.faults import runner
 from tests.faults.runner import FaultRunner
 from tests.faults.scenarios import SCENARIOS
-from tests.support.nightly import nightly
+from tests.support.tiers import for_release
 
 pytestmark = [pytest.mark.apiserver, pytest.mark.asyncio(loop_scope="module")]
 
@@ -17,7 +17,7 @@ BY_DAY = ("retry", "delete", "resident")
 
 
 @pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=() if name in BY_DAY else nightly) for name in SCENARIOS]
+    "name", [pytest.param(name, marks=() if name in BY_DAY else for_release) for name in SCENARIOS]
 )
 async def test_the_same_end_wherever_the_operator_is_killed(faults: FaultRunner, name: str) -> None:
     undisturbed = await faults.undisturbed(name)

@@ -8,7 +8,7 @@ from tests.faults import run, runner
 from tests.faults.run import Point
 from tests.faults.runner import FaultRunner
 from tests.support.controller import rbac
-from tests.support.nightly import nightly
+from tests.support.tiers import for_release
 
 pytestmark = [pytest.mark.apiserver, pytest.mark.asyncio(loop_scope="module")]
 
@@ -41,7 +41,7 @@ async def test_it_asks_for_all_that_the_chart_grants_and_for_nothing_else(faults
     assert granted - asked <= SELDOM
 
 
-@nightly
+@for_release
 async def test_a_run_leaves_no_jobs_in_the_api_server(faults, kubectl):
     """The Jobs of thousands of runs would fill the API server's memory."""
 
@@ -54,7 +54,7 @@ async def test_a_run_leaves_no_jobs_in_the_api_server(faults, kubectl):
     assert jobs() - before == set()
 
 
-@nightly
+@for_release
 async def test_a_forked_operator_does_what_a_started_one_does(faults):
     """The test kills the operator in the middle of a commit, and starts each operator by `python -m
     fedoperator`.
@@ -74,7 +74,7 @@ async def test_a_successor_with_another_identity_waits_for_the_lease(faults):
     assert ["operator-0" in acquired[0], "operator-1" in acquired[1]] == [True, True]
 
 
-@pytest.mark.parametrize("lists", [3, *(pytest.param(n, marks=nightly) for n in (1, 2))])
+@pytest.mark.parametrize("lists", [3, *(pytest.param(n, marks=for_release) for n in (1, 2))])
 async def test_a_training_applied_again_is_not_misled_by_what_was_there_before(faults, lists):
     """The first lists of the new training's Jobs still show the earlier training's Jobs."""
     outcome = await faults.run(Point(scenario="again", old_lists=lists))
@@ -82,7 +82,7 @@ async def test_a_training_applied_again_is_not_misled_by_what_was_there_before(f
     assert len(outcome.hit) == lists
 
 
-@nightly  # `make test` checks the same in tests/controller/test_stale_list.py, without a real hub
+@for_release  # `make test` checks the same in tests/controller/test_stale_list.py, without a hub
 async def test_an_old_list_after_a_kill_replaces_no_resident_pods(faults):
     """The mix kills the operator after round 1, and the next lists lack the participants' Jobs."""
     writes = len((await faults.undisturbed("resident")).written)
@@ -92,7 +92,7 @@ async def test_an_old_list_after_a_kill_replaces_no_resident_pods(faults):
 
 
 @pytest.mark.parametrize(
-    "name", ["plain", *(pytest.param(name, marks=nightly) for name in ("suspend", "resident"))]
+    "name", ["plain", *(pytest.param(name, marks=for_release) for name in ("suspend", "resident"))]
 )
 async def test_two_operators_that_get_the_lease_in_turn_are_as_good_as_one(faults, name):
     outcome = await faults.run(Point(scenario=name, rivals=True))
@@ -100,7 +100,7 @@ async def test_two_operators_that_get_the_lease_in_turn_are_as_good_as_one(fault
     assert len(outcome.hit) >= 2, "the lease changed hands"
 
 
-@nightly  # this test watches each run for a minute after its end, other tests for 2.5 s
+@for_release  # this test watches each run for a minute after its end, other tests for 2.5 s
 async def test_after_the_end_nothing_is_written_for_a_minute(faults, monkeypatch):
     monkeypatch.setattr(run, "QUIET", 60.0)
     monkeypatch.setattr(run, "SETTLES", 75.0)
@@ -117,7 +117,7 @@ decide.phases.init_status = lambda context, record: record
 """A planted bug: the operator uses a FederatedRound whose first status was never written."""
 
 
-@nightly  # `make test` checks in test_verdict.py which ends the runner finds wrong
+@for_release  # `make test` checks in test_verdict.py which ends the runner finds wrong
 async def test_the_fault_runner_finds_a_planted_bug(kubectl, tmp_path, monkeypatch):
     monkeypatch.setattr(run, "STUCK", 20.0)
     async with FaultRunner.open(kubectl.kubeconfig, tmp_path, planted=PLANTED) as faults:

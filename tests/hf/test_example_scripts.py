@@ -30,7 +30,7 @@ from fedtrain.contract import (
     global_folder,
     update_folder,
 )
-from tests.support.nightly import nightly
+from tests.support.tiers import for_release
 
 transformers = pytest.importorskip("transformers")
 peft = pytest.importorskip("peft")
@@ -180,7 +180,7 @@ def test_a_trainer_script_sends_its_adapter_alone_and_the_export_opens_in_peft(
     torch.testing.assert_close(logits, expected, rtol=0, atol=1e-4)
 
 
-@nightly
+@for_release
 def test_the_federated_adapter_beats_the_base_and_every_participants_own(
     lora: Callable[[int], Training],
 ) -> None:
@@ -212,7 +212,7 @@ def test_the_federated_adapter_beats_the_base_and_every_participants_own(
     assert of_federation < MARGIN * min(of_base, *own.values()), (of_base, of_federation, own)
 
 
-@nightly
+@for_release
 def test_diloco_runs_by_fedtrain_run_and_its_result_opens_in_transformers(tmp_path: Path) -> None:
     example = EXAMPLES / "03-diloco"
     document = yaml.safe_load((example / "federation.yaml").read_text())

@@ -44,7 +44,7 @@ def merge(folder, out, base, dtype="fp32"):
     return merge.merge(folder, out, dtype, base and str(base))
 
 
-@pytest.mark.nightly
+@pytest.mark.release
 def test_the_command_writes_a_model_that_a_new_process_opens(a_training, tmp_path, mount):
     model, out = adapt(mount), tmp_path / "out"
     folder = train(a_training(), model, tmp_path)
@@ -83,7 +83,7 @@ def test_a_merged_model_has_the_trained_logits_and_texts(a_training, tmp_path, m
 
 @pytest.mark.parametrize(
     ("kind", "bits"),
-    [("gpt2", 4), *(pytest.param("llama", bits, marks=pytest.mark.nightly) for bits in (4, 8))],
+    [("gpt2", 4), *(pytest.param("llama", bits, marks=pytest.mark.release) for bits in (4, 8))],
 )
 @pytest.mark.filterwarnings("ignore")  # bitsandbytes warns about its CPU kernels
 def test_an_adapter_is_merged_into_the_quantized_weights_that_it_was_trained_on(

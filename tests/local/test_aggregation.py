@@ -10,7 +10,7 @@ import pytest
 from safetensors import numpy as safetensors
 
 from fedoperator.notebook import LocalRun
-from tests.support.nightly import nightly
+from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.processes
 
@@ -102,7 +102,7 @@ def test_every_participant_has_a_scratch_of_its_own(sharded: Any) -> None:
     assert {path.name for path in (sharded.out / "scratch").iterdir()} == {"a", "b"}
 
 
-@pytest.mark.parametrize("shards", [pytest.param(1, marks=nightly), 2])
+@pytest.mark.parametrize("shards", [pytest.param(1, marks=for_release), 2])
 def test_too_few_sound_updates_are_named_whichever_shard_ends_first(
     federation: Any, shards: int
 ) -> None:

@@ -122,7 +122,7 @@ def test_a_missing_network_or_package_is_named(
         provide(a_training(), tmp_path)
 
 
-@pytest.mark.parametrize("route", ["revision", pytest.param("tree", marks=pytest.mark.nightly)])
+@pytest.mark.parametrize("route", ["revision", pytest.param("tree", marks=pytest.mark.release)])
 def test_a_hub_that_stays_silent_is_given_up(
     hub: Mirror, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, route: str
 ) -> None:

@@ -100,7 +100,7 @@ def test_alone_equals_a_federation_of_one_and_changes_nothing_else(
     assert row in [line.split() for line in described.stdout.splitlines()]
 
 
-@pytest.mark.nightly
+@pytest.mark.release
 def test_a_failed_baseline_is_reported_and_the_training_succeeds(federation: Any) -> None:
     configure(federation, {"a": ["0"], "b": ["1", "fail"]}, evaluation=BOTH, retries=0)
     result = federation.run()

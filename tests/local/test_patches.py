@@ -9,9 +9,9 @@ import yaml
 
 from fedoperator.cli import main
 from tests.support.aggregation.patches import read_model, read_state
-from tests.support.nightly import nightly
+from tests.support.tiers import for_release
 
-pytestmark = [pytest.mark.processes, nightly]
+pytestmark = [pytest.mark.processes, for_release]
 
 
 def test_a_run_with_patches_learns_and_its_model_can_be_copied(

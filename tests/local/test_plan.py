@@ -16,7 +16,7 @@ from fedoperator.cli.commands.plan import model_size
 from fedoperator.forecast import dry_run, estimate
 from fedoperator.forecast.estimate import Forecast
 from fedtrain.contract import Role
-from tests.support.nightly import nightly
+from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.processes
 
@@ -93,7 +93,7 @@ LONG = (
     "a random half, pruned, sometimes evaluated by all",
     "two nodes, topk, and a personal model in the end",
 )
-"""`make test` leaves these federations to the nightly run."""
+"""`make test` leaves these federations to `make test-release`."""
 
 
 class Finished:
@@ -138,7 +138,8 @@ def _size(folder: Path, pattern: str) -> int:
 @pytest.fixture(
     scope="module",
     params=[
-        pytest.param(name, marks=nightly if name in LONG else (), id=name) for name in FEDERATIONS
+        pytest.param(name, marks=for_release if name in LONG else (), id=name)
+        for name in FEDERATIONS
     ],
 )
 def finished(

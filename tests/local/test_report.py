@@ -13,7 +13,7 @@ from playwright.sync_api import Page
 from fedoperator.report import page as report_page
 from tests.support import browser, reports
 from tests.support.browser import Reader, Scheme
-from tests.support.nightly import crossed
+from tests.support.tiers import crossed
 
 pytestmark = pytest.mark.processes
 ROOT = Path(__file__).parents[2]

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.nightly import nightly
+from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.processes
 
@@ -88,7 +88,7 @@ def test_a_script_that_fails_in_a_later_round_is_reported_with_its_reason(federa
     assert again["state"] == "Accepted"
 
 
-@nightly  # tests/e2e/test_digits.py also compares resident processes with new processes
+@for_release  # tests/e2e/test_digits.py also compares resident processes with new processes
 def test_two_resident_torch_ranks_give_the_same_bytes(a_federation: Any, tmp_path: Path) -> None:
     digests = {}
     for mode in ("Resident", "PerRound"):
@@ -140,7 +140,7 @@ for rnd in rounds(model, evaluate=evaluate):
 lower learning rate."""
 
 
-@nightly
+@for_release
 def test_the_state_that_a_script_leaves_is_reset_in_the_next_round(federation: Any) -> None:
     digests = []
     (federation.folder / "train.py").write_text(CARELESS)

@@ -16,7 +16,7 @@ from fedoperator.api.status import TrainingStatus
 from fedoperator.controller.metrics.collector import TrainingSnapshot
 from fedoperator.controller.metrics.definitions import TRAINING_METRICS
 from fedoperator.controller.metrics.registry import OperatorMetrics
-from tests.support.nightly import nightly
+from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.processes
 
@@ -111,7 +111,7 @@ def test_an_initial_model_comes_from_the_folder_that_stands_for_its_claim(
 
 
 @pytest.mark.parametrize(
-    "jobs", [pytest.param("1", marks=nightly), "2", pytest.param("6", marks=nightly)]
+    "jobs", [pytest.param("1", marks=for_release), "2", pytest.param("6", marks=for_release)]
 )
 def test_no_more_ranks_run_at_a_time_than_jobs_allows(
     federation: Any, three: Three, jobs: str

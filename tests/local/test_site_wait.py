@@ -16,7 +16,7 @@ from fedoperator.runtime.notice_files import Confirmation
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites import keys
 from tests.support.local.federation import Federation
-from tests.support.nightly import nightly
+from tests.support.tiers import for_release
 
 DIGEST = f"sha256:{'a' * 64}"
 STORED, FULL = ResultReport(digest=DIGEST), ResultReport(digest=DIGEST, reason="SiteDiskFailed")
@@ -110,7 +110,7 @@ def interrupt(process: subprocess.Popen[str]) -> str:
     return process.communicate(timeout=60)[0]
 
 
-@nightly
+@for_release
 @pytest.mark.processes
 @pytest.mark.parametrize("state", ["Running", "Reported"], ids=["training", "resident and idle"])
 def test_suspending_ends_the_script_at_a_site(site: Site, state: str) -> None:
@@ -131,7 +131,7 @@ def test_suspending_ends_the_script_at_a_site(site: Site, state: str) -> None:
     federation.wait_for(lambda: not site.scripts)
 
 
-@nightly
+@for_release
 @pytest.mark.processes
 def test_a_site_that_misses_the_suspension_is_named_by_every_rerun(site: Site) -> None:
     site.write([], [])
@@ -145,7 +145,7 @@ def test_a_site_that_misses_the_suspension_is_named_by_every_rerun(site: Site) -
         assert "no confirmation that the work has stopped at north" in result.stderr
 
 
-@nightly
+@for_release
 @pytest.mark.processes
 def test_rerunning_a_finished_training_serves_the_site_that_missed_its_end(site: Site) -> None:
     federation = site.federation

@@ -21,7 +21,7 @@ from benchmarks.harness.certificates import a_certificate
 from fedoperator.cli import main
 from fedoperator.runtime import local_commands, processes
 from fedoperator.sites import keys
-from tests.support.nightly import nightly
+from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.processes
 
@@ -197,7 +197,7 @@ def test_a_training_ends_without_a_site_that_failed_and_the_site_hears_it(sites:
     assert answers[-1]["work"] == {}
 
 
-@nightly
+@for_release
 @pytest.mark.parametrize("first", ["a", "b"])
 def test_the_run_keeps_listening_after_the_script_has_failed_at_a_site_that_it_needs(
     sites: AtSites, first: str
@@ -234,7 +234,7 @@ def test_a_sites_only_key_is_revoked_and_restored_by_editing_the_file(sites: AtS
     sites.federation.wait_for(lambda: sites.ask("GET", "offers").status == 200)
 
 
-@nightly
+@for_release
 def test_a_certificate_is_renewed_by_moving_symbolic_links(sites: AtSites, tmp_path: Path) -> None:
     links = tmp_path / "fullchain.pem", tmp_path / "privkey.pem"
 

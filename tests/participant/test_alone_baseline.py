@@ -150,7 +150,7 @@ for rnd in rounds(model, optimizer=optimizer, evaluate=evaluate):
 """
 
 
-@pytest.mark.nightly
+@pytest.mark.release
 @pytest.mark.processes
 @pytest.mark.parametrize(
     ("way", "fields"),

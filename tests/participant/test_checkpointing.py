@@ -21,7 +21,7 @@ from fedtrain.contract import SCRATCH_ENV, TASK_ENV, ModelRef
 from fedtrain.distributed.checkpoint_sync import SyncMessage, SyncSteps, check_same_step
 from fedtrain.errors import ContractError
 from fedtrain.files.tensorfile import TensorFile
-from tests.support.nightly import nightly
+from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.processes
 
@@ -150,7 +150,7 @@ def test_killed_or_told_to_stop_and_resumed_by_as_many_ranks_the_bits_are_the_sa
 
 # This test is slow, because it starts torch nine times; the quick test of sharded states also
 # changes the number of ranks
-@nightly
+@for_release
 def test_another_number_of_ranks_continues_within_rounding(attempts: Attempts) -> None:
     attempts.write(SCRIPT)
     attempts.succeed(1)
@@ -164,7 +164,7 @@ def test_another_number_of_ranks_continues_within_rounding(attempts: Attempts) -
             assert difference <= 1e-4 * np.linalg.norm(undisturbed[name]), name
 
 
-@nightly
+@for_release
 def test_a_real_torchrun_does_not_cut_the_saving_short(attempts: Attempts) -> None:
     attempts.write(SCRIPT)
     command = [sys.executable, "-m", "torch.distributed.run", str(attempts.script)]

@@ -12,7 +12,7 @@ import pytest
 from devcluster.ports import free_ports
 from fedtrain.contract import ROOT_ENV, TASK_ENV, ModelRef, ParticipantTask, encode_task
 from fedtrain.files.tensorfile import TensorFile, TensorWriter
-from tests.support.nightly import nightly
+from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.processes
 
@@ -27,7 +27,7 @@ def update_of(exchange: Any, task: ParticipantTask) -> dict[str, Any]:
         return {name: file.read(name).astype(np.float64) for name in file.tensors}
 
 
-@nightly  # tests/distributed covers the ranks of one node, and of two nodes
+@for_release  # tests/distributed covers the ranks of one node, and of two nodes
 def test_two_by_two_processes_train_what_one_process_trains(exchange: Any) -> None:
     """The test simulates two nodes, each with a real torchrun."""
     exchange.publish_initial(TRAIN, arguments=PART)
@@ -108,7 +108,7 @@ class Federation:
         return float(self.exchange.receipt(task).metrics["accuracy"])
 
 
-@nightly  # tests/e2e/test_digits.py trains the digits example on a cluster
+@for_release  # tests/e2e/test_digits.py trains the digits example on a cluster
 def test_three_of_five_learn_the_digits_together(
     exchange: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:

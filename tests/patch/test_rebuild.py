@@ -21,7 +21,7 @@ from tests.support.aggregation.patches import (
     read_model,
     to_bytes,
 )
-from tests.support.nightly import nightly
+from tests.support.tiers import for_release
 
 
 @dataclasses.dataclass
@@ -197,7 +197,7 @@ def test_a_file_that_cannot_be_written_is_the_disks_fault(site):
     assert [path.name for path in site.new.iterdir()] == [MANIFEST_FILE]
 
 
-@nightly
+@for_release
 @pytest.mark.processes
 def test_a_kill_at_any_change_leaves_no_model_and_the_next_run_succeeds(site, tmp_path):
     manifest, before = site.new, hash_files(site.old)

@@ -11,7 +11,7 @@ from fedtrain.privacy.mutation_check import MutationCheck
 from fedtrain.privacy.patients import Patients
 
 pytestmark = [
-    pytest.mark.nightly,  # Transformers takes long to import
+    pytest.mark.release,  # Transformers takes long to import
     pytest.mark.filterwarnings("ignore:`.*gradient_checkpointing.*` is deprecated"),
 ]
 

@@ -15,9 +15,9 @@ from fedtrain.errors import DataError
 from fedtrain.participant.session import Session
 from fedtrain.privacy import ledger
 from fedtrain.privacy.budget import AttemptBudget
-from tests.support.nightly import some
 from tests.support.privacy import forks
 from tests.support.privacy.hospital import train
+from tests.support.tiers import some
 
 pytestmark = pytest.mark.processes
 

@@ -82,7 +82,7 @@ def test_the_script_of_the_how_to_trains_within_a_budget(tmp_path, monkeypatch):
     assert 0 < receipt.epsilon < 3
 
 
-@pytest.mark.nightly
+@pytest.mark.release
 @pytest.mark.processes
 @pytest.mark.parametrize(("epsilon", "accuracy"), [(3, 0.80), (8, 0.88)])
 def test_five_runs_reach_their_accuracy(epsilon, accuracy, tmp_path):

@@ -135,7 +135,7 @@ def test_gradients_below_the_clipping_norm_are_not_scaled_by_other_patients(scri
     torch.testing.assert_close(both, others + alone)
 
 
-@pytest.mark.nightly
+@pytest.mark.release
 @pytest.mark.processes
 def test_the_bound_holds_for_an_sfttrainer_on_two_ranks(script, tmp_path):
     """Five patients leave one rank a pass that does not count, in which TRL gathers its metrics."""
@@ -298,7 +298,7 @@ print("prepared")
 """
 
 
-@pytest.mark.nightly
+@pytest.mark.release
 @pytest.mark.processes
 def test_with_a_budget_trl_prepares_its_data_without_counts_or_text_in_the_log(script, tmp_path):
     def run(budget):

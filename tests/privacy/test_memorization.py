@@ -9,7 +9,7 @@ import torch
 from fedtrain.files.tensorfile import TensorFile
 from tests.support.recipes.sft import Site, a_model, a_tokenizer
 
-pytestmark = pytest.mark.nightly
+pytestmark = pytest.mark.release
 
 COMMON = {"w5 w5 w5": "w14", "w6 w6 w6": "w15", "w7 w7 w7": "w16"}
 QUESTION, SECRET = "w9 w9 w9", "w17 w11 w19 w10 w13 w18"

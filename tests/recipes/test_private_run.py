@@ -11,7 +11,7 @@ import yaml
 from tests.support.privacy.language import ODD, ORDINARY
 from tests.support.recipes.sft import a_model, a_tokenizer
 
-pytestmark = [pytest.mark.nightly, pytest.mark.processes]
+pytestmark = [pytest.mark.release, pytest.mark.processes]
 
 TRAINING = """
 apiVersion: fedtrain.dev/v1alpha1

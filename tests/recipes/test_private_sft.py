@@ -73,7 +73,7 @@ def test_a_patient_with_many_records_moves_a_step_by_at_most_the_clipping_norm(s
     assert (wrongly - without).norm() == pytest.approx(len(ODD) * CLIP, rel=1e-4)
 
 
-@pytest.mark.nightly
+@pytest.mark.release
 @pytest.mark.processes
 def test_the_bound_holds_with_two_ranks(site, tmp_path):
     sums = []
@@ -137,7 +137,7 @@ def test_what_cannot_be_private_is_refused_at_the_participant_too(site, paramete
         site.run(a_task(site, **parameter), words=BY_ID)
 
 
-@pytest.mark.nightly
+@pytest.mark.release
 @pytest.mark.filterwarnings("ignore")  # bitsandbytes warns about its CPU kernels
 @pytest.mark.parametrize("bf16", [False, True])
 def test_4_bit_weights_fedprox_and_a_kept_optimizer_work_between_evaluations(site, bf16):

@@ -158,7 +158,7 @@ def test_callers_at_once_share_one_cache_that_is_reused(tmp_path):
     assert ([len(each) for each in results], ids.stat().st_mtime_ns) == ([50] * 3, written)
 
 
-@pytest.mark.nightly
+@pytest.mark.release
 @pytest.mark.filterwarnings("ignore")
 @pytest.mark.parametrize("shape", ["messages", "prompt", "text"])
 def test_tokens_and_labels_are_those_of_trl(tmp_path, shape):

@@ -16,8 +16,8 @@ from fedtrain.recipes.sft import time_limit
 from fedtrain.recipes.sft.batches import pad_records
 from fedtrain.recipes.sft.packing import check_packing, pack_batch
 from fedtrain.recipes.sft.trainer import RecipeTrainer
-from tests.support.nightly import nightly
 from tests.support.recipes.sft import RECORDS, Site, a_model, distance
+from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.thorough
 
@@ -59,7 +59,7 @@ def test_a_duration_takes_the_steps_that_fit_and_follows_the_schedule(site: Site
     assert receipts[0].samples == receipts[1].samples > receipts[2].samples > 0
 
 
-@pytest.mark.parametrize("saved", [2, pytest.param(4, marks=nightly)])
+@pytest.mark.parametrize("saved", [2, pytest.param(4, marks=for_release)])
 def test_a_resumed_round_trains_for_the_rest_of_its_duration(site: Site, saved: int) -> None:
     site.begin("--lora")
     whole, broken, resumed = (site.task(2, n, seconds=60, schedule="Linear") for n in (1, 2, 3))
@@ -82,7 +82,7 @@ def test_a_resumed_round_trains_for_the_rest_of_its_duration(site: Site, saved: 
     assert np.array_equal(site.update(whole), site.update(resumed))
 
 
-@nightly
+@for_release
 @pytest.mark.processes
 def test_ranks_whose_clocks_differ_stop_at_the_same_step(site: Site) -> None:
     site.begin("--lora")
@@ -95,7 +95,7 @@ def test_ranks_whose_clocks_differ_stop_at_the_same_step(site: Site) -> None:
     assert distance(site.update(two), site.update(one)) < 1e-4
 
 
-@pytest.mark.parametrize("shape", [pytest.param("answers", marks=nightly), "text"])
+@pytest.mark.parametrize("shape", [pytest.param("answers", marks=for_release), "text"])
 def test_packed_records_give_the_loss_and_the_update_of_padded_ones(site: Site, shape: str) -> None:
     if shape == "text":  # every token has a label, also the first one after a border
         lines = (f'{{"text": "{f"w{5 + n} w9 " * (1 + n % 4)}"}}\n' for n in range(RECORDS))
@@ -137,7 +137,7 @@ def test_packing_is_refused_if_records_would_see_each_other(kind: str) -> None:
         check_packing(a_model(kind))
 
 
-@nightly
+@for_release
 @pytest.mark.processes
 @pytest.mark.parametrize("lora", [False, True])
 def test_two_sharded_processes_train_as_one_does(site: Site, lora: bool) -> None:
@@ -159,7 +159,7 @@ def test_two_sharded_processes_train_as_one_does(site: Site, lora: bool) -> None
     assert shared.metrics["loss"] == pytest.approx(alone.metrics["loss"], rel=1e-5)
 
 
-@nightly
+@for_release
 @pytest.mark.processes
 def test_frozen_weights_in_bfloat16_can_be_sharded_too(site: Site) -> None:
     site.patch.setattr(sft, "has_fast_bf16", lambda: True)
@@ -173,7 +173,7 @@ def test_frozen_weights_in_bfloat16_can_be_sharded_too(site: Site) -> None:
 
 
 @pytest.mark.filterwarnings("ignore")  # bitsandbytes warns about its CPU kernels
-@pytest.mark.parametrize("bf16", [False, pytest.param(True, marks=nightly)])
+@pytest.mark.parametrize("bf16", [False, pytest.param(True, marks=for_release)])
 def test_4_bit_weights_train_alike_before_and_after_an_evaluation(site: Site, bf16: bool) -> None:
     site.patch.setattr(sft, "has_fast_bf16", lambda: bf16)
     site.begin("--lora")

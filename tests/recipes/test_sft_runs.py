@@ -14,10 +14,10 @@ import yaml
 from fedtrain.recipes.data import DataOptions, prepare
 from fedtrain.recipes.sft.batches import pad_records
 from fedtrain.recipes.sft.model import has_fast_bf16
-from tests.support.nightly import nightly
 from tests.support.recipes.sft import a_model, a_tokenizer
+from tests.support.tiers import for_release
 
-pytestmark = [nightly, pytest.mark.processes]
+pytestmark = [for_release, pytest.mark.processes]
 
 ROUNDING = 2e-2 if has_fast_bf16() else 1e-4
 

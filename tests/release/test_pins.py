@@ -10,8 +10,8 @@ import pytest
 
 from fedtrain import contract
 from release import pins, sbom
-from tests.support.nightly import some
 from tests.support.pins import OTHER_SYSTEMS
+from tests.support.tiers import some
 
 ROOT = Path(__file__).parents[2]
 IMAGES = sorted(pins.EXTRAS)

@@ -10,8 +10,8 @@ from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import Training
 from fedoperator.report import page, page_data
 from tests.support import reports
-from tests.support.nightly import nightly
 from tests.support.reports import Page, a_round, a_training, accepted, failed
+from tests.support.tiers import for_release
 
 HOSTILE = [
     "</script><script>alert(1)</script>",
@@ -232,7 +232,7 @@ def test_losses_have_one_row_for_each_participant_and_reason() -> None:
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("rounds", [20, pytest.param(500, marks=nightly)])
+@pytest.mark.parametrize("rounds", [20, pytest.param(500, marks=for_release)])
 def test_a_thousand_participants_and_many_rounds_stay_a_page(rounds: int) -> None:
     names = [f"site-{n:04d}" for n in range(1000)]
     shared = [accepted(n, metrics={"loss": i / 7}) for i, n in enumerate(names)]

@@ -14,9 +14,9 @@ from fedoperator.api.validation import validate
 from fedoperator.kube import errors
 from fedoperator.kube.api_session import ApiSession
 from tests.support.api.random_trainings import Generator
-from tests.support.nightly import nightly
 from tests.support.resources.pod_security import offences
 from tests.support.resources.rendering import Object, job_of, pod_of, training_of, workloads
+from tests.support.tiers import for_release
 
 RESTRICTED = {"pod-security.kubernetes.io/enforce": "restricted"}
 
@@ -34,7 +34,7 @@ def accepted(seed: str) -> Iterator[Object]:
 @pytest.mark.thorough
 @pytest.mark.parametrize(
     "count",
-    [200, pytest.param(5000, marks=nightly)],
+    [200, pytest.param(5000, marks=for_release)],
 )
 def test_accepted_trainings_make_restricted_pods_only(count) -> None:
     pods = 0

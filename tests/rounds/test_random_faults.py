@@ -12,9 +12,9 @@ import pytest
 
 from fedoperator.rounds.observed import AttemptKey, Failure
 from fedtrain.contract import BUDGET_SPENT, Role
-from tests.support.nightly import some
 from tests.support.rounds.resident_simulator import ResidentCluster, a_resident_cluster
 from tests.support.rounds.simulator import SimulatedCluster, a_cluster, sealed, with_a_budget
+from tests.support.tiers import some
 
 pytestmark = pytest.mark.thorough
 

@@ -58,7 +58,7 @@ def prepare(folder, **changes):
     return "run", "federation.yaml", "--out=out", *(f"--secret={n}={n}" for n in NAMES)
 
 
-@pytest.mark.parametrize("pods", ["Resident", pytest.param("PerRound", marks=pytest.mark.nightly)])
+@pytest.mark.parametrize("pods", ["Resident", pytest.param("PerRound", marks=pytest.mark.release)])
 def test_a_restored_coordinator_abandons_the_round_that_was_opened_since_its_backup(tmp_path, pods):
     run, out, backup = prepare(tmp_path, rounds=3, pods=pods), tmp_path / "out", tmp_path / "backup"
     (tmp_path / "stop-at-2").touch()
@@ -96,7 +96,7 @@ WAITING = SCRIPT.replace(
 ).replace("import os", "import os, time")
 
 
-@pytest.mark.nightly
+@pytest.mark.release
 def test_key_holders_at_sites_tell_a_restored_coordinator_that_the_set_has_changed(tmp_path):
     holders, out, backup = NAMES[:2], tmp_path / "out", tmp_path / "backup"
     here = {"name": "c", "identity": {"secretName": "c"}, "scratch": {"claimName": "c"}}

@@ -10,8 +10,8 @@ from fedoperator.sites import keys
 from fedtrain.identity.credentials import ParticipantIdentity, write_identity
 from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.roster import Roster
-from tests.support.nightly import nightly
 from tests.support.sealing_commands import ABOUT, command, ended
+from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.processes
 AT_SITES, HERE = ("hospital-a", "hospital-b"), "university"
@@ -26,7 +26,7 @@ for rnd in rounds(model):
 """
 
 
-@pytest.fixture(params=[2, pytest.param(3, marks=nightly)], ids="{} holders".format)
+@pytest.fixture(params=[2, pytest.param(3, marks=for_release)], ids="{} holders".format)
 def training(request, tmp_path):
     """Write the training's file, its script, an identity for each participant, and a folder for the
     agent of each site. Returns the folder of the training's file."""

@@ -19,7 +19,7 @@ from fedoperator.runtime import local_commands, processes
 from fedoperator.sites import keys
 from tests.support.hf_mirror import MODEL, OLD, OTHERS, Mirror
 from tests.support.local.federation import SCRIPT
-from tests.support.nightly import nightly
+from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.processes
 
@@ -124,7 +124,7 @@ def test_the_second_training_downloads_no_base_model(consortium: Consortium) -> 
     assert status["globalModel"]["baseModel"] == status["base"]["digest"]
 
 
-@nightly
+@for_release
 def test_a_recipe_fine_tunes_a_pretrained_model_at_two_sites(consortium: Consortium) -> None:
     cases = [("Atrial flutter", "cardiology"), ("Psoriasis", "dermatology"), ("Stye", "eyes")]
     lines = "".join(json.dumps({"diagnosis": d, "specialty": s}) + "\n" for d, s in cases)

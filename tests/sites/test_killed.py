@@ -18,7 +18,7 @@ from fedoperator.runtime import processes
 from tests.support.sites.example import HOSPITALS, Example
 from tests.support.sites.terminals import Terminal
 
-pytestmark = [pytest.mark.processes, pytest.mark.nightly]
+pytestmark = [pytest.mark.processes, pytest.mark.release]
 
 COORDINATOR, GATEWAY = "coordinator", "gateway"
 

@@ -15,7 +15,7 @@ from fedoperator.sites.agent.transport.client import GatewayClient
 
 pytestmark = [
     pytest.mark.processes,
-    pytest.mark.nightly,
+    pytest.mark.release,
     pytest.mark.skipif(NGINX is None, reason="nginx is not installed"),
 ]
 MIB = 2**20

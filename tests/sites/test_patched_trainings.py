@@ -21,7 +21,7 @@ from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.roster import Roster
 from tests.support.sealing_commands import ABOUT, command, ended
 
-pytestmark = [pytest.mark.processes, pytest.mark.nightly]
+pytestmark = [pytest.mark.processes, pytest.mark.release]
 SITES = ("north", "south", "west")
 ROUNDS = 3
 RELEASED = "5cb97011"

@@ -19,7 +19,7 @@ from benchmarks.harness.traefik import TRAEFIK, traefik
 from devcluster.ports import free_ports
 from fedoperator.sites import keys
 
-pytestmark = [pytest.mark.processes, pytest.mark.nightly]
+pytestmark = [pytest.mark.processes, pytest.mark.release]
 
 MISSING = "this proxy is missing; `make proxies` installs it"
 WEIGHTS = 10_000_000

@@ -13,8 +13,8 @@ from fedoperator.sites import keys
 from fedtrain.identity.credentials import ParticipantIdentity, write_identity
 from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.roster import Roster
-from tests.support.nightly import nightly
 from tests.support.sealing_commands import ABOUT, command, ended
+from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.processes
 
@@ -127,24 +127,24 @@ def compare(
     assert kept == train(folder / "new", script, spec, identities, resident=False)
 
 
-@nightly
+@for_release
 def test_with_error_feedback_and_evaluations(tmp_path: Path) -> None:
     compression = {"codec": "TopK", "fraction": 0.1}
     compare(tmp_path, NUMPY, compression=compression, evaluation={"by": "a"}, keep={"last": 2})
 
 
-@nightly
+@for_release
 def test_with_two_ranks_under_torchrun(tmp_path: Path) -> None:
     trainer = {"image": "none", "command": ["torchrun", "train.py"], "processesPerNode": 2}
     compare(tmp_path, DDP, rounds=2, trainer=trainer)
 
 
-@nightly
+@for_release
 def test_with_a_privacy_budget(tmp_path: Path) -> None:
     compare(tmp_path, PRIVATE, rounds=2, privacy={"budget": {"epsilon": 3, "delta": 1e-5}})
 
 
-@nightly
+@for_release
 def test_with_sealed_updates(tmp_path: Path) -> None:
     secrets = [SecretKey.generate(name) for name in "abc"]
     roster = Roster.from_keys([secret.public for secret in secrets], ["a", "b"])

@@ -18,8 +18,8 @@ from fedoperator.runtime import local_commands, processes
 from fedoperator.sites import keys, results
 from fedoperator.sites.agent.results import lines
 from tests.support.hf_mirror import OLD, Mirror
-from tests.support.nightly import nightly
 from tests.support.sites.agent import SCRIPT
+from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.processes
 
@@ -111,7 +111,7 @@ def hospital(tmp_path: Path) -> Iterator[Hospital]:
         yield made
 
 
-@nightly
+@for_release
 def test_a_site_gets_the_model_with_its_own_figures(hospital: Hospital) -> None:
     evaluation = {"by": "Participants", "baselines": ["Initial", "Alone"]}
     assert hospital.train(SCRIPT, {"rounds": 2, "evaluation": evaluation}) == 0
@@ -124,7 +124,7 @@ def test_a_site_gets_the_model_with_its_own_figures(hospital: Hospital) -> None:
     print((result / "README.md").read_text())
 
 
-@nightly
+@for_release
 def test_a_site_hears_that_a_training_has_failed(hospital: Hospital) -> None:
     assert hospital.train(SCRIPT.replace("rnd.submit", "dict"), {"rounds": 1}) != 0
     until(lambda: lines.OFFLINE in hospital.said, 60)
@@ -132,7 +132,7 @@ def test_a_site_hears_that_a_training_has_failed(hospital: Hospital) -> None:
     assert results.list_results(hospital.out) == []
 
 
-@nightly
+@for_release
 def test_an_adapter_opens_and_merges_offline(hospital: Hospital, tmp_path: Path) -> None:
     import peft
     import torch

@@ -14,9 +14,9 @@ from devcluster.ports import free_ports
 from fedoperator.cli import main
 from fedoperator.sites import keys
 from tests.support.controller.harness import with_sites
-from tests.support.nightly import nightly
 from tests.support.sites.agent import SCRIPT
 from tests.support.sites.cluster_gateway import account, gateway, offered, until
+from tests.support.tiers import for_release
 
 __all__ = ["account", "gateway"]  # fixtures
 
@@ -27,7 +27,7 @@ def list_sites(capsys, *options: str) -> dict[str, Any]:
     return {site["name"]: site for site in json.loads(capsys.readouterr().out)}
 
 
-@nightly
+@for_release
 @pytest.mark.apiserver
 async def test_a_cluster_shows_consent_goodbye_and_a_missing_site(
     harness, gateway, account, kubectl, capsys
@@ -68,7 +68,7 @@ async def test_a_cluster_shows_consent_goodbye_and_a_missing_site(
     assert await asyncio.to_thread(gateway.stop) == 0
 
 
-@nightly
+@for_release
 @pytest.mark.processes
 def test_a_site_joins_a_running_training(tmp_path, capsys):
     """The training cannot end without south, which is not in its file at first."""

@@ -72,7 +72,7 @@ class Reader:
         return "".join(f"$ {command}\n{terminal.text}\n" for command, terminal in self.terminals)
 
 
-@pytest.mark.nightly
+@pytest.mark.release
 @pytest.mark.processes
 def test_two_hospitals_check_consent_audit_and_keep_the_model(tmp_path: Path) -> None:
     """Only the port differs from the page, and the tests' environment replaces `pip install`."""

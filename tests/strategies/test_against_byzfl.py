@@ -16,8 +16,8 @@ import pytest
 
 from benchmarks import peers
 from fedtrain.strategies import create_strategy
-from tests.support.nightly import some
 from tests.support.strategies.rounds_in_memory import initial, reduce_by, reduced, updates
+from tests.support.tiers import some
 
 pytestmark = pytest.mark.processes  # the first run downloads byzfl
 

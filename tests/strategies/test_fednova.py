@@ -11,8 +11,8 @@ import torch
 from torch import nn
 
 from fedtrain import Round
-from tests.support.nightly import nightly
 from tests.support.strategies import naive
+from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.processes
 
@@ -54,8 +54,8 @@ def printed(x: np.ndarray, momentum: float, mu: float) -> np.ndarray:
     ("momentum", "mu"),
     [
         (0.5, 0.3),
-        pytest.param(0.0, 0.0, marks=nightly),
-        pytest.param(0.9, 0.0, marks=nightly),
+        pytest.param(0.0, 0.0, marks=for_release),
+        pytest.param(0.9, 0.0, marks=for_release),
     ],
 )
 def test_each_round_follows_algorithm_1(a_training: Make, momentum: float, mu: float) -> None:

@@ -16,8 +16,8 @@ from fedtrain.distributed.sharded_digest import PieceHashes
 from fedtrain.errors import ContractError
 from fedtrain.files.layout import TensorInfo
 from fedtrain.participant.scaffold import CONTROL_FILE, CONTROL_LOST
-from tests.support.nightly import nightly
 from tests.support.strategies import naive
+from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.processes
 
@@ -78,7 +78,7 @@ class Twin:
         self.printed.round(gradients, steps, RATE, numbers)
 
 
-@pytest.mark.parametrize("eta", [0.6, pytest.param(1.0, marks=nightly)])
+@pytest.mark.parametrize("eta", [0.6, pytest.param(1.0, marks=for_release)])
 def test_each_round_follows_algorithm_1_with_option_ii(a_training: Make, eta: float) -> None:
     training = a_training(NAMES, name="SCAFFOLD", learningRate=eta).begin(zeros())
     twin, last = Twin(eta), {}

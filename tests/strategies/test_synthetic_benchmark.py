@@ -14,7 +14,7 @@ import yaml
 from benchmarks.synthetic.__main__ import Case, document
 from benchmarks.synthetic.simulation import Simulation
 from benchmarks.synthetic.train import measured, users
-from tests.support.nightly import nightly
+from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.processes
 
@@ -31,7 +31,8 @@ def test_the_data_match_the_reference() -> None:
 
 
 @pytest.mark.parametrize(
-    "strategy", [{"name": "SCAFFOLD"}, pytest.param({"name": "FedProx", "mu": 1}, marks=nightly)]
+    "strategy",
+    [{"name": "SCAFFOLD"}, pytest.param({"name": "FedProx", "mu": 1}, marks=for_release)],
 )
 def test_a_run_gives_the_simulations_digests(strategy: dict[str, Any], tmp_path: Path) -> None:
     training = document(Case(1, strategy), ROUNDS)

@@ -26,7 +26,7 @@ from fedtrain.contract import (
 )
 from fedtrain.files.schema import Schema
 from fedtrain.strategies import STRATEGIES
-from tests.support.nightly import nightly
+from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.processes
 
@@ -125,7 +125,7 @@ class Training:
 
 
 @pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=() if name in BY_DAY else nightly) for name in STRATEGIES]
+    "name", [pytest.param(name, marks=() if name in BY_DAY else for_release) for name in STRATEGIES]
 )
 def test_every_strategy_keeps_buffers_and_tied_weights(
     name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

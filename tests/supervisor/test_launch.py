@@ -20,8 +20,8 @@ import pytest
 from fedtrain import launch
 from fedtrain.contract import Exit, Role
 from fedtrain.errors import ExchangeError
-from tests.support.nightly import nightly
 from tests.support.participant.exchange import Exchange
+from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.processes
 
@@ -298,7 +298,7 @@ def test_a_torchrun_with_options_or_several_processes_keeps_its_agent(torchrun: 
     assert launch.skip_torchrun_agent(torchrun, environment(2)) == torchrun
 
 
-@nightly
+@for_release
 def test_a_torchrun_with_an_agent_gives_the_same_update(forked: Any, torchrun: list[str]) -> None:
     forked.publish_initial(TORCHRUN_SCRIPT)
     digests = []

@@ -1,7 +1,7 @@
-"""Marks tests that `make test` leaves out and `make nightly` runs.
+"""Marks tests that `make test` leaves out and `make test-release` runs.
 
-`nightly` marks a test that takes long. `crossed` and `some` mark the combinations that `make test`
-leaves out, the same combinations in every run.
+`for_release` marks a test that takes long. `crossed` and `some` mark the combinations that
+`make test` leaves out, the same combinations in every run.
 """
 
 import hashlib
@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-nightly = pytest.mark.nightly
+for_release = pytest.mark.release
 
 
 def crossed(*axes: Sequence[Any]) -> list[Any]:
@@ -24,7 +24,7 @@ def crossed(*axes: Sequence[Any]) -> list[Any]:
     return [
         pytest.param(
             *(values := [axis[place] for axis, place in zip(axes, at, strict=True)]),
-            marks=() if at in by_day else nightly,
+            marks=() if at in by_day else for_release,
             id="-".join(map(str, values)),
         )
         for at in itertools.product(*(range(len(axis)) for axis in axes))
@@ -39,6 +39,6 @@ def some(values: Sequence[Any], *, of: int, ids: Any = str) -> list[Any]:
     order = sorted(names, key=lambda name: hashlib.sha256(name.encode()).digest())
     by_day = set(order[: math.ceil(len(order) / of)])
     return [
-        pytest.param(value, marks=() if name in by_day else nightly, id=name)
+        pytest.param(value, marks=() if name in by_day else for_release, id=name)
         for value, name in zip(values, names, strict=True)
     ]

@@ -15,7 +15,7 @@ import yaml
 from fedoperator.tracking import mlflow, run_data
 from fedoperator.tracking.sync import TrackerRejected
 from tests.support.local.federation import Federation
-from tests.support.nightly import nightly
+from tests.support.tiers import for_release
 from tests.support.tracking.event_files import read
 from tests.support.tracking.mlflow_server import runs, steps, track
 
@@ -95,7 +95,7 @@ def test_tensorboard_is_shown_the_same(tracked: Federation) -> None:
     assert [step for step, _ in shown[run_data.STEP_MARKER]] == [0, 1, 2]
 
 
-@nightly  # `make test` runs the next test, in which a killed tracker's rounds are not sent again
+@for_release  # `make test` runs the next test, where a killed tracker's rounds are not sent again
 def test_sent_rounds_are_not_sent_again(tracked: Federation, client: Any, server: str) -> None:
     before = everything(client, "lines")
     process = track(tracked.out, "--mlflow", server)

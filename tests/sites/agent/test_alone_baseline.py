@@ -40,7 +40,7 @@ def test_no_consent_with_a_privacy_budget_covers_it() -> None:
         assert found[0].startswith("roles: Alone sends metrics without noise")
 
 
-@pytest.mark.nightly
+@pytest.mark.release
 @pytest.mark.processes
 def test_a_site_trains_alone_from_the_initial_model_of_the_gateway(tmp_path: Path) -> None:
     example = Example(tmp_path)

@@ -18,10 +18,10 @@ from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites import filler
 from fedoperator.sites.audit import log
 from fedtrain.contract import Role
-from tests.support.nightly import nightly
 from tests.support.sites.agent import SCRIPT, agent, over, reason
 from tests.support.sites.checks import NAME, list_leftovers, read_consent, run_check
 from tests.support.sites.http_proxy import http_proxy
+from tests.support.tiers import for_release
 
 __all__ = ["agent"]  # fixtures
 
@@ -106,7 +106,7 @@ def test_only_filler_leaves_the_site_and_the_training_is_still_not_allowed(agent
     assert entries[0]["data"] == str(agent.home / "data")
 
 
-@nightly
+@for_release
 def test_it_finds_a_missing_library_and_a_model_of_other_shapes(agent):
     agent.coordinator.offer("north", agent.coordinator.model(size=999))
     agent.start()
@@ -120,7 +120,7 @@ def test_it_finds_a_missing_library_and_a_model_of_other_shapes(agent):
     assert list_leftovers(agent) == []
 
 
-@nightly
+@for_release
 def test_it_finds_too_little_disk_before_it_downloads_the_model(agent):
     model = agent.coordinator.model()
     # A sparse file, of which the site's disk could hold one copy, but not the two that it needs.
@@ -135,7 +135,7 @@ def test_it_finds_too_little_disk_before_it_downloads_the_model(agent):
     assert "downloading" not in said
 
 
-@nightly
+@for_release
 def test_the_first_participant_trains_a_model_of_its_own_and_shares_only_the_outcome(agent):
     coordinator = agent.coordinator
     write_script(agent, READS_DATA)
@@ -160,7 +160,7 @@ def test_the_first_participant_trains_a_model_of_its_own_and_shares_only_the_out
     assert not (coordinator.root / "global").exists()
 
 
-@nightly
+@for_release
 def test_the_question_stays_open_and_the_real_task_trains_again(agent):
     coordinator, (screen, keyboard) = agent.coordinator, pty.openpty()
     counted = SCRIPT.replace('["w"] += 1', '["w"] += 1; open("runs", "a").write("x")')
@@ -189,7 +189,7 @@ def test_the_question_stays_open_and_the_real_task_trains_again(agent):
     assert (receipt["training"], receipt["attempt"]) == (coordinator.uid, 1)
 
 
-@nightly
+@for_release
 def test_a_check_outlives_its_offer_and_passes_at_the_time_limit(agent):
     write_script(agent, NEVER_ENDS)
     offer = agent.coordinator.offer("north", agent.coordinator.model())
@@ -213,7 +213,7 @@ def test_a_check_outlives_its_offer_and_passes_at_the_time_limit(agent):
     assert "not compared, because the coordinator withdrew" in later[1]
 
 
-@nightly
+@for_release
 def test_a_script_without_a_step_within_the_limit_neither_passes_nor_is_reported(agent):
     agent.coordinator.offer("north", agent.coordinator.model())
     agent.start(SLEEP="600")
@@ -225,7 +225,7 @@ def test_a_script_without_a_step_within_the_limit_neither_passes_nor_is_reported
     assert read_consent(agent).spec.refuse is None
 
 
-@nightly
+@for_release
 @pytest.mark.parametrize("event", ["interrupt", "refusal", "crash"])
 def test_an_interrupted_check_leaves_nothing(agent, event):
     write_script(agent, NEVER_ENDS)
@@ -248,7 +248,7 @@ def test_an_interrupted_check_leaves_nothing(agent, event):
     until(lambda: not agent.processes and not list_leftovers(agent), 60)
 
 
-@nightly
+@for_release
 def test_a_gateway_without_the_new_routes_costs_only_the_line_and_the_sharing(agent):
     agent.coordinator.offer("north", agent.coordinator.model())
     port = agent.coordinator.listening.getsockname()[1]

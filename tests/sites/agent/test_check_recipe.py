@@ -9,7 +9,6 @@ import pytest
 from fedoperator.api import recipe
 from fedtrain.contract import ModelRef, Role
 from fedtrain.privacy import ledger
-from tests.support.nightly import nightly
 from tests.support.sites.agent import agent, over
 from tests.support.sites.checks import (
     NAME,
@@ -19,10 +18,11 @@ from tests.support.sites.checks import (
     read_consent,
     run_check,
 )
+from tests.support.tiers import for_release
 
 __all__ = ["agent"]  # fixtures
 
-pytestmark = [pytest.mark.processes, nightly]
+pytestmark = [pytest.mark.processes, for_release]
 
 ARGS = ["--lora", "--files=train.csv", "--one-record-per-patient"]
 ARGS += ["--column=prompt=diagnosis", "--column=completion=specialty"]

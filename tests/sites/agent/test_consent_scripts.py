@@ -10,10 +10,10 @@ from benchmarks.harness.coordinator import until
 from fedoperator.cli import main
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.agent.consent.scripts import SCRIPTS_CHANGED, SiteScripts
-from tests.support.nightly import nightly
 from tests.support.sites.agent import SCRIPT, Agent, agent, over, reason
 from tests.support.sites.consent_answers import NAME, answers
 from tests.support.sites.offers import NOW, a_consent, an_offer
+from tests.support.tiers import for_release
 
 __all__ = ["agent"]  # fixtures
 
@@ -96,7 +96,7 @@ def test_a_file_name_that_is_not_utf8_can_be_allowed(consents, tmp_path) -> None
 
 
 @pytest.mark.processes
-@pytest.mark.parametrize("resident", [True, pytest.param(False, marks=nightly)])
+@pytest.mark.parametrize("resident", [True, pytest.param(False, marks=for_release)])
 def test_no_changed_script_runs_and_only_the_site_learns_its_name(
     agent: Agent, resident: bool, monkeypatch, capsys
 ) -> None:

@@ -8,9 +8,9 @@ from benchmarks.harness.coordinator import until
 from fedoperator.sites import keys
 from fedoperator.sites.agent import key_file
 from fedoperator.sites.agent.key_rotation import KeyRotation
-from tests.support.nightly import nightly
 from tests.support.sites import cluster_agent
 from tests.support.sites.agent import Agent, agent
+from tests.support.tiers import for_release
 
 __all__ = ["agent"]  # fixtures
 
@@ -29,7 +29,7 @@ def test_the_owner_is_told_once_how_to_register_the_key_in_the_file(tmp_path: Pa
     assert used == [new]
 
 
-@nightly
+@for_release
 @pytest.mark.processes
 def test_an_agent_on_a_machine_needs_no_restart(agent: Agent) -> None:
     key_file.write(agent.out / "key", keys.generate_key())
@@ -39,7 +39,7 @@ def test_an_agent_on_a_machine_needs_no_restart(agent: Agent) -> None:
     until(lambda: "connected to the gateway" in agent.said)
 
 
-@nightly
+@for_release
 @pytest.mark.apiserver
 async def test_an_agent_on_a_cluster_needs_no_restart(harness, kubectl, coordinator, tmp_path):
     coordinator.know("north")

@@ -17,7 +17,6 @@ from fedoperator.resources.site_protocol import Offer
 from fedoperator.sites.agent import steps
 from tests.support.controller.harness import ControllerHarness
 from tests.support.kubectl import installed
-from tests.support.nightly import nightly, some
 from tests.support.sites.cluster_agent import (
     IMAGE,
     NAME,
@@ -30,6 +29,7 @@ from tests.support.sites.cluster_agent import (
     working,
 )
 from tests.support.sites.cluster_gateway import until
+from tests.support.tiers import for_release, some
 
 __all__ = ["agent", "coordinator"]  # fixtures
 
@@ -85,7 +85,7 @@ async def test_a_deleted_consent_ends_the_work_and_nothing_is_sent(agent):
 
 
 # `make test` only checks that the consent owns the Job, which Kubernetes therefore deletes.
-@nightly
+@for_release
 async def test_a_deleted_consent_ends_its_jobs_although_the_agent_is_dead(coordinator, tmp_path):
     audit = {"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": [{"level": "None"}]}
     with played.control_plane([], audit, tmp_path) as cluster:

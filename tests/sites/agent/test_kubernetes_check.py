@@ -8,13 +8,13 @@ import pytest
 
 from fedoperator.api.allowlist import NAME as ALLOWLIST
 from fedtrain import contract
-from tests.support.nightly import nightly
 from tests.support.sites.cluster_agent import IMAGE, NAME, TRAIN, agent, coordinator
 from tests.support.sites.cluster_gateway import until
+from tests.support.tiers import for_release
 
 __all__ = ["agent", "coordinator"]  # fixtures
 
-pytestmark = [pytest.mark.apiserver, nightly]
+pytestmark = [pytest.mark.apiserver, for_release]
 
 
 async def start_check(agent):

@@ -5,16 +5,16 @@ from safetensors.numpy import load_file
 
 from fedoperator.resources.site_notices import ResultReport
 from fedoperator.sites import results
-from tests.support.nightly import nightly
 from tests.support.sites.cluster_agent import IMAGE, agent, coordinator
 from tests.support.sites.cluster_gateway import until
+from tests.support.tiers import for_release
 
 __all__ = ["agent", "coordinator"]  # fixtures
 
 pytestmark = pytest.mark.apiserver
 
 
-@nightly
+@for_release
 async def test_a_site_that_took_part_gets_the_model(agent):
     offer = agent.coordinator.offer("north", agent.coordinator.model(), image=IMAGE)
     await agent.allow(offer)

@@ -10,7 +10,6 @@ from fedoperator.api.consent import ConsentSpec
 from fedoperator.cli.commands.consent.cluster_store import ClusterConsentStore
 from fedoperator.client.kube import KubeClient
 from fedoperator.resources.labels import OFFER_ANNOTATION
-from tests.support.nightly import nightly
 from tests.support.sites.cluster_agent import (
     IMAGE,
     NAME,
@@ -21,6 +20,7 @@ from tests.support.sites.cluster_agent import (
     working,
 )
 from tests.support.sites.cluster_gateway import until
+from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.apiserver
 
@@ -52,10 +52,10 @@ async def remove_offer(agent: ClusterAgent) -> None:
         ("roles", "0.2.0", "away"),
         ("until", "0.1.0", "revokes"),
         *(
-            pytest.param(h, "0.2.0", "revokes", marks=nightly)
+            pytest.param(h, "0.2.0", "revokes", marks=for_release)
             for h in ("refuse", "delete", "until")
         ),
-        *(pytest.param(h, "0.1.0", "away", marks=nightly) for h in ("refuse", "delete")),
+        *(pytest.param(h, "0.1.0", "away", marks=for_release) for h in ("refuse", "delete")),
     ],
 )
 async def test_a_restarted_agent_keeps_a_job_only_while_it_is_allowed(

@@ -25,10 +25,10 @@ from fedoperator.sites.agent.transport.errors import GatewayRejected
 from fedoperator.sites.agent.transport.transfers import Transfers
 from fedtrain import contract, verify
 from fedtrain.contract import Role
-from tests.support.nightly import nightly, some
 from tests.support.sites.agent import SCRIPT, Agent, agent, over
 from tests.support.sites.agent_storage import done, training
 from tests.support.sites.patched_models import PatchedModels
+from tests.support.tiers import for_release, some
 
 __all__ = ["agent"]  # fixture
 
@@ -183,7 +183,7 @@ class PathFilter(Proxy):
             super().serve(agent)
 
 
-@nightly
+@for_release
 @pytest.mark.parametrize("status", [b"404 Not Found", b"403 Forbidden"])
 @pytest.mark.parametrize("blocked", [b"/patches", b"/patch.safetensors"])
 def test_a_proxy_that_blocks_patches_does_not_stop_the_site(
@@ -238,7 +238,7 @@ def test_a_site_joins_late_misses_rounds_and_gets_a_bad_patch(agent: Agent) -> N
     assert "numpy" not in Path(f"/proc/{agent.started[-1].pid}/maps").read_text()
 
 
-@nightly
+@for_release
 def test_the_model_of_a_finished_training_goes_although_the_gateway_is_gone(
     agent: Agent, tmp_path: Path
 ) -> None:
@@ -267,7 +267,7 @@ def find_patcher(agent: Agent) -> int | None:
     return None
 
 
-@nightly
+@for_release
 @pytest.mark.parametrize("victims", ["agent", "agent and patcher", "patcher"])
 def test_a_site_is_killed_while_it_applies_a_patch(agent: Agent, victims: str) -> None:
     coordinator = agent.coordinator

@@ -12,8 +12,8 @@ from benchmarks.harness.coordinator import until
 from fedoperator.cli import main
 from fedoperator.resources.site_protocol import Offer
 from fedtrain.contract import HUB_FILE, Role
-from tests.support.nightly import nightly
 from tests.support.sites.agent import Agent, agent, over, reason
+from tests.support.tiers import for_release
 
 __all__ = ["agent"]  # fixtures
 
@@ -112,7 +112,8 @@ def test_one_process_does_all_tasks_until_the_training_ends(site: Site) -> None:
 
 
 @pytest.mark.parametrize(
-    ("fault", "why"), [("raise", "ScriptFailed"), pytest.param("exit", "NoSubmit", marks=nightly)]
+    ("fault", "why"),
+    [("raise", "ScriptFailed"), pytest.param("exit", "NoSubmit", marks=for_release)],
 )
 def test_a_crash_costs_one_attempt_and_its_text_stays(site: Site, fault: str, why: str) -> None:
     site.start(ROUND_2=fault)
@@ -124,13 +125,13 @@ def test_a_crash_costs_one_attempt_and_its_text_stays(site: Site, fault: str, wh
     assert site.train(2, attempt=2) != first
 
 
-@nightly
+@for_release
 def test_a_script_that_leaves_its_loop_costs_the_next_task_no_attempt(site: Site) -> None:
     site.start(ROUND_1="leave")
     assert site.train(1) != site.train(2)
 
 
-@nightly
+@for_release
 def test_a_cancelled_task_ends_its_processes_and_the_next_gets_new_ones(site: Site) -> None:
     site.start(ROUND_2="hang")
     first, hanging = site.train(1), site.offer(2)
@@ -142,7 +143,7 @@ def test_a_cancelled_task_ends_its_processes_and_the_next_gets_new_ones(site: Si
     assert first not in site.agent.processes
 
 
-@nightly
+@for_release
 def test_a_task_that_is_offered_again_is_not_answered_with_the_old_report(site: Site) -> None:
     site.start()
     site.train(1)
@@ -155,7 +156,7 @@ def test_a_task_that_is_offered_again_is_not_answered_with_the_old_report(site: 
     assert site.train(2) != first
 
 
-@pytest.mark.parametrize("answer", ["--refuse", pytest.param("--data=.", marks=nightly)])
+@pytest.mark.parametrize("answer", ["--refuse", pytest.param("--data=.", marks=for_release)])
 def test_the_owner_is_told_and_a_new_answer_ends_the_waiting_script(
     site: Site, answer: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -169,7 +170,7 @@ def test_the_owner_is_told_and_a_new_answer_ends_the_waiting_script(
     site.wait_for_exit()
 
 
-@nightly
+@for_release
 def test_a_waiting_script_gets_no_task_that_the_consent_does_not_cover(site: Site) -> None:
     site.start("--resident=10m")
     offer = site.offer(1)
@@ -183,7 +184,7 @@ def test_a_waiting_script_gets_no_task_that_the_consent_does_not_cover(site: Sit
     assert first not in site.agent.processes
 
 
-@nightly
+@for_release
 def test_a_new_privacy_limit_ends_the_waiting_script_and_stops_the_next_task(site: Site) -> None:
     site.start()
     site.train(1)
@@ -194,7 +195,7 @@ def test_a_new_privacy_limit_ends_the_waiting_script_and_stops_the_next_task(sit
     assert not (site.scripts / "round-2").exists()
 
 
-@nightly
+@for_release
 @pytest.mark.parametrize(("owner", "training"), [("1s", None), ("1s", 600), ("10m", 1)])
 def test_the_shorter_idle_limit_ends_the_script(
     site: Site, owner: str, training: int | None
@@ -206,7 +207,7 @@ def test_the_shorter_idle_limit_ends_the_script(
     assert site.train(2) != first
 
 
-@pytest.mark.parametrize("number", [signal.SIGKILL, pytest.param(signal.SIGINT, marks=nightly)])
+@pytest.mark.parametrize("number", [signal.SIGKILL, pytest.param(signal.SIGINT, marks=for_release)])
 def test_a_script_that_ignores_sigterm_ends_with_its_agent(site: Site, number: int) -> None:
     site.start(STUBBORN="1")
     assert site.train(1) in site.agent.processes
@@ -214,14 +215,14 @@ def test_a_script_that_ignores_sigterm_ends_with_its_agent(site: Site, number: i
     site.wait_for_exit()
 
 
-@nightly
+@for_release
 def test_a_script_that_is_killed_while_it_waits_costs_no_attempt(site: Site) -> None:
     site.start()
     os.kill(first := site.train(1), signal.SIGKILL)
     assert site.train(2) != first
 
 
-@nightly
+@for_release
 @pytest.mark.parametrize(("options", "resident"), [((), True), (("--resident=10m",), False)])
 def test_both_the_owner_and_the_training_must_ask_for_it(
     site: Site, options: tuple[str, ...], resident: bool
@@ -230,7 +231,7 @@ def test_both_the_owner_and_the_training_must_ask_for_it(
     assert site.train(1, resident=resident) != site.train(2, resident=resident)
 
 
-@nightly
+@for_release
 def test_a_waiting_script_makes_room_for_another_training(site: Site) -> None:
     site.start("--yes", "--resident=10m", "--jobs=1")
     first = site.train(1)

@@ -30,8 +30,8 @@ from fedoperator.sites.agent.results.history import Entry
 from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.audit import log as audit_log
 from fedtrain.contract import ModelRef, Role
-from tests.support.nightly import nightly
 from tests.support.sites.agent import Agent, agent, over
+from tests.support.tiers import for_release
 
 __all__ = ["agent"]  # fixtures
 
@@ -162,7 +162,7 @@ def test_the_model_is_stored_confirmed_and_announced_once(site: Site, tmp_path: 
     assert site.said == said
 
 
-@nightly
+@for_release
 def test_only_a_training_that_runs_makes_an_absent_gateway_a_fault(site: Site) -> None:
     assert site.keeper.explain_absence("fault") == "fault"
     seen = []
@@ -174,7 +174,7 @@ def test_only_a_training_that_runs_makes_an_absent_gateway_a_fault(site: Site) -
     assert [line.split()[2] for line in site.said] == ["suspended", "resumed", "failed"]
 
 
-@nightly
+@for_release
 def test_no_model_is_fetched_without_taking_part_or_after_a_refusal(site: Site) -> None:
     site.hear("Succeeded")
     site.reports("NoContribution")
@@ -187,7 +187,7 @@ def test_no_model_is_fetched_without_taking_part_or_after_a_refusal(site: Site) 
     site.assert_complete()
 
 
-@nightly
+@for_release
 @pytest.mark.parametrize("is_intact", [True, False])
 def test_a_copy_at_the_site_is_used_if_it_has_the_digest(site: Site, is_intact: bool) -> None:
     copy = storage.model_folder(site.folder, site.offer)
@@ -204,7 +204,7 @@ def test_a_copy_at_the_site_is_used_if_it_has_the_digest(site: Site, is_intact: 
     assert "digits" in (site.result / "config.json").read_text()
 
 
-@nightly
+@for_release
 def test_a_damaged_model_is_not_stored_until_the_coordinator_repairs_it(site: Site) -> None:
     damage(site.original / "model.safetensors")
     site.take_part()
@@ -217,7 +217,7 @@ def test_a_damaged_model_is_not_stored_until_the_coordinator_repairs_it(site: Si
     site.assert_complete()
 
 
-@nightly
+@for_release
 def test_a_full_disk_is_reported_at_both_ends(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     usage = shutil.disk_usage(site.folder.root)
     with monkeypatch.context() as patch:
@@ -230,7 +230,7 @@ def test_a_full_disk_is_reported_at_both_ends(site: Site, monkeypatch: pytest.Mo
     site.assert_complete()
 
 
-@nightly
+@for_release
 @pytest.mark.parametrize("step", ["_export", "_publish", "rename", "append"])
 def test_an_attempt_that_ends_at_any_step_is_continued(
     site: Site, monkeypatch: pytest.MonkeyPatch, step: str
@@ -314,7 +314,7 @@ def test_export_needs_exactly_one_result(tmp_path: Path, capsys, count: int, wor
     assert words in capsys.readouterr().err
 
 
-@nightly
+@for_release
 def test_an_agent_that_is_killed_at_every_stage_stores_one_result(agent: Agent) -> None:
     coordinator = agent.coordinator
     agent.start("--yes")

@@ -17,9 +17,9 @@ from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent import retention, storage
 from fedoperator.sites.agent.runner.processes import ProcessRunner
-from tests.support.nightly import nightly
 from tests.support.sites.agent import Agent, agent, is_over, over, reason
 from tests.support.sites.agent_storage import done, training
+from tests.support.tiers import for_release
 
 __all__ = ["agent"]  # fixtures
 
@@ -104,7 +104,7 @@ def test_a_finished_round_goes_although_the_gateway_still_lists_it(agent: Agent)
     assert not list(agent.out.glob("exchange/*/global/0/*"))
 
 
-@nightly
+@for_release
 @pytest.mark.processes
 def test_a_restored_coordinator_gets_a_deleted_update_without_a_failure(agent: Agent) -> None:
     offer = agent.coordinator.offer("north", agent.coordinator.model())
@@ -115,7 +115,7 @@ def test_a_restored_coordinator_gets_a_deleted_update_without_a_failure(agent: A
     assert over(agent, offer).state == "Succeeded", agent.said
 
 
-@nightly
+@for_release
 @pytest.mark.processes
 def test_the_script_does_not_start_until_there_is_room(agent: Agent) -> None:
     model = agent.coordinator.model()

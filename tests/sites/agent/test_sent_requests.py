@@ -122,7 +122,7 @@ def test_no_path_error_text_or_linked_file_leaves_the_site(agent: Agent) -> None
 
 @pytest.mark.parametrize(
     ("route", "verb"),
-    [("/output/", "upload"), pytest.param("/model/", "download", marks=pytest.mark.nightly)],
+    [("/output/", "upload"), pytest.param("/model/", "download", marks=pytest.mark.release)],
 )
 def test_both_ends_learn_what_stops_a_transfer_and_the_task_survives(
     agent: Agent, route: str, verb: str
@@ -146,7 +146,7 @@ def test_both_ends_learn_what_stops_a_transfer_and_the_task_survives(
             assert not agent.coordinator.progress(offer).is_finished
 
 
-@pytest.mark.nightly
+@pytest.mark.release
 def test_an_agent_works_behind_a_proxy_that_allows_no_long_poll(agent: Agent) -> None:
     with http_proxy(port_of(agent), lambda one: 504 if "after=" in one.path else None) as proxy:
         agent.url = proxy.url

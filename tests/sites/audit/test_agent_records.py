@@ -64,7 +64,7 @@ def test_a_result_is_in_the_log_before_its_first_byte_leaves(agent: Agent) -> No
     assert site_log(agent.out, "--expect", consent.status.log) == 0
 
 
-@pytest.mark.nightly
+@pytest.mark.release
 def test_nothing_starts_or_leaves_while_the_log_cannot_be_written(agent: Agent) -> None:
     file, aside = agent.out / "audit/log.jsonl", agent.home / "aside"
     go = agent.home / "go"
@@ -96,7 +96,7 @@ def test_nothing_starts_or_leaves_while_the_log_cannot_be_written(agent: Agent) 
     assert site_log(agent.out, "--verify") == 0
 
 
-@pytest.mark.nightly
+@pytest.mark.release
 @pytest.mark.parametrize("seed", [1])
 def test_every_result_that_began_to_leave_is_logged_despite_random_kills(
     agent: Agent, seed: int

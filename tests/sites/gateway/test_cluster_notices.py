@@ -10,8 +10,8 @@ from fedoperator.resources.site_notices import parse_notices
 from fedtrain import contract
 from tests.support.controller import rbac
 from tests.support.controller.harness import with_sites
-from tests.support.nightly import nightly
 from tests.support.sites.cluster_gateway import ClusterGateway, account, gateway, offered, until
+from tests.support.tiers import for_release
 
 __all__ = ["account", "gateway"]  # fixtures
 
@@ -32,7 +32,7 @@ async def wait_for_notices(gateway: ClusterGateway, *states: tuple[str, str]) ->
     return (await until(find))[0]
 
 
-@nightly
+@for_release
 async def test_a_site_hears_of_the_suspension_the_final_model_and_the_deletion(harness, gateway):
     await harness.apply(with_sites("north", others=("south",), rounds=1, suspend=True))
     await harness.settle()
@@ -65,7 +65,7 @@ async def test_a_site_hears_of_the_suspension_the_final_model_and_the_deletion(h
     await wait_for_notices(gateway)
 
 
-@nightly
+@for_release
 async def test_sites_still_get_work_if_the_gateway_may_not_read_trainings(
     harness, kubectl, tmp_path
 ):

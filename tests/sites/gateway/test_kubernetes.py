@@ -21,7 +21,6 @@ from fedoperator.sites import keys
 from fedoperator.sites.chunks import Chunk, missing_chunks
 from generate import metrics
 from tests.support.controller.harness import ControllerHarness, participant_state, with_sites
-from tests.support.nightly import nightly
 from tests.support.sites.cluster_gateway import (
     ClusterGateway,
     account,
@@ -29,6 +28,7 @@ from tests.support.sites.cluster_gateway import (
     offered,
     until,
 )
+from tests.support.tiers import for_release
 
 __all__ = ["account", "gateway"]  # fixtures
 
@@ -214,7 +214,7 @@ async def test_a_gateway_without_its_role_answers_503_until_it_has_the_role(harn
     assert count_requests() == counted, "health checks are not requests of sites"
 
 
-@nightly
+@for_release
 async def test_a_sites_only_key_can_be_revoked(harness, gateway, kubectl):
     async def is_accepted(expected: bool) -> bool:
         return (gateway.work("north") is not None) == expected

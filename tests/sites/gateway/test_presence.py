@@ -17,8 +17,8 @@ from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.agent.transport.errors import GatewayRejected
 from fedoperator.sites.agent.transport.responses import read_json
 from fedtrain.contract import Role
-from tests.support.nightly import nightly
 from tests.support.sites.agent import Agent, agent, reason
+from tests.support.tiers import for_release
 
 __all__ = ["agent"]  # fixtures
 
@@ -84,7 +84,10 @@ def test_only_the_sites_own_agent_can_say_goodbye_and_its_late_requests_do_not_c
 
 @pytest.mark.parametrize(
     ("path", "remedy"),
-    [("v1/work", "at the site"), pytest.param("v2/offers", "at the coordinator", marks=nightly)],
+    [
+        ("v1/work", "at the site"),
+        pytest.param("v2/offers", "at the coordinator", marks=for_release),
+    ],
 )
 def test_an_agent_of_another_api_and_the_coordinator_get_the_same_remedy(
     coordinator, north, path, remedy
@@ -108,7 +111,7 @@ def test_an_agent_says_that_the_gateway_lacks_its_api(coordinator, north):
     client.say_goodbye()  # which such a gateway rejects as well
 
 
-@nightly
+@for_release
 @pytest.mark.parametrize("is_frozen", [False, True])
 def test_an_agent_says_goodbye_but_stops_without_an_answer(agent: Agent, is_frozen: bool) -> None:
     coordinator = agent.coordinator
@@ -122,7 +125,7 @@ def test_an_agent_says_goodbye_but_stops_without_an_answer(agent: Agent, is_froz
     assert reason(agent, offer) == ("ConsentMissing" if is_frozen else "SiteAway")
 
 
-@nightly
+@for_release
 def test_the_last_news_outlast_the_gateway(tmp_path):
     with coordinating(tmp_path / "run") as coordinator:
         coordinator.know("north")
