@@ -88,7 +88,7 @@ tools:
 	$(PYTHON) -c 'from devcluster import binaries, cluster; binaries.build_all([*cluster.PROGRAMS, "helm"])'
 
 .PHONY: proxies
-proxies: # nginx and Traefik, for the nightly tests of sites
+proxies: # nginx and Traefik, for the release tests of sites
 	$(PYTHON) -c 'from devcluster import proxies; proxies.ensure()'
 
 # The aggregator and the hub fork, and processes with torch fork slowly, so their tests have workers
@@ -96,50 +96,55 @@ proxies: # nginx and Traefik, for the nightly tests of sites
 FORKING = tests/aggregation tests/files tests/hub
 # Tests that mostly wait have more workers than there are cores.
 .PHONY: test
-test: tools check ## All tests but the nightly ones, on a real API server and a real cluster too
+test: tools check ## The tests for every change, on a real API server and a real cluster too
 	$(TEST) -n 2 -m "(thorough or processes) and $(ALONE)" $(FORKING)
 	$(TEST) -n 3 -m "(thorough or processes) and $(ALONE)" $(addprefix --ignore=,$(FORKING))
 	$(TEST) -n 3 -m "apiserver and not cluster and not release"
 	$(TEST) -n 3 -m "cluster and not release"
 
 # On two cores each part takes up to an hour, without building its tools.
-PARTS = tests cluster fuzz lowest newest older newer crashes mixes outages
-PART ?= $(PARTS)
+RELEASE_PARTS = tests cluster lowest newest older newer
 GANG = tests/controller/test_gang_scheduling.py
-.PHONY: nightly $(addprefix nightly-,$(PARTS))
-nightly: $(addprefix nightly-,$(PART)) ## The long tests, in ten parts: make nightly PART=crashes
-nightly-tests: tools proxies # tests that `make test` skips; PART=crashes does what test_crashes.py does
-	$(TEST) -n 2 -m "release and not cluster" $(addprefix --ignore=,$(FORKING)) \
-		--ignore=tests/faults/test_crashes.py --ignore=$(GANG)
-nightly-cluster: tools # tests on a real cluster that `make test` skips
+.PHONY: test-release $(addprefix test-release-,$(RELEASE_PARTS))
+test-release: $(addprefix test-release-,$(or $(PART),$(RELEASE_PARTS))) ## The tests that `make test` leaves out, and other versions of dependencies: hours
+test-release-tests: tools proxies $(KERNEL)
+	$(TEST) -n 2 -m "release and not cluster" $(FORKING)
+	$(TEST) -n 2 -m "release and not cluster" $(addprefix --ignore=,$(FORKING) $(GANG))
+test-release-cluster: tools
 	$(TEST) -n 2 -m "release and cluster"
-nightly-fuzz: tools # the aggregator's long tests, five minutes of fuzzing, new examples for properties
-	$(TEST) -n 2 -m release $(FORKING)
-	FEDTRAIN_FUZZ_SECONDS=300 $(TEST) -n 0 tests/aggregation/test_fuzz.py
-	$(TEST) -n 2 --hypothesis-profile=night -m "not processes and $(ALONE)"
 # Warnings that old packages cause in each other: torch 2.9, matplotlib 3.9 and peft 0.18.
 WARNINGS_lowest = -W "ignore:TypedStorage is deprecated:UserWarning" \
 	-W "ignore::pyparsing.warnings.PyparsingDeprecationWarning" \
 	-W "ignore:Could not find a config file in:UserWarning"
-nightly-lowest nightly-newest: nightly-%: tools # with the oldest and the newest dependencies
+test-release-lowest test-release-newest: test-release-%: tools # with the oldest and the newest dependencies
 	venv=$$($(PYTHON) .ci/venv dev $*) && PATH="$$venv/bin:$$PATH" OMP_NUM_THREADS=1 \
-		pytest -q --dist loadfile -n 2 $(WARNINGS_$*) -m "not apiserver and not cluster and not release" \
+		pytest -q --dist loadfile -n 2 $(WARNINGS_$*) -m "$(ALONE)" \
 		--ignore=tests/strategies/test_against_byzfl.py # byzfl's torchvision needs the pinned torch
-nightly-older: tools # tests with an API server, on the oldest supported Kubernetes
+test-release-older: tools # tests with an API server, on the oldest supported Kubernetes
 	FEDTRAIN_KUBERNETES=1.32 $(TEST) -n 4 -m "apiserver and not release" tests/api \
 		tests/controller tests/kube tests/resources tests/sites/*/test_kubernetes*.py \
 		--ignore=tests/api/test_random_trainings_finish.py # it would build all controllers of that version
-nightly-newer: tools # tests with an API server and gang scheduling, on the newest Kubernetes
+test-release-newer: tools # tests with an API server and gang scheduling, on the newest Kubernetes
 	FEDTRAIN_KUBERNETES=1.37 $(TEST) -n 0 $(GANG)
 	FEDTRAIN_KUBERNETES=1.37 $(TEST) -n 3 -m "apiserver and not cluster and not release"
-nightly-crashes: tools # the operator is killed at every write, in every scenario
-	$(RUN) python -m tests.faults
-nightly-mixes: tools # random double crashes and mixes of faults
-	$(RUN) python -m tests.faults --part 0 --doubles 500 --mixes 500
-nightly-outages: tools # an API server that dies, two operators that get each lease in turn, odd trainings
-	$(RUN) python -m tests.faults --outages 600
-	$(RUN) python -m tests.faults --rivals 300
-	$(RUN) python -m tests.support.api.random_runs --count 50 --seed "$$(date +%F)"
+
+MINUTES ?= 60
+.PHONY: soak
+soak: tools $(KERNEL) ## Search for faults with new random cases: make soak MINUTES=20
+	$(RUN) OMP_NUM_THREADS=1 python -m tests.soak --minutes $(MINUTES) \
+		$(if $(SEED),--seed $(SEED)) $(if $(SEARCHES),--searches $(SEARCHES))
+
+# Other names for the parts of test-release and the searches of soak.
+SEARCHES_fuzz = properties fuzz
+SEARCHES_crashes = crashes
+SEARCHES_mixes = mixes
+SEARCHES_outages = trainings outages rivals
+SOAK_PARTS = fuzz crashes mixes outages
+.PHONY: nightly $(addprefix nightly-,$(RELEASE_PARTS) $(SOAK_PARTS))
+nightly: $(addprefix nightly-,$(or $(PART),$(RELEASE_PARTS) $(SOAK_PARTS)))
+$(addprefix nightly-,$(RELEASE_PARTS)): nightly-%: test-release-%
+$(addprefix nightly-,$(SOAK_PARTS)): nightly-%:
+	$(MAKE) soak SEARCHES="$(SEARCHES_$*)"
 
 .PHONY: bench
 bench: $(KERNEL) ## Measure rounds and aggregation; write tables to benchmarks/results/

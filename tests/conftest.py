@@ -24,17 +24,17 @@ if TYPE_CHECKING:
 
 # Hypothesis gets no time limit for an example, because other programs may slow the machine down.
 # This file imports Hypothesis, because a later import beside kopf's thread can fail in Python 3.11.
-for profile, examples in (("day", 25), ("night", 500)):  # pytest --hypothesis-profile=night
+for profile, examples in (("fixed", 25), ("soak", 500)):  # pytest --hypothesis-profile=soak
     hypothesis.settings.register_profile(
         profile,
         deadline=None,
         max_examples=examples,
         # Only `make soak` draws new examples; all other runs repeat the same ones, so that no
         # test fails by chance.
-        derandomize=profile == "day",
+        derandomize=profile == "fixed",
         suppress_health_check=[hypothesis.HealthCheck.too_slow],
     )
-hypothesis.settings.load_profile("day")
+hypothesis.settings.load_profile("fixed")
 
 
 def pytest_ignore_collect(collection_path: pathlib.Path, config: pytest.Config) -> bool | None:

@@ -10,6 +10,7 @@ if its operator writes nothing for FEDTRAIN_FAULTS_SECONDS, by default 60.
 import argparse
 import asyncio
 import pathlib
+import random
 import signal
 import sys
 import tempfile
@@ -55,6 +56,9 @@ def main() -> int:
         metavar="SECONDS",
         help="run rivals instead: for this time, two operators hold each lease in turn",
     )
+    many.add_argument(
+        "--seconds", type=float, help="do the runs in random order, and begin none after this time"
+    )
     many.add_argument("--seed", type=int, default=int(time.time()))
     wanted = parser.parse_args()
     if _is_one(wanted) and len(wanted.scenario or ()) != 1:
@@ -98,6 +102,8 @@ async def _wanted(wanted: argparse.Namespace, server: apiserver.Server, faults: 
     if _is_one(wanted):
         return await _one(faults, wanted)
     names = wanted.scenario or list(SCENARIOS)
+    if wanted.seconds is not None:
+        return await _sample(faults, wanted, names)
     # Run the scenarios side by side, since the last runs of a scenario mostly wait, for example for
     # a resync.
     failed = await asyncio.gather(*(_scenario(faults, wanted, name, names) for name in names))
@@ -108,6 +114,24 @@ async def _scenario(
     faults: FaultRunner, wanted: argparse.Namespace, name: str, names: Sequence[str]
 ) -> int:
     """Do the requested runs of a scenario; return the number of failed runs."""
+    points = await _plan(faults, wanted, name, names)
+    return await _is_broken(faults, name) + await _count(name, faults.all(points), len(points))
+
+
+async def _sample(faults: FaultRunner, wanted: argparse.Namespace, names: Sequence[str]) -> int:
+    """Do as many of the requested runs as there is time for; return the exit code."""
+    plans = await asyncio.gather(*(_plan(faults, wanted, name, names) for name in names))
+    points = [point for plan in plans for point in plan]
+    random.Random(wanted.seed).shuffle(points)
+    broken = [await _is_broken(faults, name) for name in names]
+    outcomes = faults.run_until(iter(points), time.monotonic() + wanted.seconds)
+    return 1 if await _count("sample", outcomes, len(points)) or any(broken) else 0
+
+
+async def _plan(
+    faults: FaultRunner, wanted: argparse.Namespace, name: str, names: Sequence[str]
+) -> list[Point]:
+    """The requested runs of a scenario."""
     writes = len((await faults.undisturbed(name)).written)
     points = runner.crash_points(name, writes)
     points = runner.a_part(points, wanted.part) if wanted.part else []
@@ -115,16 +139,15 @@ async def _scenario(
     points += [runner.double_crash(name, f"{wanted.seed}-{n}", writes) for n in share]
     share = range(names.index(name), wanted.mixes, len(names))
     points += [runner.mix(name, f"{wanted.seed}-{n}", writes) for n in share]
-    return await _many(faults, name, points)
+    return points
 
 
-async def _many(faults: FaultRunner, name: str, points: Sequence[Point]) -> int:
-    """Do the planned runs (`points`); return the number of failed runs."""
+async def _is_broken(faults: FaultRunner, name: str) -> bool:
+    """Whether a scenario fails even without faults; print its problems."""
     undisturbed = await faults.undisturbed(name)
     for wrong in undisturbed.wrong:
         print(f"{name}, undisturbed: {wrong}", flush=True)
-    failed = await _count(name, faults.all(points), len(points))
-    return failed + bool(undisturbed.wrong)
+    return bool(undisturbed.wrong)
 
 
 async def _count(name: str, outcomes: AsyncIterator[Outcome], of: int | None) -> int:
@@ -157,7 +180,9 @@ def tell(outcome: Outcome) -> None:
     """
     if not outcome.wrong:
         return
-    print(f"FAILED {outcome.point}\n  again: python -m tests.faults {outcome.point.replay}")
+    print(f"FAILED {outcome.point}")
+    if outcome.point.replay:  # outages and rivals depend on timing, so no command repeats one run
+        print(f"  again: python -m tests.faults {outcome.point.replay}")
     for hit in outcome.hit:
         print(f"  happened: {hit}")
     for wrong in outcome.wrong:

@@ -7,11 +7,11 @@ operators in turn. Every training must come to the same end as without outages.
 import asyncio
 import itertools
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 
 from devcluster.apiserver import Server
 from tests.faults.run import Outcome, Point
-from tests.faults.runner import AT_ONCE, FaultRunner
+from tests.faults.runner import FaultRunner
 from tests.faults.scenarios import SCENARIOS
 
 EVERY = 30.0
@@ -24,7 +24,7 @@ async def outages(faults: FaultRunner, server: Server, seconds: float) -> AsyncI
     until = time.monotonic() + seconds
     killing = asyncio.create_task(_kill(faults, server, until))
     try:
-        async for outcome in _meanwhile(faults, until, rivals=False):
+        async for outcome in faults.run_until(_cycle_scenarios(rivals=False), until):
             yield outcome
         await killing
     finally:
@@ -37,25 +37,13 @@ async def rivals(faults: FaultRunner, seconds: float) -> AsyncIterator[Outcome]:
     training.
     """
     await asyncio.gather(*map(faults.undisturbed, SCENARIOS))
-    async for outcome in _meanwhile(faults, time.monotonic() + seconds, rivals=True):
+    until = time.monotonic() + seconds
+    async for outcome in faults.run_until(_cycle_scenarios(rivals=True), until):
         yield outcome
 
 
-async def _meanwhile(faults: FaultRunner, until: float, rivals: bool) -> AsyncIterator[Outcome]:
-    running: set[asyncio.Task[Outcome]] = set()
-    names = itertools.cycle(SCENARIOS)
-    try:
-        while running or time.monotonic() < until:
-            while len(running) < AT_ONCE and time.monotonic() < until:
-                point = Point(scenario=next(names), rivals=rivals)
-                running.add(asyncio.create_task(faults.run(point)))
-            done, running = await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
-            for task in done:
-                yield await task
-    finally:
-        for task in running:
-            task.cancel()
-        await asyncio.gather(*running, return_exceptions=True)
+def _cycle_scenarios(*, rivals: bool) -> Iterator[Point]:
+    return (Point(scenario=name, rivals=rivals) for name in itertools.cycle(SCENARIOS))
 
 
 async def _kill(faults: FaultRunner, server: Server, until: float) -> None:

@@ -5,13 +5,15 @@ once.
 import asyncio
 import contextlib
 import hashlib
+import itertools
 import math
 import os
 import pathlib
 import ssl
+import time
 import uuid
 from collections import Counter
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
 from dataclasses import replace
 
 from kubernetes.aio import client as kubernetes
@@ -21,7 +23,7 @@ from tests.faults.faults import POSITIONS, Fault, a_mix, two_crashes
 from tests.faults.mirror import Mirror, path
 from tests.faults.processes import Processes
 from tests.faults.proxy import Upstream
-from tests.faults.run import Outcome, Point, Run, Surroundings
+from tests.faults.run import STUCK, Outcome, Point, Run, Surroundings
 from tests.faults.verdict import differences
 from tests.support.controller import rbac
 
@@ -122,6 +124,31 @@ class FaultRunner:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def run_until(self, points: Iterator[Point], until: float) -> AsyncIterator[Outcome]:
+        """Begin planned runs until the monotonic time `until`; yield their outcomes.
+
+        The last runs get enough time to be found stuck. Those that still wait after that, as for a
+        resync, are cancelled.
+        """
+        running: dict[asyncio.Task[Outcome], Point] = {}
+        try:
+            while True:
+                free = AT_ONCE - len(running) if time.monotonic() < until else 0
+                for point in itertools.islice(points, free):
+                    running[asyncio.create_task(self.run(point))] = point
+                left = until + 1.5 * STUCK - time.monotonic()
+                if not running or left <= 0:
+                    break
+                done, _ = await asyncio.wait(running, timeout=left, return_when="FIRST_COMPLETED")
+                for task in done:
+                    del running[task]
+                    yield await task
+        finally:
+            for task, point in running.items():
+                print(f"unfinished: {point} ({point.replay})", flush=True)
+                task.cancel()
+            await asyncio.gather(*running, return_exceptions=True)
 
 
 # Planned runs -----------------------------------------------------------------------------------

@@ -61,11 +61,8 @@ def test_the_continuous_integration_runs_the_readmes_own_command() -> None:
 
 def test_every_part_of_the_night_has_a_job() -> None:
     ((_, job),) = jobs(ROOT / ".github/workflows/nightly.yaml")
-    makefile = (ROOT / "Makefile").read_text()
-    (parts,) = re.findall(r"^PARTS = (.+)$", makefile, re.M)
-    assert job["strategy"]["matrix"]["part"] == parts.split()
-    targets = re.findall(r"^(nightly-.+?):", makefile, re.M)
-    assert sorted(" ".join(targets).split()) == sorted(f"nightly-{p}" for p in parts.split())
+    parts = re.findall(r"^\w+_PARTS = (.+)$", (ROOT / "Makefile").read_text(), re.M)
+    assert sorted(job["strategy"]["matrix"]["part"]) == sorted(" ".join(parts).split())
 
 
 def test_the_name_of_a_tag_is_no_program(tmp_path: Path) -> None:

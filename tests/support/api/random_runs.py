@@ -1,6 +1,6 @@
 """Run generated trainings on a real control plane until each training ends or reports why it waits.
 
-    python -m tests.support.api.random_runs [--count 300] [--seed 0]
+    python -m tests.support.api.random_runs [--count 300 | --seconds 600] [--seed 0]
 
 The program generates trainings that fedtrain's rules accept. The program changes only the names,
 exchanges and numbers of rounds of the trainings, and creates the claims that the trainings name.
@@ -15,7 +15,9 @@ simulated pods cannot be the hub that resident pods need.
 import argparse
 import itertools
 import json
+import math
 import re
+import signal
 import sys
 import tempfile
 import time
@@ -120,8 +122,8 @@ def bugs(log: Path) -> list[str]:
     return [line for line in log.read_text().splitlines() if found.search(line)]
 
 
-def run(count: int, seed: str) -> Counter[str]:
-    """Run `count` generated trainings and count how they ended.
+def run(count: int, seed: str, batch: int = BATCH, seconds: float = math.inf) -> Counter[str]:
+    """Run `count` generated trainings, but begin no batch after `seconds`; count how they ended.
 
     Raises AssertionError if the operator fails, and TimeoutError if a training hangs.
     """
@@ -131,15 +133,17 @@ def run(count: int, seed: str) -> Counter[str]:
             made = {"exchange"}
             operator = Replica(w.cluster.kubeconfig, folder / "operator.log")
             try:
-                every = accepted(seed)
-                for start in range(0, count, BATCH):
-                    some = list(itertools.islice(every, min(BATCH, count - start)))
+                every, until = accepted(seed), time.monotonic() + seconds
+                for start in range(0, count, batch):
+                    if time.monotonic() > until:
+                        break
+                    some = list(itertools.islice(every, min(batch, count - start)))
                     new = sorted(set(claims(some)) - made)
                     if new:
                         w.create([document for one in new for document in claim(one)])
                     made |= set(new)
                     ends += played(w, some)
-                    print(f"{start + len(some)} of {count}: {dict(ends)}", flush=True)
+                    print(f"{start + len(some)} trainings: {dict(ends)}", flush=True)
                     witness = a_training(
                         f"witness{start}", 3, rounds=2, least=1, most=2, evaluation=None
                     )
@@ -154,10 +158,17 @@ def run(count: int, seed: str) -> Counter[str]:
 
 def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--count", type=int, default=300)
+    length = parser.add_mutually_exclusive_group()
+    length.add_argument("--count", type=int, default=300)
+    length.add_argument("--seconds", type=float, help="begin no batch after this time")
+    parser.add_argument("--batch", type=int, default=BATCH, help="trainings that run in parallel")
     parser.add_argument("--seed", default="0")
     given: Any = parser.parse_args(arguments)
-    ends = run(given.count, given.seed)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the servers are stopped
+    if given.seconds is None:
+        ends = run(given.count, given.seed, given.batch)
+    else:
+        ends = run(sys.maxsize, given.seed, given.batch, given.seconds)
     print(
         f"{ends.total()} trainings: " + ", ".join(f"{n} {word}" for word, n in ends.most_common())
     )
