@@ -12,7 +12,7 @@ import torch
 from torch import nn
 
 from fedtrain import rounds
-from fedtrain.contract import ParticipantTask, Receipt, Role, personalization_folder
+from fedtrain.contract import ParticipantTask, Receipt, Role, output_folder
 from fedtrain.errors import ContractError
 from fedtrain.files.layout import Array
 from fedtrain.models.factory import create_weights
@@ -259,7 +259,7 @@ def test_an_evaluation_measures_both_models(begun: Any) -> None:
 
 def fine_tuning(federation: Any, **changes: Any) -> ParticipantTask:
     task = federation.exchange.train(round=3, **changes)
-    output = personalization_folder("north", 3, task.attempt)
+    output = output_folder(Role.PERSONALIZE, "north", 3, task.attempt)
     return replace(task, role=Role.PERSONALIZE, output=output)
 
 
@@ -295,7 +295,9 @@ def test_the_fine_tuned_model_stays_on_the_scratch_with_its_metrics(begun: Any) 
     assert folder.name == "3-2"
     assert load_file(folder / "model.safetensors")["w"].tolist() == [2, 2, 2, 2]
     told = json.loads((folder / "metrics.json").read_text())
-    receipt = (begun.exchange.root / personalization_folder("north", 3, 2)) / "receipt.json"
+    receipt = (
+        begun.exchange.root / output_folder(Role.PERSONALIZE, "north", 3, 2)
+    ) / "receipt.json"
     assert told == {
         "before": dict(Receipt.from_json(receipt.read_text()).before),
         "after": dict(Receipt.from_json(receipt.read_text()).metrics),

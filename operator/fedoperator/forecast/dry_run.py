@@ -21,7 +21,7 @@ from fedoperator.rounds.observed import (
 )
 from fedoperator.rounds.plan import Plan
 from fedoperator.rounds.workloads import Workload
-from fedtrain.contract import Role, format_task_id, select_retained_tasks
+from fedtrain.contract import Product, Role, format_task_id, select_retained_tasks
 
 LIMIT = 20_000
 """Maximum of participants times simulated rounds; later rounds are extrapolated."""
@@ -169,13 +169,13 @@ class _Simulation:
 
     def _result(self, key: AttemptKey) -> dict[str, Any]:
         """The result that the task's process would report, with an arbitrary digest."""
-        if key.role in (Role.GATHER, Role.AGGREGATE):
+        if key.role.traits.aggregates:
             count = len(self.rounds[key.round].status.candidates)
             return {"digest": _DIGEST, "verdicts": "." * count, "reasons": {}}
         if key.role is Role.PREPARE:
             return {}
         if key.role is Role.FETCH:
             return {"digest": _DIGEST, "commit": "0" * 40}
-        if key.role in (Role.EVALUATE, Role.PERSONALIZE, Role.ALONE):
+        if key.role.traits.product is Product.METRICS:
             return {"samples": 1, "metrics": {}}
         return {"digest": _DIGEST, "samples": 1, "metrics": {}}

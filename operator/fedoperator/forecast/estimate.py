@@ -16,7 +16,7 @@ from fedoperator.forecast.dry_run import DryRun, simulate
 from fedoperator.forecast.file_sizes import ModelSize
 from fedoperator.resources import jobs
 from fedoperator.rounds.workloads import Workload
-from fedtrain.contract import Role
+from fedtrain.contract import Product, Role
 
 _AGGREGATOR_MEMORY = 64 * 2**20
 """Bytes that an aggregator with two threads needs, whatever the model and the number of updates.
@@ -203,7 +203,7 @@ def estimate_disk_usage(spec: TrainingSpec, run: DryRun, model: ModelSize) -> tu
         updates = {n: size for n, size in updates.items() if n > last}
         receipts = {n: size for n, size in receipts.items() if n >= last}
         receipts[number] = sum(
-            written.get(role, 0) for role in (Role.EVALUATE, Role.PERSONALIZE, Role.ALONE)
+            size for role, size in written.items() if role.traits.product is Product.METRICS
         )
         peak = max(peak, _sum(globals_, patches, updates, receipts))
     best = min(spec.keep.best, max(0, spec.rounds - spec.keep.last)) * globals_[max(globals_)]

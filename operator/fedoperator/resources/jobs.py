@@ -319,7 +319,7 @@ def _failure_rules(role: Role) -> list[Object]:
     The exit code TRY_AGAIN has no rule. A trainer exits with TRY_AGAIN after SIGTERM, so a rule
     would fail the Job whenever a queue evicts it."""
     fatal = [int(Exit.CONTRACT), int(Exit.DATA)]
-    if role in (Role.GATHER, Role.OPEN, Role.AGGREGATE):
+    if role.traits.aggregates or role is Role.OPEN:
         fatal.append(int(Exit.VERDICTS))
     free = [int(Exit.EXCHANGE)]
     return [

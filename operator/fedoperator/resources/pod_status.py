@@ -14,7 +14,6 @@ from fedoperator.resources.task_result import TaskResult, reason_for_exit_code
 from fedoperator.rounds.observed import SIDECAR_RUNS, STARTUP_GRACE, Failure, Problem, WorkloadState
 from fedtrain.contract import Exit, Message, Role
 
-_SCRIPT_ROLES = frozenset({Role.INIT, Role.TRAIN, Role.EVALUATE, Role.PERSONALIZE, Role.ALONE})
 _IMAGE_PULL_REASONS = {"ErrImagePull", "ImagePullBackOff", "InvalidImageName", "ErrImageNeverPull"}
 
 _NODE_RESTART_REASONS = frozenset({"Unknown", "ContainerStatusUnknown"})
@@ -208,4 +207,4 @@ def _completion_index(pod: View) -> int:
 
 def _resources_field(role: Role) -> str:
     """The field of the training's spec that sets the resources of pods with this role."""
-    return "trainer" if role in _SCRIPT_ROLES else "aggregation"
+    return "trainer" if role.traits.runs_script else "aggregation"

@@ -30,18 +30,6 @@ VERSION_WITH_BASE = 2
 """Version of the offers that name a base model. Older agents would ignore that field, and start the
 script without the model."""
 
-_OUTPUT_FOLDERS = {
-    Role.INIT: lambda task: contract.global_folder(task.round, task.attempt),
-    Role.TRAIN: lambda task: contract.update_folder(task.participant, task.round, task.attempt),
-    Role.EVALUATE: lambda task: contract.evaluation_folder(
-        task.participant, task.round, task.attempt
-    ),
-    Role.PERSONALIZE: lambda task: contract.personalization_folder(
-        task.participant, task.round, task.attempt
-    ),
-    Role.ALONE: lambda task: contract.alone_folder(task.participant, task.round, task.attempt),
-    Role.OPEN: lambda task: contract.opening_folder(task.participant, task.round, task.attempt),
-}
 # Settings such as `sealing` only have to be mappings here, and must reach the trainer unchanged: it
 # may be newer than this agent, and participants sign the task.
 _FIELD_TYPES: dict[str, Any] = {
@@ -208,9 +196,10 @@ def _check_task(task: ParticipantTask) -> None:
     for field, number in (("round", task.round), ("attempt", task.attempt)):
         if type(number) is not int or not 0 <= number < 10**9:
             raise InvalidOffer(f"{field}: {str(number)[:60]!r} is not a whole number")
-    if task.role not in _OUTPUT_FOLDERS:
+    if not task.role.traits.at_participant:
         raise InvalidOffer(f"role: no participant has the role {task.role}")
-    if task.output != (wanted := _OUTPUT_FOLDERS[task.role](task)):
+    wanted = contract.output_folder(task.role, task.participant, task.round, task.attempt)
+    if task.output != wanted:
         raise InvalidOffer(f"output: {str(task.output)[:120]!r} is not {wanted}")
     if task.budget is not None:
         _check_budget(task.budget)

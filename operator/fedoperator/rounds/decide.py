@@ -183,8 +183,7 @@ def _wanted_workloads(context: Context, live: Live) -> Iterator[tuple[Workload, 
         if job is not None:
             wanted = job.resident and resident_pods.is_dispatched(context.spec, key)
         else:  # only fedtrain's own tasks may start before the preparation is done
-            own = Role.PREPARE, Role.FETCH, Role.GATHER, Role.AGGREGATE
-            wanted = context.prepared or key.role in own
+            wanted = context.prepared or not key.role.traits.at_participant
         if wanted and (workload := build_workload(context.training, rnd, key.role, task)):
             yield workload, job is not None
 

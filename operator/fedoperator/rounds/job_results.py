@@ -24,7 +24,7 @@ from fedoperator.rounds.observed import (
 )
 from fedoperator.rounds.workloads import workload_name
 from fedtrain import contract
-from fedtrain.contract import Role
+from fedtrain.contract import Product, Role
 
 
 def collect(context: Context, rnd: FederatedRound) -> FederatedRound:
@@ -62,11 +62,6 @@ def _explain_missing_job(context: Context, key: AttemptKey, task: TaskStatus) ->
     return task if problem is None else _mark_waiting(_restart_deadline(task), problem)
 
 
-_MEASURING_ROLES = frozenset({Role.EVALUATE, Role.PERSONALIZE, Role.ALONE})
-_NEEDS_DIGEST = frozenset({Role.INIT, Role.GATHER, Role.AGGREGATE})
-"""Both kinds of roles need their termination message, whereas training also writes a receipt."""
-
-
 def _update_task(context: Context, role: Role, number: int, task: TaskStatus) -> TaskStatus:
     if task.state not in ("Invited", "Running", "Suspended"):
         return task
@@ -78,10 +73,12 @@ def _update_task(context: Context, role: Role, number: int, task: TaskStatus) ->
     if job.state is WorkloadState.SUCCEEDED:
         result = job.result or {}
         digest = result_parsing.parse_digest(result.get("digest"))
-        if (role in _MEASURING_ROLES and not result) or (role in _NEEDS_DIGEST and digest is None):
+        # Models and metrics need the termination message, whereas an update also has a receipt.
+        measures = role.traits.product is Product.METRICS
+        if (measures and not result) or (role.traits.product is Product.MODEL and digest is None):
             lost = job.problem or RESULT_LOST
             # An evaluator that never reports a result must not delay the training for ever.
-            cost = Failure.COUNTED if role in _MEASURING_ROLES else Failure.FREE
+            cost = Failure.COUNTED if measures else Failure.FREE
             return retry.record_failure(task, role, cost, lost, retries, context.now)
         budget = privacy_budget.task_budget(context.spec, role, task.name)
         if budget is not None and role is Role.EVALUATE:

@@ -65,7 +65,7 @@ def is_resident(spec: TrainingSpec, key: AttemptKey) -> bool:
     reach the hub; see `stays_at_site`."""
     if spec.pods != "Resident" or spec.site_for(key.participant) is not None:
         return False
-    return key.role in (Role.PREPARE, Role.TRAIN, Role.EVALUATE, Role.PERSONALIZE)
+    return key.role.traits.may_be_resident
 
 
 def stays_at_site(spec: TrainingSpec, key: AttemptKey) -> bool:

@@ -37,7 +37,7 @@ def mark_reported(task: A, result: Mapping[str, Any], budget: Budget | None = No
 def trim_result(role: Role, result: Mapping[str, Any] | None) -> Mapping[str, Any] | None:
     """Keep only the fields of a result that the operator uses, to save memory while resident pods
     run. The result of an aggregation comes from fedtrain's own code and stays as it is."""
-    if result is None or role in (Role.AGGREGATE, Role.GATHER):
+    if result is None or role.traits.aggregates:
         return result
     readers: Mapping[str, Callable[[Any], object]] = {
         "digest": parse_digest,

@@ -13,9 +13,6 @@ A = TypeVar("A", bound=TaskStatus)
 _INITIAL_BACKOFF = timedelta(seconds=2)
 MAX_BACKOFF = timedelta(minutes=5)
 
-UNLIMITED_ROLES = frozenset({Role.PREPARE, Role.FETCH, Role.INIT, Role.GATHER, Role.AGGREGATE})
-"""Roles of the tasks that the whole round waits for, which are retried without limit."""
-
 
 def backoff(times: int) -> timedelta:
     """The wait before a retry: 2 s at first, then twice as long each time, at most 5 minutes."""
@@ -34,7 +31,7 @@ def record_failure(
     """Put a task into the state Retrying or Failed after its current attempt failed."""
     counts = failure is Failure.COUNTED
     failures = task.failures + counts
-    if role in UNLIMITED_ROLES:
+    if role.traits.holds_round:
         final = role in (Role.FETCH, Role.INIT) and failure is Failure.CONTRACT
     else:
         final = failure in (Failure.CONTRACT, Failure.DATA) or (counts and failures > retries)

@@ -10,8 +10,7 @@ from fedtrain.contract import Role
 def advance_task(context: Context, role: Role, task: TaskStatus) -> TaskStatus:
     """Drop, suspend, resume or retry a task after an edit of the spec or after its back-off."""
     spec = context.spec
-    trains = role in (Role.TRAIN, Role.PERSONALIZE, Role.ALONE)
-    if task.is_open and trains and spec.party(task.name) is None:
+    if task.is_open and role.traits.trains and spec.party(task.name) is None:
         return task.with_state("Dropped", "Removed", "removed from the spec")
     if task.is_open and role is Role.EVALUATE and task.name not in evaluation.list_evaluators(spec):
         return task.with_state("Dropped", "Removed", "no longer an evaluator in spec.evaluation")

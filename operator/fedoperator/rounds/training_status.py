@@ -22,7 +22,6 @@ from fedoperator.rounds import (
     privacy_budget,
     quarantine,
     quorum,
-    retry,
     secagg,
 )
 from fedoperator.rounds.context import Context
@@ -340,7 +339,7 @@ def _is_stuck(role: Role, task: TaskStatus) -> bool:
     """Whether the task cannot start, cannot end, or keeps failing by no fault of its script."""
     if task.state == "Running":
         return task.reason in _CANNOT_FINISH
-    if task.state == "Retrying" and role not in retry.UNLIMITED_ROLES and task.failure != "Free":
+    if task.state == "Retrying" and not role.traits.holds_round and task.failure != "Free":
         return False
     harmless = {"", DOWNLOADING, *_TRANSIENT}
     return task.state in ("Retrying", "Invited") and task.reason not in harmless

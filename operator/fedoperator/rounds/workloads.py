@@ -69,8 +69,7 @@ class Workload:
     @property
     def has_scratch(self) -> bool:
         """Whether the pods mount the participant's scratch volume."""
-        roles = Role.TRAIN, Role.OPEN, Role.EVALUATE, Role.PERSONALIZE, Role.ALONE
-        return self.key.role in roles
+        return self.key.role.traits.has_scratch
 
     @property
     def folder(self) -> str:
@@ -190,8 +189,7 @@ def _build_own_task(
             include=tuple(spec.exchange.include or ()),
             exclude=tuple(spec.exchange.exclude or ()),
         )
-    aggregates = role in (Role.GATHER, Role.AGGREGATE)
-    return _aggregate_task(training, rnd, role, status) if aggregates else None
+    return _aggregate_task(training, rnd, role, status) if role.traits.aggregates else None
 
 
 def _participant_task(
@@ -203,17 +201,9 @@ def _participant_task(
     model = rnd.status.global_model if after else training.status.global_model
     if role is Role.ALONE:
         model = baseline_alone.find_initial_model(training)
-    output = {
-        Role.INIT: contract.global_folder(number, attempt),
-        Role.TRAIN: contract.update_folder(status.name, number, attempt),
-        Role.OPEN: contract.opening_folder(status.name, number, attempt),
-        Role.EVALUATE: contract.evaluation_folder(status.name, number, attempt),
-        Role.PERSONALIZE: contract.personalization_folder(status.name, number, attempt),
-        Role.ALONE: contract.alone_folder(status.name, number, attempt),
-    }[role]
     trains = role is Role.TRAIN
     quorum = (rnd.status.quorum if trains else None) or spec.quorum
-    deadline = quorum.deadline if trains or role in (Role.PERSONALIZE, Role.ALONE) else None
+    deadline = quorum.deadline if role.traits.trains else None
     parameters = spec.script_parameters
     if role is Role.PERSONALIZE and spec.fine_tune is not None:
         parameters = {**parameters, **spec.fine_tune.parameters}
@@ -229,7 +219,7 @@ def _participant_task(
         **_header(training, rnd, status),
         role=role,
         participant=status.name,
-        output=output,
+        output=contract.output_folder(role, status.name, number, attempt),
         model=None if model is None else ModelRef(path=model.folder, digest=model.digest),
         seed=spec.seed,
         parameters=parameters,
@@ -317,7 +307,8 @@ def _aggregate_task(
 def _sealing_settings(
     spec: TrainingSpec, rnd: FederatedRound, role: Role, status: TaskStatus
 ) -> contract.SealingSettings | None:
-    if not spec.key_holders or role not in (Role.TRAIN, Role.GATHER, Role.OPEN, Role.AGGREGATE):
+    has_updates = role.traits.aggregates or role.traits.product is contract.Product.UPDATE
+    if not spec.key_holders or not has_updates:
         return None
     if isinstance(status, OpeningStatus):
         return {"gathered": _gathered_folder(rnd), "seeds": list(status.seeds)}

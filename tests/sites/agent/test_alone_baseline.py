@@ -9,7 +9,7 @@ import yaml
 from fedoperator.resources.site_protocol import Offer
 from fedoperator.sites.agent.consent import prompt
 from fedoperator.sites.consent_check import find_violations
-from fedtrain.contract import Role, alone_folder
+from fedtrain.contract import Role, output_folder
 from tests.support.sites.example import Example
 from tests.support.sites.offers import NOW, a_consent, an_offer
 
@@ -18,7 +18,7 @@ EARLIER_ROLES = ["Init", "Train", "Evaluate", "Personalize", "Open"]
 
 def test_a_consent_for_all_other_roles_does_not_cover_it() -> None:
     made = an_offer()
-    task = replace(made.task, role=Role.ALONE, output=alone_folder("hospital-a", 3, 1))
+    task = replace(made.task, role=Role.ALONE, output=output_folder(Role.ALONE, "hospital-a", 3, 1))
     offer = Offer.from_document(replace(made, task=task).to_document())
     earlier = a_consent(roles=EARLIER_ROLES)
     (refusal,) = find_violations(earlier, offer, NOW)

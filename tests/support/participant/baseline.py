@@ -13,9 +13,9 @@ from fedtrain.contract import (
     ModelRef,
     ParticipantTask,
     Role,
-    alone_folder,
     encode_task,
     global_folder,
+    output_folder,
 )
 
 ROUNDS = 3
@@ -50,7 +50,9 @@ def federate(exchange: Any, run: Run, **fields: Any) -> dict[str, float]:
 
 def train_alone(exchange: Any, run: Run, attempt: int = 1, **fields: Any) -> dict[str, float]:
     task = exchange.train(round=ROUNDS, attempt=attempt, **fields)
-    task = replace(task, role=Role.ALONE, output=alone_folder("north", ROUNDS, attempt))
+    task = replace(
+        task, role=Role.ALONE, output=output_folder(Role.ALONE, "north", ROUNDS, attempt)
+    )
     run(task)
     return dict(exchange.receipt(task).metrics)
 

@@ -17,6 +17,7 @@ from fedtrain.contract.patches import *
 from fedtrain.contract.paths import *
 from fedtrain.contract.record_counts import *
 from fedtrain.contract.results import *
+from fedtrain.contract.roles import *
 from fedtrain.contract.strategies import *
 from fedtrain.contract.tasks import *
 

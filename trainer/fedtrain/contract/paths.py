@@ -113,14 +113,6 @@ def evaluation_folder(participant: str, round_number: int, attempt: int) -> str:
     return f"updates/{participant}/{round_number}/evaluation-{attempt}"
 
 
-def personalization_folder(participant: str, round_number: int, attempt: int) -> str:
-    return f"updates/{participant}/{round_number}/personalization-{attempt}"
-
-
-def alone_folder(participant: str, round_number: int, attempt: int) -> str:
-    return f"updates/{participant}/{round_number}/{ALONE_LABEL}{attempt}"
-
-
 def gathered_folder(round_number: int, n: int) -> str:
     """Folder with the sum of a round's sealed updates, and with the list of these updates."""
     return f"global/{round_number}/{GATHERED_LABEL}{n}"

@@ -9,7 +9,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Self
 
-from fedtrain.contract.tasks import Role, omit_new_fields
+from fedtrain.contract.roles import Role
+from fedtrain.contract.tasks import omit_new_fields
 
 MESSAGE_LIMIT = 12 * 1024 // 6
 """Maximum size of a termination message, in bytes. The kubelet splits 12 KiB evenly among the

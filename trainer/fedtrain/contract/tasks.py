@@ -1,28 +1,13 @@
 """The tasks that the operator gives to participants and to the aggregator, and their JSON form."""
 
 import dataclasses
-import enum
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, NotRequired, TypedDict
 
 from fedtrain.contract.env import TASK_ENV
-
-
-class Role(enum.StrEnum):
-    """The kind of work that a Job of a training does."""
-
-    PREPARE = "prepare"
-    FETCH = "fetch"
-    INIT = "init"
-    TRAIN = "train"
-    GATHER = "gather"
-    OPEN = "open"
-    AGGREGATE = "aggregate"
-    EVALUATE = "evaluate"
-    PERSONALIZE = "personalize"
-    ALONE = "alone"
+from fedtrain.contract.roles import Role
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -41,7 +41,6 @@ from fedtrain.contract import (
     TASK_ENV,
     Exit,
     Message,
-    Role,
     decode_task,
     format_task_id,
     parse_task_id,
@@ -81,7 +80,6 @@ REPORTS_PER_MESSAGE = 100
 
 DISCONNECT_SECONDS = 30.0
 """Longest time, in seconds, that the hub waits for participants to disconnect before it stops."""
-_PARTICIPANT_ROLES = (Role.TRAIN, Role.EVALUATE, Role.PERSONALIZE)
 _O_TOKEN = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
 
 TryTask = Callable[[Mapping[str, str]], tuple[Exit, Message]]
@@ -285,7 +283,8 @@ class Hub:
     def _accept_report(self, peer: Connection, message: Mapping[str, Any]) -> None:
         task, state = str(message["report"]), message["state"]
         identity = parse_task_id(task)
-        own = identity[0] in _PARTICIPANT_ROLES and identity[2] == peer.participant
+        traits = identity[0].traits
+        own = traits.at_participant and traits.may_be_resident and identity[2] == peer.participant
         own = own and format_task_id(*identity) == task
         if state not in ("Ready", "Succeeded") or not own:
             raise ValueError(f"the caller may not send a report on {task[:80]!a}")

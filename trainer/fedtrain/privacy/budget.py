@@ -19,7 +19,6 @@ from fedtrain.contract import (
     LEDGER_ENV,
     SCRATCH_ENV,
     ParticipantTask,
-    Role,
     strategy_info,
 )
 from fedtrain.errors import ContractError, DataError, TryAgain, is_disk_full
@@ -206,7 +205,8 @@ def check_limit(task: ParticipantTask) -> None:
     If the task may run, and the patients have a ledger, record there that no epsilon bounds it.
     Raises DataError (BudgetRequired, LedgerDamaged) and TryAgain.
     """
-    if task.budget is not None or task.role not in (Role.TRAIN, Role.EVALUATE, Role.PERSONALIZE):
+    traits = task.role.traits
+    if not traits.reads_people or (task.budget is not None and traits.within_budget):
         return
     with _ledger_errors(task):
         folder = _open_ledger()
@@ -262,7 +262,9 @@ def check_task(task: ParticipantTask, *, arrays: bool, sharded: bool, personal: 
         return
     traits = strategy_info(task.strategy)
     refused = {
-        "personalization, which publishes metrics of patients": task.role is Role.PERSONALIZE,
+        f"the task to {task.role}, which publishes metrics without noise": (
+            task.role.traits.reads_people and not task.role.traits.within_budget
+        ),
         "a model of numpy arrays; use a torch module": arrays,
         "a sharded model; use the plain module on each rank": sharded,
         "a personal model; remove personal= and spec.personalization": personal

@@ -31,8 +31,6 @@ NEVER_ENTERED = (
 TERMINATED = "Terminated"
 
 _PUBLISHED = "-published"
-_TRAINING_ROLES = frozenset({Role.TRAIN, Role.PERSONALIZE, Role.ALONE})
-"""Roles in which the script runs the body of the `rounds` loop, which must call `rnd.submit`."""
 
 _LOST_TYPES = frozenset({"DistBackendError", "DistNetworkError", "DistStoreError"})
 _LOST_TEXT = re.compile(
@@ -196,7 +194,7 @@ def decide_verdict(result: CommandResult) -> Verdict:
     if result.code == 0:
         if result.node != 0:
             return Verdict(exit=Exit.OK, message=Message(message=f"node {result.node} is done"))
-        message = NO_SUBMIT if result.role in _TRAINING_ROLES else NEVER_ENTERED
+        message = NO_SUBMIT if result.role.traits.trains else NEVER_ENTERED
         return Verdict.failure(Exit.CONTRACT, "NoSubmit", message)
     if result.forwarded_signal:
         name = signal.Signals(result.forwarded_signal).name

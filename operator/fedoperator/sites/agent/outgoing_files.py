@@ -12,7 +12,15 @@ from typing import Self
 from fedoperator.resources.site_protocol import Offer
 from fedoperator.sites.agent import nofollow
 from fedoperator.sites.chunks import is_model_file
-from fedtrain.contract import MODEL_FILE, SCHEMA_FILE, UPDATE_FILE, ParticipantTask, Receipt, Role
+from fedtrain.contract import (
+    MODEL_FILE,
+    SCHEMA_FILE,
+    UPDATE_FILE,
+    ParticipantTask,
+    Product,
+    Receipt,
+    Role,
+)
 
 RECEIPT_LIMIT = 2**20
 """Size in bytes of the largest receipt or manifest that the agent reads."""
@@ -43,7 +51,7 @@ class Output:
         if role is Role.INIT:
             names = [MODEL_FILE, SCHEMA_FILE, *_list_text_files(receipt)]
         else:
-            names = [UPDATE_FILE] if role in (Role.TRAIN, Role.OPEN) else []
+            names = [UPDATE_FILE] if role.traits.product is Product.UPDATE else []
             receipt = filter_metrics(receipt, metrics)
         if role is Role.EVALUATE and offer.task.budget is not None:
             receipt = _empty_receipt(offer.task)

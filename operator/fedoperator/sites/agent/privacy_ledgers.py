@@ -23,8 +23,6 @@ from fedtrain.privacy.ledger import Ledger, LedgerError
 NAMED_LEDGERS_DIR = "ledgers"
 """Folder in the agent's folder with the ledgers that the owner has named."""
 
-_DATA_ROLES = (Role.TRAIN, Role.EVALUATE, Role.PERSONALIZE, Role.ALONE)
-
 
 def participant_path(offer: Offer, given: SiteSettings) -> PurePosixPath:
     """The participant's part of its ledger, relative to the agent's folder.
@@ -59,7 +57,7 @@ def check_start(
     The coordinator sees the first message, and the owner also the remedy in the second. consents:
     all consents of a site on a cluster.
     """
-    if offer.task.role not in _DATA_ROLES:
+    if not offer.task.role.traits.reads_people:
         return []
     name = given.ledger or DEFAULT_LEDGER
     path = shlex.quote(str(folder.root / _ledger_path(name)))
@@ -94,7 +92,7 @@ def check_start(
 def check_upload(folder: RunDir, offer: Offer, given: SiteSettings) -> Problem | None:
     """Why a finished task's result must stay at the site, or None if it may leave."""
     task = offer.task
-    if task.role not in _DATA_ROLES:
+    if not task.role.traits.reads_people:
         return None
     try:
         known = ledger.read(folder.root / participant_path(offer, given))
@@ -123,7 +121,7 @@ def check_upload(folder: RunDir, offer: Offer, given: SiteSettings) -> Problem |
 
 def _has_budget(offer: Offer) -> bool:
     """Whether a privacy budget bounds what the task reveals; it covers no personalization."""
-    return offer.task.budget is not None and offer.task.role in (Role.TRAIN, Role.EVALUATE)
+    return offer.task.budget is not None and offer.task.role.traits.within_budget
 
 
 def _uncounted_claims(

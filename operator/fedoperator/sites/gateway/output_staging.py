@@ -10,7 +10,6 @@ import os
 import re
 import shutil
 import time
-from collections.abc import Mapping
 from dataclasses import dataclass
 from io import FileIO
 from pathlib import Path
@@ -20,20 +19,12 @@ from fedoperator.resources.site_protocol import Offer
 from fedoperator.sites.gateway import upload_validation
 from fedoperator.sites.gateway.errors import RequestError, unknown_folder_error
 from fedtrain import contract
-from fedtrain.contract import Role
 
 MAX_FILES = 40
 """Maximum number of files in an output."""
 
 MAX_FOLDERS = 4
 """Staging folders per task. An agent asks for another if it missed the name of the last one."""
-
-_LABELS: Mapping[Role, str] = {
-    Role.EVALUATE: contract.EVALUATION_LABEL,
-    Role.PERSONALIZE: contract.PERSONALIZATION_LABEL,
-    Role.ALONE: contract.ALONE_LABEL,
-    Role.OPEN: contract.OPENING_LABEL,
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,7 +88,7 @@ class StagedOutput:
 
     @property
     def _prefix(self) -> str:
-        return contract.TEMPORARY_PREFIX + _LABELS.get(self.offer.task.role, "")
+        return contract.TEMPORARY_PREFIX + self.offer.task.role.traits.label
 
     @property
     def _id_hash(self) -> str:

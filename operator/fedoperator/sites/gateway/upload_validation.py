@@ -14,6 +14,7 @@ from fedtrain.contract import (
     SCHEMA_FILE,
     UPDATE_FILE,
     ParticipantTask,
+    Product,
     Receipt,
     Role,
 )
@@ -29,9 +30,6 @@ TEXT_LIMIT = 64 * 1024 * 1024
 
 UPDATE_EXTRA = 64 * 1024 * 1024
 """An update may be three times as large as its global model, plus this many bytes."""
-
-_TENSOR_ROLES = frozenset({Role.TRAIN, Role.OPEN})
-"""Roles whose output is as large as the model: updates, and key holders' sums of masks."""
 
 _ROUND_FIELDS = (
     "base",
@@ -70,7 +68,7 @@ def expected_files(offer: Offer, text: str) -> dict[str, int | None]:
 
 def _size_limit(role: Role, file: str, model_bytes: int) -> int | None:
     """Maximum size of a file in bytes, or None if the site may not send the file."""
-    if role in _TENSOR_ROLES:
+    if role.traits.product is Product.UPDATE:
         return 3 * model_bytes + UPDATE_EXTRA if file == UPDATE_FILE else None
     if role is not Role.INIT or file in (MANIFEST_FILE, RECEIPT_FILE):
         return None
@@ -88,7 +86,7 @@ def _files_from_receipt(task: ParticipantTask, text: str) -> dict[str, int | Non
         participant=(receipt.participant, task.participant),
         attempt=(receipt.attempt, task.attempt),
     )
-    return {UPDATE_FILE: receipt.size} if task.role in _TENSOR_ROLES else {}
+    return {UPDATE_FILE: receipt.size} if task.role.traits.product is Product.UPDATE else {}
 
 
 def _files_from_manifest(task: ParticipantTask, text: str) -> dict[str, int | None]:

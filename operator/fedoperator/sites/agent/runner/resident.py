@@ -27,8 +27,6 @@ from fedoperator.sites.agent.runner.processes import ProcessRunner
 from fedoperator.sites.consent_check import Consent, consent_name
 from fedtrain.contract import Role
 
-_RESIDENT_ROLES = (Role.TRAIN, Role.EVALUATE, Role.PERSONALIZE)
-
 _READ_AT_START = ("uid", "parameters", "seed", "adapters", "include", "exclude", "budget", "roster")
 """Fields of its first task from which the SDK or a recipe builds what all later tasks use."""
 
@@ -137,7 +135,7 @@ class ResidentRunner(ProcessRunner):
     def start(self, offer: Offer, consent: Consent) -> None:
         if offer.id in self.statuses():
             return
-        if not offer.resident or offer.task.role not in _RESIDENT_ROLES:
+        if not offer.resident or not offer.task.role.traits.may_be_resident:
             super().start(offer, consent)
             return
         status = WorkloadStatus(
