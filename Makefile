@@ -105,8 +105,14 @@ test: tools check ## The tests for every change, on a real API server and a real
 # On two cores each part takes up to an hour, without building its tools.
 RELEASE_PARTS = tests cluster lowest newest older newer
 GANG = tests/controller/test_gang_scheduling.py
+TESTED_FILE = .tested
+# The checkout's commit, or nothing if a file differs from it.
+CLEAN_COMMIT = $(if $(shell git status --porcelain),,$(shell git rev-parse HEAD))
 .PHONY: test-release $(addprefix test-release-,$(RELEASE_PARTS))
-test-release: $(addprefix test-release-,$(or $(PART),$(RELEASE_PARTS))) ## The tests that `make test` leaves out, and other versions of dependencies: hours
+test-release: ## The tests that `make test` leaves out, and other versions of dependencies: hours
+	$(MAKE) $(addprefix test-release-,$(or $(PART),$(RELEASE_PARTS)))
+	@# make expands a whole recipe before it runs, so this is the commit at which the tests began.
+	$(if $(PART),,echo $(CLEAN_COMMIT) > $(TESTED_FILE))
 test-release-tests: tools proxies $(KERNEL)
 	$(TEST) -n 2 -m "release and not cluster" $(FORKING)
 	$(TEST) -n 2 -m "release and not cluster" $(addprefix --ignore=,$(FORKING) $(GANG))
@@ -131,6 +137,7 @@ test-release-newer: tools # tests with an API server and gang scheduling, on the
 MINUTES ?= 60
 .PHONY: soak
 soak: tools $(KERNEL) ## Search for faults with new random cases: make soak MINUTES=20
+	$(PYTHON) -m devcluster binary kwok > /dev/null # built now, so that it takes no search's time
 	$(RUN) OMP_NUM_THREADS=1 python -m tests.soak --minutes $(MINUTES) \
 		$(if $(SEED),--seed $(SEED)) $(if $(SEARCHES),--searches $(SEARCHES))
 
@@ -205,9 +212,13 @@ push: ## Push all images to REGISTRY
 	$(BUILDER) push $(REGISTRY)/trainer:$(VERSION)
 	$(BUILDER) push $(REGISTRY)/recipes:$(VERSION)
 
+# TESTED is the commit that has passed all of test-release, here or in the jobs of a workflow.
+TESTED ?= $(shell cat $(TESTED_FILE) 2> /dev/null)
+IS_TESTED = $(and $(CLEAN_COMMIT),$(filter $(CLEAN_COMMIT),$(TESTED)))
 .PHONY: release
-release: ## Build a release, if the changelog has its tag: make release TAG=v1.2.3
+release: ## Run test-release, unless this commit has passed it, and build: make release TAG=v1.2.3
 	$(RUN) python -m release.changelog --released "$$TAG" > /dev/null
+	$(if $(IS_TESTED),@echo "$(TESTED) has passed test-release",$(MAKE) test-release PART=)
 	rm -rf dist
 	$(MAKE) wheel sbom chart
 	$(MAKE) wheel CC=none # for platforms without a wheel of their own, where numpy computes the sums
@@ -232,6 +243,6 @@ down: ## Stop and remove the development cluster; keep its compiled programs and
 
 .PHONY: clean
 clean: ## Remove caches, results and .venv of this checkout (not the shared cache)
-	rm -f $(KERNEL)
+	rm -f $(KERNEL) $(TESTED_FILE)
 	rm -rf .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache .venv dist runs site
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +

@@ -1,7 +1,7 @@
-# Builds the images if their sources change, and pushes them for a tag.
+# Builds the images if their sources change, and pushes them when release.yaml calls it for a tag.
 name: images
 on:
-  push: {tags: ["v*"]}
+  workflow_call:
   pull_request:
     paths: [Dockerfile, requirements/**, constraints.txt, operator/**, trainer/**]
 permissions: {contents: read, packages: write}

@@ -1,11 +1,19 @@
-# A tag v1.2.3 is a release: the wheels, the chart, the bills of materials, and the changelog's
-# section. The images of the same tag are made by images.yaml.
+# A tag v1.2.3 that passes test-release is a release: the wheels, the chart, the bills of materials,
+# the changelog's section, and the images.
 name: release
 on:
   push: {tags: ["v*"]}
 permissions: {contents: write}
 jobs:
+  test: # in parallel jobs, because one job would exceed its time limit
+    uses: ./.github/workflows/test-release.yaml
+    permissions: {contents: read}
+  images:
+    needs: test
+    uses: ./.github/workflows/images.yaml
+    permissions: {contents: read, packages: write}
   release:
+    needs: test
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
@@ -14,10 +22,10 @@ jobs:
       with: {python-version: "3.11"}
     - uses: actions/setup-go@40f1582b2485089dde7abd97c1529aa768e1baff # v5.6.0
       with: {go-version: "1.26", cache: false}
-    - run: make publish
+    - run: make publish TESTED=$GITHUB_SHA
       # In the environment, where the name of a tag is text and no program.
       env: {GH_TOKEN: "${{ github.token }}", TAG: "${{ github.ref_name }}"}
-  wheels: # the first job adds the wheel for Linux on x86-64, and the one without a compiled kernel
+  wheels: # the job release adds the wheel for Linux on x86-64, and the one without a compiled kernel
     needs: release
     strategy:
       fail-fast: false

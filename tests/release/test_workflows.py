@@ -18,11 +18,13 @@ TARGETS = set(re.findall(r"^([a-z][a-z-]*):", (ROOT / "Makefile").read_text(), r
 
 
 def jobs(path: Path) -> Iterator[tuple[str, dict[str, Any]]]:
-    yield from yaml.safe_load(path.read_text())["jobs"].items()
+    """The jobs that have steps of their own, unlike those that call another workflow."""
+    found = yaml.safe_load(path.read_text())["jobs"]
+    yield from ((name, job) for name, job in found.items() if "uses" not in job)
 
 
 def test_there_is_one_for_each_thing_that_is_checked_or_published() -> None:
-    named = ["chart", "docs", "images", "nightly", "release", "tests"]
+    named = ["chart", "docs", "images", "release", "soak", "test-release", "tests"]
     assert [path.stem for path in WORKFLOWS] == named
 
 
@@ -42,7 +44,7 @@ def test_actions_are_pinned_and_rights_and_time_are_bounded(path: Path) -> None:
     assert document["permissions"]["contents"] in ("read", "write")
     for name, job in jobs(path):
         assert 0 < job["timeout-minutes"] <= 180, name
-    used = re.findall(r"uses: (.*)", path.read_text())
+    used = re.findall(r"uses: (?!\./)(.*)", path.read_text())
     assert used
     for action in used:  # an action must be pinned by its commit, since a tag can be moved
         assert re.fullmatch(r"[\w/-]+@[0-9a-f]{40} # v\d+\.\d+\.\d+", action), action
@@ -59,10 +61,14 @@ def test_the_continuous_integration_runs_the_readmes_own_command() -> None:
     assert "exec make test" in (ROOT / ".ci" / "run").read_text()
 
 
-def test_every_part_of_the_night_has_a_job() -> None:
-    ((_, job),) = jobs(ROOT / ".github/workflows/nightly.yaml")
-    parts = re.findall(r"^\w+_PARTS = (.+)$", (ROOT / "Makefile").read_text(), re.M)
-    assert sorted(job["strategy"]["matrix"]["part"]) == sorted(" ".join(parts).split())
+def test_a_release_waits_for_every_part_of_test_release_and_repeats_none() -> None:
+    ((_, job),) = jobs(ROOT / ".github/workflows/test-release.yaml")
+    (parts,) = re.findall(r"^RELEASE_PARTS = (.+)$", (ROOT / "Makefile").read_text(), re.M)
+    assert job["strategy"]["matrix"]["part"] == parts.split()
+    found = yaml.safe_load((ROOT / ".github/workflows/release.yaml").read_text())["jobs"]
+    assert found["test"]["uses"] == "./.github/workflows/test-release.yaml"
+    assert found["release"]["needs"] == found["images"]["needs"] == "test"
+    assert found["release"]["steps"][-1]["run"] == "make publish TESTED=$GITHUB_SHA"
 
 
 def test_the_name_of_a_tag_is_no_program(tmp_path: Path) -> None:

@@ -1,17 +1,18 @@
-# Runs the tests that take too long for every push. Each job ends within an hour on two cores, once its
-# tools are built.
-name: nightly
+# `make test-release`, which takes hours, as one job for each part. Each job ends within about an hour
+# on two cores, once its tools are built. release.yaml requires all of them.
+name: test-release
 on:
-  schedule: [{cron: "17 1 * * *"}]
+  schedule: [{cron: "17 1 * * 0"}] # new versions of dependencies appear without any commit
   workflow_dispatch:
+  workflow_call:
 permissions: {contents: read}
 jobs:
-  nightly:
+  test:
     strategy:
       fail-fast: false
-      matrix: {part: [tests, cluster, fuzz, lowest, newest, older, newer, crashes, mixes, outages]}
+      matrix: {part: [tests, cluster, lowest, newest, older, newer]}
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 180
     container: {image: "python:3.11-bookworm", options: --privileged}
     steps:
     - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
@@ -28,5 +29,5 @@ jobs:
     - if: matrix.part == 'tests'
       uses: mamba-org/setup-micromamba@add3a49764cedee8ee24e82dfde87f5bc2914462 # v2.0.7
       with: {init-shell: none}
-    - run: make nightly PART=$PART
+    - run: make test-release PART=$PART
       env: {PART: "${{ matrix.part }}"}

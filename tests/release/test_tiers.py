@@ -1,0 +1,106 @@
+"""`make release` requires `make test-release`, and the earlier names of the targets still work."""
+
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.soak.searches import SEARCHES
+from tests.support.kubectl import ROOT
+
+PARTS = ["tests", "cluster", "lowest", "newest", "older", "newer"]
+
+# Later rules replace the recipes that take hours, and leave those that decide what runs.
+QUICK_RULES = f"""
+RUN = true
+{" ".join(f"test-release-{part}" for part in PARTS)} wheel sbom chart:
+\t@echo ran $@; mkdir -p dist; test $@ != "$$FAILING"
+soak:
+\t@echo ran $(SEARCHES)
+tools proxies $(KERNEL):
+\t@true
+"""
+
+
+class Checkout:
+    """A repository with the project's Makefile and one commit."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        (folder / "Makefile").write_text((ROOT / "Makefile").read_text() + QUICK_RULES)
+        shutil.copy(ROOT / ".gitignore", folder)
+        (kernel := folder / "trainer/fedtrain/kernel").mkdir(parents=True)
+        for name in ("kernel.c", "compiler.py"):
+            (kernel / name).touch()
+        self.git("init")
+        self.commit()
+
+    def git(self, *words: str) -> str:
+        command = ["git", "-c", "user.name=test", "-c", "user.email=test@example.org", *words]
+        return subprocess.check_output(command, cwd=self.folder, text=True, env=self._environment)
+
+    def commit(self) -> None:
+        self.git("add", "--all")
+        self.git("commit", "--allow-empty", "--message=Change")
+
+    def make(self, *words: str, code: int = 0) -> list[str]:
+        """Run make, and return the targets or searches that it ran."""
+        done = subprocess.run(
+            ["make", *words], cwd=self.folder, env=self._environment, capture_output=True, text=True
+        )
+        assert done.returncode == code, done.stderr
+        lines = [line for line in done.stdout.splitlines() if line.startswith("ran ")]
+        return [word.removeprefix("test-release-") for line in lines for word in line.split()[1:]]
+
+    @property
+    def _environment(self) -> dict[str, str]:
+        return {"PATH": os.environ["PATH"]}  # without the variables of a make that runs this test
+
+
+BUILD = ["wheel", "sbom", "chart", "wheel"]
+
+
+@pytest.fixture
+def checkout(tmp_path: Path) -> Checkout:
+    return Checkout(tmp_path)
+
+
+def test_a_release_tests_each_commit_once(checkout: Checkout) -> None:
+    assert checkout.make("release") == PARTS + BUILD
+    assert checkout.make("release") == BUILD
+    checkout.commit()
+    assert checkout.make("test-release") == PARTS
+    assert checkout.make("release") == BUILD
+
+
+def test_nothing_is_built_after_a_failed_part(checkout: Checkout) -> None:
+    for _ in range(2):
+        assert checkout.make("release", "FAILING=test-release-newer", code=2) == PARTS
+
+
+def test_one_part_does_not_stand_for_all(checkout: Checkout) -> None:
+    assert checkout.make("test-release", "PART=older") == ["older"]
+    assert checkout.make("release", "PART=older") == PARTS + BUILD
+
+
+def test_changes_that_are_not_committed_never_count_as_tested(checkout: Checkout) -> None:
+    checkout.make("test-release")
+    (checkout.folder / "new.py").touch()
+    assert checkout.make("release") == PARTS + BUILD
+    (checkout.folder / "new.py").unlink()
+    assert checkout.make("release") == PARTS + BUILD
+
+
+def test_a_workflow_vouches_only_for_the_commit_that_it_has_tested(checkout: Checkout) -> None:
+    tested = f"TESTED={checkout.git('rev-parse', 'HEAD').strip()}"
+    assert checkout.make("release", tested) == BUILD
+    checkout.commit()
+    assert checkout.make("release", tested) == PARTS + BUILD
+
+
+def test_the_nightly_targets_run_every_part_and_every_search(checkout: Checkout) -> None:
+    assert sorted(checkout.make("nightly")) == sorted(PARTS + [one.name for one in SEARCHES])
+    assert checkout.make("nightly", "PART=crashes older") == ["crashes", "older"]
+    assert checkout.make("nightly-fuzz", "nightly-tests") == ["properties", "fuzz", "tests"]
