@@ -1,7 +1,7 @@
 """Kills the operator at one in thirty possible points; each training must come to the same end.
 
-`make test-release` plays all scenarios, kills the operator at all points, and adds random
-crashes and mixes of faults.
+`make test-release` plays all scenarios. `make soak` tries the other points, and adds double crashes
+and mixes of faults.
 """
 
 import pytest
@@ -13,11 +13,12 @@ from tests.support.tiers import for_release
 
 pytestmark = [pytest.mark.apiserver, pytest.mark.asyncio(loop_scope="module")]
 
-BY_DAY = ("retry", "delete", "resident")
+IN_MAKE_TEST = ("retry", "delete", "resident")
 
 
 @pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=() if name in BY_DAY else for_release) for name in SCENARIOS]
+    "name",
+    [pytest.param(name, marks=() if name in IN_MAKE_TEST else for_release) for name in SCENARIOS],
 )
 async def test_the_same_end_wherever_the_operator_is_killed(faults: FaultRunner, name: str) -> None:
     undisturbed = await faults.undisturbed(name)

@@ -20,11 +20,11 @@ def crossed(*axes: Sequence[Any]) -> list[Any]:
 
     `make test` runs only enough combinations to use every value of every axis.
     """
-    by_day = {tuple(n % len(axis) for axis in axes) for n in range(max(map(len, axes)))}
+    sampled = {tuple(n % len(axis) for axis in axes) for n in range(max(map(len, axes)))}
     return [
         pytest.param(
             *(values := [axis[place] for axis, place in zip(axes, at, strict=True)]),
-            marks=() if at in by_day else for_release,
+            marks=() if at in sampled else for_release,
             id="-".join(map(str, values)),
         )
         for at in itertools.product(*(range(len(axis)) for axis in axes))
@@ -37,8 +37,8 @@ def some(values: Sequence[Any], *, of: int, ids: Any = str) -> list[Any]:
     """
     names = [ids(value) for value in values]
     order = sorted(names, key=lambda name: hashlib.sha256(name.encode()).digest())
-    by_day = set(order[: math.ceil(len(order) / of)])
+    sampled = set(order[: math.ceil(len(order) / of)])
     return [
-        pytest.param(value, marks=() if name in by_day else for_release, id=name)
+        pytest.param(value, marks=() if name in sampled else for_release, id=name)
         for value, name in zip(values, names, strict=True)
     ]
