@@ -1,4 +1,4 @@
-"""Provides nginx and Traefik, which only the nightly tests put before a gateway."""
+"""Provides nginx and Traefik, which only the release tests put before a gateway."""
 
 import shutil
 
@@ -25,6 +25,6 @@ def ensure() -> None:
             return
         if not shell.has("micromamba"):
             raise report.DevclusterError(
-                "the nightly tests need Traefik; put it on the PATH, or install micromamba"
+                "the release tests need Traefik; put it on the PATH, or install micromamba"
             )
         download.install_packages(TRAEFIK, "Traefik from conda-forge, 90 MB")
