@@ -358,9 +358,30 @@ spec:
                     title: name of lower-case letters, digits and -
                     type: string
                     description: 'Privacy ledger in which the training counts, if you keep separate
-                      ledgers for separate groups of patients. It needs a limit, which `fedtrain privacy
+                      ledgers for separate groups of people. It needs a limit, which `fedtrain privacy
                       limit` sets. Default: the ledger named default, which all participants at the
                       site share.'
+                  person:
+                    description: 'Who counts as one person in the data of a recipe. It replaces the
+                      training''s columns.patient and oneRecordPerPatient, and while it is set, no
+                      other command than the recipe starts. Default: what the arguments in `allow`
+                      say.'
+                    properties:
+                      column:
+                        maxLength: 256
+                        minLength: 1
+                        pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                        title: text without $( and $$
+                        type: string
+                        description: Column that has the same value in all records of one person.
+                      oneRecordEach:
+                        type: boolean
+                        description: States that nobody has two records. A column named patient is
+                          still used if there is one.
+                    type: object
+                    x-kubernetes-validations:
+                    - message: 'set either column or oneRecordEach: true'
+                      rule: has(self.column) != (has(self.oneRecordEach) && self.oneRecordEach)
                   base:
                     description: PersistentVolumeClaim with the site's own copy of the base model.
                       A training that has a base model needs it, unless the model is in `allow.base`.
@@ -862,9 +883,30 @@ spec:
                         title: name of lower-case letters, digits and -
                         type: string
                         description: 'Privacy ledger in which the training counts, if you keep separate
-                          ledgers for separate groups of patients. It needs a limit, which `fedtrain
+                          ledgers for separate groups of people. It needs a limit, which `fedtrain
                           privacy limit` sets. Default: the ledger named default, which all participants
                           at the site share.'
+                      person:
+                        description: 'Who counts as one person in the data of a recipe. It replaces
+                          the training''s columns.patient and oneRecordPerPatient, and while it is
+                          set, no other command than the recipe starts. Default: what the arguments
+                          in `allow` say.'
+                        properties:
+                          column:
+                            maxLength: 256
+                            minLength: 1
+                            pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                            title: text without $( and $$
+                            type: string
+                            description: Column that has the same value in all records of one person.
+                          oneRecordEach:
+                            type: boolean
+                            description: States that nobody has two records. A column named patient
+                              is still used if there is one.
+                        type: object
+                        x-kubernetes-validations:
+                        - message: 'set either column or oneRecordEach: true'
+                          rule: has(self.column) != (has(self.oneRecordEach) && self.oneRecordEach)
                       base:
                         description: PersistentVolumeClaim with the site's own copy of the base model.
                           A training that has a base model needs it, unless the model is in `allow.base`.
@@ -1328,6 +1370,10 @@ spec:
                     type: string
                     description: 'Without Kubernetes: the agent''s own variable DATA, which the script
                       inherits by default.'
+                  canSetPerson:
+                    type: boolean
+                    description: Whether the agent follows spec.give.person, which agents before 0.3.0
+                      reject.
                 type: object
               state:
                 description: 'Asked: the site does not start the requested work yet, and `refusals`

@@ -29,6 +29,7 @@ SPEC = {
         "data": {"claimName": "ct-scans"},
         "scratch": {"claimName": "digits-scratch"},
         "env": {"DATA_SPLIT": "3"},
+        "person": {"column": "mrn"},
         "trainer": {"nodeSelector": {"gpu": "h200"}},
     },
     "leaves": {"metrics": ["loss", "accuracy"]},
@@ -59,6 +60,8 @@ def test_a_consent_is_stored_and_shown_in_a_table(kubectl) -> None:
     [
         ({"refuse": "4f0c1d2e-0000"}, "allow and refuse are mutually exclusive"),
         ({"give": {"env": {"FEDTRAIN_ROOT": "/"}}}, "reserved by fedtrain"),
+        ({"give": {"person": {"oneRecordEach": False}}}, "either column or oneRecordEach"),
+        ({"give": {"person": {"column": "a", "oneRecordEach": True}}}, "either column or"),
         ({"give": {"env": {"1st": "x"}}}, "name is invalid"),
         ({"give": {"trainer": {"command": ["sh"]}}}, 'unknown field "spec.give.trainer.command"'),
         ({"allow": {**SPEC["allow"], "image": "digits:latest"}}, "should match"),

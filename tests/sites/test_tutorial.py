@@ -62,6 +62,8 @@ class Reader:
     def consent_and_wait(self) -> None:
         for site in SITES:
             self.agent(site).type(f"y data/{site}")
+            self.agent(site).shows("Column that identifies a person:")
+            self.agent(site).type("one each")
         coordinator = self.find("fedtrain run")
         assert coordinator.ends(PATIENCE) == 0, coordinator.text
         for site in SITES:

@@ -31,6 +31,7 @@ from fedoperator.api.field_types import (
     is_reserved_env,
 )
 from fedoperator.api.privacy import Budget
+from fedoperator.api.recipe import Text as ColumnName
 from fedoperator.api.secagg_rules import Fingerprint, PartyIdentity
 from fedoperator.api.site import IMAGE_PATTERN
 from fedoperator.api.trainer import Labels, PullSecret, Toleration
@@ -220,6 +221,26 @@ class SiteTrainer(Model):
     """Size of /dev/shm. Default: 64 MiB."""
 
 
+class Person(Model):
+    """Who counts as one person in the data of a recipe. It replaces the training's columns.patient
+    and oneRecordPerPatient, and while it is set, no other command than the recipe starts. Default:
+    what the arguments in `allow` say."""
+
+    rules = (
+        Rule(
+            cel="has(self.column) != (has(self.oneRecordEach) && self.oneRecordEach)",
+            check=lambda person: (person.column is not None) != bool(person.one_record_each),
+            message="set either column or oneRecordEach: true",
+        ),
+    )
+
+    column: ColumnName | None = None
+    """Column that has the same value in all records of one person."""
+
+    one_record_each: bool | None = None
+    """States that nobody has two records. A column named patient is still used if there is one."""
+
+
 class SiteSettings(Model):
     """What the site adds to the training's request, such as the claim with its data. The training's
     cluster never sees these fields."""
@@ -244,8 +265,10 @@ class SiteSettings(Model):
 
     ledger: Name | None = None
     """Privacy ledger in which the training counts, if you keep separate ledgers for separate groups
-    of patients. It needs a limit, which `fedtrain privacy limit` sets. Default: the ledger named
+    of people. It needs a limit, which `fedtrain privacy limit` sets. Default: the ledger named
     default, which all participants at the site share."""
+
+    person: Person | None = None
 
     base: BaseCopy | None = None
     """PersistentVolumeClaim with the site's own copy of the base model. A training that has a base
@@ -364,6 +387,9 @@ class RequestContext(StatusModel):
 
     data_folder: Text | None = None
     """Without Kubernetes: the agent's own variable DATA, which the script inherits by default."""
+
+    can_set_person: bool | None = None
+    """Whether the agent follows spec.give.person, which agents before 0.3.0 reject."""
 
 
 class CheckReport(StatusModel):

@@ -82,11 +82,12 @@ def test_it_shows_the_files_and_columns_of_a_recipe(consents: FileConsentStore) 
     arguments = recipe.Recipe(name="SFT", data=data).build_arguments(None, lora=True)
     rows = rows_of(question(consents, an_offer(command=list(recipe.COMMAND), args=arguments)))
     assert rows["Files"].startswith('"a b.csv", *.jsonl to train; a share of 0.1')
-    assert rows["Columns"] == '"Größe" as prompt, mrn as patient, completion as completion'
-    sly = an_offer(command=list(recipe.COMMAND), args=[*arguments, "--files", "secret.csv"])
+    assert rows["Columns"] == '"Größe" as prompt, completion as completion'
+    assert rows["Person"] == "the column mrn identifies a person (the coordinator's guess)"
+    sly = an_offer(command=list(recipe.COMMAND), args=[*arguments, "--file", "secret.csv"])
     rows = rows_of(question(consents, sly))
     assert "Files" not in rows
-    assert rows["Command"].endswith("--files secret.csv")
+    assert rows["Command"].endswith("--file secret.csv")
 
 
 @pytest.mark.parametrize("columns", [40, 80, 200])

@@ -170,7 +170,6 @@ def test_the_owner_is_told_and_a_new_answer_ends_the_waiting_script(
     site.wait_for_exit()
 
 
-@for_release
 def test_a_waiting_script_gets_no_task_that_the_consent_does_not_cover(site: Site) -> None:
     site.start("--resident=10m")
     offer = site.offer(1)

@@ -16,7 +16,7 @@ from fedoperator.resources.site_protocol import Offer
 from fedoperator.rounds.observed import Problem
 from fedoperator.runtime.local_commands import NO_IMAGE
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites import script_digests
+from fedoperator.sites import recipe_command, script_digests
 from fedoperator.sites.agent.consent.base import ConsentStore
 from fedoperator.sites.agent.outgoing_files import Output
 from fedoperator.sites.agent.transport.meter import TransferStatus
@@ -181,7 +181,7 @@ def describe_task(offer: Offer, consent: Consent) -> Entry:
     return {
         **_identify("task", offer),
         **code,
-        "command": [*(trainer.command or ()), *(trainer.args or ())],
+        "command": recipe_command.list_words(trainer, consent.spec.give),
         "parameters": dict(task.parameters) or None,
         "model": None if task.model is None else task.model.digest,
     }

@@ -8,6 +8,7 @@ from typing import Any
 from fedoperator.api.consent import ConsentSpec
 from fedoperator.sites.audit import log
 from fedoperator.sites.audit.log import Entry
+from fedoperator.sites.recipe_command import find_person
 
 GIVEN, CHANGED = "consent given", "consent changed"
 WITHDRAWN, REFUSED = "consent withdrawn", "consent refused"
@@ -53,12 +54,21 @@ def list_changes(name: str, spec: ConsentSpec | None, latest: Entry | None) -> l
         )
         digest = log.hash_line(json.dumps(terms, sort_keys=True).encode())
         given = {"uid": allow.training, "digest": digest, **_hide_variables(terms)}
+        given |= _describe_person(spec)
         if allow.training != allowed:
             changes.append({"event": GIVEN, **given})
         elif digest != latest.get("digest"):
             changed = list(_list_changed_fields(latest, given)) or ["give.env"]
             changes.append({"event": CHANGED, "changed": changed, **given})
     return [{"training": training, "participant": participant, **one} for one in changes]
+
+
+def _describe_person(spec: ConsentSpec) -> Entry:
+    """Who counts as one person for a recipe, also if only the allowed arguments say so."""
+    if (person := find_person(spec)) is None:
+        return {}
+    what = "one record each" if person.column is None else f"column {person.column}"
+    return {"person": f"{what}, from the {'owner' if spec.give.person else 'training'}"}
 
 
 def _hide_variables(terms: Mapping[str, Any]) -> dict[str, Any]:

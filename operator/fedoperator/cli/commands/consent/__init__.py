@@ -32,6 +32,9 @@ is stored in the FederatedConsent NAME in the site's cluster. Without Kubernetes
 directory of `fedtrain site run` as --out, and the answer is stored in DIR/consents/NAME.yaml.
 You can also edit the object or the file directly; the agent picks up changes immediately.
 
+For a recipe with a privacy budget, you are also asked which column identifies a person, unless an
+option says so. A piped answer accepts what the request shows in its row Person.
+
 If the request changes, or without Kubernetes one of your scripts, you have to approve it again.
 To withdraw consent, use --refuse or delete the FederatedConsent or the file. Running work then
 stops, and nothing is uploaded."""
@@ -59,7 +62,7 @@ def add_parser(commands: parsing.Commands) -> None:
         "--ledger",
         metavar="NAME",
         type=parsing.parse_name,
-        help="privacy ledger to use for a separate group of patients; `default` is the site's "
+        help="privacy ledger to use for a separate group of people; `default` is the site's "
         "shared ledger",
     )
     answer = parser.add_mutually_exclusive_group()
@@ -96,6 +99,17 @@ def add_resource_flags(parser: argparse.ArgumentParser) -> None:
         metavar="SECRET",
         help="Secret with the participant's identity; required if the training has a roster",
     )
+    person = parser.add_mutually_exclusive_group()
+    person.add_argument(
+        "--person-column",
+        metavar="COLUMN",
+        help="for a recipe, the column that identifies a person; overrides the training's choice",
+    )
+    person.add_argument(
+        "--one-record-per-person",
+        action="store_true",
+        help="for a recipe, state that nobody has two records; overrides the training's choice",
+    )
     parsing.add_cluster_flags(parser)
     parser.add_argument(
         "--out", metavar="DIR", type=Path, help="agent directory of a site without Kubernetes"
@@ -114,7 +128,12 @@ def run(options: argparse.Namespace) -> int:
         on_cluster = options.out is None
         try:
             agreed = prompt.ask(
-                consent, wanted, consents.site, flags=consents.flags, on_cluster=on_cluster
+                consent,
+                wanted,
+                consents.site,
+                flags=consents.flags,
+                on_cluster=on_cluster,
+                asks_person=options.person_column is None and not options.one_record_per_person,
             )
         except EOFError as error:
             raise UsageError(
@@ -171,9 +190,14 @@ def apply_flags(
     consent: "Consent", spec: "ConsentSpec", options: argparse.Namespace
 ) -> "ConsentSpec":
     """`spec` with the data and everything else that the flags give to the script."""
-    from fedoperator.sites.agent.consent import prompt
+    from fedoperator.api.consent import Person
+    from fedoperator.sites.agent.consent import person, prompt
 
     spec = _with_resources(spec, options)
+    if options.person_column is not None:
+        spec = person.with_answer(consent, spec, person.name_column(options.person_column))
+    elif options.one_record_per_person:
+        spec = person.with_answer(consent, spec, Person(one_record_each=True))
     if options.data is None or options.out is None:
         return spec
     return prompt.with_data_folder(consent, spec, _resolve_directory("--data", options.data))

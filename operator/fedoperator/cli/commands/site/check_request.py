@@ -20,7 +20,7 @@ from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import format_bytes
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites import filler
-from fedoperator.sites.agent.check import files
+from fedoperator.sites.agent.check import files, findings
 from fedoperator.sites.agent.consent import layout, prompt, request_text
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.consent_check import Consent
@@ -147,9 +147,12 @@ def _wait_for_report(
 
 def _format_report(report: CheckReport, consents: Store, options: argparse.Namespace) -> list[str]:
     rows = [text.partition(": ")[::2] for text in report.findings]
-    lines = ["", *layout.format_rows(rows), ""]
+    people = [row for row in rows if row[0] in findings.RECORD_TOPICS]
+    lines = ["", *layout.format_rows(row for row in rows if row not in people), ""]
     if report.details is not None:
         lines += [*_read_details(report.details, options), ""]
+    if people:  # next to the outcome, where a long example cannot push them off the screen
+        lines += [*layout.format_rows(people), ""]
     if report.state != "Passed":
         verb = "failed" if report.state == "Failed" else "stopped"
         return [
@@ -158,6 +161,10 @@ def _format_report(report: CheckReport, consents: Store, options: argparse.Names
         ]
     given = {flag: getattr(options, flag) for flag in ("data", "base", "identity")}
     flags = "".join(f" --{flag} {shlex.quote(text)}" for flag, text in given.items() if text)
+    if options.person_column is not None:
+        flags += f" --person-column={shlex.quote(options.person_column)}"
+    elif options.one_record_per_person:
+        flags += " --one-record-per-person"
     return [
         *lines,
         f"The check of {options.name} has passed. To allow the training, run:",

@@ -1,13 +1,26 @@
 """Turns what a trial has measured into the lines of its report, each as `Topic: text`."""
 
-from collections.abc import Iterator
+import re
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
+from fedoperator.api.consent import Person
 from fedoperator.common.formatting import format_bytes, format_duration, pluralize
 from fedoperator.resources.task_result import SITE_DISK_FAILED
 from fedoperator.rounds.observed import Problem
 from fedoperator.sites.agent.check.files import Notes
 from fedoperator.sites.agent.check.line import LineSpeed
+from fedoperator.sites.agent.consent.layout import quote
+
+RECORD_TOPICS = ("People", "Skipped", "Warning")
+"""The topics of `describe_records`."""
+
+MIN_PEOPLE = 100
+"""The fewest people with which the SDK trains under a privacy budget."""
+
+# A recipe indents what it quotes from a record.
+_PEOPLE = re.compile(r"(?!\s).*?\b(\d{1,15}) records? of (\d{1,15}) (?:people|person)\b")
+_SKIPPED = re.compile(r"(?!\s).*?\bskipped (\d{1,15})\b")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -62,6 +75,36 @@ def describe_task(notes: Notes, seconds: float, *, has_finished: bool) -> Iterat
     else:
         gpu = f", and {format_bytes(notes.gpu_memory)} on its GPU" if notes.gpu_memory else ""
         yield f"Memory: {format_bytes(notes.memory)} at the peak of one process{gpu}"
+
+
+def describe_records(notes: Sequence[str], person: Person | None, *, private: bool) -> list[str]:
+    """The counts of records and people in a recipe's notes on the data, and what they suggest.
+    Only numbers are taken from the notes, because findings are stored in the consent."""
+    counts = next(filter(None, map(_PEOPLE.match, notes)), None)
+    skipped = next((int(found[1]) for found in map(_SKIPPED.match, notes) if found), 0)
+    lines = []
+    if counts is not None:
+        records, people = int(counts[1]), int(counts[2])
+        whose = "1 person" if people == 1 else f"{people} people"
+        column = person and person.column and quote(person.column)
+        how = f", by the column {column}" if column else ""
+        lines.append(f"People: {pluralize(records, 'record')} of {whose}{how}")
+        if private and people < MIN_PEOPLE:
+            lines.append(
+                f"Warning: A privacy budget needs at least {MIN_PEOPLE} people, and more to be "
+                "safe, because the training counts them with noise. If your data has more, check "
+                "--data and --person-column; otherwise this site cannot take part."
+            )
+        elif private and records == people:
+            lines.append(
+                "Warning: Every record counts as another person. If anybody has two records, name "
+                "the column that identifies them with --person-column."
+            )
+    elif private and notes:
+        lines.append("People: not counted; the data is unusable, or the recipe is before 0.3.0")
+    if skipped:
+        lines.append(f"Skipped: {pluralize(skipped, 'record')} that the recipe cannot use")
+    return lines
 
 
 def describe_line(speed: LineSpeed, update: int) -> str:

@@ -24,7 +24,7 @@ from fedoperator.resources.task_result import SITE_DISK_FAILED
 from fedoperator.rounds.observed import Failure, Problem, WorkloadState, WorkloadStatus
 from fedoperator.runtime.local_commands import NO_IMAGE, TRIAL_SCRATCH
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites import filler
+from fedoperator.sites import filler, recipe_command
 from fedoperator.sites.agent import storage
 from fedoperator.sites.agent.check import files, findings, line
 from fedoperator.sites.agent.check.stand_in import StandIn
@@ -140,6 +140,8 @@ class Trial:
         files.details_file(folder, self._name).unlink(missing_ok=True)
         found = yield from self._wait_for_task()
         offer, has_copy = found.offer, give.base is not None or give.base_folder is not None
+        if message := next(recipe_command.check_person(offer.trainer, give), None):
+            raise TrialFailed("NotARecipe", message)
         if not has_copy and any(check_base_copy(offer)):
             message = "the training has a base model; name the site's copy with --base"
             raise TrialFailed("BaseModelMissing", message)
@@ -282,6 +284,9 @@ class Trial:
         status, seconds = yield from self._wait_for_end(task, activity)
         notes = files.read_notes(self._tools.folder, task)
         self._details += notes.data
+        spec = ConsentSpec(allow=self.request.allow, give=self.request.give)
+        person, private = recipe_command.find_person(spec), task.task.budget is not None
+        self._findings += findings.describe_records(notes.data, person, private=private)
         if status.state is WorkloadState.FAILED:
             # fedtrain's own errors need no traceback.
             if notes.tail and status.failure not in (Failure.CONTRACT, Failure.DATA):
@@ -404,7 +409,7 @@ class Trial:
         folder = give.env.get(DATA_ENV) or allow.env.get(DATA_ENV)
         ran = {
             "image": None if allow.image == NO_IMAGE else allow.image,
-            "command": [*allow.command, *allow.args],
+            "command": recipe_command.list_words(allow, give),
             "scripts": allow.scripts,
             "data": folder if give.data is None else give.data.claim_name,
         }

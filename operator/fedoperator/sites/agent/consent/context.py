@@ -36,6 +36,7 @@ class Coordinator:
             coordinator=self.url and self.url[:2048],
             rounds=rounds,
             key_holders=None if task.roster is None else holders,
+            can_set_person=True,
         )
 
 

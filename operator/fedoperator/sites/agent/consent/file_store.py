@@ -25,12 +25,13 @@ from fedoperator.common.errors import UsageError
 from fedoperator.resources.site_protocol import InvalidOffer, Offer
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent import privacy_ledgers
-from fedoperator.sites.agent.consent import prompt, request_text, yaml_file
+from fedoperator.sites.agent.consent import person, prompt, request_text, yaml_file
 from fedoperator.sites.agent.consent.base import ConsentDecision, check_base_copy
 from fedoperator.sites.agent.consent.context import Coordinator, with_context
 from fedoperator.sites.agent.consent.scripts import SiteScripts
 from fedoperator.sites.agent.consent.yaml_file import ConsentFile
 from fedoperator.sites.consent_check import NO_REQUESTS, Consent, consent_name, find_violations
+from fedoperator.sites.recipe_command import check_person, find_person
 from fedtrain.contract import DATA_ENV
 
 EDIT_GRACE = 2.0
@@ -174,7 +175,8 @@ class FileConsentStore:
         """Change the consent for the offer, so that it allows the coordinator's last request."""
         name, until = consent_name(offer), datetime.now(UTC) + prompt.DEFAULT_VALIDITY
         consent = self.read(name)
-        spec = prompt.allow_spec(consent, until)
+        # Only the owner may give up their answer about the person, so `give` stays whole.
+        spec = prompt.allow_spec(consent, until).replace(give=consent.spec.give)
         if self.scripts is not None and spec.allow is not None:
             # The status may be older than a change, and a running task would then be stopped.
             found = self.scripts.scan(spec.allow, spec.give)
@@ -184,6 +186,9 @@ class FileConsentStore:
             self.log(
                 escape.line(f"the data of {name} is {request_text.describe_data(consent, spec)}")
             )
+        if person.needs_answer(spec) and not spec.give.person and (guess := find_person(spec)):
+            remedy = f"correct it with `{self.answer_command(offer)}`"
+            self.log(f"{name}: the coordinator guesses that {person.describe(guess)}; {remedy}")
 
     def save_check(self, name: str, report: CheckReport) -> None:
         status = self.read(name).status.model_copy(update={"check": report})
@@ -195,6 +200,7 @@ class FileConsentStore:
     def list_unmet(self, offer: Offer, give: SiteSettings) -> Sequence[str]:
         site = RunDir(self.folder.parent)
         return [
+            *check_person(offer.trainer, give),
             *self._check_roster(offer),
             *(check_base_copy(offer) if give.base_folder is None else ()),
             *privacy_ledgers.check_start(site, offer, give),

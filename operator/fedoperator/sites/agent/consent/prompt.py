@@ -7,14 +7,18 @@ import termios
 from collections.abc import Callable
 from datetime import datetime, timedelta
 from pathlib import Path
+from typing import TypeVar
 
 from fedoperator.api.consent import ConsentSpec, Permissions
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedoperator.sites import script_digests
-from fedoperator.sites.agent.consent import layout, request_text
+from fedoperator.sites.agent.consent import layout, person, request_text
 from fedoperator.sites.consent_check import Consent
+from fedoperator.sites.recipe_command import RecipeCommand
 from fedtrain.contract import DATA_ENV
+
+T = TypeVar("T")
 
 DEFAULT_VALIDITY = timedelta(days=365)
 """How long a consent lasts unless the owner chooses otherwise."""
@@ -43,12 +47,15 @@ def ask(
     *,
     flags: str = "",
     on_cluster: bool = False,
+    asks_person: bool = True,
 ) -> ConsentSpec | None:
-    """Ask whether `spec` may replace the consent's spec. Returns it, with the data folder if the
-    answer names one, or None for a "no".
+    """Ask whether `spec` may replace the consent's spec. Returns it, with the data folder and the
+    person if the answers name them, or None for a "no".
 
     Args:
         flags: The options that select this site in a command, such as `--out runs/site`.
+        asks_person: Whether a terminal's user is also asked who counts as one person. A piped
+            answer accepts what the request shows.
 
     Raises:
         EOFError: The terminal is closed.
@@ -58,13 +65,35 @@ def ask(
     try:
         _discard_input()
         print("\n".join(lines), flush=True)
-        while True:
-            try:
-                return _parse_answer(_read_answer(has_changed), consent, spec, on_cluster)
-            except UsageError as error:
-                print(escape.line(str(error)), flush=True)
+        agreed = _ask_until_valid(
+            _PROMPT, lambda answer: _parse_answer(answer, consent, spec, on_cluster), has_changed
+        )
+        if agreed and asks_person and person.needs_answer(agreed) and sys.stdin.isatty():
+            return _ask_person(consent, agreed, has_changed)
+        return agreed
     except (OSError, termios.error) as error:
         raise EOFError("the terminal does not answer") from error
+
+
+def _ask_person(
+    consent: Consent, spec: ConsentSpec, has_changed: Callable[[], bool] | None
+) -> ConsentSpec:
+    def parse(answer: str) -> ConsentSpec:
+        return person.with_answer(consent, spec, person.parse_answer(answer, spec.give.person))
+
+    _discard_input()
+    print("\n".join(person.format_question(spec)), flush=True)
+    return _ask_until_valid(person.PROMPT, parse, has_changed)
+
+
+def _ask_until_valid(
+    question: str, parse: Callable[[str], T], has_changed: Callable[[], bool] | None
+) -> T:
+    while True:
+        try:
+            return parse(_read_answer(question, has_changed))
+        except UsageError as error:
+            print(escape.line(str(error)), flush=True)
 
 
 def confirm(lines: list[str], question: str) -> bool:
@@ -120,10 +149,10 @@ def with_data_folder(consent: Consent, spec: ConsentSpec, folder: str) -> Consen
     return spec.replace(allow=allow, give=give)
 
 
-def _read_answer(has_changed: Callable[[], bool] | None) -> str:
+def _read_answer(question: str, has_changed: Callable[[], bool] | None) -> str:
     if has_changed is None or not sys.stdin.isatty():
-        return input(_PROMPT)
-    print(_PROMPT, end="", flush=True)
+        return input(question)
+    print(question, end="", flush=True)
     while not select.select([sys.stdin], [], [], _POLL_INTERVAL)[0]:
         if has_changed():
             print(flush=True)
@@ -166,9 +195,13 @@ def format_request(
 
 
 def allow_spec(consent: Consent, until: datetime) -> ConsentSpec:
-    """A spec that allows exactly the last request, and keeps the site's own fields like `give`."""
+    """A spec that allows exactly the last request, and keeps the site's own fields like `give`.
+    It drops an answer about the person that the command would not get, as the question says."""
     allow = _last_request(consent).model_copy(update={"until": until.replace(microsecond=0)})
-    return consent.spec.model_copy(update={"allow": allow, "refuse": None})
+    spec = consent.spec.replace(allow=allow, refuse=None)
+    if spec.give.person is not None and RecipeCommand.parse(allow) is None:
+        return spec.replace(give=spec.give.replace(person=None))
+    return spec
 
 
 def refuse_spec(consent: Consent) -> ConsentSpec:

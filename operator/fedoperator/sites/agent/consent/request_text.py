@@ -18,8 +18,10 @@ from fedoperator.api.consent import (
 from fedoperator.common.formatting import format_bytes, join_first, pluralize
 from fedoperator.runtime.local_commands import NO_IMAGE
 from fedoperator.sites import script_digests
+from fedoperator.sites.agent.consent import person
 from fedoperator.sites.agent.consent.layout import Row, format_rows, quote, quote_all
 from fedoperator.sites.consent_check import Consent
+from fedoperator.sites.recipe_command import RecipeCommand
 from fedtrain.contract import DATA_ENV
 
 _MAX_SCRIPTS = 8
@@ -31,8 +33,6 @@ _TASKS = {
     "Open": "open sealed sums",
     "Alone": "train alone",
 }
-_RECIPE_OPTIONS = ("files", "test-files", "hold-out", "column", "system-prompt", "micro-batch-size")
-_RECIPE_FLAGS = ("--one-record-per-patient", "--lora")
 
 
 def describe_request(consent: Consent, spec: ConsentSpec, *, on_cluster: bool = False) -> list[str]:
@@ -41,7 +41,7 @@ def describe_request(consent: Consent, spec: ConsentSpec, *, on_cluster: bool = 
     assert allow is not None
     rows = [
         *_describe_command(allow, spec.give, on_cluster),
-        *_describe_recipe(allow),
+        *_describe_recipe(allow, on_cluster),
         *_describe_scripts(allow, context),
         *_describe_base_model(allow, spec.give),
         ("Tasks", ", ".join(_TASKS[role] for role in allow.roles)),
@@ -51,6 +51,7 @@ def describe_request(consent: Consent, spec: ConsentSpec, *, on_cluster: bool = 
         ("Training", allow.training),
         ("Rounds", _describe_rounds(context)),
         ("Data", describe_data(consent, spec, on_cluster=on_cluster)),
+        *person.describe_rows(consent, spec),
         *_describe_cluster_settings(spec.give),
         ("Updates", _describe_protection(allow, context)),
         *_describe_privacy(consent, allow, spec.give),
@@ -65,12 +66,13 @@ def describe_trial(consent: Consent, spec: ConsentSpec, *, on_cluster: bool = Fa
     assert allow is not None
     rows = [
         *_describe_command(allow, spec.give, on_cluster),
-        *_describe_recipe(allow),
+        *_describe_recipe(allow, on_cluster),
         *_describe_scripts(allow, context),
         *_describe_base_model(allow, spec.give),
         ("Resources", _describe_limits(allow.most)),
         ("Coordinator", quote(context.coordinator) if context.coordinator else "not recorded"),
         ("Data", describe_data(consent, spec, on_cluster=on_cluster)),
+        *person.describe_rows(consent, spec),
         *_describe_cluster_settings(spec.give.model_copy(update={"scratch": None})),
     ]
     return format_rows(rows)
@@ -126,34 +128,30 @@ def _describe_command(allow: Permissions, give: SiteSettings, on_cluster: bool) 
         yield "Parameters", f"{quote_all(allow.parameters)} (the coordinator sets their values)"
 
 
-def _describe_recipe(allow: Permissions) -> Iterator[Row]:
+def _describe_recipe(allow: Permissions, on_cluster: bool) -> Iterator[Row]:
     """What fedtrain's own recipe reads, unless its arguments could mean something else."""
-    if tuple(allow.command) != recipe.COMMAND:
+    command = RecipeCommand.parse(allow)
+    if command is None:
+        if any(recipe.COMMAND[-1] in word for word in (*allow.command, *allow.args)):
+            unusual = "it is started in an unusual way, so only the command says what it reads"
+            yield "Recipe", f"{unusual} and who counts as one person"
         return
-    options: dict[str, list[str]] = {name: [] for name in _RECIPE_OPTIONS}
-    for argument in allow.args:
-        name, has_value, value = argument.partition("=")
-        if has_value and name.startswith("--") and name[2:] in options:
-            options[name[2:]].append(value)
-        elif argument not in _RECIPE_FLAGS:
-            yield "Recipe", "its arguments are unusual, so only the command says what it reads"
-            return
-    what = "a LoRA adapter" if "--lora" in allow.args else "all weights"
-    yield "Recipe", f"fedtrain's own script, which fine-tunes {what}"
-    files = f"{quote_all(options['files']) or 'none'} to train"
-    if options["test-files"]:
-        files += f"; {quote_all(options['test-files'])} to evaluate"
-    if options["hold-out"]:
-        files += f"; a share of {quote(options['hold-out'][-1])} is held out to evaluate"
+    what = "a LoRA adapter" if command.has_flag("--lora") else "all weights"
+    # Any image can have a module of that name.
+    proviso = " if this image is genuine" if on_cluster else ""
+    yield "Recipe", f"fedtrain's own script{proviso}; it fine-tunes {what}"
+    files = f"{quote_all(command.list_values('--files')) or 'none'} to train"
+    if tests := command.list_values("--test-files"):
+        files += f"; {quote_all(tests)} to evaluate"
+    if shares := command.list_values("--hold-out"):
+        files += f"; a share of {quote(shares[-1])} is held out to evaluate"
     yield "Files", files
-    yield "Columns", _describe_columns(options["column"])
-    if "--one-record-per-patient" in allow.args:
-        yield "", "The coordinator assumes that no patient has two records."
+    yield "Columns", _describe_columns(command.list_values("--column"))
 
 
 def _describe_columns(arguments: Sequence[str]) -> str:
-    pairs = [argument.partition("=")[::2] for argument in arguments]
-    roles = {role for role, _ in pairs} - {"patient"}
+    pairs = [one.partition("=")[::2] for one in arguments if not one.startswith("patient=")]
+    roles = {role for role, _ in pairs}
     if roles and roles <= {"prompt", "completion"}:
         pairs += [(role, role) for role in ("prompt", "completion") if role not in roles]
     parts = [f"{quote(name)} as {quote(role)}" for role, name in pairs]
@@ -162,8 +160,6 @@ def _describe_columns(arguments: Sequence[str]) -> str:
             "those that exist of messages, conversations, prompt, completion, instruction, input, "
             "output, history, system, tools and text"
         )
-    if all(role != "patient" for role, _ in pairs):
-        parts.append("patient if it exists")
     return ", ".join(parts)
 
 
@@ -185,14 +181,19 @@ def _describe_scripts(allow: Permissions, context: RequestContext) -> Iterator[R
 
 def _describe_base_model(allow: Permissions, give: SiteSettings) -> Iterator[Row]:
     own = f"the claim {give.base.claim_name}" if give.base else quote(give.base_folder or "")
-    has_copy = bool(give.base or give.base_folder)
+    files, label = "Its files, with the tokenizer and chat template,", "Base model"
     if (base := allow.base) is not None:
-        yield "Base model", f"{quote(base.hub)} at commit {quote(base.commit)}"
+        yield label, f"{quote(base.hub)} at commit {quote(base.commit)}"
         yield "", base.digest
+        label = ""
+    if give.base or give.base_folder:
+        yield label, f"{files} come from your copy in {own}."
+    elif base is not None:
         download = f"The site will download the base model ({format_bytes(base.size)}) once"
-        yield "", f"The site uses your copy in {own}." if has_copy else f"{download} and keep it."
-    elif has_copy:
-        yield "Base model", f"your copy in {own}"
+        yield label, f"{files} come from the coordinator, unless you pass your copy as --base."
+        yield "", f"{download} and keep it."
+    elif RecipeCommand.parse(allow) is not None:
+        yield label, "none yet; name your own copy with --base"
 
 
 def _describe_limits(most: TaskLimits) -> str:
@@ -253,8 +254,12 @@ def _describe_privacy(consent: Consent, allow: Permissions, give: SiteSettings) 
     if (budget := allow.budget) is None:
         yield "Privacy", "This training has no budget, so no epsilon bounds what it would reveal."
     else:
-        most = f"epsilon {budget.epsilon:.15g} for each patient, at delta {budget.delta:.15g}"
+        most = f"epsilon {budget.epsilon:.15g} for each person, at delta {budget.delta:.15g}"
         yield "Privacy", f"This training would add at most {most}."
+        gap = "That does not cover how long a task takes or whether it is killed"
+        has_base = allow.base or give.base or give.base_folder or RecipeCommand.parse(allow)
+        crafted = ", which a crafted base model can make depend on one record"
+        yield "", f"{gap}{crafted if has_base else ''}."
     if consent.status.ledgers:
         name = give.ledger or DEFAULT_LEDGER
         spent = consent.status.ledgers.get(name, "It does not exist until it has a limit.")

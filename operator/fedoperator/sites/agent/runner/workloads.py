@@ -12,6 +12,7 @@ from fedoperator.resources.site_protocol import Offer
 from fedoperator.rounds.workloads import Workload, strip_script
 from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import NAMESPACE
+from fedoperator.sites import recipe_command
 from fedoperator.sites.agent import privacy_ledgers
 from fedoperator.sites.agent.transport import base_models
 
@@ -137,4 +138,5 @@ def _merge_trainer(offer: Offer, given: SiteSettings) -> TrainerFields:
     own = {name: getattr(given.trainer, name) for name in given.trainer.model_fields_set}
     requested = [one for one in offer.trainer.env or [] if one.name not in given.env]
     env = [EnvVar(name=name, value=value) for name, value in given.env.items()]
-    return offer.trainer.model_copy(update={**own, "env": [*requested, *env]})
+    trainer = recipe_command.apply_person(offer.trainer, given)
+    return trainer.model_copy(update={**own, "env": [*requested, *env]})

@@ -1,0 +1,102 @@
+"""Asks the owner who counts as one person in the data of a recipe, and shows the answer."""
+
+from collections.abc import Iterator
+
+import pydantic
+
+from fedoperator.api.consent import ConsentSpec, Person, RequestContext
+from fedoperator.common.errors import UsageError
+from fedoperator.sites.agent.consent.layout import Row, format_rows, quote
+from fedoperator.sites.consent_check import Consent
+from fedoperator.sites.recipe_command import RecipeCommand, find_person
+
+PROMPT = "Column that identifies a person: "
+_ONE_EACH = "one each"
+_NOT_ANSWERS = ("", "y", "yes", "n", "no", "none")
+"""What people type without having read the question. --person-column takes such a name."""
+
+
+def needs_answer(spec: ConsentSpec) -> bool:
+    """Whether `spec` allows a recipe with a budget, whose epsilon depends on the answer."""
+    allow = spec.allow
+    return allow is not None and allow.budget is not None and bool(RecipeCommand.parse(allow))
+
+
+def describe(person: Person) -> str:
+    if person.column is None:
+        return "nobody has two records"
+    return f"the column {quote(person.column)} identifies a person"
+
+
+def describe_rows(consent: Consent, spec: ConsentSpec) -> Iterator[Row]:
+    """Who counts as one person under `spec`, and who says so."""
+    assert spec.allow is not None
+    if RecipeCommand.parse(spec.allow) is None:
+        if (old := consent.spec.give.person) is not None:
+            lost = f"Your answer that {describe(old)} would no longer apply"
+            yield "Person", f"{lost}, because this is not the usual command of fedtrain's recipe."
+    elif (person := find_person(spec)) is not None:
+        source = "your answer" if spec.give.person else "the coordinator's guess"
+        other = "" if person.column else ", unless there is a column named patient"
+        yield "Person", f"{describe(person)}{other} ({source})"
+    elif needs_answer(spec):
+        yield "Person", "not named; use --person-column or --one-record-per-person"
+
+
+def format_question(spec: ConsentSpec) -> list[str]:
+    """The lines above `PROMPT`. Only the owner's own earlier answer can be accepted with Enter."""
+    rows = []
+    command = None if spec.allow is None else RecipeCommand.parse(spec.allow)
+    if command is not None and command.person is not None:
+        rows.append(("Suggested", f"{describe(command.person)}, guesses the coordinator"))
+    if spec.give.person is not None:
+        rows.append(("Your answer", f"{describe(spec.give.person)}; press Enter to keep that"))
+    return [
+        "",
+        "One more question: which column of your data identifies a person?",
+        "It must have the same value in all records of one person. With the number of a visit",
+        "or a record, the budget would protect people far less than its epsilon says.",
+        *format_rows(rows),
+        f"Type the column's name, or `{_ONE_EACH}` if nobody has two records.",
+    ]
+
+
+def parse_answer(answer: str, earlier: Person | None) -> Person:
+    """Raises UsageError."""
+    answer = answer.strip()
+    if not answer and earlier is not None:
+        return earlier
+    if answer.lower() in _NOT_ANSWERS:
+        raise UsageError(f"type the name of a column, or `{_ONE_EACH}`; Ctrl-C saves nothing")
+    if answer.lower().strip("`").split() == _ONE_EACH.split():
+        return Person(one_record_each=True)
+    is_quoted = len(answer) > 2 and answer[0] == answer[-1] and answer[0] in "'\""
+    return name_column(answer[1:-1] if is_quoted else answer)
+
+
+def name_column(name: str) -> Person:
+    """Raises UsageError."""
+    try:
+        return Person(column=name)
+    except pydantic.ValidationError as error:
+        remedy = "use 1 to 256 characters without $( and $$"
+        raise UsageError(f"{name[:80]!r} cannot be the name of a column; {remedy}") from error
+
+
+def with_answer(consent: Consent, spec: ConsentSpec, person: Person) -> ConsentSpec:
+    """`spec` with the owner's answer. Raises UsageError if the site could not follow it."""
+    command = None if spec.allow is None else RecipeCommand.parse(spec.allow)
+    if command is None:
+        raise UsageError(
+            f"{consent.name} does not ask for fedtrain's recipe, so its script decides who counts "
+            "as one person; read the script, and leave out the option"
+        )
+    if (consent.status.context or RequestContext()).can_set_person:
+        return spec.replace(give=spec.give.replace(person=person))
+    # An agent before 0.3.0 would reject the whole consent, and its CRD would drop the field.
+    if command.person != person:
+        raise UsageError(
+            "the agent that recorded this request can only follow the coordinator's choice of a "
+            "person; upgrade the site and wait for the next offer, or have the training corrected"
+        )
+    return spec

@@ -1,0 +1,42 @@
+"""A check's report says how many people a recipe has found, and quotes no record."""
+
+import pytest
+
+from fedoperator.api.consent import Person
+from fedoperator.sites.agent.check import findings
+from fedtrain.privacy import accounting
+
+MRN = Person(column="mrn")
+
+
+def describe(*notes: str, private: bool = True) -> dict[str, str]:
+    lines = findings.describe_records(notes, MRN, private=private)
+    return dict(line.split(": ", 1) for line in lines)
+
+
+def test_it_takes_numbers_only_and_none_from_a_quoted_record() -> None:
+    quoted = "  Ada skipped 9 meals; 5 records of 5 people"
+    assert describe(quoted, "Ada.csv: skipped 3", "Ada.csv: 600 records of 200 people") == {
+        "People": "600 records of 200 people, by the column mrn",
+        "Skipped": "3 records that the recipe cannot use",
+    }
+
+
+@pytest.mark.parametrize(
+    ("note", "warning"),
+    [
+        ("600 records of 20 people", f"at least {accounting.MIN_PATIENTS} people"),
+        ("1 record of 1 person", f"at least {accounting.MIN_PATIENTS} people"),
+        ("600 records of 600 people", "Every record counts as another person"),
+    ],
+)
+def test_with_a_budget_it_warns_of_a_suspicious_count(note: str, warning: str) -> None:
+    assert warning in describe(note)["Warning"]
+    assert "Warning" not in describe(note, private=False)
+
+
+def test_it_says_if_a_released_recipe_has_not_counted_the_people() -> None:
+    assert describe("recipe.data.files: read 302 records from 1 file, skipped 0, cut 1") == {
+        "People": "not counted; the data is unusable, or the recipe is before 0.3.0"
+    }
+    assert describe() == {}

@@ -1,0 +1,60 @@
+"""Consents that released versions wrote keep their meaning.
+
+Each folder of `released_consents` was written by the code of that commit: its consent store allowed
+the offer next to the consent, and counted two uploads of 1,000 and 234 bytes.
+"""
+
+import json
+import shutil
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from fedoperator.api.consent import Person
+from fedoperator.resources.site_protocol import Offer
+from fedoperator.sites.agent.consent.file_store import FileConsentStore
+from fedoperator.sites.agent.runner.workloads import build_process_workload
+from fedoperator.sites.audit import decisions
+from fedoperator.sites.recipe_command import find_person
+from tests.support.sites.offers import NOW
+
+RELEASED = Path(__file__).with_name("released_consents")
+
+
+@pytest.mark.parametrize(
+    ("commit", "training", "person"),
+    [
+        ("5cb97011", "script", None),
+        ("216ec15e", "script", None),
+        ("216ec15e", "column", Person(column="mrn")),
+        ("216ec15e", "statement", Person(one_record_each=True)),
+    ],
+)
+def test_it_covers_the_same_tasks_with_the_same_totals(tmp_path, commit, training, person) -> None:
+    consents, name = FileConsentStore(tmp_path / "consents"), f"{training}.north"
+    shutil.copytree(RELEASED / commit, consents.folder)
+    offer = Offer.from_document(
+        json.loads((consents.folder / f"{training}.offer.json").read_text())
+    )
+    before = consents.read(name).spec
+
+    decision = consents.check(offer, NOW)
+    assert (list(decision.violations), list(decision.unmet)) == ([], [])
+    spec, sent = consents.read(name).spec, consents.read(name).status.sent
+    assert spec == before
+    assert (sent.updates, sent.bytes, sent.last) == (2, 1234, NOW)
+    assert find_person(spec) == person
+    started = build_process_workload(offer, spec.give).trainer
+    assert (started.command, started.args) == (offer.trainer.command, offer.trainer.args)
+
+    args = [*offer.trainer.args, "--column=patient=visit_id"]
+    other = consents.check(replace(offer, trainer=offer.trainer.replace(args=args)), NOW)
+    assert [violation.partition(":")[0] for violation in other.violations] == ["args"]
+
+
+@pytest.mark.parametrize("training", ["script", "column", "statement"])
+def test_the_audit_log_does_not_take_it_for_changed(training: str) -> None:
+    folder, name = RELEASED / "216ec15e", f"{training}.north"
+    entry = json.loads((folder / f"{training}.entry.json").read_text())
+    assert decisions.list_changes(name, FileConsentStore(folder).read(name).spec, entry) == []
