@@ -219,7 +219,7 @@ TRAINING: Mapping[str, tuple[Panel, ...]] = {
         ),
         Panel(
             "Privacy budget",
-            "Epsilon that each patient of a participant has spent; empty without a privacy budget.",
+            "Epsilon that each person of a participant has spent; empty without a privacy budget.",
             {best("training_epsilon", EACH): "{{participant}}"},
             width=24,
             height=6,

@@ -21,7 +21,7 @@ spec:
     learningRate: 0.003
   evaluation: {by: Participants, every: 2, baselines: [Initial]}
   privacy:
-    budget: {epsilon: 8, delta: 0.00001}    # differential privacy for each patient
+    budget: {epsilon: 8, delta: 0.00001}    # differential privacy for each person
     roster: "00000000000000000000000000000000"  # replace with your roster's fingerprint
     keyHolders: [north, south]              # sealed updates, whose sum both must open
   # Sealed updates need the next four fields.

@@ -215,15 +215,15 @@ spec:
                       budget is required.
                     properties:
                       epsilon:
-                        description: Maximum epsilon per patient over all rounds. Smaller is more
-                          private and needs more noise.
+                        description: Maximum epsilon per person over all rounds. Smaller is more private
+                          and needs more noise.
                         exclusiveMinimum: true
                         maximum: 100
                         type: number
                         minimum: 0
                       delta:
                         description: Probability with which the bound epsilon may fail. Choose a delta
-                          below 1 / (10 · n), where n is the number of patients at the largest participant.
+                          below 1 / (10 · n), where n is the number of people at the largest participant.
                         exclusiveMaximum: true
                         exclusiveMinimum: true
                         type: number
@@ -747,7 +747,7 @@ spec:
                           no budget is required.
                         properties:
                           epsilon:
-                            description: Maximum epsilon per patient over all rounds. Smaller is more
+                            description: Maximum epsilon per person over all rounds. Smaller is more
                               private and needs more noise.
                             exclusiveMinimum: true
                             maximum: 100
@@ -755,8 +755,8 @@ spec:
                             minimum: 0
                           delta:
                             description: Probability with which the bound epsilon may fail. Choose
-                              a delta below 1 / (10 · n), where n is the number of patients at the
-                              largest participant.
+                              a delta below 1 / (10 · n), where n is the number of people at the largest
+                              participant.
                             exclusiveMaximum: true
                             exclusiveMinimum: true
                             type: number
@@ -1261,15 +1261,15 @@ spec:
                       budget is required.
                     properties:
                       epsilon:
-                        description: Maximum epsilon per patient over all rounds. Smaller is more
-                          private and needs more noise.
+                        description: Maximum epsilon per person over all rounds. Smaller is more private
+                          and needs more noise.
                         exclusiveMinimum: true
                         maximum: 100
                         type: number
                         minimum: 0
                       delta:
                         description: Probability with which the bound epsilon may fail. Choose a delta
-                          below 1 / (10 · n), where n is the number of patients at the largest participant.
+                          below 1 / (10 · n), where n is the number of people at the largest participant.
                         exclusiveMaximum: true
                         exclusiveMinimum: true
                         type: number

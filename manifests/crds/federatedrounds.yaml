@@ -115,7 +115,7 @@ spec:
                   type: integer
               epsilon:
                 default: {}
-                description: For each participant, the privacy budget per patient spent before this
+                description: For each participant, the privacy budget per person spent before this
                   round.
                 maxProperties: 1000
                 type: object
@@ -340,8 +340,8 @@ spec:
                       the initial model.
                   epsilon:
                     type: number
-                    description: Privacy budget that each patient of the participant has spent in
-                      this training so far.
+                    description: Privacy budget that each person of the participant has spent in this
+                      training so far.
                   metrics:
                     description: Metrics that the script reported. With a privacy budget, they stay
                       at the participant.
@@ -448,8 +448,8 @@ spec:
                       the initial model.
                   epsilon:
                     type: number
-                    description: Privacy budget that each patient of the participant has spent in
-                      this training so far.
+                    description: Privacy budget that each person of the participant has spent in this
+                      training so far.
                   metrics:
                     description: Metrics that the script reported. With a privacy budget, they stay
                       at the participant.
@@ -556,8 +556,8 @@ spec:
                       the initial model.
                   epsilon:
                     type: number
-                    description: Privacy budget that each patient of the participant has spent in
-                      this training so far.
+                    description: Privacy budget that each person of the participant has spent in this
+                      training so far.
                   metrics:
                     description: Metrics that the script reported. With a privacy budget, they stay
                       at the participant.
@@ -663,7 +663,7 @@ spec:
                         the initial model.
                     epsilon:
                       type: number
-                      description: Privacy budget that each patient of the participant has spent in
+                      description: Privacy budget that each person of the participant has spent in
                         this training so far.
                     metrics:
                       description: Metrics that the script reported. With a privacy budget, they stay
@@ -792,8 +792,8 @@ spec:
                       the initial model.
                   epsilon:
                     type: number
-                    description: Privacy budget that each patient of the participant has spent in
-                      this training so far.
+                    description: Privacy budget that each person of the participant has spent in this
+                      training so far.
                   metrics:
                     description: Metrics that the script reported. With a privacy budget, they stay
                       at the participant.
@@ -900,7 +900,7 @@ spec:
                         the initial model.
                     epsilon:
                       type: number
-                      description: Privacy budget that each patient of the participant has spent in
+                      description: Privacy budget that each person of the participant has spent in
                         this training so far.
                     metrics:
                       description: Metrics that the script reported. With a privacy budget, they stay
@@ -1022,8 +1022,8 @@ spec:
                       the initial model.
                   epsilon:
                     type: number
-                    description: Privacy budget that each patient of the participant has spent in
-                      this training so far.
+                    description: Privacy budget that each person of the participant has spent in this
+                      training so far.
                   metrics:
                     description: Metrics that the script reported. With a privacy budget, they stay
                       at the participant.
@@ -1204,7 +1204,7 @@ spec:
                         the initial model.
                     epsilon:
                       type: number
-                      description: Privacy budget that each patient of the participant has spent in
+                      description: Privacy budget that each person of the participant has spent in
                         this training so far.
                     metrics:
                       description: Metrics that the script reported. With a privacy budget, they stay
@@ -1399,7 +1399,7 @@ spec:
                         the initial model.
                     epsilon:
                       type: number
-                      description: Privacy budget that each patient of the participant has spent in
+                      description: Privacy budget that each person of the participant has spent in
                         this training so far.
                     metrics:
                       description: Metrics that the script reported. With a privacy budget, they stay
@@ -1574,7 +1574,7 @@ spec:
                         the initial model.
                     epsilon:
                       type: number
-                      description: Privacy budget that each patient of the participant has spent in
+                      description: Privacy budget that each person of the participant has spent in
                         this training so far.
                     metrics:
                       description: Metrics that the script reported. With a privacy budget, they stay

@@ -592,8 +592,9 @@ spec:
                             pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
                             title: text without $( and $$
                             type: string
-                            description: Column with the patient's id. A privacy budget protects all
-                              records of a patient together, and holdOut never splits them.
+                            description: Column with the person's id. A privacy budget protects all
+                              records of a person together, and holdOut never splits them. At a site,
+                              the owner of the data may name another column.
                         type: object
                         x-kubernetes-validations:
                         - message: name only one of messages, prompt and completion, or text
@@ -601,9 +602,10 @@ spec:
                             || has(self.completion) ? 1 : 0) <= 1'
                       oneRecordPerPatient:
                         type: boolean
-                        description: States that each record belongs to a different patient, so that
-                          privacy.budget needs no columns.patient. A patient with several records
-                          is then protected less than epsilon says.
+                        description: States that each record belongs to a different person, so that
+                          privacy.budget needs no columns.patient. A person with several records is
+                          then protected less than epsilon says, unless the data has a column named
+                          patient or a site's owner names one.
                     required:
                     - files
                     type: object
@@ -1256,8 +1258,9 @@ spec:
                               pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
                               title: text without $( and $$
                               type: string
-                              description: Column with the patient's id. A privacy budget protects
-                                all records of a patient together, and holdOut never splits them.
+                              description: Column with the person's id. A privacy budget protects
+                                all records of a person together, and holdOut never splits them. At
+                                a site, the owner of the data may name another column.
                           type: object
                           x-kubernetes-validations:
                           - message: name only one of messages, prompt and completion, or text
@@ -1503,24 +1506,24 @@ spec:
                 - message: has no stopping condition; add target, patience, or both
                   rule: has(self.target) || has(self.patience)
               privacy:
-                description: Protection of the patients whose data trains the model.
+                description: Protection of the people whose data trains the model.
                 properties:
                   budget:
-                    description: The (epsilon, delta) differential privacy guarantee for each patient
+                    description: The (epsilon, delta) differential privacy guarantee for each person
                       over the whole training. Each participant trains with DP-SGD, tracks what it
                       has spent, and stops when the budget is used up. Metrics have no noise, so they
                       stay on its scratch volume, even those of evaluations.
                     properties:
                       epsilon:
-                        description: Maximum epsilon per patient over all rounds. Smaller is more
-                          private and needs more noise.
+                        description: Maximum epsilon per person over all rounds. Smaller is more private
+                          and needs more noise.
                         exclusiveMinimum: true
                         maximum: 100
                         type: number
                         minimum: 0
                       delta:
                         description: Probability with which the bound epsilon may fail. Choose a delta
-                          below 1 / (10 · n), where n is the number of patients at the largest participant.
+                          below 1 / (10 · n), where n is the number of people at the largest participant.
                         exclusiveMaximum: true
                         exclusiveMinimum: true
                         type: number
@@ -3167,7 +3170,7 @@ spec:
                 remove it
               fieldPath: .recipe.duration
             - rule: '!has(self.recipe) || (!self.recipe.packing || !(has(self.privacy) && has(self.privacy.budget)))'
-              message: does not work with spec.privacy.budget, which needs a pass for each patient;
+              message: does not work with spec.privacy.budget, which needs a pass for each person;
                 remove it
               fieldPath: .recipe.packing
             - rule: '!has(self.recipe) || (!self.recipe.fsdp || !(has(self.privacy) && has(self.privacy.budget)))'
@@ -3177,7 +3180,7 @@ spec:
             - rule: '!has(self.recipe) || (!has(self.privacy) || !has(self.privacy.budget) || (has(self.recipe.data.oneRecordPerPatient)
                 && self.recipe.data.oneRecordPerPatient) || (has(self.recipe.data.columns) && has(self.recipe.data.columns.patient))
                 || self.participants.all(p, has(p.recipe) && has(p.recipe.columns) && has(p.recipe.columns.patient)))'
-              message: privacy.budget protects patients; name the column with their ids in columns.patient,
+              message: privacy.budget protects people; name the column with their ids in columns.patient,
                 or set oneRecordPerPatient if no person has two records
               fieldPath: .recipe.data
             - rule: '!has(self.recipe) || (!has(self.personalization))'
@@ -3337,7 +3340,7 @@ spec:
               fieldPath: .strategy.name
             - rule: '!has(self.privacy) || !has(self.privacy.budget) || self.weight.by != ''Tokens'''
               message: Tokens does not work with privacy.budget, with which participants report only
-                a noisy number of patients; use Samples or Uniform
+                a noisy number of people; use Samples or Uniform
               fieldPath: .weight.by
             - rule: '!has(self.privacy) || !has(self.privacy.budget) || !has(self.personalization)'
               message: trains models without the noise that privacy.budget needs; remove it

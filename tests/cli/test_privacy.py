@@ -41,7 +41,7 @@ def federation(tmp_path: Path) -> Path:
 @pytest.mark.thorough
 def test_a_plan_has_the_noise_that_a_participant_would_choose(federation, capsys) -> None:
     assert main.main(["plan", str(federation)]) == 0
-    line = "privacy     epsilon 3 per patient at delta 1e-05 over 50 rounds; "
+    line = "privacy     epsilon 3 per person at delta 1e-05 over 50 rounds; "
     assert f"{line}pass --patients to compute the noise\n" in capsys.readouterr().out
     more = ["--patients", "2000", "--batch", "50"]
     assert main.main(["plan", str(federation), *more]) == 0

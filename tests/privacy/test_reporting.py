@@ -47,7 +47,7 @@ def test_the_report_has_the_epsilon_by_round_and_participant(cluster: SimulatedC
         ["2", "3.0", "3.0", "1.5"],
         ["3", "2.25", "", "2.25"],
     ]
-    assert "each patient has spent 3.0 of epsilon 3 at delta 1e-05" in found.words
+    assert "each person has spent 3.0 of epsilon 3 at delta 1e-05" in found.words
     assert "stopped after round 2 of 9" in found.words
     assert found.figures["rounds"][1]["participants"][0]["epsilon"] == 2.25
 
@@ -55,7 +55,7 @@ def test_the_report_has_the_epsilon_by_round_and_participant(cluster: SimulatedC
 def test_describe_names_who_has_no_budget_left(cluster: SimulatedCluster) -> None:
     records = sorted(cluster.rounds.values(), key=lambda record: record.spec.round)
     said = list(describe.summarize(cluster.training, records, "in lab", "digits", False))
-    assert "Budget:      epsilon 3 per patient at delta 1e-05" in said
+    assert "Budget:      epsilon 3 per person at delta 1e-05" in said
     assert "Spent:       north 3.0, south 2.3" in said
     assert "Exhausted:   north (no longer invited)" in said
 

@@ -109,7 +109,7 @@ def test_a_site_without_privacy_budget_is_named_without_the_text_of_its_script()
     cluster = SimulatedCluster(training=training, budget_attempts=1).in_round(2)
     cluster.succeed(cluster.task("north"))
     assert cluster.settle().training.status.message == (
-        "stopped after round 1 of 2: the patients of north have too little privacy budget left for "
+        "stopped after round 1 of 2: the people of north have too little privacy budget left for "
         "this training's epsilon of 3; ask the owner of the data; the model of round 1 is the "
         "result"
     )

@@ -104,7 +104,7 @@ metadata:
   name: fedtrain-site
   namespace: {{ .Release.Namespace | quote }}
   annotations:
-    # Without the ledger, the site would forget its limit and what its patients have spent.
+    # Without the ledger, the site would forget its limit and what its people have spent.
     helm.sh/resource-policy: keep
     # How `fedtrain site log` reads the claim once the agent is uninstalled.
     {{- $reader := pick .Values "imagePullSecrets" "nodeSelector" "tolerations" }}

@@ -14,20 +14,20 @@ from fedoperator.api.strategy import COUNTING
 
 
 class Budget(Model):
-    """The (epsilon, delta) differential privacy guarantee for each patient over the whole training.
+    """The (epsilon, delta) differential privacy guarantee for each person over the whole training.
     Each participant trains with DP-SGD, tracks what it has spent, and stops when the budget is used
     up. Metrics have no noise, so they stay on its scratch volume, even those of evaluations."""
 
     epsilon: Annotated[float, Field(gt=0, le=100, allow_inf_nan=False)]
-    """Maximum epsilon per patient over all rounds. Smaller is more private and needs more noise."""
+    """Maximum epsilon per person over all rounds. Smaller is more private and needs more noise."""
 
     delta: Annotated[float, Field(gt=0, lt=0.01, allow_inf_nan=False)]
     """Probability with which the bound epsilon may fail. Choose a delta below 1 / (10 · n), where n
-    is the number of patients at the largest participant."""
+    is the number of people at the largest participant."""
 
 
 class Privacy(Model):
-    """Protection of the patients whose data trains the model."""
+    """Protection of the people whose data trains the model."""
 
     rules = (
         Rule(
@@ -104,7 +104,7 @@ RULES = (
         "self.weight.by != 'Tokens'",
         lambda spec: spec.weight.by != "Tokens",
         "Tokens does not work with privacy.budget, with which participants report only a noisy "
-        "number of patients; use Samples or Uniform",
+        "number of people; use Samples or Uniform",
     ),
     _with_budget(
         "personalization",

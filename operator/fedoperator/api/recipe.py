@@ -51,8 +51,8 @@ class Columns(Model):
     """Column with plain text, all of which the model learns."""
 
     patient: Text | None = None
-    """Column with the patient's id. A privacy budget protects all records of a patient together,
-    and holdOut never splits them."""
+    """Column with the person's id. A privacy budget protects all records of a person together,
+    and holdOut never splits them. At a site, the owner of the data may name another column."""
 
 
 class RecipeData(Model):
@@ -78,8 +78,9 @@ class RecipeData(Model):
 
     columns: Columns | None = None
     one_record_per_patient: bool | None = None
-    """States that each record belongs to a different patient, so that privacy.budget needs no
-    columns.patient. A patient with several records is then protected less than epsilon says."""
+    """States that each record belongs to a different person, so that privacy.budget needs no
+    columns.patient. A person with several records is then protected less than epsilon says, unless
+    the data has a column named patient or a site's owner names one."""
 
 
 class RecipeOverride(Model):
@@ -311,7 +312,7 @@ RULES = (
         "would make every participant late; make it shorter than spec.quorum.deadline",
     ),
     _without_budget("duration", "has(self.recipe.duration)", "needs a fixed number of steps"),
-    _without_budget("packing", "self.recipe.packing", "needs a pass for each patient"),
+    _without_budget("packing", "self.recipe.packing", "needs a pass for each person"),
     _without_budget("fsdp", "self.recipe.fsdp", "clips whole gradients"),
     _with_recipe(
         "recipe.data",
@@ -321,7 +322,7 @@ RULES = (
         "self.participants.all(p, has(p.recipe) && has(p.recipe.columns) && "
         "has(p.recipe.columns.patient))",
         lambda spec: spec.budget is None or _has_patient_ids(spec),
-        "privacy.budget protects patients; name the column with their ids in columns.patient, or "
+        "privacy.budget protects people; name the column with their ids in columns.patient, or "
         "set oneRecordPerPatient if no person has two records",
     ),
     _with_recipe(

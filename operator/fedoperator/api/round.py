@@ -102,7 +102,7 @@ class TaskStatus(StatusModel):
     """Digest of the frozen base model, computed by the task that makes the initial model."""
 
     epsilon: float | None = None
-    """Privacy budget that each patient of the participant has spent in this training so far."""
+    """Privacy budget that each person of the participant has spent in this training so far."""
 
     metrics: Metrics = {}
     """Metrics that the script reported. With a privacy budget, they stay at the participant."""
@@ -303,7 +303,7 @@ class RoundSpec(Model):
     of its updates is accepted, and is still invited if a round has too few others."""
 
     epsilon: Epsilons = {}
-    """For each participant, the privacy budget per patient spent before this round."""
+    """For each participant, the privacy budget per person spent before this round."""
 
     spent: Annotated[list[Name], Field(max_length=1000)] = []
     """Participants with too little privacy budget left, which no later round invites."""
@@ -519,7 +519,7 @@ class FederatedRound(StatusModel):
 
     @property
     def epsilons(self) -> dict[str, float]:
-        """The epsilon spent per patient, for each participant that has ever reported one."""
+        """The epsilon spent per person, for each participant that has ever reported one."""
         new = {p.name: p.epsilon for p in self.status.participants if p.epsilon is not None}
         return dict(sorted((self.spec.epsilon | new).items()))
 

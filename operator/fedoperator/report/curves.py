@@ -115,11 +115,11 @@ def update_curves(records: Sequence[FederatedRound]) -> list[Curve]:
 
 
 def _budget_curve(records: Sequence[FederatedRound]) -> Curve:
-    """The plot of the privacy budget that each participant's patients have spent."""
+    """The plot of the privacy budget that each participant's people have spent."""
     rounds = [_values(r.status.participants, attrgetter("epsilon")) for r in records]
     return build_curve(
         "update-epsilon",
-        "epsilon per patient",
+        "epsilon per person",
         "how much of spec.privacy.budget each participant has spent",
         ("largest", [max(values.values(), default=None) for values in rounds]),
         rounds,

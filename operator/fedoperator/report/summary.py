@@ -114,7 +114,7 @@ def _model(training: Training) -> str:
 def _privacy(training: Training, budget: Budget) -> str:
     spent = training.status.epsilon.partition(" / ")[0] or "nothing"
     limit = f"epsilon {budget.epsilon:g} at delta {budget.delta:g}"
-    return f"each patient has spent {escape(spent)} of {limit}"
+    return f"each person has spent {escape(spent)} of {limit}"
 
 
 def _participants(figures: ReportData) -> str:

@@ -20,14 +20,14 @@ _GIVEN_UP = "RoundGivenUp", "too few participants have privacy budget left for t
 def task_budget(spec: TrainingSpec, role: Role, name: str) -> Budget | None:
     """The privacy budget that a task carries, which also keeps its metrics at the participant.
 
-    Only the evaluator works without it, because nobody trains on its patients.
+    Only the evaluator works without it, because nobody trains on its people.
     """
     is_evaluator = spec.evaluator is not None and spec.evaluator.name == name
     return None if role is Role.EVALUATE and is_evaluator else spec.budget
 
 
 def is_spent_failure(spec: TrainingSpec, role: Role, failure: Failure, problem: Problem) -> bool:
-    """Whether an attempt failed because its participant's patients have no budget left."""
+    """Whether an attempt failed because its participant's people have no budget left."""
     trains = spec.budget is not None and role is Role.TRAIN
     return trains and failure is Failure.DATA and problem.reason == BUDGET_SPENT
 
@@ -38,7 +38,7 @@ def drop_task(spec: TrainingSpec, task: TaskStatus, problem: Problem) -> TaskSta
     if spec.site_for(task.name) is not None:  # a script's messages do not leave its site
         assert spec.budget is not None, "only a training with a budget can spend it"
         message = (
-            f"the patients of {task.name} have too little privacy budget left for this training's "
+            f"the people of {task.name} have too little privacy budget left for this training's "
             f"epsilon of {spec.budget.epsilon:g}; ask the owner of the data"
         )
     return task.with_state("Dropped", BUDGET_SPENT, message)
@@ -57,13 +57,13 @@ def list_spent(spec: TrainingSpec, rnd: FederatedRound | None) -> list[str]:
 
 
 def epsilons(spec: TrainingSpec, rnd: FederatedRound | None) -> dict[str, float]:
-    """The epsilon spent per patient, for each participant that is still in the spec."""
+    """The epsilon spent per person, for each participant that is still in the spec."""
     known = {} if rnd is None else rnd.epsilons
     return {name: epsilon for name, epsilon in known.items() if spec.participant(name) is not None}
 
 
 def format_spent(spec: TrainingSpec, rnd: FederatedRound) -> str:
-    """`2.0 / 3`: the largest epsilon that a participant's patients have spent, and the budget."""
+    """`2.0 / 3`: the largest epsilon that a participant's people have spent, and the budget."""
     most = max(epsilons(spec, rnd).values(), default=None)
     if spec.budget is None or most is None:
         return ""

@@ -59,7 +59,7 @@ def find_warnings(folder: RunDir, spec: TrainingSpec, claims: Claims) -> Iterato
     if spec.budget is not None and new:
         yield (
             f"new privacy ledger for {', '.join(new)}: to count earlier trainings with the same "
-            "patients, pass their scratch folder with --claim CLAIM=FOLDER"
+            "people, pass their scratch folder with --claim CLAIM=FOLDER"
         )
     for limit in sorted(folder.root.glob(f"scratch/*/{ledger.FOLDER}/{ledger.LIMIT_FILE}")):
         if (unread := limit.parent.parent).name not in paths:

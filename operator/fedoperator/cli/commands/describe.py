@@ -186,7 +186,7 @@ def _describe_models(status: TrainingStatus) -> Iterator[tuple[str, str]]:
 def _describe_budget(spec: TrainingSpec, last: FederatedRound) -> Iterator[tuple[str, str]]:
     if spec.budget is None:
         return
-    yield "Budget", f"epsilon {spec.budget.epsilon:g} per patient at delta {spec.budget.delta:g}"
+    yield "Budget", f"epsilon {spec.budget.epsilon:g} per person at delta {spec.budget.delta:g}"
     ranked = sorted(privacy_budget.epsilons(spec, last).items(), key=lambda item: -item[1])
     spent = [f"{name} {privacy_budget.format_epsilon(epsilon)}" for name, epsilon in ranked]
     yield "Spent", join_first(spent, _MAX_BUDGETS) or "nothing"

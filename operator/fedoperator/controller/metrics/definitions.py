@@ -118,7 +118,7 @@ TRAINING_METRICS: dict[str, MetricDefinition] = {
     ),
     "training_epsilon": MetricDefinition(
         _CURRENT,
-        "Epsilon that each patient of the participant has spent of spec.privacy.budget.",
+        "Epsilon that each person of the participant has spent of spec.privacy.budget.",
         ("participant",),
     ),
     "participant_attempt_failures": MetricDefinition(

@@ -36,7 +36,7 @@ OF_PRIVACY = (
             "spec.strategy.name: SCAFFOLD and FedNova do not work with privacy.budget; use another "
             "strategy, such as FedAvg or FedProx",
             "spec.weight.by: Tokens does not work with privacy.budget, with which participants "
-            "report only a noisy number of patients; use Samples or Uniform",
+            "report only a noisy number of people; use Samples or Uniform",
             "spec.personalization: trains models without the noise that privacy.budget needs; "
             "remove it",
         ),

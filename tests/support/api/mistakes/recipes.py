@@ -6,7 +6,7 @@ from tests.support.api.mistakes.base import Mistake, participants
 
 DATA = {"data": {"claimName": "records"}}
 NO_PATIENTS = (
-    "spec.recipe.data: privacy.budget protects patients; name the column with their ids in "
+    "spec.recipe.data: privacy.budget protects people; name the column with their ids in "
     "columns.patient, or set oneRecordPerPatient if no person has two records"
 )
 BY_TOKENS = {"weight": {"by": "Tokens"}}
@@ -95,7 +95,7 @@ OF_RECIPES = (
         with_recipe(data=BY_PATIENT, packing=True, fsdp=True) | BUDGET,
         (
             "spec.recipe.packing: does not work with spec.privacy.budget, which needs a pass for "
-            "each patient; remove it",
+            "each person; remove it",
             "spec.recipe.fsdp: does not work with spec.privacy.budget, which clips whole "
             "gradients; remove it",
         ),

@@ -80,7 +80,7 @@ def add_parser(commands: parsing.Commands) -> None:
         "--patients",
         metavar="N",
         type=int,
-        help="patient count of the smallest participant, to compute the noise for "
+        help="number of people at the smallest participant, to compute the noise for "
         "spec.privacy.budget",
     )
     plan.add_argument(
@@ -163,7 +163,7 @@ def _plan_line(
 
 
 def _plan_noise(spec: TrainingSpec, options: argparse.Namespace) -> accounting.NoisePlan | None:
-    """The DP-SGD noise and step count for a participant with --patients patients."""
+    """The DP-SGD noise and step count for a participant with --patients people."""
     if options.patients is None:
         return None
     budget = workloads.budget_settings(spec)
@@ -182,7 +182,7 @@ def _format_privacy(spec: TrainingSpec, private: accounting.NoisePlan | None) ->
     if private is not None:
         noise = f"noise multiplier {private.noise:.3g}, {private.steps} steps per round"
     yield (
-        f"privacy     epsilon {spec.budget.epsilon:g} per patient at delta "
+        f"privacy     epsilon {spec.budget.epsilon:g} per person at delta "
         f"{spec.budget.delta:g} over {spec.rounds} rounds; {noise}"
     )
 
