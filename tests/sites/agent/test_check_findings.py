@@ -37,6 +37,6 @@ def test_with_a_budget_it_warns_of_a_suspicious_count(note: str, warning: str) -
 
 def test_it_says_if_a_released_recipe_has_not_counted_the_people() -> None:
     assert describe("recipe.data.files: read 302 records from 1 file, skipped 0, cut 1") == {
-        "People": "not counted; the data is unusable, or the recipe is before 0.3.0"
+        "People": "not counted, which needs readable data and a recipe from 0.3.0 on"
     }
     assert describe() == {}

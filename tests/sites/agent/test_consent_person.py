@@ -213,7 +213,7 @@ def test_the_request_says_whose_base_model_it_is_and_what_epsilon_omits(consents
     theirs, own = show_request(consents, offer), show_request(consents, offer, base_folder="/m")
     assert "tokenizer and chat template, come from the coordinator" in theirs
     assert "tokenizer and chat template, come from your copy in /m" in own
-    assert "how long a task takes or whether it is killed, which a crafted base model" in theirs
+    assert "how long a task takes or whether it is killed. A crafted base model" in theirs
     assert "killed" not in show_request(consents, replace(a_recipe(*VISITS, task={}), base=BASE))
 
 

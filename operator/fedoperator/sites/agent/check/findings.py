@@ -101,7 +101,7 @@ def describe_records(notes: Sequence[str], person: Person | None, *, private: bo
                 "the column that identifies them with --person-column."
             )
     elif private and notes:
-        lines.append("People: not counted; the data is unusable, or the recipe is before 0.3.0")
+        lines.append("People: not counted, which needs readable data and a recipe from 0.3.0 on")
     if skipped:
         lines.append(f"Skipped: {pluralize(skipped, 'record')} that the recipe cannot use")
     return lines

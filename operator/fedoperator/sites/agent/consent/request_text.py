@@ -256,10 +256,10 @@ def _describe_privacy(consent: Consent, allow: Permissions, give: SiteSettings) 
     else:
         most = f"epsilon {budget.epsilon:.15g} for each person, at delta {budget.delta:.15g}"
         yield "Privacy", f"This training would add at most {most}."
-        gap = "That does not cover how long a task takes or whether it is killed"
+        gap = "That does not cover how long a task takes or whether it is killed."
         has_base = allow.base or give.base or give.base_folder or RecipeCommand.parse(allow)
-        crafted = ", which a crafted base model can make depend on one record"
-        yield "", f"{gap}{crafted if has_base else ''}."
+        crafted = " A crafted base model can make both depend on one record."
+        yield "", gap + crafted if has_base else gap
     if consent.status.ledgers:
         name = give.ledger or DEFAULT_LEDGER
         spent = consent.status.ledgers.get(name, "It does not exist until it has a limit.")
