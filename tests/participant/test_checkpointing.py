@@ -346,6 +346,26 @@ def test_other_parts_than_those_that_were_saved_start_over(
     assert "it has different parts than the script passes: loader" in capsys.readouterr().err
 
 
+def test_a_round_that_starts_over_keeps_the_learning_rate_that_the_script_has_set(
+    federation: Any,
+) -> None:
+    import torch
+
+    model, rates = torch.nn.Linear(2, 1), []
+    federation.begin(model)
+    for attempt, name in enumerate(("loader", "sampler"), 1):
+        optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
+        federation.perform(federation.exchange.train(attempt=attempt))
+        with contextlib.suppress(Interrupted):
+            for rnd in rounds(model, optimizer=optimizer):
+                optimizer.param_groups[0]["lr"] = 0.5
+                assert rnd.resume(every=1, optimizer=optimizer, **{name: Loader()}) == {}
+                rates.append(optimizer.param_groups[0]["lr"])
+                rnd.step(step=1)
+                raise Interrupted
+    assert rates == [0.5, 0.5]
+
+
 def test_a_checkpoint_is_of_one_round(site: Any, federation: Any) -> None:
     site(number=1, stop=5)
     assert site(number=2, stop=5)[0] == {}

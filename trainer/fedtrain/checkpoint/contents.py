@@ -6,7 +6,7 @@ shards. Each rank saves its own copy of numpy arrays, and of objects such as sch
 
 import copy
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from fedtrain.checkpoint.storage import Checkpoint, CheckpointError, gather_results
@@ -43,6 +43,7 @@ class CheckpointContents:
                 for name, part in parts.items()
                 if isinstance(part, torch.optim.Optimizer)
             }
+        self._torch_optimizers = [parts[name] for name in self._optimizers]
         self._parts = {n: part for n, part in parts.items() if n not in self._optimizers}
 
     def collect(self) -> tuple[dict[str, Any], dict[str, Any]]:
@@ -79,6 +80,20 @@ class CheckpointContents:
         if self._with_model and self._is_arrays:
             _fill_arrays(self._model, own["arrays"])
         gather_results(ranks, lambda: self._load_parts(own["parts"]))
+
+    def remember_hyperparameters(self) -> Callable[[], None]:
+        """A function that gives the optimizers the hyperparameters that they have now."""
+        if not self._optimizers:
+            return lambda: None
+        from fedtrain.checkpoint.optimizer_tensors import get_hyperparameters, set_hyperparameters
+
+        known = [(one, get_hyperparameters(one)) for one in self._torch_optimizers]
+
+        def restore() -> None:
+            for optimizer, groups in known:
+                set_hyperparameters(optimizer, groups)
+
+        return restore
 
     def _model_tensors(self) -> dict[str, Any]:
         if self._is_arrays or not self._with_model:

@@ -219,10 +219,12 @@ class Checkpointer:
     def _restore(self, saved: Checkpoint, contents: CheckpointContents) -> None:
         """Restore the script's objects, or else restart the round and raise CheckpointError."""
         own = saved.load_rank_objects(self.ranks)
+        restore_hyperparameters = contents.remember_hyperparameters()
         try:
             contents.restore(saved, own["contents"], self.ranks)
         except CheckpointError:
             self.restart()
+            restore_hyperparameters()  # the script may have set them for this round
             raise
         self._steps = int(saved.metadata["steps"])
         if saved.world == self.ranks.world:
