@@ -22,6 +22,7 @@ from fedtrain.hf.lr_schedule import seek
 from fedtrain.hf.private_checks import check_trainer
 from fedtrain.hf.private_log import find_private_task, redirect_log
 from fedtrain.hf.private_training import Patients, train_round
+from fedtrain.hf.round_arguments import BeforeRound, RoundArguments
 from fedtrain.participant.loop import rounds
 from fedtrain.participant.round import Round
 from fedtrain.participant.session import Evaluate
@@ -32,8 +33,6 @@ _TOO_SHORT = (
     "spec.rounds, and as many again if personalization.fineTune is set"
 )
 _TIMINGS = ("runtime", "samples_per_second", "steps_per_second", "preparation_time", "epoch")
-
-BeforeRound = Callable[[Round], None]
 
 
 def train_each_round(
@@ -54,7 +53,8 @@ def train_each_round(
         evaluate: A function that takes the model and returns metrics, as for `rounds`. Defaults to
             `trainer.evaluate()` if the trainer has an `eval_dataset`.
         before_round: A function that is called with each `Round` before training, so you can adjust
-            the trainer to `rnd.number` and `rnd.parameters`.
+            the trainer to `rnd.number` and `rnd.parameters`. A change of `trainer.args` is
+            applied, or refused if it would have no effect.
         patients: Required with a privacy budget, when DP-SGD replaces `train()`, and ignored
             otherwise. The column of `train_dataset` with each record's patient, a function from the
             dataset to these ids, or None if no patient has two records.
@@ -65,10 +65,10 @@ def train_each_round(
     if (task := find_private_task()) is not None:
         _train_privately(trainer, task, patients, evaluate, before_round, every=None)
         return
-    scheduler = trainer.lr_scheduler
+    scheduler, arguments = trainer.lr_scheduler, RoundArguments(trainer, before_round)
     for rnd in _trainer_rounds(trainer, evaluate):
         _unwrap_model(trainer)
-        _begin_round(trainer, rnd, before_round)
+        _begin_round(trainer, rnd, arguments)
         if scheduler is not None:  # train() makes a new scheduler unless the user passed one
             seek(scheduler, 0)
         # Give train() the bare model, so that it makes a new DDP in each round.
@@ -112,12 +112,13 @@ def train_across_rounds(
     if (task := find_private_task()) is not None:
         _train_privately(trainer, task, patients, evaluate, before_round, every=every)
         return
+    arguments = RoundArguments(trainer, before_round, is_continuous=True)
     iterator = _trainer_rounds(trainer, evaluate)
     first = next(iterator, None)
     if first is None:  # this process has no round to train
         return
     _unwrap_model(trainer)
-    exchange = _ExchangeCallback(trainer, first, iterator, every, before_round)
+    exchange = _ExchangeCallback(trainer, first, iterator, every, arguments)
     get_loader = trainer.get_train_dataloader
     trainer.add_callback(exchange)
     trainer.get_train_dataloader = lambda: _RepeatingLoader(trainer, get_loader)  # type: ignore
@@ -151,10 +152,11 @@ def _train_privately(
         # `rounds` reports errors with their reason, but it has not begun yet.
         outcome.from_exception(error, get_rank()).write()
         raise
+    arguments = RoundArguments(trainer, before_round, is_private=True)
     for rnd in _trainer_rounds(trainer, evaluate):
         if every is not None:
             _check_schedule(rnd, every, trainer.args.max_steps)
-        _begin_round(trainer, rnd, before_round)
+        _begin_round(trainer, rnd, arguments)
         train_round(trainer, rnd, patients, every)
 
 
@@ -189,11 +191,11 @@ class _ExchangeCallback(_ProgressCallback):
         first: Round,
         iterator: Iterator[Round],
         every: int,
-        before_round: BeforeRound | None,
+        arguments: RoundArguments,
     ) -> None:
         super().__init__(first)
         self._trainer, self._rounds, self._every = trainer, iterator, every
-        self._before_round = before_round
+        self._arguments = arguments
         self._losses = _MeanLoss(0)
         self._tokens = 0
 
@@ -201,7 +203,7 @@ class _ExchangeCallback(_ProgressCallback):
         self._enter_round(state)
 
     def on_epoch_begin(self, args: Any, state: TrainerState, control: Any, **_: Any) -> None:
-        set_seed(self._round.seed)  # seed again: an evaluation may have drawn random numbers
+        set_seed(self._trainer.args.seed)  # again: an evaluation may have drawn random numbers
 
     def on_step_end(self, args: Any, state: TrainerState, control: Any, **_: Any) -> None:
         self._round.step()
@@ -227,7 +229,7 @@ class _ExchangeCallback(_ProgressCallback):
         """Set the trainer to the round's first step, also in a process without earlier rounds."""
         trainer, begin = self._trainer, (self._round.number - 1) * self._every
         _check_schedule(self._round, self._every, state.max_steps)
-        _begin_round(trainer, self._round, self._before_round)
+        _begin_round(trainer, self._round, self._arguments)
         # train() stored these counters before a callback could set the round's first step, so
         # correct them.
         trainer._initial_global_step += begin - state.global_step
@@ -386,7 +388,7 @@ def _unwrap_model(trainer: Trainer) -> None:
     trainer.model = model
 
 
-def _begin_round(trainer: Trainer, rnd: Round, before_round: BeforeRound | None) -> None:
+def _begin_round(trainer: Trainer, rnd: Round, arguments: RoundArguments) -> None:
     """Set the trainer's seeds and token counter for this round, as in a new process."""
     # All ranks use the same seed, because the Trainer's samplers must draw the same order on each
     # rank.
@@ -396,8 +398,7 @@ def _begin_round(trainer: Trainer, rnd: Round, before_round: BeforeRound | None)
     trainer.args.seed = trainer.args.data_seed = rnd.seed
     if rnd.unit == "Tokens" and trainer.args.include_num_input_tokens_seen == "no":
         trainer.args.include_num_input_tokens_seen = "non_padding"
-    if before_round is not None:
-        before_round(rnd)
+    arguments.adjust(rnd)
 
 
 def _count_samples(trainer: Trainer, rnd: Round, steps: int, tokens: int) -> int:
