@@ -5,10 +5,12 @@ import random
 import signal
 import sys
 import time
+from pathlib import Path
 
 import pytest
 
-from tests.support.kubectl import ROOT
+# Not from tests.support, which pytest must be the first to import.
+TESTS = Path(__file__).parents[1]
 
 GRACE = 45
 """Seconds after which the last test is interrupted, because some take minutes for all examples."""
@@ -60,7 +62,7 @@ def main() -> int:
     given = parser.parse_args()
     files = given.files or [
         str(file)
-        for file in sorted(ROOT.glob("tests/**/test_*.py"))
+        for file in sorted(TESTS.glob("**/test_*.py"))
         if "\nfrom hypothesis" in file.read_text()
     ]
     options = ["--hypothesis-profile=soak", f"--hypothesis-seed={given.seed}"]

@@ -86,3 +86,13 @@ def test_a_false_property_is_found_and_its_command_draws_the_same_example(tmp_pa
     (again,) = re.findall("again: (.*)", said)
     assert run(again)[0] == drawn
     assert run(again.replace("seed=1", "seed=2"))[0] != drawn
+
+
+@pytest.mark.processes
+def test_the_properties_of_this_project_run_under_its_own_pytest_settings() -> None:
+    words = "-m tests.soak.properties --seconds 0 --seed 1 tests/common/test_yaml_text.py"
+    done = subprocess.run(
+        [sys.executable, *words.split()], cwd=ROOT, capture_output=True, text=True, timeout=120
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert done.stdout.splitlines()[-1] == "1 properties held, 0 failed"
