@@ -3063,6 +3063,14 @@ spec:
                     x-kubernetes-list-type: atomic
                 type: object
                 default: {}
+              allowAbandonedUntil:
+                maximum: 10000
+                minimum: 1
+                type: integer
+                description: With sealed updates, the last round that may be abandoned without blocking
+                  the training. A key holder's refusal blocks it if the reason is SetChanged or there
+                  is a privacy budget. After restoring a backup, set this to the last round that was
+                  opened before the restore.
               suspend:
                 default: false
                 description: 'Set to true to pause the training: running pods stop immediately, and

@@ -14,6 +14,7 @@ REFUSING = "digits-open-1-north-1"
 async def test_an_operator_that_dies_after_any_write_abandons_a_round_once(harness):
     training = a_training()
     training["spec"] |= sealed(3, holders=2, quorum={"minimum": 3, "deadline": "1h"})
+    training["spec"]["allowAbandonedUntil"] = 1
     await harness.apply(training)
     for _ in range(150):
         harness.crash_after = harness.writes + 1

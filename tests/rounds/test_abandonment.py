@@ -14,9 +14,15 @@ from fedoperator.rounds.observed import Failure
 from fedoperator.tracking import run_data
 from fedtrain.contract import Role
 from tests.support.rounds.resident_simulator import a_resident_cluster
-from tests.support.rounds.simulator import a_cluster, sealed
+from tests.support.rounds.simulator import a_cluster
+from tests.support.rounds.simulator import sealed as strictly_sealed
 
 BUDGET = {"epsilon": 3, "delta": 1e-5}
+
+
+def sealed(**changes):
+    """A sealed training that continues after abandoned rounds."""
+    return strictly_sealed(**{"allowAbandonedUntil": 1000, **changes})
 
 
 def until_opening(cluster, number):
@@ -58,6 +64,35 @@ def test_the_next_round_starts_from_the_same_model(make, holders, reason):
     assert end.message == "2 rounds published, 1 abandoned"
 
 
+@pytest.mark.parametrize("make", [a_cluster, a_resident_cluster])
+def test_a_refused_set_blocks_the_training_until_the_user_allows_that_round(make):
+    cluster = abandon(make(**strictly_sealed(rounds=9)), 2)
+    cluster.advance_time(minutes=600)
+    status = cluster.settle().training.status
+    assert (status.phase, status.reason, status.round) == ("Blocked", "SetChanged", 2)
+    assert "key holder north" in status.message
+    assert "spec.allowAbandonedUntil to 2" in status.message
+    assert cluster.active_tasks() == []
+    assert cluster.edit_spec(allowAbandonedUntil=1).settle().training.status.phase == "Blocked"
+    status = abandon(abandon(cluster.edit_spec(allowAbandonedUntil=3), 3), 4).training.status
+    assert (status.phase, status.round) == ("Blocked", 4)
+    end = cluster.edit_spec(allowAbandonedUntil=4).run_to_end().training.status
+    assert (end.phase, end.abandoned_rounds) == ("Succeeded", [2, 3, 4])
+
+
+@pytest.mark.parametrize("reason", ["SetChanged", "TasksDiffer", "TooFewUpdates", "SetInvalid"])
+def test_no_refusal_spends_a_second_round_of_a_budget(reason):
+    cluster = abandon(with_budget(9, holders=2, rounds=9, allowAbandonedUntil=None), 1, reason)
+    status = cluster.training.status
+    assert (status.phase, status.reason, cluster.active_tasks()) == ("Blocked", reason, [])
+    assert "key holder north" in status.message
+
+
+def test_without_a_budget_other_refusals_do_not_block():
+    cluster = abandon(a_cluster(**strictly_sealed()), 1, "TasksDiffer")
+    assert cluster.run_to_end().training.status.phase == "Succeeded"
+
+
 def test_the_third_key_holder_is_not_asked_for_a_second_set():
     cluster = abandon(a_cluster(**sealed()), 1)
     assert {i.participant for i in cluster.created if i.role is Role.OPEN} == {"north", "south"}
@@ -71,6 +106,7 @@ def test_a_set_that_changes_after_one_opening_is_not_gathered_again():
     cluster.fail(north, Failure.VERDICTS, "NotSigned", unsigned=["west"])
     cluster.settle()
     assert cluster.round(1).status.abandoned.reason == "SetChanged"
+    assert "key holder north" in cluster.round(1).status.abandoned.message
     assert cluster.participant("west", 1).reason == "NotSigned"
     assert cluster.round(2).spec.losing == {"west": 1}, "the others are not at fault"
     assert [i.attempt for i in cluster.created if i.role is Role.GATHER] == [1]

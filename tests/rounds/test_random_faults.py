@@ -46,7 +46,7 @@ class RandomFaults:
             changes = {"evaluation": {"evaluator": {"name": "registry"}, "every": 2}}
         count = self.rng.randint(self.minimum, 4)
         holders = self.rng.choice([2, 3]) if abandons else 3
-        changes |= sealed(count, holders) if seals else {}
+        changes |= sealed(count, holders, allowAbandonedUntil=1000) if seals else {}
         parties = changes.pop("participants", count)
         self.cluster = make(
             parties,

@@ -73,8 +73,14 @@ def test_a_restored_coordinator_abandons_the_round_that_was_opened_since_its_bac
     (tmp_path / "stop-at-3").unlink()
 
     code, said = ended(tmp_path, *run)
-    assert code == 0, said
+    assert code == 3, said
     assert "RoundAbandoned" in said
+    assert "set spec.allowAbandonedUntil to 2" in said
+    training = yaml.safe_load((tmp_path / "federation.yaml").read_text())
+    training["spec"]["allowAbandonedUntil"] = 2
+    (tmp_path / "federation.yaml").write_text(yaml.safe_dump(training))
+    code, said = ended(tmp_path, *run)
+    assert code == 0, said
     found = json.loads(ended(tmp_path, "describe", "out", "-o", "json")[1])
     assert (found["status"]["progress"], found["status"]["abandonedRounds"]) == ("2/3", [2])
     assert found["rounds"][2]["status"]["abandoned"]["reason"] == "SetChanged"
@@ -102,7 +108,8 @@ def test_key_holders_at_sites_tell_a_restored_coordinator_that_the_set_has_chang
     here = {"name": "c", "identity": {"secretName": "c"}, "scratch": {"claimName": "c"}}
     participants = [*({"name": n, "site": n} for n in holders), here]
     quorum = {"minimum": 3, "deadline": "1h"}
-    prepare(tmp_path, rounds=3, retries=2, quorum=quorum, participants=participants)
+    changes = {"retries": 2, "quorum": quorum, "allowAbandonedUntil": 2}
+    prepare(tmp_path, rounds=3, participants=participants, **changes)
     (tmp_path / "train.py").write_text(WAITING)
     for name in holders:
         key = site_keys.generate_key()

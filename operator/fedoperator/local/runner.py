@@ -277,13 +277,20 @@ class Runner:
         # Retries leave the phase Blocked for a while, so only a new global model resets the timer.
         if self._blocked_since is None or status.phase != "Blocked":
             return None
-        unrecoverable = self._has_tried and not self._is_listening and self._is_unrecoverable()
+        is_stuck = self._is_refused() or (self._has_tried and self._is_unrecoverable())
+        unrecoverable = is_stuck and not self._is_listening
         timeout = math.inf if give_up_after is None else give_up_after.total_seconds()
         if time.monotonic() - self._blocked_since < (0.0 if unrecoverable else timeout):
             return None
         self._console.close()
         self._console.warn(f"Blocked: {status.reason}: {status.message}; {RESUME_HINT}")
         return EXIT_UNFINISHED
+
+    def _is_refused(self) -> bool:
+        """Whether a key holder's refusal blocks the training, which only an edit can change."""
+        record = self._get_round(self._training.status.round)
+        cause = None if record is None else record.status.abandoned
+        return cause is not None and cause.reason == self._training.status.reason
 
     def _is_unrecoverable(self) -> bool:
         """Whether waiting cannot unblock the training, because every remaining script or every

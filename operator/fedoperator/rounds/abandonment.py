@@ -4,6 +4,9 @@ A key holder opens only one set of updates in a round, because the difference of
 a single update. If the key holders refuse the round's set, retrying cannot help. The round then
 ends without a model, and the next round starts from the same global model. An abandoned round
 counts towards spec.rounds, because learning-rate schedules and privacy budgets end there.
+
+Nobody can verify a refusal, and the next round may be refused as well. So after SetChanged, and
+after any refusal that has cost privacy budget, the training waits for the user's decision.
 """
 
 from fedoperator.api.round import Abandonment, Rounds, RoundStatus, TaskStatus
@@ -65,3 +68,20 @@ def find_failure(training: Training, rounds: Rounds) -> Problem | None:
     if newest:
         remedy = f"use the model of round {newest}, or start a new training from it"
     return Problem(reason=reason, message=f"{what} ({cause.reason}: {cause.message}); {remedy}")
+
+
+def find_blocker(training: Training, rounds: Rounds) -> Problem | None:
+    """Why no round may follow the newest one until the user allows it, or None."""
+    spec, number = training.spec, max(rounds)
+    cause = rounds[number].status.abandoned
+    if cause is None or number <= (spec.allow_abandoned_until or 0):
+        return None
+    if cause.reason != "SetChanged" and spec.budget is None:
+        return None
+    cost = "a round" if spec.budget is None else "a round and its privacy budget"
+    message = (
+        f"round {number} was abandoned: {cause.message}; each further refusal costs {cost}, so "
+        f"find the cause with that key holder, then set spec.allowAbandonedUntil to {number} to "
+        "continue (after a restore, to the last round that was opened before it)"
+    )
+    return Problem(reason=cause.reason, message=message)

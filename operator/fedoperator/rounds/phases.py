@@ -104,7 +104,7 @@ def can_begin_next(context: Context, rounds: Rounds) -> bool:
     waits = training.spec.suspend or not context.prepared
     if not current.status.is_over or waits or early_stopping.is_last_round(training, current):
         return False
-    if abandonment.find_failure(training, rounds) is not None:
+    if abandonment.find_failure(training, rounds) or abandonment.find_blocker(training, rounds):
         return False
     previous = rounds.get(current.spec.round - 1)
     awaited = [previous, current if training.spec.stop is not None else None]

@@ -20,8 +20,8 @@ KEY_HOLDERS_AWAY = "KeyHoldersAway"
 _SUPERSEDED = "Superseded", "the updates are added up again"
 
 _REFUSALS = {
-    "SetChanged": "has already opened another set of updates in this round, as happens after the "
-    "coordinator was restored from a backup",
+    "SetChanged": "says that it has opened another set of updates in this round, as happens after "
+    "the coordinator was restored from a backup",
     "TasksDiffer": "found that the participants signed different tasks",
     "TooFewUpdates": "found fewer updates than the roster's minimum, to which you should raise "
     "spec.quorum.minimum",
@@ -58,16 +58,20 @@ def apply_refusals(context: Context, number: int, status: RoundStatus) -> RoundS
     """Act on the refusals of key holders: abandon a round that can never be opened, or set it back
     to the phase Training if an update is not signed by its participant."""
     refused: dict[str, Problem] = {}
+    holders: dict[str, str] = {}
     for task in status.openings:
         if task.state == "Retrying" and task.failure == Failure.VERDICTS:
             result = context.find_result(Role.OPEN, number, task)
-            refused |= result_parsing.parse_unsigned(status.candidates, result)
+            unsigned = result_parsing.parse_unsigned(status.candidates, result)
+            refused |= unsigned
+            holders |= dict.fromkeys(unsigned, task.name)
     if refused:
         participants = [result_parsing.apply_rejection(p, refused) for p in status.participants]
         status = status.replace(participants=participants)
     cause = _find_refusal(context.spec, status.openings)
     if cause is None and refused and any(is_done(task) for task in status.openings):
-        text = f"the update of {min(refused)} was refused after a key holder had opened the set"
+        name = min(refused)
+        text = f"key holder {holders[name]} refused {name}'s update after the set was opened"
         cause = Problem(reason="SetChanged", message=text)
     if cause is not None:
         return abandonment.abandon(status, cause)

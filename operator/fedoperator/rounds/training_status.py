@@ -214,6 +214,9 @@ def _determine_phase(context: Context, rounds: Rounds) -> tuple[Phase, Problem]:
         return "Suspended", _SUSPENDED
     if away is not None:
         return "Blocked", away
+    refusal = abandonment.find_blocker(training, rounds)
+    if refusal is not None and abandonment.find_failure(training, rounds) is None:
+        return "Blocked", refusal
     problem, blocked = _find_blocker(context, rounds)
     if blocked:
         return "Blocked", problem
