@@ -55,6 +55,7 @@ def pytest_ignore_collect(collection_path: pathlib.Path, config: pytest.Config) 
 
 
 LONGEST = (
+    "tests/e2e/test_sites.py",
     "tests/faults/test_crashes.py",
     "tests/faults/test_faults.py",
     "tests/participant/test_checkpointing.py",

@@ -14,7 +14,6 @@ from fedoperator.sites.consent_check import build_request
 from fedtrain.contract import LEDGER_ENV, Role
 from tests.support.chart.installed_site import GIVE, NAME, Hospital, try_job, wait_for
 from tests.support.sites.offers import NOW, PINNED, an_offer
-from tests.support.tiers import for_release
 
 OTHER = f"registry.example.com/other@sha256:{'5' * 64}"
 ALLOW = build_request(an_offer()).to_dict()
@@ -41,7 +40,6 @@ def test_a_trial_admits_its_own_image_and_data_until_it_expires_and_no_scratch()
     assert derive(allowed | {"check": other}) == [(OTHER, ["new"], [])]
 
 
-@for_release
 @pytest.mark.apiserver
 def test_the_charts_policies_admit_a_trials_jobs_only_during_the_check(kubectl, helm, tmp_path):
     hospital = Hospital(kubectl, helm, f"site-{uuid.uuid4().hex[:8]}", tmp_path)

@@ -29,8 +29,9 @@ from fedtrain.identity.roster import Roster
 from tests.support.e2e import NAMESPACE, helm, reaches, record_of, status_of, wait_until
 from tests.support.kubectl import Kubectl
 from tests.support.sites.tls_proxy import an_entrance
+from tests.support.tiers import for_release
 
-pytestmark = [pytest.mark.cluster, pytest.mark.release]
+pytestmark = pytest.mark.cluster
 
 NUMBER = settings.NUMBER + 1
 """The number of the hospital's cluster, which FEDTRAIN_CLUSTER selects."""
@@ -157,6 +158,7 @@ for address in sys.argv[1:]:
 """A program that prints which of the given addresses accept a connection."""
 
 
+@for_release
 def test_the_agent_reaches_only_the_entrance_of_the_coordinator(gateway, hospital, entrance):
     wait_until("the site is connected", lambda: state_of_the_site() == "Connected")
     service = ("-n", NAMESPACE, "-l", "kubernetes.io/service-name=fedtrain-gateway")
@@ -209,6 +211,7 @@ def pods(hospital: Kubectl) -> list[str]:
     return [pod["status"]["phase"] for pod in found if pod["status"]["phase"] not in OVER]
 
 
+@for_release
 def test_the_owner_of_the_data_decides_what_runs_at_the_site(hospital, claims):
     # The owner of the data has not given consent yet.
     training = a_training(
@@ -338,6 +341,7 @@ def test_a_hospital_checks_consents_audits_and_keeps_the_model(hospital, claims,
     assert accuracy > 0.8
 
 
+@for_release
 def test_a_site_leaves_after_its_owner_has_deleted_the_consents(hospital, claims):
     code, said = hospital("delete", "fedc", "--all", "-n", SITE)
     assert code == 0, said

@@ -21,7 +21,6 @@ from fedoperator.sites import keys
 from fedtrain.contract import Role
 from tests.support.sites.agent import Agent, agent, is_over, over, reason
 from tests.support.sites.shifted_clock import ahead
-from tests.support.tiers import for_release
 
 __all__ = ["agent"]  # fixtures
 
@@ -215,7 +214,6 @@ def test_a_full_disk_ends_the_agent_with_a_message(agent: Agent) -> None:
     assert len(agent.said.splitlines()) == 2
 
 
-@for_release  # `make test` answers the agent's question in test_tutorial.py
 def test_on_a_terminal_the_agent_asks_and_saves_the_answer(agent: Agent) -> None:
     offer = agent.coordinator.offer("north", agent.coordinator.model())
     ours, theirs = pty.openpty()

@@ -135,7 +135,6 @@ def test_it_finds_too_little_disk_before_it_downloads_the_model(agent):
     assert "downloading" not in said
 
 
-@for_release
 def test_the_first_participant_trains_a_model_of_its_own_and_shares_only_the_outcome(agent):
     coordinator = agent.coordinator
     write_script(agent, READS_DATA)
@@ -225,8 +224,9 @@ def test_a_script_without_a_step_within_the_limit_neither_passes_nor_is_reported
     assert read_consent(agent).spec.refuse is None
 
 
-@for_release
-@pytest.mark.parametrize("event", ["interrupt", "refusal", "crash"])
+@pytest.mark.parametrize(
+    "event", ["refusal", *(pytest.param(one, marks=for_release) for one in ("interrupt", "crash"))]
+)
 def test_an_interrupted_check_leaves_nothing(agent, event):
     write_script(agent, NEVER_ENDS)
     agent.coordinator.offer("north", agent.coordinator.model())

@@ -18,11 +18,10 @@ from tests.support.sites.checks import (
     read_consent,
     run_check,
 )
-from tests.support.tiers import for_release
 
 __all__ = ["agent"]  # fixtures
 
-pytestmark = [pytest.mark.processes, for_release]
+pytestmark = pytest.mark.processes
 
 ARGS = ["--lora", "--files=train.csv", "--one-record-per-patient"]
 ARGS += ["--column=prompt=diagnosis", "--column=completion=specialty"]

@@ -14,7 +14,7 @@ from tests.support.tiers import for_release
 
 __all__ = ["agent", "coordinator"]  # fixtures
 
-pytestmark = [pytest.mark.apiserver, for_release]
+pytestmark = pytest.mark.apiserver
 
 
 async def start_check(agent):
@@ -68,6 +68,7 @@ async def test_the_image_is_admitted_for_the_trial_and_the_example_is_in_no_obje
     assert agent.coordinator.progress(offer).reason == "ConsentMissing"
 
 
+@for_release
 async def test_a_restarted_agent_replaces_the_trial_and_reports_its_failure(agent):
     agent.coordinator.offer("north", agent.coordinator.model(), image=IMAGE)
     process, first, task = await start_check(agent)

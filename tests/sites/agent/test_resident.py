@@ -183,7 +183,6 @@ def test_a_waiting_script_gets_no_task_that_the_consent_does_not_cover(site: Sit
     assert first not in site.agent.processes
 
 
-@for_release
 def test_a_new_privacy_limit_ends_the_waiting_script_and_stops_the_next_task(site: Site) -> None:
     site.start()
     site.train(1)
@@ -221,8 +220,10 @@ def test_a_script_that_is_killed_while_it_waits_costs_no_attempt(site: Site) -> 
     assert site.train(2) != first
 
 
-@for_release
-@pytest.mark.parametrize(("options", "resident"), [((), True), (("--resident=10m",), False)])
+@pytest.mark.parametrize(
+    ("options", "resident"),
+    [((), True), pytest.param(("--resident=10m",), False, marks=for_release)],
+)
 def test_both_the_owner_and_the_training_must_ask_for_it(
     site: Site, options: tuple[str, ...], resident: bool
 ) -> None:

@@ -28,7 +28,6 @@ from tests.support.sites.cluster_gateway import (
     offered,
     until,
 )
-from tests.support.tiers import for_release
 
 __all__ = ["account", "gateway"]  # fixtures
 
@@ -214,7 +213,6 @@ async def test_a_gateway_without_its_role_answers_503_until_it_has_the_role(harn
     assert count_requests() == counted, "health checks are not requests of sites"
 
 
-@for_release
 async def test_a_sites_only_key_can_be_revoked(harness, gateway, kubectl):
     async def is_accepted(expected: bool) -> bool:
         return (gateway.work("north") is not None) == expected
