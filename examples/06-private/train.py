@@ -57,12 +57,14 @@ def evaluate(model: nn.Module) -> dict[str, float]:
     return {"accuracy": (model(images).argmax(1) == labels).float().mean().item()}
 
 
+def loss(model: nn.Module, record: list[torch.Tensor]) -> torch.Tensor:
+    """The loss of one image, which arrives as a batch of one."""
+    image, label = record
+    return functional.cross_entropy(model(image), label)
+
+
 for rnd in rounds(model, evaluate=evaluate):
     optimizer = torch.optim.SGD(model.parameters(), lr=4)
     # patients=None says that no patient has two images.
-    net, optimizer, loader = rnd.private(model, optimizer, data, patients=None, batch=64)
-    for images, labels in loader:
-        optimizer.zero_grad()
-        functional.cross_entropy(net(images), labels).backward()
-        optimizer.step()
+    rnd.train_privately(model, optimizer, data, loss=loss, patients=None, batch=64)
     rnd.submit(samples=len(data))

@@ -44,6 +44,10 @@ def test_a_round_has_exactly_the_documented_members() -> None:
             fedtrain.Round.private,
             "self model optimizer data patients batch epochs steps microbatch",
         ),
+        (
+            fedtrain.Round.train_privately,
+            "self model optimizer data loss patients batch epochs steps scheduler microbatch",
+        ),
     ],
 )
 def test_parameters_keep_their_names(function, parameters: str) -> None:

@@ -1,17 +1,18 @@
-"""Language models that Opacus' hooks cannot follow train with `microbatch=1`, and without it the
-refusal names that remedy. The models are tiny, but have the real architectures.
+"""Language models get the clipped sum of their records' gradients, whether or not `vmap` can run
+them. The models are tiny, but have the real architectures.
 """
 
 import pytest
 import torch
 from torch import nn
 
-from fedtrain.errors import ContractError
+from fedtrain.privacy import mechanism
 from fedtrain.privacy.mutation_check import MutationCheck
 from fedtrain.privacy.patients import Patients
+from tests.support.privacy.hospital import FORMS, sum_clipped, watch_gradients
 
 pytestmark = [
-    pytest.mark.release,  # Transformers takes long to import
+    pytest.mark.thorough,  # Transformers takes long to import
     pytest.mark.filterwarnings("ignore:`.*gradient_checkpointing.*` is deprecated"),
 ]
 
@@ -66,45 +67,21 @@ def make_model(name):
 
 
 def loss_of(model, texts):
-    """The mean of one loss per record, so that a refusal can only be about the model."""
     return nn.functional.cross_entropy(model(input_ids=texts).logits.transpose(1, 2), texts)
 
 
-def take_a_step(hospital, monkeypatch, microbatch):
-    """The sum of clipped gradients that a private step without noise gives the optimizer."""
+@pytest.mark.parametrize("form", FORMS)
+@pytest.mark.parametrize("name", CASES)
+def test_a_step_has_the_clipped_sum(hospital_with, monkeypatch, name, form):
     monkeypatch.setattr(Patients, "draw", lambda self, rate: torch.tensor(DRAWN))
-    monkeypatch.setattr(torch.Tensor, "normal_", lambda self, **_: self.zero_())
-    trained = [p for p in hospital.model.parameters() if p.requires_grad]
-    for rnd in hospital.enter():
-        given = {"patients": None, "batch": BATCH, "steps": 2, "microbatch": microbatch}
-        sgd = torch.optim.SGD(trained, lr=0.0)
-        net, optimizer, loader = rnd.private(hospital.model, sgd, TEXTS, **given)
-        for texts in loader:
-            optimizer.zero_grad()
-            loss_of(net, texts).backward()
-            optimizer.step()
-        rnd.submit(samples=len(TEXTS))
-    return BATCH * torch.cat([p.grad.flatten() for p in trained])
-
-
-@pytest.mark.parametrize("name", CASES)
-def test_a_pass_for_each_patient_gives_the_clipped_sum(hospital_with, monkeypatch, name):
-    model, wanted = make_model(name), 0
-    trained = [p for p in model.parameters() if p.requires_grad]
-    for text in TEXTS[DRAWN]:
-        parts = torch.autograd.grad(loss_of(model, text[None]), trained, materialize_grads=True)
-        gradient = torch.cat([part.flatten() for part in parts])
-        wanted += gradient / max(1.0, float(gradient.norm()))
+    monkeypatch.setattr(mechanism, "add_noise", lambda *_: None)
+    model = make_model(name)
+    wanted = sum_clipped(model, loss_of, TEXTS[DRAWN, None])
     assert wanted.norm() > 0.01
-    torch.testing.assert_close(take_a_step(hospital_with(model), monkeypatch, 1), wanted)
-
-
-@pytest.mark.parametrize("name", CASES)
-def test_larger_batches_are_refused_with_the_remedy(hospital_with, monkeypatch, name):
-    hospital = hospital_with(make_model(name))
-    with pytest.raises(ContractError, match="pass microbatch=1"):
-        take_a_step(hospital, monkeypatch, None)
-    assert hospital.sent() == []
+    sgd = torch.optim.SGD(model.parameters(), lr=0.0)
+    seen = watch_gradients(sgd)
+    hospital_with(model).train_by(form, loss_of, sgd, TEXTS, batch=BATCH, steps=2)
+    torch.testing.assert_close(BATCH * seen[-1], wanted)
 
 
 def test_a_change_of_frozen_experts_below_lora_is_noticed():

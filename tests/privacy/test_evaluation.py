@@ -1,15 +1,18 @@
 """With a privacy budget, a participant's evaluation stays on its scratch and spends nothing."""
 
 import json
+import shutil
 
 import pytest
 import torch
+import torch.distributed as dist
 
 from fedtrain import rounds
-from fedtrain.contract import SCRATCH_ENV
-from fedtrain.errors import ContractError
+from fedtrain.contract import LEDGER_ENV, SCRATCH_ENV, TRIAL_ENV
+from fedtrain.errors import ContractError, DataError
 from fedtrain.privacy import ledger
 from tests.support.participant.exchange import Exchange
+from tests.support.privacy import forks
 from tests.support.privacy.hospital import BUDGET
 
 RESULT = {"samples": 31719, "mean_age": 61.37, "broken": float("nan")}
@@ -17,9 +20,16 @@ SECRETS = ("31719", "mean_age", "61.37", "broken")
 
 
 def evaluate(hospital, result):
+    """Evaluate with a function that returns `result`, or raises it."""
+
+    def measure(_):
+        if isinstance(result, BaseException):
+            raise result
+        return result
+
     task = hospital.federation.exchange.evaluate(budget=hospital.budget)
     hospital.federation.perform(task)
-    assert list(rounds(hospital.model, evaluate=lambda _: result)) == []
+    assert list(rounds(hospital.model, evaluate=measure)) == []
     return hospital.federation.exchange.receipt(task)
 
 
@@ -47,9 +57,52 @@ def test_it_spends_nothing_and_runs_although_the_limit_is_used_up(hospital):
     assert hospital.ledger == before
 
 
-def test_an_error_about_the_samples_does_not_name_their_number(hospital):
-    with pytest.raises(ContractError, match=r"^samples \(a Tensor\) is not an integer$"):
-        evaluate(hospital, {"samples": torch.tensor(31719.0)})
+@pytest.mark.parametrize(
+    "result",
+    [
+        ValueError("Erika Example"),
+        DataError("UnusableRecords", "Erika Example"),
+        SystemExit("Erika Example"),
+        {"samples": torch.tensor(31719.0)},
+    ],
+    ids=lambda result: type(result).__name__,
+)
+def test_a_failed_evaluation_looks_like_any_other_and_its_error_stays(hospital, capfd, result):
+    capfd.readouterr()
+    good = evaluate(hospital, RESULT), capfd.readouterr()
+    (output,) = hospital.federation.exchange.root.rglob("evaluation-1")
+    shutil.rmtree(output)
+    next(hospital.federation.scratch.rglob("evaluations.jsonl")).unlink()
+    assert (evaluate(hospital, result), capfd.readouterr()) == good
+    line = kept(hospital.federation.scratch)
+    assert line["metrics"] == {}
+    assert ("a Tensor" if isinstance(result, dict) else "Erika Example") in line["error"]
+
+
+def test_at_a_site_the_error_is_also_in_the_log(hospital, monkeypatch, tmp_path, capfd):
+    monkeypatch.setenv(LEDGER_ENV, str(tmp_path / "ledger"))
+    evaluate(hospital, ValueError("Erika Example"))
+    assert "Erika Example" in capfd.readouterr().err
+
+
+def test_a_trial_shows_the_error_to_the_owner(hospital, monkeypatch):
+    monkeypatch.setenv(TRIAL_ENV, "1")
+    with pytest.raises(ValueError, match="Erika"):
+        evaluate(hospital, ValueError("Erika Example"))
+
+
+@pytest.mark.processes
+def test_an_error_on_one_of_two_ranks_is_acknowledged_and_kept(hospital, tmp_path, capfd):
+    def run_rank(rank):
+        dist.init_process_group("gloo", f"file://{tmp_path}/store", rank=rank, world_size=2)
+        evaluate(hospital, ValueError("Erika Example") if rank else RESULT)
+        return 0
+
+    ranks = [forks.start(lambda r=rank: run_rank(r)) for rank in (0, 1)]
+    assert [forks.end(child) for child in ranks] == [0, 0]
+    assert "Erika" in kept(hospital.federation.scratch)["error"]
+    log = "".join(capfd.readouterr())
+    assert not [word for word in ("Erika", *SECRETS[1:]) if word in log]
 
 
 def test_it_needs_a_scratch_volume(hospital, monkeypatch):

@@ -71,7 +71,7 @@ def test_the_budget_hides_images_and_patients_that_are_found_without_it(attacks,
 def test_the_script_of_the_how_to_trains_within_a_budget(tmp_path, monkeypatch):
     page = DOCS / "how-to" / "differential-privacy.md"
     whole = (text for _, text in blocks(page, "python") if "rounds(" in text)
-    (script,) = (text for text in whole if "rnd.private" in text)
+    (script,) = (text for text in whole if "rnd.train_privately" in text)
     federation = Federation(Exchange(tmp_path), tmp_path, monkeypatch)
     federation.begin(nn.Linear(4, 1))
     task = federation.exchange.train(budget={"epsilon": 3, "delta": 1e-5, "rounds": 3})

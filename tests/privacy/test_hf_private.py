@@ -19,6 +19,7 @@ from fedtrain.contract import MESSAGE_ENV
 from fedtrain.errors import ContractError
 from fedtrain.hf import private_training
 from fedtrain.hf.private_checks import check_trainer
+from fedtrain.privacy import budget
 from fedtrain.privacy.accounting import CLIP
 from tests.support.privacy.language import (
     BATCH,
@@ -135,7 +136,6 @@ def test_gradients_below_the_clipping_norm_are_not_scaled_by_other_patients(scri
     torch.testing.assert_close(both, others + alone)
 
 
-@pytest.mark.release
 @pytest.mark.processes
 def test_the_bound_holds_for_an_sfttrainer_on_two_ranks(script, tmp_path):
     """Five patients leave one rank a pass that does not count, in which TRL gathers its metrics."""
@@ -152,6 +152,49 @@ def test_the_bound_holds_for_an_sfttrainer_on_two_ranks(script, tmp_path):
     expected, loss = clip_and_add(data[n] for n in range(DRAWN))
     torch.testing.assert_close(without, expected, atol=1e-4, rtol=1e-4)
     assert script.read_scratch("metrics.jsonl")[0]["metrics"]["loss"] == pytest.approx(loss, 1e-4)
+
+
+def test_two_runs_with_one_seed_get_other_dropout_masks(script):
+    def measure(attempt, dropout):
+        trainer = script.plain()
+        for layer in trainer.model.modules():
+            if hasattr(layer, "lora_dropout"):
+                layer.lora_dropout["default"] = torch.nn.Dropout(dropout)
+        return script.measure(trainer, attempt)
+
+    assert torch.equal(measure(1, 0.0), measure(2, 0.0))
+    assert (measure(3, 0.5) - measure(4, 0.5)).norm() > 0.01
+
+
+class Skipping(transformers.Trainer):
+    """Fails on long records after their forward pass, and lets fedtrain skip them."""
+
+    skipped = ()
+
+    def compute_loss(self, model, inputs, **named):
+        loss = super().compute_loss(model, inputs, **named)
+        if inputs["input_ids"].shape[1] > 50:
+            loss.backward()
+            raise torch.OutOfMemoryError
+        return loss
+
+    def skip_record(self, error):
+        self.skipped += (type(error),)
+
+
+def test_a_record_whose_pass_fails_counts_as_zero_if_the_trainer_skips_it(script):
+    trainer = script.plain(ORDINARY + ODD, Skipping)
+    torch.testing.assert_close(script.measure(trainer, 1), script.measure(script.plain(), 2))
+    assert trainer.skipped == (torch.OutOfMemoryError,)
+
+
+def test_without_records_a_round_takes_its_steps_if_the_noisy_count_allows_it(script):
+    script.patch.setattr(budget, "draw_noise", lambda _: float(PATIENTS))
+    trainer = script.plain(max_steps=2)
+    trainer.train_dataset = []
+    script.run(trainer)
+    assert script.hospital.receipt()["steps"] == 2
+    assert all(delta.any() for delta in script.hospital.update().values())
 
 
 def test_an_sfttrainer_follows_its_schedule_and_logs_only_to_the_scratch(script, capfd):
@@ -298,11 +341,10 @@ print("prepared")
 """
 
 
-@pytest.mark.release
 @pytest.mark.processes
 def test_with_a_budget_trl_prepares_its_data_without_counts_or_text_in_the_log(script, tmp_path):
-    def run(budget):
-        script.hospital.federation.perform(script.exchange.train(budget=budget))
+    def run(given):
+        script.hospital.federation.perform(script.exchange.train(budget=given))
         code = PREPARING.replace('"out"', repr(str(tmp_path / "out")))
         command = [sys.executable, "-m", launch.__name__, "--", sys.executable, "-c", code]
         done = subprocess.run(command, capture_output=True, text=True, timeout=240, check=False)

@@ -7,6 +7,7 @@ import torch
 from torch import nn
 
 from fedtrain.errors import ContractError
+from fedtrain.privacy import mechanism
 from fedtrain.privacy.patients import Patients
 from tests.support.privacy.hospital import PATIENTS, records, small_model
 
@@ -17,7 +18,7 @@ BATCH, STEPS, DRAWN = 20, 3, list(range(5))
 def known_draws(monkeypatch):
     """Every step draws the same patients, and every draw of noise is 1."""
     monkeypatch.setattr(Patients, "draw", lambda self, rate: torch.tensor(DRAWN))
-    monkeypatch.setattr(torch.Tensor, "normal_", lambda self, **_: self.fill_(1))
+    monkeypatch.setattr(mechanism, "add_noise", lambda total, deviation, _: total.add_(deviation))
 
 
 def momentum_sgd(model):

@@ -14,7 +14,7 @@ from torch.utils.data import DataLoader, TensorDataset
 from fedtrain.contract import SCRATCH_ENV
 from fedtrain.errors import ContractError, DataError
 from fedtrain.participant.loop import rounds
-from fedtrain.privacy import ledger, randomness
+from fedtrain.privacy import ledger
 from tests.support.privacy.hospital import PATIENTS, Hospital, records, train
 
 
@@ -36,18 +36,6 @@ def test_two_attempts_with_the_same_seed_and_data_send_different_updates(hospita
     first, second = hospital.update(attempt=1), hospital.update(attempt=2)
     assert all((first[name] != second[name]).any() for name in first)
     assert [line.attempt for line in hospital.ledger.lines] == [1, 2]
-
-
-def test_noise_and_sampling_have_no_other_source_than_their_generators(hospital, monkeypatch):
-    def known(device):
-        return torch.Generator(device).manual_seed(5)
-
-    monkeypatch.setattr(randomness, "create_generator", known)
-    hospital.train(attempt=1)
-    torch.manual_seed(99)
-    hospital.train(attempt=2, changes={"seed": 99})
-    first, second = hospital.update(attempt=1), hospital.update(attempt=2)
-    assert all((first[name] == second[name]).all() for name in first)
 
 
 def test_metrics_go_to_the_scratch_and_nothing_about_them_to_the_log(hospital, capfd):
@@ -165,50 +153,11 @@ def test_a_budget_needs_a_scratch_volume(hospital, monkeypatch):
     assert raised.value.reason == "NoScratch"
 
 
-def test_the_hooks_of_opacus_are_gone_after_each_round_also_after_an_exception(hospital):
-    clean = [sorted(vars(part)) for part in hospital.model.modules()]
-
-    def fails(net, optimizer, loader):
-        x, y = next(iter(loader))
-        nn.functional.cross_entropy(net(x), y).backward()
-        raise OSError("bad sector")
-
-    with pytest.raises(OSError, match="bad sector"):
-        hospital.train(1, body=fails)
-    for number in (1, 2):
-        hospital.train(number)
-        assert [sorted(vars(part)) for part in hospital.model.modules()] == clean
-        assert not any(vars(parameter) for parameter in hospital.model.parameters())
-        assert not any(part._forward_hooks for part in hospital.model.modules())
-        assert not any(part._backward_hooks for part in hospital.model.modules())
-
-
 def test_frozen_layers_get_no_noise(hospital):
     hospital.model[0].requires_grad_(False)
     hospital.train()
     changed = {name: bool(delta.any()) for name, delta in hospital.update().items()}
     assert changed == {"0.weight": False, "0.bias": False, "2.weight": True, "2.bias": True}
-
-
-@pytest.mark.parametrize("microbatch", [None, 1, 7])
-def test_a_scheduler_and_adam_work_with_the_private_optimizer(hospital, microbatch):
-    rates = []
-    for rnd in hospital.enter():
-        adam = torch.optim.Adam(hospital.model.parameters(), lr=0.1)
-        net, optimizer, loader = rnd.private(
-            hospital.model, adam, records(), patients=None, batch=20, microbatch=microbatch
-        )
-        scheduler = torch.optim.lr_scheduler.StepLR(optimizer, 2, gamma=0.5)
-        for x, y in loader:
-            nn.functional.cross_entropy(net(x), y).backward()
-            is_last = loader.ends_step
-            optimizer.step()
-            assert loader.ends_step == is_last
-            if loader.ends_step:
-                rates.append(optimizer.param_groups[0]["lr"])
-                scheduler.step()
-        rnd.submit(samples=1)
-    assert rates == [0.1, 0.1, 0.05, 0.05, 0.025, 0.025]
 
 
 def test_without_a_budget_the_script_gets_its_model_and_optimizer_and_a_shuffled_loader(

@@ -13,8 +13,9 @@ import torch.distributed as dist
 from torch import nn
 from torch.utils.data import TensorDataset
 
+from fedtrain.privacy.steps import PrivateSteps
 from tests.support.privacy import forks
-from tests.support.privacy.hospital import records
+from tests.support.privacy.hospital import FORMS, classify, records
 
 pytestmark = pytest.mark.processes
 
@@ -30,33 +31,41 @@ class Signal(nn.Module):
         return self.signal(x[:, :1]) + 0 * self.noise(x).sum(1, keepdim=True)
 
 
-def rank_of(hospital, attempt, rank, folder):
-    """Run one of two ranks; write the patients it drew and the weights it trained to a file."""
+def rank_of(hospital, form, attempt, rank, folder):
+    """Run one of two ranks; write the people it drew and the weights it trained to a file."""
     dist.init_process_group("gloo", f"file://{folder}/store-{attempt}", rank=rank, world_size=2)
-    model, drawn = hospital.model, []
+    model, drawn = hospital.model, [[]]
     numbers = torch.arange(400)
     data = TensorDataset(torch.full((400, 80), 3.0), numbers // 2)
-    for rnd in hospital.enter(attempt=attempt):
-        sgd = torch.optim.SGD(model.parameters(), lr=1.0)
-        ids = [f"patient {number // 2}" for number in numbers]
-        net, private, loader = rnd.private(model, sgd, data, patients=ids, batch=60)
-        before = model.signal.weight.item()
-        for x, patients in loader:
-            net(x).mean().backward()
-            private.step()
-            drawn.append(patients.tolist())
-        moved, same = before - model.signal.weight.item(), model.noise.weight[0].tolist()
-        rnd.submit(samples=400)
-    (folder / f"{attempt}-{rank}").write_text(json.dumps([drawn, moved, same]))
+    ids = [f"patient {number // 2}" for number in numbers]
+    sgd = torch.optim.SGD(model.parameters(), lr=1.0)
+    sgd.register_step_post_hook(lambda *_: drawn.append([]))
+    add = PrivateSteps.add
+
+    def loss(net, record):
+        loss.person = int(record[1])
+        return net(record[0]).mean()
+
+    def note(steps, gradients):
+        drawn[-1].append(loss.person)
+        add(steps, gradients)
+
+    PrivateSteps.add = note
+    hospital.train_by(form, loss, sgd, data, patients=ids, batch=60, attempt=attempt, microbatch=1)
+    weights = model.signal.weight.item(), model.noise.weight[0].tolist()
+    (folder / f"{attempt}-{rank}").write_text(json.dumps([drawn, *weights]))
     return 0
 
 
-def test_two_ranks_clip_and_divide_for_their_sum_and_add_the_noise_once(hospital_with, tmp_path):
+@pytest.mark.parametrize("form", FORMS)
+def test_two_ranks_clip_and_divide_for_their_sum_and_add_the_noise_once(
+    hospital_with, tmp_path, form
+):
     hospital = hospital_with(Signal())
     updates = []
     for attempt in (1, 2):
         ranks = [
-            forks.start(lambda a=attempt, r=rank: rank_of(hospital, a, r, tmp_path))
+            forks.start(lambda a=attempt, r=rank: rank_of(hospital, form, a, r, tmp_path))
             for rank in (0, 1)
         ]
         assert [forks.end(child) for child in ranks] == [0, 0]
@@ -78,7 +87,8 @@ def test_two_ranks_clip_and_divide_for_their_sum_and_add_the_noise_once(hospital
         # Each drawn patient moves the weight by its clipped gradient, divided by the mean batch
         # size.
         count = sum(len(step) for drawn, _, _ in told for step in drawn)
-        assert abs(told[0][1] - count / 60) < 5 * deviation
+        moved = -hospital.update(attempt=attempt)["signal.weight"].item()
+        assert abs(moved - count / 60) < 5 * deviation
 
 
 def stepping_rank(hospital, rank, folder):
@@ -138,3 +148,18 @@ def test_without_a_budget_two_ranks_share_each_batch_and_learn_the_same(hospital
         batches = [batch for seen, _ in told for batch in seen[passed]]
         assert {len(batch) for batch in batches} == {4}
         assert sorted(number for batch in batches for number in batch) == list(range(40))
+
+
+def test_without_a_budget_train_privately_gives_two_ranks_the_update_of_one(hospital, tmp_path):
+    def train(attempt, rank=None):
+        if rank is not None:
+            dist.init_process_group("gloo", f"file://{tmp_path}/store", rank=rank, world_size=2)
+        sgd = torch.optim.SGD(hospital.model.parameters(), lr=0.1)
+        given = {"attempt": attempt, "changes": {"budget": None}}
+        hospital.train_by("train_privately", classify, sgd, records(41), **given)
+        return 0
+
+    ranks = [forks.start(lambda r=rank: train(1, r)) for rank in (0, 1)]
+    assert [forks.end(child) for child in ranks] == [0, 0]
+    train(2)
+    torch.testing.assert_close(hospital.update(attempt=1), hospital.update(attempt=2))

@@ -9,6 +9,7 @@ import torch
 from torch import nn
 
 from fedtrain.errors import ContractError
+from fedtrain.privacy.private_round import PrivateRound
 from tests.support.privacy.hospital import PATIENTS, records
 
 
@@ -21,12 +22,14 @@ def attempt(hospital, number, *, until=99, before=lambda: None, **private):
     steps = 0
     for rnd in hospital.enter(attempt=number):
         sgd = torch.optim.SGD(hospital.model.parameters(), lr=0.1, momentum=0.9)
-        given = {"patients": None, "batch": 20, **private}
+        given = {"patients": None, "batch": 20, "microbatch": 1, **private}
         net, optimizer, loader = rnd.private(hospital.model, sgd, records(), **given)
         rnd.resume(optimizer=optimizer, every=2)
         for x, y in loader:
             nn.functional.cross_entropy(net(x), y).backward()
             optimizer.step()
+            if not loader.ends_step:
+                continue
             steps += 1
             if steps == until:
                 before()
@@ -75,6 +78,19 @@ def test_a_checkpoint_of_steps_with_another_noise_is_not_used(hospital, capfd):
         attempt(hospital, 1, until=4)
     assert attempt(hospital, 2, batch=30) == 4  # attempt 2 begins at step 1, without the checkpoint
     assert "a different noise level" in capfd.readouterr().err
+
+
+def test_a_checkpoint_with_the_noise_of_an_earlier_version_is_not_used(
+    hospital, monkeypatch, capfd
+):
+    save = PrivateRound.state_dict
+    with monkeypatch.context() as patch:
+        released = ("event", "taken", "changed")
+        patch.setattr(PrivateRound, "state_dict", lambda r: {k: save(r)[k] for k in released})
+        with pytest.raises(Interrupted):
+            attempt(hospital, 1, until=4)
+    assert attempt(hospital, 2) == 6
+    assert "predictable noise" in capfd.readouterr().err
 
 
 def test_resume_before_private_is_refused(hospital):

@@ -1,7 +1,7 @@
-"""Measures the bound that the noise is made for: adding one patient to a step moves the sum of the
-clipped gradients by at most the clipping norm, or the script is refused before anything leaves.
+"""Measures the bound that the noise is made for: whatever the loss is, adding one person to a step
+moves the sum of the clipped gradients by at most the clipping norm.
 
-The scripts run through `rnd.private`; only the draw and the noise are replaced.
+The scripts run through both forms of private training; only the draw and the noise are replaced.
 """
 
 import itertools
@@ -14,11 +14,12 @@ from torch.utils.checkpoint import checkpoint
 from torch.utils.data import DataLoader
 
 from fedtrain.errors import ContractError
+from fedtrain.privacy import mechanism
 from fedtrain.privacy.accounting import CLIP
 from fedtrain.privacy.patients import Patients
+from tests.support.privacy.hospital import FORMS, sum_clipped, watch_gradients
 
 OTHERS, BATCH, WEIGHTS = 11, 30, torch.tensor([1.0, 99.0])
-REFUSED = "LossUnsupported"
 
 
 def make_model():
@@ -95,6 +96,11 @@ def centred(net, x, y):
     return (out - out.mean()).square().mean()
 
 
+def contrastive(net, x, y):
+    out = logits(net, x)[:, 0]
+    return first(net, x, y) + f.cross_entropy(50 * out @ out.T, torch.arange(len(out)))
+
+
 def weighted(reduce):
     """A loss that reduces the records' losses and their class weights."""
     return lambda net, x, y: reduce(first(net, x, y, reduction="none"), WEIGHTS[y[:, 0]])
@@ -102,74 +108,70 @@ def weighted(reduce):
 
 LONG, UNLABELLED = patient(tokens=200), patient(label=-100)
 LOSSES = {
-    # name: (loss, the added patient, what happens in batches of several records)
-    "plain": (first, patient(), None),
-    "class weights": (lambda *a: first(*a, weight=WEIGHTS), patient(), REFUSED),
+    # name: (loss, the added person)
+    "plain": (first, patient()),
+    "class weights": (lambda *a: first(*a, weight=WEIGHTS), patient()),
     "class weights by record": (
         lambda *a: first(*a, weight=WEIGHTS, reduction="none").mean(),
         patient(),
-        None,
     ),
-    "class weights by a product": (weighted(lambda v, w: v @ w / w.sum()), patient(), REFUSED),
-    "class weights by Python": (weighted(lambda v, w: sum(v * w) / w.sum()), patient(), REFUSED),
+    "class weights by a product": (weighted(lambda v, w: v @ w / w.sum()), patient()),
+    "class weights by Python": (weighted(lambda v, w: sum(v * w) / w.sum()), patient()),
     "class weights in a column": (
         weighted(lambda v, w: (v * w)[:, None].sum(0) / w.sum()),
         patient(),
-        REFUSED,
     ),
     "class weights as a factor": (
         weighted(lambda v, w: (v * w).mean() * (len(w) / w.sum())),
         patient(),
-        REFUSED,
     ),
-    "a factor from the batch": (weighted(lambda v, w: v.mean() * (len(w) / 7)), patient(), REFUSED),
+    "class weights normalized within the batch": (
+        weighted(lambda v, w: (v * (w / w.mean())).mean()),
+        patient(),
+    ),
+    "a contrastive loss": (contrastive, patient()),
+    "a factor from the batch": (weighted(lambda v, w: v.mean() * (len(w) / 7)), patient()),
     "a sum times one over the records": (
         weighted(lambda v, w: (1 / len(w)) * (v * w).sum()),
         patient(),
-        None,
     ),
-    "a mask that hides nobody": (weighted(lambda v, w: v[w > 0].mean()), patient(), REFUSED),
+    "a mask that hides nobody": (weighted(lambda v, w: v[w > 0].mean()), patient()),
     "squeezed outputs": (
         lambda net, x, y: (logits(net, x)[:, :1, 0].squeeze() - 1).square().mean(),
         patient(),
-        None,
     ),
-    "an ignored label": (first, UNLABELLED, None),
+    "an ignored label": (first, UNLABELLED),
     "ignored tokens by record": (
         lambda net, x, y: f.cross_entropy(logits(net, x).transpose(1, 2), y),
         LONG,
-        None,
     ),
-    "a mean over tokens": (flat, LONG, REFUSED),
-    "only ignored tokens": (flat, UNLABELLED, REFUSED),
+    "a mean over tokens": (flat, LONG),
+    "only ignored tokens": (flat, UNLABELLED),
     "a mean over tokens by hand": (
         lambda net, x, y: by_token(net, x, y).sum() / (y >= 0).sum(),
         LONG,
-        REFUSED,
     ),
     "a count of tokens as a number": (
         lambda net, x, y: by_token(net, x, y).sum() / (y >= 0).sum().item(),
         LONG,
-        REFUSED,
     ),
-    "a mean over padding": (lambda *a: by_token(*a).mean(), LONG, REFUSED),
+    "a mean over padding": (lambda *a: by_token(*a).mean(), LONG),
     "a mean for each record": (
         lambda net, x, y: (by_token(net, x, y).sum(1) / (y >= 0).sum(1)).mean(),
         LONG,
-        None,
     ),
-    "a sum": (lambda *a: first(*a, reduction="sum"), patient(), REFUSED),
-    "a sum by hand": (lambda *a: first(*a, reduction="none").sum(), patient(), REFUSED),
-    "a mean times the records": (lambda net, x, y: first(net, x, y) * len(x), patient(), REFUSED),
-    "a sum over a constant": (lambda *a: first(*a, reduction="sum") / BATCH, patient(), REFUSED),
-    "a sum over the records": (halved_sum, patient(), None),
-    "the root of a mean": (lambda *a: first(*a).sqrt(), patient(), REFUSED),
-    "a norm": (lambda *a: by_token(*a).norm(), patient(), REFUSED),
-    "centred outputs": (centred, patient(), REFUSED),
-    "a penalty on the weights": (with_penalty, patient(), None),
-    "other losses for the log": (with_logging, patient(), None),
-    "NaN": (first, patient(value=float("nan")), None),
-    "infinity": (first, patient(value=float("inf")), None),
+    "a sum": (lambda *a: first(*a, reduction="sum"), patient()),
+    "a sum by hand": (lambda *a: first(*a, reduction="none").sum(), patient()),
+    "a mean times the records": (lambda net, x, y: first(net, x, y) * len(x), patient()),
+    "a sum over a constant": (lambda *a: first(*a, reduction="sum") / BATCH, patient()),
+    "a sum over the records": (halved_sum, patient()),
+    "the root of a mean": (lambda *a: first(*a).sqrt(), patient()),
+    "a norm": (lambda *a: by_token(*a).norm(), patient()),
+    "centred outputs": (centred, patient()),
+    "a penalty on the weights": (with_penalty, patient()),
+    "other losses for the log": (with_logging, patient()),
+    "NaN": (first, patient(value=float("nan"))),
+    "infinity": (first, patient(value=float("inf"))),
 }
 
 
@@ -178,124 +180,76 @@ def measure(hospital_with, monkeypatch):
     """A function that trains steps without and with patient 0, and returns their two sums."""
     draws = itertools.cycle([torch.arange(1, OTHERS + 1), torch.arange(OTHERS + 1)])
     monkeypatch.setattr(Patients, "draw", lambda self, rate: next(draws))
+    monkeypatch.setattr(mechanism, "add_noise", lambda *_: None)
 
-    def run(loss, odd, microbatch, model=None, data=None, epochs=0.25):
+    def run(form, loss, odd, model=None, data=None):
         run.hospital = hospital = hospital_with(model or make_model())
-        monkeypatch.setattr(torch.Tensor, "normal_", lambda self, **_: self.zero_())
-        trained, sums = [p for p in hospital.model.parameters() if p.requires_grad], []
-        sgd = torch.optim.SGD(trained, lr=0.0)
-        sgd.register_step_pre_hook(
-            lambda *_: sums.append(torch.cat([BATCH * p.grad.flatten() for p in trained]))
-        )
+        sgd = torch.optim.SGD(hospital.model.parameters(), lr=0.0)
+        seen = watch_gradients(sgd)
         data = data or DataLoader(make_records(odd), collate_fn=pad)
-        for rnd in hospital.enter():
-            given = {"patients": None, "batch": BATCH, "epochs": epochs, "microbatch": microbatch}
-            net, optimizer, loader = rnd.private(hospital.model, sgd, data, **given)
-            for x, y in loader:
-                loss(net, x, y).backward()
-                optimizer.step()
-            rnd.submit(samples=300)
-        return sums[:2]
+        hospital.train_by(form, lambda net, r: loss(net, *r), sgd, data, batch=BATCH, steps=2)
+        return [BATCH * gradient for gradient in seen]
 
     return run
 
 
 def assert_bounded(without, with_patient):
-    assert without.norm() > CLIP, "the other patients have gradients that could be rescaled"
+    assert without.any(), "the other people have gradients that could be rescaled"
     assert (with_patient - without).norm() <= CLIP * (1 + 1e-5)
 
 
-def assert_refused(measure, reasons, *arguments, **options):
+@pytest.mark.parametrize("form", FORMS)
+@pytest.mark.parametrize("name", LOSSES)
+def test_with_any_loss_one_person_moves_the_sum_by_at_most_the_clipping_norm(measure, name, form):
+    loss, odd = LOSSES[name]
+    without, with_patient = measure(form, loss, odd)
+    assert_bounded(without, with_patient)
+    others = [pad([record]) for record in make_records(odd)[1 : OTHERS + 1]]
+    torch.testing.assert_close(without, sum_clipped(make_model(), lambda n, r: loss(n, *r), others))
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_batch_norm_that_is_switched_on_for_the_forward_pass_is_refused(measure, form):
     with pytest.raises(ContractError) as raised:
-        measure(*arguments, **options)
-    assert raised.value.reason in reasons
+        measure(form, with_batch_norm, patient())
+    assert raised.value.reason in ("ChangedOutsideBudget", "ModelUnsupported")
     assert measure.hospital.sent() == []
     assert measure.hospital.ledger.lines == ()
 
 
-@pytest.mark.parametrize("name", LOSSES)
-def test_with_a_pass_for_each_patient_every_loss_is_bounded(measure, name):
-    loss, odd, _ = LOSSES[name]
-    without, with_patient = measure(loss, odd, 1)
-    assert without.any()
-    assert (with_patient - without).norm() <= CLIP * (1 + 1e-5)
+@pytest.mark.parametrize("form", FORMS)
+def test_a_record_with_nan_counts_as_zero(measure, form):
+    torch.testing.assert_close(*measure(form, first, patient(value=float("nan"))))
 
 
-@pytest.mark.parametrize("microbatch", [None, 5])
-@pytest.mark.parametrize("name", LOSSES)
-def test_in_larger_batches_a_loss_is_bounded_or_refused(measure, name, microbatch):
-    loss, odd, refusal = LOSSES[name]
-    if refusal is None:
-        assert_bounded(*measure(loss, odd, microbatch))
-    else:
-        assert_refused(measure, [refusal], loss, odd, microbatch)
-
-
-@pytest.mark.parametrize("name", ["class weights", "a mean over tokens", "a mean over padding"])
-def test_without_the_check_the_measurement_finds_the_fault(measure, monkeypatch, name):
-    monkeypatch.setattr("fedtrain.privacy.loss_check.LossCheck.begin", lambda *_: None)
-    without, with_patient = measure(*LOSSES[name][:2], None)
-    assert (with_patient - without).norm() > 2 * CLIP
-
-
-@pytest.mark.parametrize("microbatch", [None, 20])
-@pytest.mark.parametrize("name", ["a mean over padding", "a factor from the batch"])
-def test_a_round_of_a_single_batch_refuses_a_scale_that_it_cannot_compare(
-    measure, name, microbatch
-):
-    assert_refused(measure, [REFUSED], *LOSSES[name][:2], microbatch, epochs=0.05)
-
-
-@pytest.mark.parametrize(
-    ("name", "microbatch"),
-    [("plain", None), ("a sum times one over the records", None), ("a mean over padding", 1)],
-)
-def test_a_round_of_a_single_step_trains_if_no_scale_is_in_doubt(measure, name, microbatch):
-    (total,) = measure(*LOSSES[name][:2], microbatch, epochs=0.05)
-    assert total.any()
-
-
-@pytest.mark.parametrize("microbatch", [None, 1])
-def test_batch_norm_that_is_switched_on_for_the_forward_pass_is_refused(measure, microbatch):
-    reasons = [REFUSED, "ChangedOutsideBudget"]
-    assert_refused(measure, reasons, with_batch_norm, patient(), microbatch)
-
-
-@pytest.mark.parametrize("microbatch", [None, 1])
-def test_a_record_with_nan_counts_as_zero(measure, microbatch):
-    torch.testing.assert_close(*measure(first, patient(value=float("nan")), microbatch))
-
-
-def test_single_passes_give_the_clipped_sum_also_with_gradient_checkpointing(measure):
+@pytest.mark.parametrize("form", FORMS)
+def test_gradient_checkpointing_gives_the_clipped_sum(measure, form):
     def checkpointed(net, x, y):
         return checkpoint(first, net, x, y, use_reentrant=False)
 
-    model, wanted = make_model(), 0
-    _, by_pass = measure(checkpointed, patient(), 1)
-    for x, y in make_records(patient())[: OTHERS + 1]:
-        parts = torch.autograd.grad(
-            first(model, x[None], y[None]), [model[0].weight, model[2].weight]
-        )
-        gradient = torch.cat([part.flatten() for part in parts])
-        wanted += gradient / max(1.0, float(gradient.norm()))
-    torch.testing.assert_close(by_pass, wanted)
+    _, total = measure(form, checkpointed, patient())
+    drawn = [pad([record]) for record in make_records(patient())[: OTHERS + 1]]
+    torch.testing.assert_close(total, sum_clipped(make_model(), lambda n, r: first(n, *r), drawn))
 
 
+@pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16, torch.complex64])
+def test_a_gradient_of_millions_of_equal_values_is_clipped_to_the_norm(dtype):
+    gradient = torch.full((1, 8_000_003), 0.3, dtype=dtype)
+    sums = mechanism.create_sums([gradient[0]])
+    mechanism.add_clipped(sums, [gradient])
+    assert sums[0].abs().double().norm() == pytest.approx(CLIP, rel=1e-5)
+
+
+@pytest.mark.parametrize("form", FORMS)
 @pytest.mark.parametrize(
     ("name", "warnings"), [("class weights", 1), ("class weights by record", 0)]
 )
-def test_class_weights_that_cancel_in_single_passes_get_a_warning(measure, capfd, name, warnings):
-    measure(*LOSSES[name][:2], 1)
-    assert capfd.readouterr().err.count("class weights") == warnings
+def test_class_weights_that_cancel_get_a_warning(measure, capfd, name, warnings, form):
+    measure(form, *LOSSES[name])
+    assert capfd.readouterr().err.count("pass reduction='none'") == warnings
 
 
-def test_the_remedy_for_class_weights_keeps_their_effect(measure):
-    with pytest.raises(ContractError, match="reduction='none'") as raised:
-        measure(*LOSSES["class weights"][:2], None)
-    assert "microbatch" not in str(raised.value)
-
-
-def test_the_check_ends_with_the_round_also_after_an_exception(hospital):
+def test_the_watch_for_class_weights_ends_with_the_round_also_after_an_exception(hospital):
     def fails(net, optimizer, loader):
         fails.batches = iter(loader)
         next(fails.batches)
@@ -309,8 +263,8 @@ def test_the_check_ends_with_the_round_also_after_an_exception(hospital):
 
 @pytest.mark.thorough
 @pytest.mark.filterwarnings("ignore:`is_gradient_checkpointing` is deprecated")  # PEFT calls it
-@pytest.mark.parametrize("microbatch", [None, 1])
-def test_the_loss_of_a_language_model_with_lora_is_bounded_or_refused(measure, microbatch):
+@pytest.mark.parametrize("form", FORMS)
+def test_the_loss_of_a_language_model_with_lora_is_bounded(measure, form):
     import peft
     import transformers
 
@@ -325,7 +279,4 @@ def test_the_loss_of_a_language_model_with_lora_is_bounded_or_refused(measure, m
     def loss(net, x, y):
         return net(input_ids=x, labels=y).loss
 
-    if microbatch == 1:
-        assert_bounded(*measure(loss, None, 1, model, data))
-    else:
-        assert_refused(measure, [REFUSED], loss, None, None, model, data)
+    assert_bounded(*measure(form, loss, None, model, data))

@@ -11,49 +11,26 @@ import numpy as np
 import pytest
 import torch
 from torch import nn
-from torch.utils.data import DataLoader
+from torch.utils.data import DataLoader, TensorDataset
 
 from fedtrain.distributed.collective import SingleRank
-from fedtrain.privacy import randomness
-from fedtrain.privacy.loader import Batch, PrivateLoader, Schedule
-from fedtrain.privacy.mutation_check import MutationCheck
-from fedtrain.privacy.optimizer import PrivateOptimizer
+from fedtrain.privacy import mechanism
+from fedtrain.privacy.learning_rates import SteadyRates
+from fedtrain.privacy.loader import PrivateLoader
 from fedtrain.privacy.patients import Patients
-from fedtrain.privacy.per_sample_grads import SampleGradients
-from tests.support.privacy.hospital import small_model
+from tests.support.privacy.hospital import (
+    FORMS,
+    classify,
+    records,
+    small_model,
+    sum_clipped,
+    watch_gradients,
+)
 
 RARE = 5
 """A normally distributed number is more than this many standard deviations from its mean less than
 once in a million draws.
 """
-
-
-class Step:
-    """One training step with clipped gradients but without noise; `gradients` holds the gradients
-    that the optimizer got.
-    """
-
-    def __init__(self, model, mean_batch):
-        self.model, self.schedule = model, Schedule(planned=1)
-        self.samples = SampleGradients(model)
-        self.optimizer = PrivateOptimizer(
-            torch.optim.SGD(model.parameters(), lr=0.0),
-            noise=0.0,
-            batch=mean_batch,
-            schedule=self.schedule,
-            gradients=self.samples,
-            mutations=MutationCheck(model, lambda: dict(model.named_parameters())),
-            ranks=SingleRank(),
-        )
-
-    def train(self, x, y, *, last=True, counts=True):
-        self.schedule.waiting = Batch(len(x), counts, last)
-        nn.functional.cross_entropy(self.model(x), y).backward()
-        self.optimizer.step()
-
-    @property
-    def gradients(self):
-        return [parameter.grad.clone() for parameter in self.model.parameters()]
 
 
 def convolutions():
@@ -88,62 +65,38 @@ MODELS = {
 }
 
 
+@pytest.mark.parametrize("form", FORMS)
 @pytest.mark.parametrize("kind", MODELS)
-def test_the_gradient_of_each_patient_is_clipped_alone_and_the_divisor_is_the_mean_batch(kind):
+def test_the_gradient_of_each_person_is_clipped_alone_and_the_divisor_is_the_mean_batch(
+    hospital_with, monkeypatch, capfd, kind, form
+):
+    monkeypatch.setattr(Patients, "draw", lambda self, rate: torch.arange(9))
+    monkeypatch.setattr(mechanism, "add_noise", lambda *_: None)
     model, shape = MODELS[kind][0](), MODELS[kind][1]
-    lengths = torch.linspace(0.1, 5, 9).reshape(9, *[1] * len(shape))
-    x, y = lengths * torch.randn(9, *shape), torch.arange(9) % 2
-    wanted = [torch.zeros_like(parameter) for parameter in model.parameters()]
-    norms = []
-    for index in range(9):
-        loss = nn.functional.cross_entropy(model(x[index : index + 1]), y[index : index + 1])
-        alone = torch.autograd.grad(loss, list(model.parameters()))
-        norms.append(math.sqrt(sum(float(part.square().sum()) for part in alone)))
-        for total, part in zip(wanted, alone, strict=True):
-            total += part / max(1.0, norms[-1]) / 20
-    assert min(norms) < 1 < max(norms), "some gradients are clipped, and some are not"
-    step = Step(model, mean_batch=20)
-    step.train(x, y)
-    for own, naive in zip(step.gradients, wanted, strict=True):
-        torch.testing.assert_close(own, naive)
+    lengths = torch.linspace(0.1, 70, 120).reshape(120, *[1] * len(shape))
+    data = TensorDataset(lengths * torch.randn(120, *shape), torch.arange(120) % 2)
+    drawn = [data[[index]] for index in range(9)]
+    norms = [sum_clipped(model, classify, [record]).norm() for record in drawn]
+    assert min(norms) < 0.99 < max(norms), "some gradients are clipped, and some are not"
+    sgd = torch.optim.SGD(model.parameters(), lr=0.0)
+    seen = watch_gradients(sgd)
+    hospital_with(model).train_by(form, classify, sgd, data, steps=1, microbatch=4)
+    torch.testing.assert_close(seen, [sum_clipped(model, classify, drawn) / 20])
+    assert "vmap" not in capfd.readouterr().err
 
 
-def test_a_step_in_several_batches_has_the_same_gradient():
-    x, y = 5 * torch.randn(9, 4), torch.arange(9) % 2
-    whole, parts = Step(small_model(), 20), Step(small_model(), 20)
-    whole.train(x, y)
-    parts.train(x[:4], y[:4], last=False)
-    assert parts.schedule.taken == 0
-    parts.train(x[4:], y[4:])
-    assert parts.schedule.taken == 1
-    for one, other in zip(whole.gradients, parts.gradients, strict=True):
-        torch.testing.assert_close(one, other)
+@pytest.mark.parametrize("form", FORMS)
+def test_a_step_that_draws_nobody_has_only_noise(hospital, monkeypatch, form):
+    monkeypatch.setattr(Patients, "draw", lambda self, rate: torch.arange(0))
+    monkeypatch.setattr(mechanism, "add_noise", lambda total, *_: total.add_(20))
+    sgd = torch.optim.SGD(hospital.model.parameters(), lr=0.1)
+    seen = watch_gradients(sgd)
+    hospital.train_by(form, classify, sgd, records())
+    assert [gradient.unique().tolist() for gradient in seen] == [[1]] * 6
 
 
-def test_the_record_of_an_empty_draw_does_not_count():
-    step = Step(small_model(), 20)
-    step.train(torch.randn(1, 4), torch.tensor([1]), counts=False)
-    assert step.schedule.taken == 1
-    assert not any(gradient.any() for gradient in step.gradients)
-
-
-def test_steps_without_a_patient_are_taken_with_noise(hospital):
-    sizes = []
-
-    def body(net, optimizer, loader):
-        for x, y in loader:
-            sizes.append(len(x))
-            before = net[0].weight.clone()
-            nn.functional.cross_entropy(net(x), y).backward()
-            optimizer.step()
-            assert (before != net[0].weight).any()
-
-    hospital.train(batch=1, epochs=0.5, body=body)  # about a third of the 60 steps draw no patient
-    assert len(sizes) == hospital.ledger.lines[0].steps == 60
-    assert min(sizes) == 1
-
-
-def test_microbatches_split_each_step_and_keep_the_number_of_steps(hospital):
+@pytest.mark.parametrize("microbatch", [None, 1, 3])
+def test_the_loader_yields_one_record_at_a_time_and_keeps_the_number_of_steps(hospital, microbatch):
     sizes = []
 
     def body(net, optimizer, loader):
@@ -153,9 +106,9 @@ def test_microbatches_split_each_step_and_keep_the_number_of_steps(hospital):
             nn.functional.cross_entropy(net(x), y).backward()
             optimizer.step()
 
-    hospital.train(microbatch=3, body=body)
-    assert max(sizes) == 3
-    assert len(sizes) > 12
+    hospital.train(microbatch=microbatch, body=body)
+    assert set(sizes) == {1}
+    assert len(sizes) > 36
     assert hospital.receipt()["steps"] == 6
 
 
@@ -196,48 +149,27 @@ def test_patients_are_drawn_independently_and_each_gives_one_of_its_records():
         assert abs(seen[index] - draws * chance) < 8 * deviation + 4
 
 
-@pytest.mark.parametrize("microbatch", [None, 1, 3])
-def test_ranks_divide_each_draw_and_get_equally_many_batches(microbatch):
-    secret = randomness.create_generator(torch.device("cpu")).get_state()
-    ids, batches = [f"patient {index // 2}" for index in range(40)], []
+def test_ranks_divide_each_draw_and_get_equally_many_passes():
+    ids, passes = [f"patient {index // 2}" for index in range(40)], []
+    sgd = torch.optim.SGD(small_model().parameters())
     for rank in range(3):
         ranks = SimpleNamespace(
-            rank=rank, world=3, gather=lambda x: [x], broadcast=lambda _: secret
+            rank=rank, world=3, gather=lambda x: [x], broadcast=lambda _: bytes(32)
         )
-        schedule = Schedule(planned=50)
-        loader = PrivateLoader(
-            source=DataLoader(range(40)),
-            patients=Patients(ids, 40, ranks),
-            schedule=schedule,
-            gradients=SampleGradients(small_model()),
-            ranks=ranks,
-            rate=0.3,
-            microbatch=microbatch,
-        )
-        batches.append([(records.tolist(), schedule.finish_batch()) for records in loader])
+        people = Patients(ids, 40, ranks)
+        steps = SimpleNamespace(ranks=ranks, optimizer=sgd, planned=50, taken=0)
+        steps.draw = lambda people=people: people.draw(0.3).tolist()
+        steps.begin_pass = steps.finish = lambda: None
+        loader = PrivateLoader(DataLoader(range(40)), steps, SteadyRates(sgd))
+        passes.append([])
+        for record in loader:
+            passes[-1].append((int(record), loader.waiting))
+            loader.finish_pass(None)
     alone = Patients(ids, 40, ranks)
     step = []
-    for together in zip(*batches, strict=True):
-        assert len({batch.last for _, batch in together}) == 1
-        step += [record for records, batch in together if batch.counts for record in records]
+    for together in zip(*passes, strict=True):
+        assert len({one.last for _, one in together}) == 1
+        step += [record for record, one in together if one.counts]
         if together[0][1].last:
             assert sorted(step) == sorted(alone.draw(0.3).tolist())
             step = []
-
-
-def test_the_whole_state_of_a_generator_comes_from_the_operating_system(monkeypatch):
-    words = np.random.default_rng(0).integers(0, 2**32, 624, np.uint32)
-    monkeypatch.setattr(randomness.os, "urandom", lambda size: words.tobytes()[:size])
-    generator = randomness.create_generator(torch.device("cpu"))
-    drawn = torch.randint(0, 2**24, (2000,), generator=generator)
-    twister = np.random.MT19937()
-    twister.state = {"bit_generator": "MT19937", "state": {"key": words, "pos": 624}}
-    assert (drawn.numpy() == twister.random_raw(2000) % 2**24).all()
-
-
-def test_a_generator_does_not_follow_from_the_public_seed():
-    torch.manual_seed(7)
-    one = torch.rand(4, generator=randomness.create_generator(torch.device("cpu")))
-    torch.manual_seed(7)
-    other = torch.rand(4, generator=randomness.create_generator(torch.device("cpu")))
-    assert (one != other).all()

@@ -57,7 +57,7 @@ from fedtrain import rounds
 from fedtrain.privacy import randomness
 
 # The noise is secret, so two runs are comparable only if the script fixes it.
-randomness.create_generator = lambda device: torch.Generator().manual_seed(rnd.number)
+randomness.draw_key = lambda: bytes([rnd.number]) * 32
 random.SystemRandom = lambda: random.Random(0)
 
 torch.manual_seed(3)

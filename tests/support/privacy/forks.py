@@ -1,4 +1,4 @@
-"""Forks participants' processes from the test's process, which has loaded torch and Opacus."""
+"""Forks participants' processes from the test's process, which has loaded torch."""
 
 import os
 import traceback
@@ -8,19 +8,15 @@ from collections.abc import Callable
 import torch
 
 from fedtrain.privacy import accounting
-from fedtrain.privacy.per_sample_grads import SampleGradients
 from fedtrain.privacy.private_round import PrivateRound
 from tests.support.privacy.hospital import BUDGET, PATIENTS
 
 PREPARED = (
     PrivateRound,
-    SampleGradients,
     accounting.plan(BUDGET, PATIENTS, 20, 1),
     torch.optim.SGD([torch.zeros(1)], lr=0.1),
 )
-"""Creating these objects loads Opacus and torch's compiler, and computes the noise, once before all
-forks.
-"""
+"""Creating these objects loads torch's compiler, and computes the noise, once before all forks."""
 
 # The first backward pass of a process starts a thread for each device, after which a forked child
 # can't run one. Fake tensors, which torch.compile and DTensor use, register fake CUDA devices, so

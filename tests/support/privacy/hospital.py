@@ -17,6 +17,8 @@ from tests.support.participant.exchange import Federation
 
 BUDGET = {"epsilon": 8.0, "delta": 1e-5, "rounds": 3}
 PATIENTS = 120
+FORMS = ("train_privately", "private")
+"""The methods of `Round` that train privately."""
 
 
 def small_model() -> nn.Module:
@@ -28,6 +30,31 @@ def records(count: int = PATIENTS) -> TensorDataset:
     chance = torch.Generator().manual_seed(1)
     x = torch.randn(count, 4, generator=chance)
     return TensorDataset(x, (x.sum(1) > 0).long())
+
+
+def classify(net: Any, record: Any) -> torch.Tensor:
+    return nn.functional.cross_entropy(net(record[0]), record[1])
+
+
+def watch_gradients(optimizer: torch.optim.Optimizer) -> list[torch.Tensor]:
+    """A list that gets the flat gradient of each step of the optimizer."""
+    seen: list[torch.Tensor] = []
+    trained = [p for group in optimizer.param_groups for p in group["params"] if p.requires_grad]
+    optimizer.register_step_pre_hook(
+        lambda *_: seen.append(torch.cat([p.grad.flatten() for p in trained]))
+    )
+    return seen
+
+
+def sum_clipped(model: nn.Module, loss: Any, batches: Any) -> torch.Tensor:
+    """The naive twin of a private step without noise, for batches of one record."""
+    trained = [p for p in model.parameters() if p.requires_grad]
+    total = torch.zeros(())
+    for record in batches:
+        parts = torch.autograd.grad(loss(model, record).sum(), trained, materialize_grads=True)
+        gradient = torch.cat([part.to_dense().flatten() for part in parts])
+        total = total + gradient / max(1.0, float(gradient.norm()))
+    return total
 
 
 def train(net: Any, optimizer: Any, loader: Any) -> None:
@@ -80,6 +107,19 @@ class Hospital:
             after()
             rnd.submit(samples=PATIENTS, metrics={"loss": 0.5}, steps=7)
         return self.receipt(number, attempt)
+
+    def train_by(self, form: str, loss: Any, optimizer: Any, data: Any, **given: Any) -> None:
+        """Run one attempt of a script that gives `loss(model, record)` to one of the `FORMS`."""
+        given = {"patients": None, "batch": 20, **given}
+        for rnd in self.enter(attempt=given.pop("attempt", 1), **given.pop("changes", {})):
+            if form == "private":
+                net, private, loader = rnd.private(self.model, optimizer, data, **given)
+                for record in loader:
+                    loss(net, record).backward()
+                    private.step()
+            else:
+                rnd.train_privately(self.model, optimizer, data, loss=loss, **given)
+            rnd.submit(samples=PATIENTS)
 
     def receipt(self, number: int = 1, attempt: int = 1) -> Any:
         folder = self.federation.exchange.root / update_folder("north", number, attempt)

@@ -12,6 +12,7 @@ import torch
 import torch.distributed as dist
 from torch.optim.optimizer import register_optimizer_step_pre_hook
 
+from fedtrain.privacy import mechanism
 from fedtrain.privacy.patients import Patients
 from tests.support.privacy import forks
 
@@ -43,15 +44,9 @@ def watch_steps(patch: pytest.MonkeyPatch) -> Iterator[list[tuple[torch.Tensor, 
         parts = [one.grad.flatten() for group in groups for one in group["params"]]
         steps.append((BATCH * torch.cat(parts), groups[0]["lr"]))
 
-    normal = torch.Tensor.normal_
-
-    def no_noise(tensor: torch.Tensor, *given: Any, **named: Any) -> torch.Tensor:
-        is_noise = named.get("generator") is not None
-        return tensor.zero_() if is_noise else normal(tensor, *given, **named)
-
     with patch.context() as inner, register_optimizer_step_pre_hook(note):
         inner.setattr(Patients, "draw", draw_some)
-        inner.setattr(torch.Tensor, "normal_", no_noise)
+        inner.setattr(mechanism, "add_noise", lambda *_: None)
         yield steps
 
 

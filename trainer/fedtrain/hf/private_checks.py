@@ -9,8 +9,8 @@ from fedtrain.errors import ContractError
 from fedtrain.hf.private_log import ScratchLog
 from fedtrain.privacy.accounting import CLIP
 
-_MIXES_PATIENTS = "which puts several patients into one sequence"
-_NO_NOISE = "which reports on patients without noise"
+_MIXES_PATIENTS = "which puts several people into one sequence"
+_NO_NOISE = "which reports on people without noise"
 _CHECKPOINTS = "because fedtrain saves and resumes the round itself"
 _NOT_IMPLEMENTED = "which the private steps do not implement"
 
@@ -20,8 +20,8 @@ _ARGUMENTS: dict[str, tuple[tuple[Any, ...], str]] = {
     "packing": ((False, None), _MIXES_PATIENTS),
     "padding_free": ((False, None), _MIXES_PATIENTS),
     "fp16": ((False,), "whose loss scale would reach the clipping (bf16 works)"),
-    "max_grad_norm": ((CLIP,), f"because each patient's gradient is clipped to {CLIP:g}"),
-    "train_sampling_strategy": (("random", None), "because patients are drawn at random"),
+    "max_grad_norm": ((CLIP,), f"because each person's gradient is clipped to {CLIP:g}"),
+    "train_sampling_strategy": (("random", None), "because people are drawn at random"),
     "auto_find_batch_size": ((False,), "because the noise is made for one batch size"),
     "report_to": (("none", [], None), _NO_NOISE),
     "log_level": (("passive", "warning", "error", "critical"), _NO_NOISE),
@@ -77,7 +77,7 @@ def _read_argument(trainer: Trainer, name: str) -> Any:
 def _check_processes(trainer: Trainer) -> Iterator[str]:
     accelerator = trainer.accelerator
     parallelism = getattr(accelerator, "parallelism_config", None)
-    whole = "because a process needs each patient's whole gradient: use one model in each process"
+    whole = "because a process needs each person's whole gradient: use one model in each process"
     if trainer.is_fsdp_enabled or trainer.is_deepspeed_enabled:
         yield f"{'fsdp' if trainer.is_fsdp_enabled else 'deepspeed'}, {whole}"
     elif parallelism is not None and parallelism.non_data_parallel_size > 1:
@@ -92,7 +92,7 @@ def _check_code(trainer: Trainer) -> Iterator[str]:
     kind = type(trainer)
     for base in kind.__mro__:
         if base.__module__.startswith(_LIBRARIES) and not base.__module__.startswith(_KNOWN):
-            yield f"{base.__name__}, whose loss may mix patients: use Trainer or SFTTrainer"
+            yield f"{base.__name__}, whose loss may mix people: use Trainer or SFTTrainer"
             return
     for name in _UNUSED_METHODS:
         if not getattr(getattr(trainer, name), "__module__", "").startswith(_KNOWN):

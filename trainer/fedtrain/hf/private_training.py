@@ -1,8 +1,8 @@
-"""Trains a Trainer's model with DP-SGD for each patient, in place of `trainer.train()`.
+"""Trains a Trainer's model with DP-SGD for each person, in place of `trainer.train()`.
 
-Each drawn patient gets a forward and a backward pass of their own (`rnd.private` with
-`microbatch=1`), with the Trainer's collator, `compute_loss`, autocast, optimizer and schedule.
-`train()` itself cannot be private: it divides the loss by the tokens of all patients in a step, and
+Each drawn person gets a forward and a backward pass of their own (`rnd.private`), with the
+Trainer's collator, `compute_loss`, autocast, optimizer and schedule.
+`train()` itself cannot be private: it divides the loss by the tokens of all people in a step, and
 DDP adds up the ranks' gradients before they are clipped. All ranks make equally many passes, so
 `compute_loss` may gather metrics, as TRL's does.
 """
@@ -20,10 +20,12 @@ from fedtrain.hf.private_checks import check_trainer
 from fedtrain.hf.private_log import ScratchLog
 from fedtrain.log import log
 from fedtrain.participant.round import Round
+from fedtrain.privacy.record_gradients import take_gradients
+from fedtrain.privacy.steps import list_trained
 
 Patients = str | Callable[[Any], Iterable[Any]] | None
 """A column of the train_dataset, a function from that dataset to the id of each record, or None if
-no patient has two records."""
+nobody has two records."""
 
 
 def train_round(trainer: Trainer, rnd: Round, patients: Patients, every: int | None = None) -> None:
@@ -39,7 +41,7 @@ def train_round(trainer: Trainer, rnd: Round, patients: Patients, every: int | N
     _enable_checkpointing(trainer.model, args)
     steps = every or args.max_steps
     length: dict[str, Any] = {"steps": steps} if steps > 0 else {"epochs": args.num_train_epochs}
-    model, optimizer, loader = rnd.private(
+    model, _, loader = rnd.private(
         trainer.model,
         trainer.optimizer,
         _build_loader(trainer, data),
@@ -53,12 +55,13 @@ def train_round(trainer: Trainer, rnd: Round, patients: Patients, every: int | N
     first, total = ((rnd.number - 1) * every, args.max_steps) if every else (0, planned)
     _begin_schedule(trainer, first + planned - len(loader), total)
     losses = _LossLog(trainer, rnd, first + planned, progress.get("losses", [0.0, 0.0]))
+    trained = list_trained(trainer.optimizer)  # type: ignore[arg-type]
     model.train()
     for inputs in loader:
-        batch = loader.schedule.waiting
-        loss = _backpropagate(trainer, model, inputs)
-        optimizer.step()
-        if batch.counts:
+        batch = loader.waiting
+        loss = None if inputs is None else _try_pass(trainer, model, inputs, counts=batch.counts)
+        loader.finish_pass(None if loss is None else take_gradients(trained))
+        if batch.counts and loss is not None:
             losses.add(loss)
         if batch.last:
             trainer.state.global_step += 1
@@ -67,6 +70,22 @@ def train_round(trainer: Trainer, rnd: Round, patients: Patients, every: int | N
         rnd.step(losses=losses.totals)
     model.zero_grad()
     rnd.submit(samples=len(data), steps=planned, metrics=losses.metrics())
+
+
+def _try_pass(trainer: Trainer, model: Any, inputs: Any, *, counts: bool) -> torch.Tensor | None:
+    """The record's loss, or None if its pass failed and the trainer has a method `skip_record`.
+
+    A recipe has that method, because the coordinator chooses its model, and must not learn from a
+    failure who was drawn.
+    """
+    try:
+        return _backpropagate(trainer, model, inputs)
+    except Exception as error:
+        if not hasattr(trainer, "skip_record"):
+            raise
+        if counts:
+            trainer.skip_record(error)
+        return None
 
 
 def _backpropagate(trainer: Trainer, model: Any, inputs: Any) -> torch.Tensor:
@@ -83,20 +102,20 @@ def _check_data(data: Any) -> Any:
     if isinstance(data, IterableDataset) or not hasattr(data, "__len__"):
         raise ContractError(
             "DataUnsupported",
-            f"a privacy budget cannot draw patients from a {type(data).__name__}; pass a "
+            f"a privacy budget cannot draw people from a {type(data).__name__}; pass a "
             "train_dataset with a length, without streaming",
         )
     if "seq_lengths" in getattr(data, "column_names", ()):
         raise ContractError(
             "DataUnsupported",
-            "the train_dataset is packed (it has seq_lengths), which puts several patients into "
+            "the train_dataset is packed (it has seq_lengths), which puts several people into "
             "one sequence; with a privacy budget, pass the records unpacked",
         )
     return data
 
 
 def _read_patients(data: Any, patients: Patients) -> list[Any] | None:
-    """The patient's id for each record, read after TRL has filtered and shuffled the records."""
+    """The person's id for each record, read after TRL has filtered and shuffled the records."""
     if patients is None:
         return None
     if callable(patients):
@@ -161,7 +180,7 @@ def _begin_schedule(trainer: Trainer, step: int, total: int) -> None:
 
 
 class _LossLog:
-    """Averages the losses of the drawn patients over all ranks, for the files on the scratch.
+    """Averages the losses of the drawn people over all ranks, for the files on the scratch.
 
     last: the round's last step. totals: the sum and the number of the round's losses so far.
     """

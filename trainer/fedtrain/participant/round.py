@@ -20,6 +20,7 @@ from fedtrain.participant.submit_checks import clean_metrics, parse_samples
 
 if TYPE_CHECKING:
     from fedtrain.privacy.private_round import PrivateRound
+    from fedtrain.privacy.steps import PrivateSteps
 
 
 Submit = Callable[[Submission | FedtrainError], None]
@@ -104,6 +105,85 @@ class Round:
             result = error
         self._submit(result)
 
+    def train_privately(
+        self,
+        model: Any,
+        optimizer: Any,
+        data: Any,
+        *,
+        loss: Callable[[Any, Any], Any],
+        patients: Iterable[Any] | None,
+        batch: int = 64,
+        epochs: float = 1,
+        steps: int | None = None,
+        scheduler: Any = None,
+        microbatch: int | None = None,
+    ) -> float:
+        """Train the round with DP-SGD, within `spec.privacy.budget`. Call it once, on all ranks.
+
+            def loss(model, record):
+                x, y = record
+                return criterion(model(x), y)
+
+            rnd.train_privately(model, optimizer, data, loss=loss, patients=ids, batch=64)
+
+        It computes many records at once with `torch.func.vmap` if that can run the loss, and one
+        at a time otherwise. It also saves and resumes checkpoints. Without a budget, it trains on
+        shuffled batches of records, without clipping or noise.
+
+        Args:
+            model: The torch module that you passed to `rounds`, without DDP, in training mode.
+            optimizer: Any torch optimizer for the model's parameters.
+            data: A dataset with a length, or a DataLoader, whose sampler is not used. Every rank
+                passes all data in the same order.
+            loss: A function that takes the model and one record, and returns that record's loss.
+                The record is collated as a batch of one, and its tensors are on the model's device.
+            patients: The person's id for each record, or None if nobody has two records.
+            batch: Mean number of people in a step of all ranks.
+            epochs: How often the round draws each person, on average.
+            steps: The number of steps in the round, in place of `epochs`.
+            scheduler: A learning rate scheduler, to be stepped after each step.
+            microbatch: Most records to compute at once; lower it to save memory.
+
+        Returns:
+            The mean loss of the records that this call trained on, which has no noise.
+
+        Raises:
+            DataError: The round would exceed the budget (BudgetSpent).
+            ContractError: The budget does not cover the model, the optimizer or the data.
+        """
+        from fedtrain.privacy import datasets, plain_training, training_loop
+
+        length = _check_length(batch, epochs, steps, microbatch)
+        source, ranks = datasets.as_data_loader(data), self._checkpointer.ranks
+        run: PrivateSteps | plain_training.PlainSteps
+        if self._private is None:
+            training_loop.check_model(model, optimizer)
+            records = len(source.dataset)  # type: ignore[arg-type]
+            run = plain_training.PlainSteps(
+                optimizer, records, seed=self.seed, ranks=ranks, **length
+            )
+        else:
+            run = self._private.begin(model, optimizer, source, patients=patients, **length)
+        self._correction.attach(optimizer)
+        parts = {} if scheduler is None else {"scheduler": scheduler}
+        run.taken = self.resume(optimizer=optimizer, **parts).get("steps", 0)
+
+        def end_step() -> None:
+            if scheduler is not None:
+                scheduler.step()
+            self.step(steps=run.taken)
+
+        return training_loop.train(
+            model,
+            source,
+            run,
+            loss=loss,
+            microbatch=microbatch,
+            on_pass=self.alive,
+            on_step=end_step,
+        )
+
     def private(
         self,
         model: Any,
@@ -116,7 +196,7 @@ class Round:
         steps: int | None = None,
         microbatch: int | None = None,
     ) -> tuple[Any, Any, Any]:
-        """Train with DP-SGD, within `spec.privacy.budget`. Call it once per round, on all ranks.
+        """Like `train_privately`, but with your own loop, which is slower for small models.
 
             net, optimizer, loader = rnd.private(model, optimizer, data, patients=ids, batch=64)
             for x, y in loader:
@@ -124,39 +204,38 @@ class Round:
                 criterion(net(x), y).backward()
                 optimizer.step()
 
-        Iterate over the loader once, to its end, and call `optimizer.step()` for each batch.
-        Without a budget, you get an ordinary shuffled loader that makes `epochs` passes.
+        Iterate over the loader once, to its end, and call `optimizer.step()` for each batch. With
+        a budget, a batch has one record, and the weights change only after the last one of a step.
+        Without one, you get an ordinary shuffled loader that makes `epochs` passes.
 
         Args:
             model: The torch module that you passed to `rounds`, without DDP.
             optimizer: Any torch optimizer for the model's parameters.
             data: A dataset with a length, or a DataLoader, whose sampler is not used. Every rank
                 passes all data in the same order.
-            patients: The patient's id for each record, or None if no patient has two records.
-            batch: Mean number of patients in a step of all ranks.
-            epochs: How often the round draws each patient, on average.
+            patients: The person's id for each record, or None if nobody has two records.
+            batch: Mean number of people in a step of all ranks.
+            epochs: How often the round draws each person, on average.
             steps: The number of steps in the round, in place of `epochs`.
-            microbatch: Largest number of records in a batch; the weights then change only after the
-                last batch of a step. With 1, every record has its own pass, so any loss works.
-                Otherwise the loss must be the mean of one loss per record. Step a scheduler only if
-                `loader.ends_step` is true.
+            microbatch: Pass 1 to make `loader.ends_step` true only after a step's last record, and
+                step a scheduler only then. With None, it is always true, and step k gets the
+                learning rate that your loop has set for its batch k.
 
         Returns:
             The model, the optimizer and the loader to use in your training loop.
 
         Raises:
             DataError: The round would exceed the budget (BudgetSpent).
-            ContractError: The budget does not cover the model, the optimizer, the data or the loss.
+            ContractError: The budget does not cover the model, the optimizer or the data.
         """
-        if steps is not None and (type(steps) is not int or steps < 1 or epochs != 1):
-            message = f"rnd.private: steps={steps!r} must be a positive integer"
-            raise ContractError("BadSteps", f"{message}, and cannot be combined with epochs=")
-        length: dict[str, Any] = {"batch": batch, "epochs": epochs, "steps": steps}
+        length = _check_length(batch, epochs, steps, microbatch)
         if self._private is None:
-            from fedtrain.privacy import plain_loader
+            from fedtrain.privacy import plain_training
 
             ranks = self._checkpointer.ranks
-            return plain_loader.wrap(model, optimizer, data, seed=self.seed, ranks=ranks, **length)
+            return plain_training.wrap(
+                model, optimizer, data, seed=self.seed, ranks=ranks, **length
+            )
         wrapped = self._private.wrap(
             model, optimizer, data, patients=patients, microbatch=microbatch, **length
         )
@@ -212,7 +291,7 @@ class Round:
             The progress that you passed to `step` at the checkpoint, or `{}` if there is none.
         """
         if self._private is not None:
-            if not self._private.is_wrapped:
+            if not self._private.has_begun:
                 raise ContractError("ResumedTooEarly", "call rnd.private before rnd.resume")
             parts[PRIVATE_KEY] = self._private
         progress = self._checkpointer.resume(every, parts)
@@ -224,14 +303,14 @@ class Round:
         """Report an optimizer step. Call it after each step, on all ranks.
 
         It takes microseconds unless a checkpoint is due. After a SIGTERM, it saves one and exits
-        with code 75. With a privacy budget and `microbatch`, only a step's last call counts.
+        with code 75. In the loop of `rnd.private`, only a step's last call counts.
 
         Args:
             **progress: JSON values that say where to continue, the same on all ranks.
         """
         if self._private is not None and self._private.is_mid_step:
             # A checkpoint lacks the sums of an unfinished step, and a count of batches would show
-            # how many patients were drawn.
+            # how many people were drawn.
             self._checkpointer.alive()
         else:
             self._checkpointer.step(progress)
@@ -260,3 +339,15 @@ class Round:
             message = "rnd.personal_gradients() needs rounds(..., personal=a second model)"
             raise ContractError("NoPersonalModel", message)
         return self._personal.gradients()
+
+
+def _check_length(
+    batch: int, epochs: float, steps: int | None, microbatch: int | None
+) -> dict[str, Any]:
+    """The arguments that say how long a private round is. Raises ContractError."""
+    if steps is not None and (type(steps) is not int or steps < 1 or epochs != 1):
+        message = f"steps={steps!r} must be a positive integer"
+        raise ContractError("BadSteps", f"{message}, and cannot be combined with epochs=")
+    if microbatch is not None and microbatch < 1:
+        raise ContractError("BadMicrobatch", f"microbatch={microbatch} must be at least 1")
+    return {"batch": batch, "epochs": epochs, "steps": steps}

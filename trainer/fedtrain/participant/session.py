@@ -30,7 +30,7 @@ from fedtrain.participant.submit_checks import (
 )
 from fedtrain.participant.tokenizer_check import check_exported_files
 from fedtrain.privacy.budget import AttemptBudget, check_limit, check_task
-from fedtrain.privacy.local_metrics import save_metrics
+from fedtrain.privacy.local_metrics import evaluate_locally, save_metrics
 from fedtrain.supervisor import outcome
 
 if TYPE_CHECKING:
@@ -222,16 +222,10 @@ class Session:
         All ranks wait for the ledger, so that no rank publishes before. Raises the errors of
         `PrivateRound.check` and `PrivateRound.spend`.
         """
-        line = self.ranks.on_all_ranks(private.check)
-        self._save_local_metrics(submission)
+        line = self.ranks.on_all_ranks(lambda: private.check(has_state=bool(self.state)))
+        save_metrics(self.store.task, self.ranks, submission.samples, submission.metrics)
         epsilon = self.ranks.on_rank_zero(lambda: private.spend(line))
         return Submission(samples=line.patients, steps=line.steps, metrics={}, epsilon=epsilon)
-
-    def _save_local_metrics(self, submission: Submission) -> None:
-        """Write numbers that have no noise to the scratch volume; collective."""
-        task, samples = self.store.task, submission.samples
-        file = self.ranks.on_rank_zero(lambda: save_metrics(task, samples, submission.metrics))
-        self.ranks.log(f"metrics stay at this participant, in {file}")
 
     def _gather_submission(self, result: Submission | FedtrainError) -> Submission:
         """Compare the submissions of all ranks, and return the submission of rank 0.
@@ -276,14 +270,16 @@ class Session:
     def evaluate(self, evaluate: Evaluate | None) -> None:
         """Measure the global model on every rank; only rank 0's metrics are published.
 
-        With a privacy budget they go to the scratch volume, and the receipt has no numbers.
+        With a privacy budget, the receipt has no numbers, and is the same after an error.
         """
-        started = time.monotonic()
-        metrics, samples = self._measure(evaluate)
-        seconds = time.monotonic() - started
-        submission = Submission(samples=samples, metrics=metrics, seconds=seconds)
-        if self.store.task.budget is not None:
-            self._save_local_metrics(submission)
+        task, started = self.store.task, time.monotonic()
+        if task.budget is None:
+            metrics, samples = self._measure(evaluate)
+            seconds = time.monotonic() - started
+            submission = Submission(samples=samples, metrics=metrics, seconds=seconds)
+        else:
+            _check_evaluate(evaluate)
+            evaluate_locally(task, self.ranks, lambda: self._measure(evaluate))
             submission = Submission(samples=0, metrics={})
         receipt = self.ranks.on_rank_zero(lambda: self.store.publish_evaluation(submission))
         self.report_done(self.store.task, receipt)
@@ -327,9 +323,7 @@ class Session:
 
     def _measure(self, evaluate: Evaluate | None) -> tuple[dict[str, float], int]:
         """Measure the model, and a personal model, whose metrics get the prefix `personal_`."""
-        if evaluate is None:
-            message = "this task evaluates the model; pass evaluate= to rounds(...)"
-            raise ContractError("NoEvaluate", message)
+        evaluate = _check_evaluate(evaluate)
         private = self.store.task.budget is not None
         metrics, samples = parse_evaluation(evaluate(self.model), private=private)
         if self.layers.personal is not None:
@@ -337,6 +331,13 @@ class Session:
             named = {f"personal_{name}": value for name, value in own.items()}
             metrics = clean_metrics({**metrics, **named})
         return metrics, samples
+
+
+def _check_evaluate(evaluate: Evaluate | None) -> Evaluate:
+    if evaluate is None:
+        message = "this task evaluates the model; pass evaluate= to rounds(...)"
+        raise ContractError("NoEvaluate", message)
+    return evaluate
 
 
 def _no_submit() -> ContractError:

@@ -1,94 +1,69 @@
-"""Gives the script's training loop the records of each private step.
+"""The loader that `rnd.private` returns, which gives the script's loop one record at a time.
 
     for x, y in loader:  # each pass of the loop needs one backward() and one optimizer.step()
 
-The loader draws the patients of a step, and gives each rank an equal share of their records.
-`microbatch` splits a share into several batches, and the optimizer takes the step after the last
-one. A rank whose share is too small gets a record whose gradient does not count, so that every step
-has a batch, and all ranks have equally many; a script may therefore communicate in every pass.
+A loss therefore never sees two people, and the weights change only after a step's last record. A
+rank whose share of a step is too small gets a record whose gradient does not count, so that every
+step has a pass, and all ranks have equally many; a script may therefore communicate in every pass.
 """
 
 import math
 from collections import deque
-from collections.abc import Iterator
-from dataclasses import dataclass, field
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass
 from typing import Any
 
-from torch.utils.data import DataLoader, IterableDataset
+from torch import Tensor
+from torch.utils.data import DataLoader
 
-from fedtrain.distributed.collective import Ranks
 from fedtrain.errors import ContractError
-from fedtrain.privacy.patients import Patients
-from fedtrain.privacy.record_gradients import Gradients
+from fedtrain.privacy.datasets import SecretlySeeded, clone_loader
+from fedtrain.privacy.learning_rates import ReplayedRates, SteadyRates
+from fedtrain.privacy.record_gradients import ClassWeightWarning
+from fedtrain.privacy.steps import PrivateSteps
 
 
 @dataclass(frozen=True, slots=True)
-class Batch:
-    """One of the batches into which a private step is split.
+class Pass:
+    """A pass of the script's loop. counts: whether its gradient is added to the step. last: whether
+    it is the last one of its step."""
 
-    counts: whether the optimizer adds the batch's gradients to the step. last: whether the batch is
-    the last one of its step.
-    """
-
-    records: int
     counts: bool
     last: bool
 
 
-@dataclass(slots=True, kw_only=True)
-class Schedule:
-    """Counts a round's private steps, each of which needs both the loader and the optimizer.
-
-    planned: number of private steps in the round. taken: number of steps so far, including steps
-    before an interruption. waiting: the batch that the script has received, but not yet trained.
-    is_mid_step: whether the step of the last trained batch has further batches.
-    """
-
-    planned: int
-    taken: int = 0
-    waiting: Batch | None = None
-    is_mid_step: bool = False
-
-    def finish_batch(self) -> Batch:
-        """The batch that the script has just trained. Raises ContractError without a new batch."""
-        if self.waiting is None:
-            raise ContractError(
-                "StepMismatch",
-                "optimizer.step() was called without a new batch; call it once for each batch of "
-                "the loader that rnd.private returned",
-            )
-        batch, self.waiting = self.waiting, None
-        self.is_mid_step = not batch.last
-        return batch
-
-
-@dataclass(slots=True, kw_only=True)
 class PrivateLoader:
-    """The batches of a round's remaining private steps; the script can iterate over them once.
+    """The records of a round's remaining private steps; the script can iterate over them once.
 
-    source: a DataLoader for the script's data, whose sampler is not used. rate: probability with
-    which a step draws a patient. microbatch: most records in a batch, or None for no limit.
+    Without any records, each step has one pass, which gets None.
+
+    Attributes:
+        waiting: the pass that the script has begun, but not yet finished.
+        is_mid_step: whether the step of the last finished pass has further passes.
     """
 
-    source: "DataLoader[Any]"
-    patients: Patients
-    schedule: Schedule
-    gradients: Gradients
-    ranks: Ranks
-    rate: float
-    microbatch: int | None
-    _started: bool = False
-    _drawn: deque[Batch] = field(default_factory=deque)
+    def __init__(
+        self, source: "DataLoader[Any]", steps: PrivateSteps, rates: ReplayedRates | SteadyRates
+    ) -> None:
+        self._source, self._steps, self._rates = source, steps, rates
+        self._started = False
+        self._drawn: deque[Pass] = deque()
+        self._watching = ExitStack()
+        self.waiting: Pass | None = None
+        self.is_mid_step = False
 
     def __len__(self) -> int:
         """The number of private steps that are left in the round."""
-        return self.schedule.planned - self.schedule.taken
+        return self._steps.planned - self._steps.taken
 
     @property
     def ends_step(self) -> bool:
-        """Whether the current batch is the last one of its step, after which a scheduler steps."""
-        waiting = self.schedule.waiting
-        return not self.schedule.is_mid_step if waiting is None else waiting.last
+        """Whether a scheduler should step after this batch: with `microbatch` only after a step's
+        last one, and otherwise always."""
+        if isinstance(self._rates, ReplayedRates):
+            return True
+        return not self.is_mid_step if self.waiting is None else self.waiting.last
 
     def __iter__(self) -> Iterator[Any]:
         if self._started:
@@ -98,59 +73,60 @@ class PrivateLoader:
                 "epochs, and pass epochs= to rnd.private",
             )
         self._started = True
-        return self._batches()
+        return self._yield_records()
 
-    def _batches(self) -> Iterator[Any]:
-        for batch in clone_loader(self.source, batch_sampler=self._sample_batches()):
-            self.schedule.waiting = drawn = self._drawn.popleft()
-            self.gradients.begin_batch(drawn.records)
-            try:
-                yield batch
-            finally:
-                self.gradients.end_batch()
-            if self.schedule.waiting is not None:
+    def finish_pass(self, gradients: Sequence[Tensor] | None) -> None:
+        """Add the record's gradients, if any, and take the step if this was its last record."""
+        if self.waiting is None:
+            raise ContractError(
+                "StepMismatch",
+                "optimizer.step() was called without a new batch; call it once for each batch of "
+                "the loader that rnd.private returned",
+            )
+        self._watching.close()
+        finished, self.waiting = self.waiting, None
+        self._rates.observe(is_mid_step=self.is_mid_step)
+        self.is_mid_step = not finished.last
+        if finished.counts and gradients is not None:
+            self._steps.add(gradients)
+        if finished.last:
+            with self._rates.apply(self._steps.taken):
+                self._steps.finish()
+
+    def close(self) -> None:
+        """Stop watching the script; a second call does nothing."""
+        self._watching.close()
+        self._rates.close()
+
+    def _yield_records(self) -> Iterator[Any]:
+        batches: Any = (None for _ in self._sample_records())
+        if len(self._source.dataset):  # type: ignore[arg-type]
+            data = SecretlySeeded(self._source)
+            batches = clone_loader(self._source, data, sampler=self._sample_records())
+        for number, batch in enumerate(batches):
+            self.waiting = self._drawn.popleft()
+            self._steps.begin_pass()
+            self._rates.begin_pass()
+            # The script may leave out zero_grad(), and the last person's gradient must not stay.
+            self._steps.optimizer.zero_grad()
+            if number == 0:
+                self._watching.enter_context(ClassWeightWarning())
+            yield batch
+            if self.waiting is not None:
                 raise ContractError(
                     "StepMismatch",
                     "a batch had no optimizer.step(); call it for every batch, even if the loss is "
                     "large or NaN, because the privacy accounting assumes it",
                 )
+        self.close()
 
-    def _sample_batches(self) -> Iterator[list[int]]:
-        """The records of each batch; workers of the DataLoader may ask for later batches early."""
+    def _sample_records(self) -> Iterator[int]:
+        """The record of each pass; workers of the DataLoader may ask for later ones early."""
+        ranks = self._steps.ranks
         for _ in range(len(self)):
-            records = self.patients.draw(self.rate).tolist()
-            share = records[self.ranks.rank :: self.ranks.world]
-            largest = max(1, math.ceil(len(records) / self.ranks.world))
-            size = self.microbatch or largest
-            for at in range(0, largest, size):
-                batch, last = share[at : at + size], at + size >= largest
-                self._drawn.append(Batch(len(batch) or 1, counts=bool(batch), last=last))
-                yield batch or [0]
-
-
-def as_data_loader(data: Any) -> "DataLoader[Any]":
-    """A DataLoader for `data`, a dataset or a DataLoader whose sampler is not used.
-
-    Raises ContractError if the data have no length.
-    """
-    source = data if isinstance(data, DataLoader) else DataLoader(data)
-    if isinstance(source.dataset, IterableDataset) or not hasattr(source.dataset, "__len__"):
-        kind = type(source.dataset).__name__
-        message = f"rnd.private: a {kind} is not a map-style dataset"
-        raise ContractError("DataUnsupported", f"{message}; pass one with __len__ and __getitem__")
-    return source
-
-
-def clone_loader(source: "DataLoader[Any]", **sampling: Any) -> "DataLoader[Any]":
-    """A DataLoader that makes batches as `source` does, with another sampler."""
-    return DataLoader(
-        source.dataset,
-        collate_fn=source.collate_fn,
-        num_workers=source.num_workers,
-        pin_memory=source.pin_memory,
-        timeout=source.timeout,
-        worker_init_fn=source.worker_init_fn,
-        multiprocessing_context=source.multiprocessing_context,
-        prefetch_factor=source.prefetch_factor,
-        **sampling,
-    )
+            records = self._steps.draw()
+            share = records[ranks.rank :: ranks.world]
+            passes = max(1, math.ceil(len(records) / ranks.world))
+            for at in range(passes):
+                self._drawn.append(Pass(counts=at < len(share), last=at + 1 == passes))
+                yield share[at] if at < len(share) else 0

@@ -8,25 +8,70 @@ can read if the participant trains in the coordinator's cluster.
 """
 
 import json
-from collections.abc import Mapping
-from pathlib import Path
+import os
+import traceback
+from collections.abc import Callable, Mapping
+from typing import Any
 
 from fedtrain.checkpoint import round_state
-from fedtrain.contract import ParticipantTask, Role
+from fedtrain.contract import LEDGER_ENV, ParticipantTask, Role
+from fedtrain.distributed.error_sync import SyncedRanks
 from fedtrain.errors import ContractError
+from fedtrain.supervisor import trial_notes
 
 METRICS_FILE = "metrics.jsonl"
 EVALUATIONS_FILE = "evaluations.jsonl"
 
 
-def save_metrics(task: ParticipantTask, samples: int, metrics: Mapping[str, float]) -> Path:
-    """Append a line for this attempt, and return the file.
+def evaluate_locally(
+    task: ParticipantTask, ranks: SyncedRanks, measure: Callable[[], tuple[dict[str, float], int]]
+) -> None:
+    """Save what `measure` returns (metrics and samples), or else its error; collective.
+
+    An evaluation spends no budget, so whether it failed must not show. A trial raises the error,
+    because only the data's owner sees it.
+    """
+    ranks.on_rank_zero(lambda: _check_scratch(task))
+    metrics: dict[str, float] = {}
+    samples, own = 0, ""
+    try:
+        metrics, samples = measure()
+    except BaseException as raised:  # sys.exit(), and a panic in a tokenizer, are no Exception
+        if trial_notes.is_trial() or isinstance(raised, KeyboardInterrupt):
+            raise
+        own = traceback.format_exc()
+    error = next(filter(None, ranks.gather(own)), None)
+    if error is None:
+        save_metrics(task, ranks, samples, metrics)
+        return
+    if os.environ.get(LEDGER_ENV):  # at a site, the log stays with the owner
+        ranks.log(f"the evaluation failed, which the coordinator is not told:\n{error}")
+    save_metrics(task, ranks, 0, {}, error=error)
+
+
+def save_metrics(
+    task: ParticipantTask,
+    ranks: SyncedRanks,
+    samples: int,
+    metrics: Mapping[str, float],
+    **more: Any,
+) -> None:
+    """Append a line with rank 0's numbers for this attempt, and log the file's name; collective.
 
     Raises TryAgain, and ContractError (NoScratch) if the file would be lost with this process.
     """
+    ranks.on_rank_zero(lambda: _check_scratch(task))
+    is_evaluation = task.role is Role.EVALUATE
+    name = EVALUATIONS_FILE if is_evaluation else METRICS_FILE
+    line = {"round": task.round, "attempt": task.attempt, "samples": samples, "metrics": metrics}
+    file = ranks.on_rank_zero(
+        lambda: round_state.append(task, name, json.dumps(line | more) + "\n")
+    )
+    what = "metrics and errors" if is_evaluation else "metrics"
+    ranks.log(f"{what} stay at this participant, in {file}")
+
+
+def _check_scratch(task: ParticipantTask) -> None:
     if not round_state.is_persistent():
         message = "with a privacy budget, metrics stay on the scratch volume"
         raise ContractError("NoScratch", f"{message}; set scratch for {task.participant}")
-    name = EVALUATIONS_FILE if task.role is Role.EVALUATE else METRICS_FILE
-    line = {"round": task.round, "attempt": task.attempt, "samples": samples, "metrics": metrics}
-    return round_state.append(task, name, json.dumps(line) + "\n")

@@ -34,22 +34,20 @@ class Patients:
             numbers, digest = _number_patients(ids, records)
         for rank, other in enumerate(ranks.gather(digest)):
             if other != digest:
-                message = f"rank {ranks.rank} and rank {rank} have different patients"
+                message = f"rank {ranks.rank} and rank {rank} have different patients="
                 raise _bad_patients(f"{message}; pass all data to every rank, in the same order")
         self.count = int(numbers.max()) + 1 if records else 0
         self._sizes = torch.bincount(numbers, minlength=self.count)
         self._starts = self._sizes.cumsum(0) - self._sizes
         self._records = numbers.argsort(stable=True)
-        self._generator = randomness.create_generator(torch.device("cpu"))
-        self._generator.set_state(ranks.broadcast(self._generator.get_state()))
+        self._stream = randomness.SecretStream(ranks.broadcast(randomness.draw_key()))
 
     def draw(self, rate: float) -> Tensor:
         """Draw patients with probability `rate`; return a random record of each drawn patient."""
-        generator = self._generator
-        drawn = torch.rand(len(self._sizes), generator=generator, dtype=torch.float64) < rate
+        drawn = self._stream.draw_uniform(self.count) < rate
         starts, sizes = self._starts[drawn], self._sizes[drawn]
-        which = torch.rand(len(sizes), generator=generator, dtype=torch.float64) * sizes
-        return self._records[starts + which.long()]
+        which = self._stream.draw_uniform(len(sizes)) * sizes
+        return self._records[starts + torch.minimum(which.long(), sizes - 1)]
 
 
 def _number_patients(ids: Iterable[Any], records: int) -> tuple[Tensor, str]:
@@ -71,4 +69,4 @@ def _number_patients(ids: Iterable[Any], records: int) -> tuple[Tensor, str]:
 
 
 def _bad_patients(message: str) -> DataError:
-    return DataError("BadPatients", f"rnd.private: {message}")
+    return DataError("BadPatients", message)

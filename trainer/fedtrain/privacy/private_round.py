@@ -1,25 +1,27 @@
-"""One round with a privacy budget, on one rank: the code behind `rnd.private`.
+"""One round with a privacy budget, on one rank: behind `rnd.train_privately` and `rnd.private`.
 
-The script calls `wrap` once, through `rnd.private`. `submit` then calls `check` on all ranks, and
-rank 0 writes the ledger before the update is published. `remove` ends the round, also after an
-exception.
+The script calls `begin` or `wrap` once. `submit` then calls `check` on all ranks, and rank 0 writes
+the ledger before the update is published. `remove` ends the round, also after an exception.
 """
 
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
-import torch
-from torch import Tensor, nn
+from torch import Tensor
+from torch.utils.data import DataLoader
 
 from fedtrain.distributed.error_sync import SyncedRanks
 from fedtrain.errors import ContractError
 from fedtrain.privacy.budget import AttemptBudget
+from fedtrain.privacy.datasets import as_data_loader
+from fedtrain.privacy.learning_rates import ReplayedRates, SteadyRates
 from fedtrain.privacy.ledger import LedgerLine
-from fedtrain.privacy.loader import PrivateLoader, Schedule, as_data_loader
+from fedtrain.privacy.loader import PrivateLoader
 from fedtrain.privacy.mutation_check import MutationCheck
 from fedtrain.privacy.optimizer import PrivateOptimizer
 from fedtrain.privacy.patients import Patients
-from fedtrain.privacy.record_gradients import Gradients, SingleRecordGradients
+from fedtrain.privacy.steps import PrivateSteps
+from fedtrain.privacy.training_loop import check_model
 
 
 class PrivateRound:
@@ -40,104 +42,87 @@ class PrivateRound:
         self._ranks = ranks
 
         self._line: LedgerLine | None = None
-        self._schedule = Schedule(planned=0)
-        self._gradients: Gradients | None = None
+        self._steps: PrivateSteps | None = None
+        self._loader: PrivateLoader | None = None
         self._optimizer: PrivateOptimizer | None = None
+        self._replay: ReplayedRates | None = None
         self.mutations = MutationCheck(model, tensors)
 
-    def wrap(
+    def begin(
         self,
         model: Any,
         optimizer: Any,
-        data: Any,
+        source: "DataLoader[Any]",
         *,
         patients: Iterable[Any] | None,
         batch: int,
         epochs: float,
         steps: int | None,
-        microbatch: int | None,
-    ) -> tuple[Any, Any, Any]:
-        """Make the model, optimizer and loader that `Round.private` returns; collective."""
+    ) -> PrivateSteps:
+        """Plan the round's steps within the budget; collective."""
         if self._line is not None:
-            raise ContractError("PrivateTwice", "rnd.private was called twice in one round")
+            message = "call rnd.train_privately or rnd.private only once in a round"
+            raise ContractError("PrivateTwice", message)
         if isinstance(optimizer, PrivateOptimizer):  # the script got it in an earlier round
             optimizer = optimizer.optimizer
-        self._check_model(model, optimizer)
-        if microbatch is not None and microbatch < 1:
-            message = f"rnd.private: microbatch={microbatch} must be at least 1"
-            raise ContractError("BadMicrobatch", message)
-        source = as_data_loader(data)
+        if model is not self._model:
+            message = "private training needs the same model that you passed to rounds(...)"
+            raise ContractError("ModelUnsupported", f"{message}, without a wrapper")
+        check_model(model, optimizer)
         own = self._ranks.on_all_ranks(lambda: Patients(patients, len(source.dataset), self._ranks))  # type: ignore[arg-type]
         self._line = line = self._ranks.on_rank_zero(
             lambda: self._budget.plan(own.count, batch, epochs, steps)
         )
-        self._schedule.planned = line.steps
-        # Decided from public numbers, although the draws decide how many batches there really are.
-        is_split = microbatch is not None and 2 * microbatch * self._ranks.world <= batch
-        is_single_batch = line.steps == 1 and not is_split
-        self._gradients = _choose_gradients(model, microbatch, is_single_batch=is_single_batch)
-        self._optimizer = PrivateOptimizer(
-            optimizer,
-            noise=line.noise,
-            batch=batch,
-            schedule=self._schedule,
-            gradients=self._gradients,
-            mutations=self.mutations,
-            ranks=self._ranks,
+        self._steps = PrivateSteps(
+            model, optimizer, line=line, patients=own, mutations=self.mutations, ranks=self._ranks
         )
-        loader = PrivateLoader(
-            source=source,
-            patients=own,
-            schedule=self._schedule,
-            gradients=self._gradients,
-            ranks=self._ranks,
-            rate=line.rate,
-            microbatch=microbatch,
-        )
-        return model, self._optimizer, loader
+        return self._steps
 
-    def _check_model(self, model: Any, optimizer: Any) -> None:
-        if model is not self._model:
-            message = "rnd.private needs the same model that you passed to rounds(...)"
-            raise ContractError("ModelUnsupported", f"{message}, without a wrapper")
-        wrappers = (nn.parallel.DistributedDataParallel, nn.DataParallel)
-        if isinstance(model, wrappers) or hasattr(model, "_orig_mod"):
-            message = f"the model is wrapped in {type(model).__name__}"
-            remedy = "pass the plain module; rnd.private sums the ranks' gradients itself"
-            raise ContractError("ModelUnsupported", f"{message}; {remedy}")
-        if not isinstance(optimizer, torch.optim.Optimizer):
-            message = f"a {type(optimizer).__name__} is not a torch.optim.Optimizer"
-            raise ContractError("OptimizerUnsupported", f"rnd.private: {message}")
+    def wrap(
+        self, model: Any, optimizer: Any, data: Any, *, microbatch: int | None, **plan: Any
+    ) -> tuple[Any, PrivateOptimizer, PrivateLoader]:
+        """Make what `Round.private` returns; collective. plan: the arguments of `begin`."""
+        source = as_data_loader(data)
+        steps = self.begin(model, optimizer, source, **plan)
+        if microbatch is None:
+            self._replay = ReplayedRates(steps.optimizer, steps.planned)
+        self._loader = PrivateLoader(source, steps, self._replay or SteadyRates(steps.optimizer))
+        self._optimizer = PrivateOptimizer(steps, self._loader)
+        return model, self._optimizer, self._loader
 
     @property
-    def is_wrapped(self) -> bool:
-        """Whether the script has called `rnd.private` in this round."""
-        return self._line is not None
+    def has_begun(self) -> bool:
+        """Whether the round's steps are planned."""
+        return self._steps is not None
 
     @property
     def is_mid_step(self) -> bool:
-        """Whether the current private step still needs further batches."""
-        return self._schedule.is_mid_step
+        """Whether the script's loop has further passes to make for the current step."""
+        return self._loader is not None and self._loader.is_mid_step
 
-    def check(self) -> LedgerLine:
+    def check(self, *, has_state: bool) -> LedgerLine:
         """The line for the ledger, if the budget covers all that the script did.
 
-        Raises ContractError (BudgetNotUsed, ChangedOutsideBudget), and the errors of
-        `Gradients.check_round`.
+        has_state: whether the script keeps anything in `rnd.state`. Raises ContractError.
         """
-        if self._line is None or self._gradients is None or self._optimizer is None:
+        if self._line is None or self._steps is None:
             message = "the spec has a budget, but the script never called rnd.private"
-            raise ContractError("BudgetNotUsed", f"{message}; nothing was sent")
-        self._gradients.check_round()
-        taken, planned = self._schedule.taken, self._schedule.planned
+            raise ContractError(
+                "BudgetNotUsed", f"{message} or rnd.train_privately; nothing was sent"
+            )
+        if self._optimizer is not None:
+            self._optimizer.check_gradients()
+        taken, planned = self._steps.taken, self._steps.planned
         if taken != planned:
             raise ContractError(
                 "BudgetNotUsed",
                 f"the script took {taken} of {planned} private steps; run the loader to its end, "
-                "or lower epochs= or steps=, because a stop that depends on patients is not "
-                "covered by the budget; nothing was sent",
+                "which has a batch for each record, or lower epochs= or steps=, because the budget "
+                "does not cover a stop that depends on people; nothing was sent",
             )
-        self._optimizer.check_state()
+        if self._replay is not None:
+            self._replay.check_not_carried(has_state=has_state)
+        self._steps.check_state()
         changed = self.mutations.find_changed()
         if changed is not None:
             message = f"tensor {changed!r} was changed outside the private optimizer"
@@ -150,43 +135,40 @@ class PrivateRound:
 
     def state_dict(self) -> dict[str, Any]:
         """The progress that a checkpoint of the round needs, see `Round.resume`."""
-        if self._optimizer is not None:
-            self._optimizer.check_state()
+        assert self._line is not None
+        assert self._steps is not None, "rnd.resume needs has_begun"
+        self._steps.check_state()
         return {
-            "event": None if self._line is None else self._line.event,
-            "taken": self._schedule.taken,
+            "event": self._line.event,
+            "secretNoise": True,
+            "taken": self._steps.taken,
             "changed": self.mutations.find_changed(),
+            "rates": None if self._replay is None else self._replay.state_dict(),
         }
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
         """Continue after the steps of a checkpoint, whose model was loaded before.
 
-        Raises ValueError if the checkpoint's steps used a different noise level.
+        Raises ValueError if this round's line in the ledger would not be true for those steps.
         """
-        if self._line is None or state["event"] != self._line.event:
+        if self._line is None or self._steps is None or state["event"] != self._line.event:
             raise ValueError("it was trained with a different noise level")
-        self._schedule.taken = state["taken"]
+        if not state.get("secretNoise"):
+            raise ValueError("it has the predictable noise of a version before 0.3.0")
+        if self._replay is not None:
+            self._replay.load_state_dict(state["rates"])
+        self._steps.taken = state["taken"]
         self.mutations.reset(state["changed"])
 
     def restart(self) -> None:
         """Start the round again with step 1, after the global model was loaded again."""
-        self._schedule.taken = 0
+        if self._steps is not None:
+            self._steps.taken = 0
         self.mutations.reset()
 
     def remove(self) -> None:
-        """Remove the hooks from the model and the optimizer."""
-        if self._optimizer is not None:
-            self._optimizer.remove()
-        if self._gradients is not None:
-            self._gradients.remove()
-
-
-def _choose_gradients(
-    model: nn.Module, microbatch: int | None, *, is_single_batch: bool
-) -> Gradients:
-    if microbatch == 1:
-        return SingleRecordGradients(model)
-    # Only larger batches need Opacus, which is slow to import and may not be installed.
-    from fedtrain.privacy.per_sample_grads import SampleGradients
-
-    return SampleGradients(model, is_single_batch=is_single_batch)
+        """Leave the model, the optimizer and the schedulers as they were."""
+        if self._steps is not None:
+            self._steps.remove()
+        if self._loader is not None:
+            self._loader.close()

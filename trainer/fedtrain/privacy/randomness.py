@@ -1,31 +1,77 @@
-"""Random generators for noise and sampling, which never follow from the public seed.
+"""Secret random numbers for the noise and the draws, and secret states for all other generators.
 
-torch's generator for the CPU keeps only 32 bits of a seed, so an attacker could search for the
-noise and subtract it. So `create_generator` sets the whole state of torch's generator. The random
-generators are not cryptographic.
+torch's and numpy's generators are not cryptographic: weights without a gradient show their noise
+bare, from which anyone could compute the rest of it. So the noise and the draws come from BLAKE3's
+keyed output stream, on the CPU.
 """
 
+import math
 import os
+import random
 import struct
+from collections.abc import Iterable
 
 import numpy as np
 import torch
+from blake3 import blake3
+from torch import Tensor
 
 _WORDS = 624
-_HEAD = struct.Struct("<QiiQ")
+_HEAD = struct.pack("<QiiQ", 0, 1, 1, 0)
 """The first fields of the state of torch's Mersenne Twister: seed, left, seeded, next."""
+_BLANK_STATE = torch.Generator().get_state().numpy().tobytes()
 
 
-def create_generator(device: torch.device) -> torch.Generator:
-    """Make a random generator whose whole state comes from the operating system."""
-    made = torch.Generator(device)
-    if made.device.type != "cpu":  # a GPU generator's state is a seed of 64 bits
-        made.manual_seed(int.from_bytes(os.urandom(8), "little"))
-        return made
-    words = np.frombuffer(os.urandom(4 * _WORDS), np.uint32).astype(np.uint64)
-    state = bytearray(made.get_state().numpy().tobytes())
-    begin, end = _HEAD.size, _HEAD.size + words.nbytes
-    state[:begin] = _HEAD.pack(0, 1, 1, 0)
-    state[begin:end] = words.tobytes()
-    made.set_state(torch.frombuffer(state, dtype=torch.uint8))
-    return made
+def draw_key() -> bytes:
+    """A new key for a `SecretStream`."""
+    return os.urandom(32)
+
+
+class SecretStream:
+    """Random float64 numbers that are the same for everyone who has the key, and unpredictable
+    for everyone else."""
+
+    def __init__(self, key: bytes) -> None:
+        self._hash = blake3(key=key)
+        self._position = 0
+
+    def draw_uniform(self, count: int) -> Tensor:
+        """Multiples of 2⁻⁵³ in [0, 1)."""
+        return (self._draw_words(count) & (2**53 - 1)).double().mul_(2.0**-53)
+
+    def draw_normal(self, count: int) -> Tensor:
+        """Standard normal numbers (Box and Muller 1958); 63 bits take the tails beyond 9."""
+        first, second = self._draw_words(count + count % 2).view(2, -1)
+        radius = (first & (2**63 - 1)).double().add_(0.5).mul_(2.0**-63).log_().mul_(-2).sqrt_()
+        angle = second.double().mul_(math.pi * 2.0**-63)
+        return torch.stack([angle.cos(), angle.sin()]).mul_(radius).view(-1)[:count]
+
+    def _draw_words(self, count: int) -> Tensor:
+        data = self._hash.digest(8 * count, seek=self._position)
+        self._position += len(data)
+        return torch.from_numpy(np.frombuffer(data, "<i8").copy())
+
+
+def reseed_generators(devices: Iterable[torch.device] = ()) -> None:
+    """Set the whole state of the global generators of Python, numpy and torch, for the CPU and for
+    `devices`, from the operating system.
+
+    Whoever can replay the dropout masks can tell that one more record has shifted them for all
+    later records, and on the CPU `torch.manual_seed` keeps only 32 bits.
+    """
+    random.seed(os.urandom(4 * _WORDS))
+    np.random.seed(_draw_state())
+    state = _HEAD + _draw_state().astype(np.uint64).tobytes()
+    whole = bytearray(state + _BLANK_STATE[len(state) :])
+    torch.set_rng_state(torch.frombuffer(whole, dtype=torch.uint8))
+    for device in devices:
+        seed, offset = struct.unpack("<QQ", os.urandom(16))
+        if device.type == "cuda":
+            generator = torch.cuda.default_generators[device.index].manual_seed(seed)
+            generator.set_offset(offset >> 4 << 2)  # a multiple of 4, with room to count
+        elif device.type != "cpu":
+            torch.get_device_module(device).manual_seed(seed)
+
+
+def _draw_state() -> "np.ndarray[tuple[int, ...], np.dtype[np.uint32]]":
+    return np.frombuffer(os.urandom(4 * _WORDS), np.uint32)

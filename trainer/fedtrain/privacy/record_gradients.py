@@ -1,109 +1,137 @@
-"""The gradient of each record of a batch, before it is clipped.
+"""The gradient of each record's own loss, by `torch.func.vmap` or by a pass for each record."""
 
-With `microbatch=1`, every record has a forward and a backward pass of its own, so `parameter.grad`
-is its gradient, whatever the loss and the layers are (`SingleRecordGradients`). Larger batches are
-faster for small models, but need Opacus' hooks and a loss that keeps the records apart
-(`fedtrain.privacy.per_sample_grads`).
-"""
-
-from contextlib import ExitStack
-from typing import Protocol
+import warnings
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any
 
 import torch
 from torch import Tensor, nn
-from torch.nn.modules.batchnorm import _NormBase
+from torch.overrides import TorchFunctionMode
 
 from fedtrain.errors import ContractError
-from fedtrain.privacy.loss_check import ClassWeightWarning
+from fedtrain.log import log
+from fedtrain.privacy.datasets import Stack
+
+Loss = Callable[[Any, Any], Tensor]
+"""A function from the model and a batch of one record to that record's loss."""
+
+_MAX_VALUES = 1 << 24
+"""Most values in the gradients of all records that `vmap` computes at once."""
 
 
-class Gradients(Protocol):
-    """Computes the gradients of records in one model, until `remove` is called."""
+class RecordGradients:
+    """Computes the gradients of `trained`, with `vmap` until that fails once.
 
-    def begin_batch(self, records: int) -> None:
-        """Prepare for the script's pass over a batch."""
-
-    def end_batch(self) -> None:
-        """Stop watching the script; a second call does nothing."""
-
-    def take(self, parameters: list[Tensor], records: int) -> list[Tensor]:
-        """Return a tensor of shape [records, *parameter.shape] for each parameter.
-
-        Raises ContractError if the privacy budget does not cover what the script did.
-        """
-
-    def check_round(self) -> None:
-        """Raises ContractError if the round's update must not be sent."""
-
-    def remove(self) -> None:
-        """Leave the model as it was."""
-
-
-class SingleRecordGradients:
-    """`Gradients` for batches of one record."""
-
-    def __init__(self, model: nn.Module) -> None:
-        self._parameters = list(model.parameters())
-        self._norms = RunningStatsCheck(model)
-        self._passes = self._backward_passes = 0
-        self._watching = ExitStack()
-
-    def begin_batch(self, records: int) -> None:
-        assert records == 1, "the loader has microbatch=1"
-        self._norms.check()  # before torch complains about a batch of one record
-        # The script may leave out zero_grad(), and the gradient of the last patient must not stay.
-        for parameter in self._parameters:
-            parameter.grad = None
-        if not self._passes:
-            self._watching.enter_context(ClassWeightWarning())
-
-    def end_batch(self) -> None:
-        self._watching.close()
-
-    def take(self, parameters: list[Tensor], records: int) -> list[Tensor]:
-        self._norms.check()
-        self._passes += 1
-        self._backward_passes += any(parameter.grad is not None for parameter in parameters)
-        # Which parameters get a gradient may depend on the record, as in a mixture of experts, so a
-        # missing gradient counts as zero instead of ending the round.
-        return [
-            (torch.zeros_like(one) if one.grad is None else one.grad.to_dense()).unsqueeze(0)
-            for one in parameters
-        ]
-
-    def check_round(self) -> None:
-        if self._passes and not self._backward_passes:
-            raise ContractError(
-                "GradientMissing",
-                "rnd.private: no batch gave the optimizer a gradient; call backward() before "
-                "optimizer.step(), and zero_grad() before backward()",
-            )
-
-    def remove(self) -> None:
-        self.end_batch()
-
-
-class RunningStatsCheck:
-    """The normalization layers of a model that learn statistics of the data in training mode.
-
-    Scripts usually call `model.train()` after `rnd.private`, so `check` must run for each batch.
+    microbatch: most records that `vmap` gets at once. explain: gets the error with which it failed.
     """
 
-    def __init__(self, model: nn.Module) -> None:
-        self._layers = {
-            name: layer
-            for name, layer in model.named_modules()
-            if isinstance(layer, _NormBase) and layer.track_running_stats
-        }
-        self.check()
+    def __init__(
+        self,
+        model: nn.Module,
+        trained: list[Tensor],
+        loss: Loss,
+        *,
+        microbatch: int | None,
+        explain: Callable[[Exception], None],
+    ) -> None:
+        self._module, self._trained, self._explain = _WithLoss(model, loss), trained, explain
+        self._names = {id(one): name for name, one in self._module.named_parameters()}
+        fitting = max(1, _MAX_VALUES // sum(parameter.numel() for parameter in trained))
+        is_inside = all(id(parameter) in self._names for parameter in trained)
+        self._size = min(microbatch or fitting, fitting) if is_inside else 1
+        self._is_first = True
 
-    def check(self) -> None:
-        """Raises ContractError (ModelUnsupported) if one of the layers is in training mode."""
-        for name, layer in self._layers.items():
-            if layer.training:
-                raise ContractError(
-                    "ModelUnsupported",
-                    f"rnd.private: layer {name!r} is a {type(layer).__name__}, which mixes the "
-                    "records in its statistics while it is in training mode; use GroupNorm, or "
-                    "freeze the layer and call its .eval() after each model.train()",
-                )
+    def compute(self, stack: Stack) -> Iterator[tuple[list[Tensor], Tensor]]:
+        """Yield, for some records at a time, a tensor of shape [records, *shape] for each trained
+        parameter, and the losses. Errors of the loss are raised as they are."""
+        for part in stack.split(self._size, self._trained[0].device):
+            mapped = None
+            if self._size > 1 and part.tensors is not None:
+                try:
+                    mapped = self._map(part, part.tensors)
+                except Exception as error:  # if the loss itself is at fault, a pass fails too
+                    self._size = 1
+                    self._explain(error)
+            yield from map(self._run_pass, part.list_records()) if mapped is None else [mapped]
+
+    def _map(self, stack: Stack, tensors: list[Tensor]) -> tuple[list[Tensor], Tensor]:
+        weights = {n: p.detach() for n, p in self._module.named_parameters() if p.requires_grad}
+        names = [self._names[id(parameter)] for parameter in self._trained]
+
+        def compute_loss(trained: list[Tensor], own: list[Tensor]) -> Tensor:
+            given = weights | dict(zip(names, trained, strict=True))
+            return self._call(
+                lambda: torch.func.functional_call(self._module, given, (stack.build_record(own),))
+            )
+
+        each = torch.func.grad_and_value(compute_loss)
+        with warnings.catch_warnings():
+            warnings.filterwarnings("ignore", "There is a performance drop")
+            gradients, losses = torch.func.vmap(each, (None, 0), randomness="different")(
+                [weights[name] for name in names], tensors
+            )
+        if losses.requires_grad:  # vmap's gradients lack this part of the loss
+            raise RuntimeError("the loss uses parameters that it does not get from the model")
+        return gradients, losses
+
+    def _run_pass(self, record: Any) -> tuple[list[Tensor], Tensor]:
+        for parameter in self._trained:
+            parameter.grad = None
+        loss = self._call(lambda: self._module(record))
+        loss.backward()  # type: ignore[no-untyped-call]
+        return take_gradients(self._trained), loss.detach().reshape(1)
+
+    def _call(self, compute_loss: Callable[[], Any]) -> Tensor:
+        if self._is_first:
+            with ClassWeightWarning():  # type: ignore[no-untyped-call]
+                loss = compute_loss()
+            self._is_first = False
+        else:
+            loss = compute_loss()
+        if not (isinstance(loss, Tensor) and loss.numel() == 1 and loss.requires_grad):
+            message = "loss= must return one number, as a tensor that has a gradient"
+            raise ContractError("LossUnsupported", f"rnd.train_privately: {message}")
+        return loss.reshape(())
+
+
+class _WithLoss(nn.Module):
+    """Lets `functional_call` replace the model's parameters for the whole loss."""
+
+    def __init__(self, model: nn.Module, loss: Loss) -> None:
+        super().__init__()
+        self.model, self._loss = model, lambda record: loss(model, record)
+
+    def forward(self, record: Any) -> Tensor:
+        return self._loss(record)
+
+
+def take_gradients(parameters: Sequence[Tensor]) -> list[Tensor]:
+    """What a pass over one record has left, as a tensor of shape [1, *shape] for each parameter.
+
+    Which parameters get a gradient may depend on the record, as in a mixture of experts, so a
+    missing gradient counts as zero instead of ending the round.
+    """
+    return [
+        (torch.zeros_like(one) if one.grad is None else one.grad.to_dense()).unsqueeze(0)
+        for one in parameters
+    ]
+
+
+class ClassWeightWarning(TorchFunctionMode):
+    """Warns if a pass over one record has class weights, which torch's mean divides out again."""
+
+    def __torch_function__(
+        self,
+        func: Callable[..., Any],
+        types: Any,
+        args: Sequence[Any] = (),
+        kwargs: Mapping[str, Any] | None = None,
+    ) -> Any:
+        name, kwargs = getattr(func, "__name__", ""), kwargs or {}
+        is_weighted = name in ("cross_entropy", "nll_loss") and kwargs.get("weight") is not None
+        if is_weighted and kwargs.get("reduction") == "mean" and args[1].numel() == 1:
+            log(
+                f"the class weights of {name} have no effect, because each record has a loss of "
+                "its own; pass reduction='none' to the loss, and call .mean() on the result"
+            )
+        return func(*args, **kwargs)
