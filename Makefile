@@ -130,9 +130,12 @@ test-release-older: tools # tests with an API server, on the oldest supported Ku
 	FEDTRAIN_KUBERNETES=1.32 $(TEST) -n 4 -m "apiserver and not release" tests/api \
 		tests/controller tests/kube tests/resources tests/sites/*/test_kubernetes*.py \
 		--ignore=tests/api/test_random_trainings_finish.py # it would build all controllers of that version
+	FEDTRAIN_KUBERNETES=1.32 $(TEST) -n 2 -m "apiserver and release" tests/api \
+		--ignore=tests/api/test_random_trainings_finish.py
 test-release-newer: tools # tests with an API server and gang scheduling, on the newest Kubernetes
 	FEDTRAIN_KUBERNETES=1.37 $(TEST) -n 0 $(GANG)
 	FEDTRAIN_KUBERNETES=1.37 $(TEST) -n 3 -m "apiserver and not cluster and not release"
+	FEDTRAIN_KUBERNETES=1.37 $(TEST) -n 2 -m "apiserver and release and not cluster" tests/api tests/chart
 
 MINUTES ?= 60
 .PHONY: soak

@@ -364,6 +364,7 @@ def test_a_shard_succeeds_if_its_earlier_part_is_published_meanwhile(
     assert federation.manifest(1).digest == alone.result["digest"]
 
 
+@for_release
 @pytest.mark.processes
 def test_a_pod_that_runs_twice_at_the_same_time_changes_nothing(a_round: Make) -> None:
     federation = a_round()

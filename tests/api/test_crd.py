@@ -15,6 +15,7 @@ import yaml
 from fedoperator.api.codegen import crd
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import Training
+from tests.support.tiers import for_release
 
 ROOT = pathlib.Path(__file__).parent.parent.parent
 DEFINITIONS = [
@@ -175,6 +176,7 @@ def a_thousand() -> list[dict[str, Any]]:
     ]
 
 
+@for_release
 @pytest.mark.apiserver
 def test_a_thousand_participants_are_accepted_started_and_changed(a_training, kubectl) -> None:
     document = a_training(

@@ -1,5 +1,6 @@
 """Tests that fedtrain and the API server answer a mistake in a training with one clear sentence."""
 
+from operator import attrgetter
 from typing import Any
 
 import pytest
@@ -18,6 +19,7 @@ from tests.support.api.mistakes.privacy import OF_PRIVACY
 from tests.support.api.mistakes.recipes import OF_RECIPES
 from tests.support.api.mistakes.sealing import OF_SEALING
 from tests.support.api.mistakes.sites import OF_SITES
+from tests.support.tiers import some
 
 ALL = (
     *(*MISTAKES, *OF_THE_AGGREGATION, *OF_ADAPTERS),
@@ -33,8 +35,18 @@ def test_problems_names_the_field_the_fault_and_the_remedy(mistake, a_training) 
     assert tuple(map(str, found)) == mistake.ours
 
 
+ABOUT_PRIVACY = (*OF_PRIVACY, *OF_SEALING, *OF_SITES, *OF_RECIPES)
+OTHERS = [mistake for mistake in ALL if mistake not in ABOUT_PRIVACY]
+
+
 @pytest.mark.apiserver
-@EACH
+@pytest.mark.parametrize(
+    "mistake",
+    [
+        *some(ABOUT_PRIVACY, of=1, ids=attrgetter("says")),
+        *some(OTHERS, of=4, ids=attrgetter("says")),
+    ],
+)
 async def test_the_api_server_says_the_same(mistake, a_training, transport) -> None:
     reply = await validation_parity.new_one(transport, "default")(a_training(**mistake.spec))
     assert (reply is not None) == bool(mistake.reply), reply

@@ -11,6 +11,7 @@ import yaml
 from tests.support.chart import sample_values
 from tests.support.chart.cluster import Cluster
 from tests.support.chart.documents import CHART, ROOT, Document
+from tests.support.tiers import for_release
 
 DEFINITIONS = {"federatedtrainings.fedtrain.dev", "federatedrounds.fedtrain.dev"}
 RESTRICTED = {"pod-security.kubernetes.io/enforce": "restricted"}
@@ -40,6 +41,7 @@ def definitions(cluster: Cluster) -> set[str]:
     return set(names.split()) & DEFINITIONS
 
 
+@for_release
 @pytest.mark.apiserver
 def test_definitions_outlive_the_release_and_the_next_one_takes_them_over(bare):
     bare.helm("install", "fedtrain", CHART)

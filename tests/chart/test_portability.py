@@ -11,8 +11,9 @@ import yaml
 
 from tests.support.chart.cluster import Cluster
 from tests.support.chart.documents import CHART
+from tests.support.tiers import for_release
 
-pytestmark = pytest.mark.apiserver
+pytestmark = [pytest.mark.apiserver, for_release]
 
 REFUSED = "this cluster chooses the user ids"
 NO_FIXED_IDS = {

@@ -19,6 +19,7 @@ from tests.support.chart.sample_values import (
     put,
     put_all,
 )
+from tests.support.tiers import some
 
 pytestmark = pytest.mark.thorough
 
@@ -195,7 +196,7 @@ def test_every_value_has_another_value_to_test():
     assert not missing, "give it another value than its default in settings.OTHERWISE"
 
 
-@pytest.mark.parametrize("path", [path for path, _ in leaves()], ids=".".join)
+@pytest.mark.parametrize("path", some([path for path, _ in leaves()], of=4, ids=".".join))
 def test_no_value_is_without_effect(text_of, path):
     """The test switches on all other values, except the values that would hide the effect of the
     tested value.

@@ -22,7 +22,7 @@ from tests.support.e2e import (
 )
 from tests.support.tiers import for_release
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, for_release]
 
 ROUNDS = 2
 GATE = """while os.environ.get("GATED") and not os.path.exists("/tmp/open"): time.sleep(0.1)"""
@@ -150,9 +150,6 @@ def test_helm_test_passes(installed):
     assert "the operator at fedtrain-replicas works\n" in said
 
 
-# `make test` checks in tests/controller/test_operator.py that an operator without a permission is
-# not ready.
-@for_release
 def test_helm_test_fails_when_the_operator_has_lost_a_right(installed):
     is_ready(True)
     role = stack.get("role", "fedtrain", "-n", NAMESPACE)

@@ -84,6 +84,7 @@ def test_nothing_of_the_site_is_loaded_from_elsewhere(site: Path) -> None:
         assert loaded == [], page
 
 
+@for_release
 def test_the_search_finds_a_field_and_leads_to_it(opened: Opened) -> None:
     opened.go()
     asked = opened.page.get_by_placeholder("Search").first
@@ -98,6 +99,7 @@ def test_the_search_finds_a_field_and_leads_to_it(opened: Opened) -> None:
     assert "idle time after which" in row.inner_text().lower()
 
 
+@for_release
 def test_each_section_is_a_click_away(opened: Opened) -> None:
     opened.go()
     tabs = opened.page.locator(".md-tabs__link")
@@ -118,6 +120,7 @@ def test_each_section_is_a_click_away(opened: Opened) -> None:
     assert opened.page.locator("h1").inner_text().startswith("How a round works")
 
 
+@for_release
 def test_dark_and_light_change_places_and_are_remembered(opened: Opened) -> None:
     opened.go("explanation/numerics/")
     body, background = opened.page.locator("body"), "e => getComputedStyle(e).backgroundColor"
@@ -132,6 +135,7 @@ def test_dark_and_light_change_places_and_are_remembered(opened: Opened) -> None
     opened.shoot("failures-dark")
 
 
+@for_release
 @pytest.mark.parametrize(
     ("page", "of", "copied"),
     [
@@ -158,6 +162,7 @@ def test_commands_are_copied_without_prompts_and_answers(
     assert [line for line in text.splitlines() if line] == copied.splitlines()
 
 
+@for_release
 def test_a_script_is_copied_as_it_stands(opened: Opened) -> None:
     opened.go("tutorial/laptop/")
     opened.page.locator(".highlight", has_text="from sklearn.datasets").first.hover()
@@ -181,9 +186,10 @@ LONG = (
 """Pages with wide tables and long lines of code."""
 
 
+@for_release
 @pytest.mark.parametrize(
     ("opened", "width"),
-    [("light", 360), pytest.param("dark", 1600, marks=for_release)],
+    [("light", 360), ("dark", 1600)],
     indirect=["opened"],
 )
 def test_no_page_is_wider_than_its_window(

@@ -176,6 +176,7 @@ def exchange_folder(status: dict) -> pathlib.Path:
     return pathlib.Path(root["path"]) / status["globalModel"]["path"].split("/")[0]
 
 
+@for_release
 def test_the_operator_is_small_and_idle_when_nothing_happens(on_the_cluster, installed):
     import time
 

@@ -27,7 +27,7 @@ from tests.support.e2e import (
 )
 from tests.support.tiers import for_release
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, for_release]
 
 SMOL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 DIAGNOSES = {
@@ -148,7 +148,6 @@ def trainer(installed: str) -> dict[str, Any]:
     return {"image": stack.load_recipes()}
 
 
-@for_release
 def test_the_recipe_fine_tunes_a_pretrained_model_and_its_merged_export_opens(
     trainer: dict[str, Any], hub: dict[str, Any], tmp_path: Path
 ) -> None:

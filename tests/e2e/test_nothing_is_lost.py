@@ -45,9 +45,7 @@ def digests(name: str) -> dict[int, str]:
     return {n: record_of(name, n)["status"]["globalModel"]["digest"] for n in range(2)}
 
 
-# `make test` kills operators in tests/faults, and replaces their pod in
-# tests/chart/test_upgrade.py.
-@for_release
+@for_release  # `make test` kills operators in tests/faults
 def test_the_operators_pod_killed_while_a_round_trains(installed, calm):
     expected = undisturbed()
     stack.apply(a_large_federation("no-operator", installed))
@@ -80,6 +78,7 @@ def test_the_aggregators_pod_killed_mid_sum(installed, calm):
     assert digests("no-sum") == undisturbed()
 
 
+@for_release
 def test_suspend_takes_the_pods_away_and_resume_continues(installed, calm):
     stack.apply(a_large_federation("pause", installed))
     running_pod("pause", "fedtrain.dev/role=train")

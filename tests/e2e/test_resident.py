@@ -93,6 +93,7 @@ def test_resident_rounds_give_the_digests_of_cold_ones_with_one_job_each(made, c
     wait_until("scripts and hub come to their ends by themselves", all_over, seconds=60)
 
 
+@for_release
 def test_a_participant_that_is_killed_comes_back_and_the_others_stay(installed, cold):
     stack.apply(a_resident_federation("warm-pod", installed, pods="Resident"))
     in_round("warm-pod", 2)

@@ -13,7 +13,7 @@ from tests.support.tiers import for_release
 
 pytestmark = [pytest.mark.apiserver, pytest.mark.asyncio(loop_scope="module")]
 
-IN_MAKE_TEST = ("retry", "delete", "resident")
+IN_MAKE_TEST = ("retry", "resident")
 
 
 @pytest.mark.parametrize(

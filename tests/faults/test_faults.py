@@ -66,6 +66,7 @@ async def test_a_forked_operator_does_what_a_started_one_does(faults):
         assert outcome.hit != []
 
 
+@for_release
 async def test_a_successor_with_another_identity_waits_for_the_lease(faults):
     point = runner.followed_by_a_stranger(runner.crash_point("plain", 18, "after"))
     outcome = await faults.run(point)

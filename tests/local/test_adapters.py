@@ -10,6 +10,8 @@ import numpy as np
 import pytest
 from safetensors import numpy as safetensors
 
+from tests.support.tiers import for_release
+
 pytestmark = pytest.mark.processes
 
 SCRIPT = """
@@ -90,6 +92,7 @@ def test_ranks_a_base_model_and_an_export(adapters: Any) -> None:
     assert adapters.status["metrics"] == {"rank": 4}
 
 
+@for_release
 def test_a_participant_with_another_base_model_fails_with_the_reason(adapters: Any) -> None:
     path: Path = adapters.folder / "copy" / "weights.txt"
     path.write_text(path.read_text() + "\n")

@@ -8,6 +8,8 @@ import numpy as np
 import pytest
 from safetensors import numpy as safetensors
 
+from tests.support.tiers import for_release
+
 pytestmark = pytest.mark.processes
 
 SCRIPT = '''
@@ -104,6 +106,7 @@ def test_local_layers_are_not_sent_and_the_last_phase_reports_both_metrics(apart
         assert not np.allclose(model["w"], safetensors.load_file(apart.model)["w"], atol=1e-9)
 
 
+@for_release
 def test_a_personal_model_beats_the_global_one_on_local_data(apart: Any) -> None:
     apart.of({}, rounds=1, evaluation={}, parameters={"steps": 40})
     apart.change(participants=with_scratch("--ditto"), personalization={"ditto": {"pull": 0.05}})

@@ -13,7 +13,7 @@ from playwright.sync_api import Page
 from fedoperator.report import page as report_page
 from tests.support import browser, reports
 from tests.support.browser import Reader, Scheme
-from tests.support.tiers import crossed
+from tests.support.tiers import crossed, for_release
 
 pytestmark = pytest.mark.processes
 ROOT = Path(__file__).parents[2]
@@ -123,6 +123,7 @@ def test_pointer_and_keys_tell_exact_figures(reader: Reader, lived: Any) -> None
     assert reader.complaints == []
 
 
+@for_release
 def test_light_and_dark_follow_the_system_until_a_reader_chooses(
     reader: Reader, lived: Any
 ) -> None:

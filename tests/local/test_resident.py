@@ -69,6 +69,7 @@ def test_a_killed_participant_and_a_killed_hub_come_back_and_change_nothing(
     assert len(logs) == 4, "only b was started again"
 
 
+@for_release
 def test_an_interrupted_run_continues_when_started_again(federation: Any, undisturbed: Any) -> None:
     federation.like_undisturbed("--sleep", "0.1", pods="Resident")
     federation.kill_after(lambda: federation.round >= 2)

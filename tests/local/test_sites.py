@@ -164,6 +164,7 @@ def test_describe_says_why_a_site_waits_and_its_work_continues_while_the_coordin
     assert offer.read_text() == before
 
 
+@for_release
 def test_sites_wait_while_the_gateway_starts_again(sites: AtSites) -> None:
     process = sites.federation.start(*sites.listen)
     sites.work()

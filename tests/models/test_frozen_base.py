@@ -15,6 +15,7 @@ from fedtrain.files import base_fingerprint
 from fedtrain.files.schema import Schema
 from fedtrain.models.factory import create_weights
 from fedtrain.models.peft_adapter import find_peft_model
+from tests.support.tiers import for_release
 
 pytestmark = [
     pytest.mark.thorough,
@@ -368,6 +369,7 @@ for rnd in rounds(model):
 """
 
 
+@for_release
 @pytest.mark.processes
 def test_a_sharded_base_has_the_same_fingerprint_and_every_shard_is_watched(a_training):
     torch.manual_seed(0)

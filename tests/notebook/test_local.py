@@ -18,6 +18,7 @@ from safetensors import numpy as safetensors
 
 from fedoperator.notebook import Failed, FederatedTraining, LocalRun, Refused, Round
 from fedoperator.runtime import processes
+from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.processes
 
@@ -84,6 +85,7 @@ def test_a_run_that_is_over_gives_its_rounds_again(
     assert numbers(again) == numbers(again) == [1, 2, 3]
 
 
+@for_release
 def test_leaving_the_loop_ends_the_processes_and_the_next_run_ends_as_fedtrain_run_does(
     undisturbed: Path, folder: Path, federation: Federation
 ) -> None:

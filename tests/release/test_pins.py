@@ -11,7 +11,7 @@ import pytest
 from fedtrain import contract
 from release import pins, sbom
 from tests.support.pins import OTHER_SYSTEMS
-from tests.support.tiers import some
+from tests.support.tiers import for_release
 
 ROOT = Path(__file__).parents[2]
 IMAGES = sorted(pins.EXTRAS)
@@ -69,8 +69,9 @@ def test_pip_refuses_a_file_of_another_hash(tmp_path: Path) -> None:
     assert "DO NOT MATCH THE HASHES" in refused.stderr
 
 
+@for_release
 @pytest.mark.processes
-@pytest.mark.parametrize("image", some([*IMAGES], of=4))
+@pytest.mark.parametrize("image", IMAGES)
 def test_the_bill_of_materials_lists_exactly_what_is_installed(image: str, tmp_path: Path) -> None:
     document = json.loads(sbom.bill(image, tmp_path).read_text())
     assert (document["bomFormat"], document["specVersion"]) == ("CycloneDX", "1.6")

@@ -15,10 +15,12 @@ import pytest
 
 from fedtrain import contract
 from release import wheel
+from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.processes
 
 
+@for_release
 def test_two_builds_have_the_same_bytes_and_another_moment_has_others(tmp_path: Path) -> None:
     folders = [tmp_path / name for name in ("one", "other", "later")]
     moments = ("1790000000", "1790000000", "1790086400")

@@ -13,6 +13,7 @@ from benchmarks.harness.sealed_federation import SealedFederation, updates
 from fedtrain.files import publication
 from fedtrain.files.tensorfile import TensorWriter
 from fedtrain.sealing import key_holder
+from tests.support.tiers import some
 
 NAMES, SHAPES = ["north", "south", "west"], {"a": (50,), "b": (3, 4)}
 
@@ -91,7 +92,7 @@ def killed(act, at):
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("step", STEPS)
-@pytest.mark.parametrize("at", range(1, POINTS + 1))
+@pytest.mark.parametrize("at", some(range(1, POINTS + 1), of=3))
 def test_the_next_run_publishes_the_same_bytes(before, tmp_path, step, at):
     (act, output), (begin, wanted) = STEPS[step], before[step]
     one = moved(begin, tmp_path / "copy")

@@ -15,6 +15,7 @@ from fedtrain.sealing import fixed_point
 from fedtrain.sealing.key_holder import UnsignedUpdates
 from fedtrain.sealing.keystreams import Keystream
 from fedtrain.sealing.masks import UpdateMasker, seed_context
+from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.thorough
 
@@ -63,6 +64,7 @@ def test_two_key_holders_open_the_exact_sum(federation):
         np.testing.assert_allclose(one.tensor(tensor).reshape(shape), exact, rtol=2e-7, atol=0)
 
 
+@for_release
 def test_a_hundred_participants(federation):
     names, shapes = [f"site-{number:03d}" for number in range(100)], {"w": (2000,)}
     one, given = federation(names, shapes), updates(names, shapes)

@@ -100,6 +100,7 @@ def consortium(tmp_path: Path) -> Iterator[Consortium]:
         yield Consortium(tmp_path, stack)
 
 
+@for_release
 @pytest.mark.thorough
 def test_the_second_training_downloads_no_base_model(consortium: Consortium) -> None:
     files = MODEL | {"model.safetensors": b"w" * MIB}

@@ -9,6 +9,7 @@ import pytest
 from tests.support.docs import blocks
 from tests.support.sites.example import PAGE, Example
 from tests.support.sites.terminals import Terminal
+from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.processes
 
@@ -35,6 +36,7 @@ def test_three_terminals_train_the_model_of_one_machine(tmp_path: Path) -> None:
     assert [line for line in shown() if without_numbers(line) not in without_numbers(text)] == []
 
 
+@for_release
 def test_machines_that_are_apart_trust_the_coordinators_certificate(tmp_path: Path) -> None:
     """The test replaces the host name in the README's commands by localhost."""
     example = Example(tmp_path)

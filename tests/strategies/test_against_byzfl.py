@@ -17,11 +17,11 @@ import pytest
 from benchmarks import peers
 from fedtrain.strategies import create_strategy
 from tests.support.strategies.rounds_in_memory import initial, reduce_by, reduced, updates
-from tests.support.tiers import some
+from tests.support.tiers import for_release
 
-pytestmark = pytest.mark.processes  # the first run downloads byzfl
+pytestmark = [pytest.mark.processes, for_release]  # the first run downloads byzfl
 
-SEEDS = some(range(20), of=3)
+SEEDS = range(20)
 byzfl: Any = None
 
 

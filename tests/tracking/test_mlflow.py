@@ -95,7 +95,7 @@ def test_tensorboard_is_shown_the_same(tracked: Federation) -> None:
     assert [step for step, _ in shown[run_data.STEP_MARKER]] == [0, 1, 2]
 
 
-@for_release  # `make test` runs the next test, where a killed tracker's rounds are not sent again
+@for_release  # `make test` kills a tracker in test_tracker.py
 def test_sent_rounds_are_not_sent_again(tracked: Federation, client: Any, server: str) -> None:
     before = everything(client, "lines")
     process = track(tracked.out, "--mlflow", server)
@@ -105,6 +105,7 @@ def test_sent_rounds_are_not_sent_again(tracked: Federation, client: Any, server
     assert everything(client, "lines") == before
 
 
+@for_release
 def test_a_tracker_killed_in_the_middle_continues_from_there(
     tracked: Federation, client: Any, server: str, tmp_path: Path
 ) -> None:
@@ -198,6 +199,7 @@ def test_an_address_is_http_and_its_password_is_not_shown() -> None:
     assert mlflow.redact("https://me:secret@mlflow.example.com/x") == "https://mlflow.example.com/x"
 
 
+@for_release
 def test_a_server_that_is_away_disturbs_no_run_and_is_complained_about_once(
     tmp_path: Path,
 ) -> None:
