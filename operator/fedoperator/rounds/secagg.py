@@ -71,7 +71,7 @@ def apply_refusals(context: Context, number: int, status: RoundStatus) -> RoundS
     cause = _find_refusal(context.spec, status.openings)
     if cause is None and refused and any(is_done(task) for task in status.openings):
         name = min(refused)
-        text = f"key holder {holders[name]} refused {name}'s update after the set was opened"
+        text = f"key holder {holders[name]} refused {name}'s update after another's opening"
         cause = Problem(reason="SetChanged", message=text)
     if cause is not None:
         return abandonment.abandon(status, cause)
