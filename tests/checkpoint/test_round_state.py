@@ -156,9 +156,9 @@ def test_a_failed_submit_saves_nothing(federation: Any) -> None:
     assert not kept(federation).exists() or folders(federation) == []
 
 
-def test_without_state_nothing_is_written(federation: Any) -> None:
+def test_an_empty_state_is_written_too(federation: Any) -> None:
     federation.train(1)
-    assert not federation.scratch.exists()
+    assert read_state(kept(federation) / "1-1") == {}
 
 
 def test_without_scratch_state_lives_for_this_process_and_the_log_says_so_once(

@@ -214,7 +214,7 @@ def test_state_and_residuals_are_one_transaction(federation: Any) -> None:
 def test_bfloat16_needs_no_scratch(federation: Any) -> None:
     federation.begin(zeros())
     list(federation.take_part(1, model=zeros(), codec=BFLOAT16))
-    assert not federation.scratch.exists()
+    assert not list(federation.scratch.rglob("residual.safetensors"))
 
 
 @every_codec

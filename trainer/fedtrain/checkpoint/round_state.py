@@ -10,6 +10,7 @@
 `rnd.submit` saves this folder with one rename, before the update is published. A round starts from
 the folder of the last accepted attempt, which the global model's manifest names, so the state
 always matches the model. The next round removes the folder of a lost, rejected or late update.
+An empty state is saved too; `fedtrain.checkpoint.missing_state` handles a missing one.
 
 The residual is error feedback, as in Seide et al. 2014 ("1-bit stochastic gradient descent") and
 Karimireddy et al. 2019 ("Error feedback fixes SignSGD").
@@ -31,8 +32,10 @@ from typing import Protocol, Self
 
 import numpy as np
 
+from fedtrain.checkpoint import missing_state
+from fedtrain.checkpoint.missing_state import RESIDUAL_FILE
 from fedtrain.checkpoint.user_state import STATE_FILE, State, read_state
-from fedtrain.contract import ALONE_LABEL, SCRATCH_ENV, ParticipantTask, training_folder
+from fedtrain.contract import ALONE_LABEL, SCRATCH_ENV, TRIAL_ENV, ParticipantTask, training_folder
 from fedtrain.distributed.collective import Ranks, SingleRank
 from fedtrain.distributed.shared_file import SharedPublication, SharedWriter
 from fedtrain.errors import TryAgain, is_disk_full
@@ -42,7 +45,6 @@ from fedtrain.files.schema import Schema
 from fedtrain.files.tensorfile import TensorFile
 from fedtrain.log import log
 
-RESIDUAL_FILE = "residual.safetensors"
 METRICS_FILE = "metrics.json"
 _ATTEMPT_FOLDER = re.compile(r"(?:\.tmp-)?(\d+)-(\d+)(?:-[0-9a-f]{32})?")
 _temporary_root: Path | None = None
@@ -83,8 +85,28 @@ class RoundState:
         folder = self.folder / "{}-{}".format(*self.accepted)
         return folder if (folder / STATE_FILE).exists() else None
 
+    @property
+    def is_missing(self) -> bool:
+        """Whether the scratch volume should have the last accepted attempt's state, but has not."""
+        is_kept = self.persistent and not os.environ.get(TRIAL_ENV)
+        return is_kept and self.accepted is not None and self._accepted_folder is None
+
+    def recover(self) -> None:
+        """Replace a lost state as its owner has chosen; for one rank only.
+
+        Raises DataError (StateMissing) until the owner has chosen, and TryAgain.
+        """
+        task = self.task
+        with _scratch_errors("StateUnreadable"):
+            if self.is_missing:
+                assert self.accepted is not None
+                # The API accepts these settings only with a volume that outlives the pods.
+                is_required = bool(task.include or task.exclude) or task.pull is not None
+                missing_state.recover(self.folder, self.accepted, is_required=is_required)
+
     def load_state(self) -> State:
-        """The `rnd.state` that this round begins with. Raises TryAgain for an unreadable state."""
+        """The `rnd.state` that this round begins with. Raises the errors of `recover`."""
+        self.recover()
         with _scratch_errors("StateUnreadable"):
             return State(read_state(self._accepted_folder) if self._accepted_folder else None)
 
@@ -247,14 +269,29 @@ class RoundStateWriter:
             if first and (state or saved) and not self._round_state.persistent:
                 what = "rnd.state is" if state else "the participant's own tensors are"
                 _log_once(f"{SCRATCH_ENV} is not set: {what} kept for this process only")
+            if first and self._round_state.is_missing:
+                self._record_empty_start(has_state=bool(state or saved))
             if self._new_residual is not None:
                 self._new_residual.close()
                 self._new.commit(_write_state(self._new.path, state, saved) if first else "")
             elif first and (state or saved):
                 with publication.Publication(self._target, STATE_FILE, self._label) as new:
                     new.commit(_write_state(new.path, state, saved))
+            elif first and self._round_state.persistent:
+                _record_empty(self._target)
             if first:
                 self._round_state.prune()
+
+    def _record_empty_start(self, *, has_state: bool) -> None:
+        """Record that this attempt began without a state, so that a retry may do the same."""
+        accepted = self._round_state.accepted
+        assert accepted is not None
+        _record_empty(self._round_state.folder / "{}-{}".format(*accepted))
+        if has_state:
+            log(
+                f"the scratch has no state of round {accepted[0]}, so this round began without "
+                "one; to keep rnd.state between rounds, give this participant a scratch volume"
+            )
 
     def _check_shared_volume(self) -> None:
         """Raises TryAgain if only some ranks find the last accepted residual on their volume."""
@@ -262,6 +299,14 @@ class RoundStateWriter:
         if len(set(found)) > 1:
             message = f"the state on {SCRATCH_ENV} is missing on rank {found.index(False)}"
             raise TryAgain("StateUnreadable", f"{message}; give all nodes one ReadWriteMany claim")
+
+
+def _record_empty(target: Path) -> None:
+    """Save an empty state. A participant without state does not need a usable scratch for that."""
+    try:
+        missing_state.write_empty(target)
+    except OSError as error:
+        _log_once(f"cannot record the empty state on {SCRATCH_ENV}: {error.strerror}")
 
 
 def _write_state(folder: Path, state: State, saved: Sequence[SavedTensors]) -> str:

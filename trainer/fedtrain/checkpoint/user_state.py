@@ -20,6 +20,8 @@ from fedtrain.files.tensorfile import TensorFile, TensorWriter, read_text
 STATE_FILE = "state.json"
 TENSORS_FILE = "state.safetensors"
 VERSION = 1
+ALWAYS = "always"
+"""Key in state.json which says that its writer saves a state in every round, even an empty one."""
 RESERVED = "__"
 """Prefix that no name in `rnd.state` may have: safetensors and fedtrain use such names."""
 
@@ -68,7 +70,7 @@ class State(UserDict[str, Any]):
             for info in infos:
                 dtype = numpy_dtype(info.dtype)  # little endian
                 file.write(info.name, 0, arrays[info.name].astype(dtype, copy=False))
-        document = {"version": VERSION, "json": rest, "torch": sorted(torch_names)}
+        document = {"version": VERSION, "json": rest, "torch": sorted(torch_names), ALWAYS: True}
         return json.dumps(document, indent=1, sort_keys=True) + "\n"
 
 

@@ -152,6 +152,7 @@ class LocalLayers:
 
     def restore(self, round_state: RoundState, on_rank_zero: OnRankZero) -> None:
         """Restore the participant's own tensors, after the global model is loaded."""
+        on_rank_zero(round_state.recover)
         if self.excluded is not None and not self.excluded.restore(round_state, on_rank_zero):
             self.excluded.restore_initial()
         tensors = self._personal_tensors

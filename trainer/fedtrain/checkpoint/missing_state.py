@@ -1,0 +1,115 @@
+"""Decides what happens if the scratch volume lacks the state of the last accepted round.
+
+That is a loss if the participant keeps a state, as after the coordinator or the volume was restored
+from a backup, and then only its owner can choose how to continue. It is no loss for a participant
+without state, and it is normal on a scratch that ends with its pod.
+"""
+
+import json
+import os
+import re
+import shutil
+from pathlib import Path
+
+from fedtrain.checkpoint.user_state import ALWAYS, STATE_FILE, TENSORS_FILE, State
+from fedtrain.errors import DataError
+from fedtrain.files.publication import Publication
+from fedtrain.files.tensorfile import TensorFile, read_text
+from fedtrain.log import log
+
+CHOICE_ENV = "MISSING_STATE"
+"""The owner's choice, ROUND:newest or ROUND:none. The round keeps it from deciding a later loss."""
+
+RESIDUAL_FILE = "residual.safetensors"
+_ATTEMPT = re.compile(r"(\d+)-(\d+)")
+
+Attempt = tuple[int, int]
+
+
+def recover(folder: Path, accepted: Attempt, *, is_required: bool) -> None:
+    """Put the state that the owner has chosen in place of a lost one, if one was lost.
+
+    Args:
+        folder: The participant's folder `state/`, which has no state of the attempt `accepted`.
+        is_required: Whether the training keeps layers or a model at the participant.
+
+    Raises:
+        DataError: StateMissing, until the owner has chosen.
+        OSError, ValueError: A state cannot be read or written.
+    """
+    saved = _list_states(folder)
+    if not (is_required or _shows_loss(saved, accepted)):
+        return
+    target, number = folder / "{}-{}".format(*accepted), accepted[0]
+    choice = os.environ.get(CHOICE_ENV)
+    if choice == f"{number}:none":
+        write_empty(target)
+        log(f"the state of round {number} is missing; starting without one, as {CHOICE_ENV} says")
+    elif choice == f"{number}:newest" and saved:
+        _copy(saved[max(saved)], target)
+        used = f"using that of round {max(saved)[0]}"
+        log(f"the state of round {number} is missing; {used}, as {CHOICE_ENV} says")
+    else:
+        remedy = f"{CHOICE_ENV}={number}:none to start without a state"
+        if saved:
+            newest = f"to continue with the state of round {max(saved)[0]}"
+            remedy = f"{CHOICE_ENV}={number}:newest {newest}, or {remedy}"
+        problem = (
+            f"the scratch volume lacks the state (own layers, rnd.state) of round {number}, this "
+            f"participant's last accepted round{'' if saved else ', and has no other state'}"
+        )
+        how = f"restore {target}, or set the participant's environment variable {remedy}"
+        raise DataError("StateMissing", f"{problem}; {how}")
+
+
+def write_empty(target: Path) -> None:
+    """Record that an attempt has no state. Raises OSError."""
+    _remove_leftovers(target)
+    with Publication(target, STATE_FILE, f"{target.name}-") as new:
+        new.commit(State().write(new.path))
+
+
+def _list_states(folder: Path) -> dict[Attempt, Path]:
+    names = ((_ATTEMPT.fullmatch(f.parent.name), f.parent) for f in folder.glob(f"*/{STATE_FILE}"))
+    return {(int(name[1]), int(name[2])): path for name, path in names if name is not None}
+
+
+def _shows_loss(saved: dict[Attempt, Path], accepted: Attempt) -> bool:
+    """Whether other states show that the participant keeps one, and that it was saved.
+
+    Versions before 0.3.0 saved nothing for an empty state. But a save removes the unaccepted states
+    of earlier rounds, so states of two later rounds prove that the coordinator has gone back.
+    """
+    has_gone_back = len({number for number, _ in saved if number > accepted[0]}) > 1
+    for path in saved.values():
+        document = json.loads(read_text(path / STATE_FILE))
+        if not isinstance(document, dict):
+            raise ValueError(f"{path / STATE_FILE} is damaged")
+        if (has_gone_back or document.get(ALWAYS)) and (document.get("json") or _has_tensors(path)):
+            return True
+    return False
+
+
+def _has_tensors(path: Path) -> bool:
+    """Whether a state has tensors, apart from error feedback, whose loss does no harm."""
+    others = {file.name for file in path.glob("*.safetensors")} - {TENSORS_FILE, RESIDUAL_FILE}
+    with TensorFile.open(path / TENSORS_FILE) as file:
+        return bool(others or file.tensors)
+
+
+def _copy(source: Path, target: Path) -> None:
+    _remove_leftovers(target)
+    with Publication(target, STATE_FILE, f"{target.name}-") as new:
+        for file in source.glob("*.safetensors"):
+            if file.name != RESIDUAL_FILE:
+                with open(file, "rb") as old, open(new.path / file.name, "xb") as copy:
+                    shutil.copyfileobj(old, copy)
+                    copy.flush()
+                    os.fsync(copy.fileno())
+        new.commit(read_text(source / STATE_FILE))
+
+
+def _remove_leftovers(target: Path) -> None:
+    """Remove the rest of a pruned state, but not a state that another task has just put there."""
+    if not (target / STATE_FILE).exists():
+        shutil.rmtree(target, ignore_errors=True)
