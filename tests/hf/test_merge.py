@@ -54,6 +54,20 @@ def test_the_command_writes_a_model_that_a_new_process_opens(a_training, tmp_pat
     assert (out / "README.md").exists()
 
 
+def test_a_merged_model_passes_its_history_to_an_adapter_on_top_of_it(tmp_path, mount, monkeypatch):
+    from fedtrain.files.model_history import find_history
+    from tests.support.models.adapters import Training
+
+    base, digests = mount, []
+    for name in ("first", "second"):
+        monkeypatch.setenv(BASE_ENV, str(base))
+        folder = train(Training(tmp_path / name, monkeypatch), adapt(base), tmp_path)
+        digests.append(json.loads((folder / "manifest.json").read_text())["digest"])
+        base = merge(folder, tmp_path / f"{name}-merged", base, "bf16")
+    assert [record.digest for record in find_history(base)] == digests
+    assert [record.digest for record in find_history(folder)] == digests
+
+
 @pytest.mark.parametrize(
     "options",
     [

@@ -3,7 +3,8 @@
 DIR is the folder of a global model, global/<round>/<n>. The export writes the model's text files,
 and one safetensors file with all tensors, to the folder OUT. The safetensors file has the name that
 `from_pretrained` looks for: adapter_model.safetensors if the model has an adapter_config.json, else
-model.safetensors. A model of sentence-transformers gets a subfolder for each further module.
+model.safetensors. A model of sentence-transformers gets a subfolder for each further module. The
+trainings that went into the model are listed in fedtrain-history.json.
 """
 
 import argparse
@@ -17,16 +18,16 @@ from typing import Any
 import numpy as np
 
 from fedtrain.contract import MANIFEST_FILE, MODEL_FILE, SCHEMA_FILE, split_digest
-from fedtrain.files import adapter_config, model_config, sbert_layout
+from fedtrain.files import adapter_config, model_config, model_history, sbert_layout
 from fedtrain.files.codecs import BFloat16
 from fedtrain.files.digest import algorithm_of
 from fedtrain.files.layout import FLOATING, numpy_dtype, plan
 from fedtrain.files.lora_pairs import CONFIG_FILE
 from fedtrain.files.manifest import Manifest
-from fedtrain.files.modelfiles import ModelFiles, open_model
+from fedtrain.files.modelfiles import ModelFiles, digest_model, open_model
 from fedtrain.files.schema import Schema
 from fedtrain.files.tensorfile import PIECE_BYTES, TensorWriter, read_text
-from fedtrain.verify import check_digest, digest_model
+from fedtrain.verify import check_digest
 
 ADAPTER_FILE = "adapter_model.safetensors"
 DTYPES = ("fp32", "bf16")
@@ -73,7 +74,11 @@ def export(folder: Path, out: Path, dtype: str = "fp32", base: str | None = None
             text = _set_dtype(text, "bfloat16" if narrow else "float32")
         path.parent.mkdir(exist_ok=True)
         path.write_text(text, encoding="utf-8")
-    return out / min(files, key=len)
+    first = min(files, key=len)
+    is_unchanged = not narrow and files[first] == names
+    _, history = model_history.read_own_history(folder)
+    model_history.write_history(out / first, history, wanted if is_unchanged else None)
+    return out / first
 
 
 def _read_aliases(folder: Path, stored: Container[str]) -> dict[str, str]:

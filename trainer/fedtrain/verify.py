@@ -14,11 +14,11 @@ from pathlib import Path
 
 from fedtrain.contract import MANIFEST_FILE, SERVER_FILE, join_digest, split_digest
 from fedtrain.files import model_config
-from fedtrain.files.digest import Digest, algorithm_of, new_hash, tensor_tiles
+from fedtrain.files.digest import algorithm_of
 from fedtrain.files.layout import TensorFileError
 from fedtrain.files.manifest import Manifest
-from fedtrain.files.modelfiles import INDEX_SUFFIX, ModelFiles, open_model
-from fedtrain.files.tensorfile import bytes_of, read_text
+from fedtrain.files.modelfiles import INDEX_SUFFIX, ModelFiles, digest_model, open_model
+from fedtrain.files.tensorfile import read_text
 
 
 def verify_model(folder: Path, expected: str | None = None) -> str:
@@ -57,16 +57,6 @@ def _digest_with_state(folder: Path, manifest: Manifest, algorithm: str) -> str:
     if split_digest(manifest.digest)[1] is not None:
         raise ValueError(f"{SERVER_FILE} is missing, but the manifest lists its digest")
     return found
-
-
-def digest_model(model: ModelFiles, algorithm: str) -> str:
-    """The digest of all tensors, which does not depend on how the tensors are spread over files."""
-    digest = Digest(algorithm)
-    for name, info in model.tensors.items():
-        for index, start, stop in tensor_tiles(info):
-            tile = new_hash(algorithm, bytes_of(model.read(name, start, stop))).digest()
-            digest.update(name, info.dtype, info.shape, index, tile)
-    return digest.hexdigest()
 
 
 def main(arguments: Sequence[str] | None = None) -> int:

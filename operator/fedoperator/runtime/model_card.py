@@ -7,7 +7,8 @@ Markdown, HTML or a link.
 import json
 import os
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Self
 
@@ -17,10 +18,27 @@ from pydantic import Field
 from fedoperator.api.base import StatusModel
 from fedoperator.api.training import Training
 from fedoperator.common import escape
-from fedtrain.contract import MANIFEST_FILE
+from fedtrain.contract import (
+    HISTORY_FILE,
+    MANIFEST_FILE,
+    NO_PRIVACY,
+    SCHEMA_FILE,
+    TrainingRecord,
+    decode_history,
+    encode_history,
+    read_global_history,
+)
+from fedtrain.contract import describe_budget as describe_budget
 
 FILE = "README.md"
 ADAPTER_CONFIG = "adapter_config.json"
+_UNKNOWN_START = (
+    "not covered: fedtrain does not know what the initial weights or a base model were trained on"
+)
+_KNOWN_START = (
+    "see the earlier trainings below. Whatever else went into the initial weights or a base model "
+    "is not covered"
+)
 _HUB_NAME = re.compile(r"\w[\w.-]*(/\w[\w.-]*)?")
 _CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f-\x9f\ud800-\udfff]")
 _PLAIN = re.compile(r"[A-Za-z0-9 ,.:+/'_-]*")
@@ -31,7 +49,7 @@ class Origin(StatusModel):
     """What a card says about a model's training, beyond the manifest.
 
     Attributes:
-        privacy: The result of `describe_budget`, or None if the budget is unknown.
+        privacy: A phrase like that of `describe_budget`, or None if the budget is unknown.
         metrics: The metrics of this very model.
         hub, commit: The base model that the training fetched.
     """
@@ -57,13 +75,6 @@ class Origin(StatusModel):
         )
 
 
-def describe_budget(budget: Mapping[str, Any] | None) -> str:
-    if budget is None:
-        return "none"
-    epsilon, delta = float(budget["epsilon"]), float(budget["delta"])
-    return f"at most epsilon {epsilon:g} for each patient, with delta {delta:g}"
-
-
 def write_card(folder: Path, out: Path, source: Training | Origin | None, base: str | None) -> None:
     """Describe the global model in `folder`, unless `out` has a README.md already.
 
@@ -73,13 +84,16 @@ def write_card(folder: Path, out: Path, source: Training | Origin | None, base: 
         source: What is known about the training, which adds metrics and the privacy budget.
         base: The value of `--base`.
     """
-    if (out / FILE).exists():
-        return
     manifest = json.loads((folder / MANIFEST_FILE).read_text(encoding="utf-8"))
     if isinstance(source, Training):
         source = Origin.from_training(source, manifest["round"])
+    history = _complete_history(folder, out, manifest, source)
+    if (out / FILE).exists():
+        return
     is_adapter = (out / "adapter_model.safetensors").exists()
-    card = render_card(manifest, source, _find_base(folder, source, base), is_adapter=is_adapter)
+    card = render_card(
+        manifest, source, _find_base(folder, source, base), is_adapter=is_adapter, history=history
+    )
     (out / FILE).write_text(card, encoding="utf-8")
 
 
@@ -89,9 +103,14 @@ def render_card(
     base: tuple[str | None, str | None],
     *,
     is_adapter: bool,
+    history: Sequence[TrainingRecord] = (),
 ) -> str:
-    """The card's text. `base` is the base model's name on the Hub and its revision, if known."""
+    """The card's text. `base` is the base model's name on the Hub and its revision, if known.
+    `history` ends with the model's own training, and defaults to what the manifest says."""
     name, revision = base
+    *earlier, own = history or read_global_history(manifest, "")
+    if origin is not None:
+        own = replace(own, privacy=origin.privacy)
     header = {
         "base_model": name,
         "library_name": "peft" if is_adapter else None,
@@ -103,7 +122,8 @@ def render_card(
         "Digest of the base model": manifest.get("base_model"),
         "Rounds": manifest["round"],
         "Participants": ", ".join(sorted(manifest.get("last_accepted", {}))) or None,
-        "Differential privacy": _describe_spent(manifest) if origin is None else origin.privacy,
+        "Differential privacy": _qualify(own),
+        "Starting model": _KNOWN_START if earlier else _UNKNOWN_START,
         "Digest of the global model": manifest["digest"],
     }
     if origin is not None:
@@ -115,6 +135,7 @@ def render_card(
         "This model was trained with fedtrain, by federated learning.\n",
         "| | |\n|---|---|",
         *(format_row((key, value)) for key, value in rows.items() if value is not None),
+        *_render_history([*earlier, own]),
     ]
     if origin is not None and origin.system_prompt:
         # In an indented block, Markdown and HTML in the prompt stay text.
@@ -138,10 +159,50 @@ def quote(text: str) -> str:
     return "`" + escape.line(text).replace("`", r"\x60").replace("|", r"\x7c") + "`"
 
 
-def _describe_spent(manifest: Mapping[str, Any]) -> str | None:
-    spent = [one["epsilon"] for one in manifest["accepted"] if one.get("epsilon") is not None]
-    # A manifest does not say what participants who missed its round have spent.
-    return f"epsilon {max(spent)} among the last round's participants" if spent else None
+def _complete_history(
+    folder: Path, out: Path, manifest: Mapping[str, Any], origin: Origin | None
+) -> list[TrainingRecord]:
+    """The model's trainings. The export's file gets what `origin` knows about the last of them, so
+    that later models repeat what this card says."""
+    file = out / HISTORY_FILE
+    if not file.exists():
+        return read_global_history(manifest, (folder / SCHEMA_FILE).read_text(encoding="utf-8"))
+    weights, history = decode_history(file.read_text(encoding="utf-8"))
+    if origin is not None:
+        history[-1] = replace(history[-1], name=origin.name, privacy=origin.privacy)
+        file.write_text(encode_history(weights, history), encoding="utf-8")
+    return history
+
+
+def _qualify(record: TrainingRecord) -> str | None:
+    """A training's guarantee, with what limits it. No file says which version drew the noise."""
+    if record.privacy is None or record.privacy == NO_PRIVACY:
+        return record.privacy
+    # Results that a site stored before 0.3.0 say "patient".
+    stated = "this training only: " + record.privacy.replace("each patient", "each person")
+    if record.is_early:
+        return f"{stated}, but do not rely on it: the noise may come from fedtrain before 0.3.0"
+    return f"{stated}, if every participant ran fedtrain 0.3.0 or later"
+
+
+def _render_history(history: Sequence[TrainingRecord]) -> Iterator[str]:
+    """The lines below the table: the earlier trainings, and how to read their guarantees."""
+    if earlier := history[:-1]:
+        yield "\nIts starting model came from these trainings, according to its files:\n"
+        yield "| Training | Rounds | Digest | Differential privacy |\n|---|---|---|---|"
+        for one in earlier:
+            yield format_row(
+                (one.name or "unknown", one.round, one.digest, _qualify(one) or "unknown")
+            )
+        yield (
+            "\nIf a person's records were in several of the trainings on this card, their epsilons "
+            "and deltas add up, and a single one without differential privacy leaves no guarantee."
+        )
+    if any(one.privacy not in (None, NO_PRIVACY) for one in history):
+        yield (
+            "\nBefore version 0.3.0, fedtrain's noise was predictable and could be subtracted from "
+            "an update. This card cannot tell which version each participant ran."
+        )
 
 
 def _find_base(

@@ -16,7 +16,7 @@ from fedtrain.aggregation.storage import prune
 from fedtrain.aggregation.validate import verdicts
 from fedtrain.aggregation.validate.acceptance import check_quorum
 from fedtrain.common.job_log import Stopwatch, log, peak_memory
-from fedtrain.contract import MANIFEST_FILE, AggregateTask, Message
+from fedtrain.contract import BUDGET_KEYS, MANIFEST_FILE, AggregateTask, Message
 from fedtrain.files.manifest import Manifest
 from fedtrain.files.publication import read_receipt
 
@@ -80,7 +80,7 @@ def _build_message(
     measured = {
         "seconds": round(stopwatch.seconds, 3),
         "peakMemory": peak_memory(),
-        **manifest.measured,
+        **{k: v for k, v in manifest.measured.items() if k not in BUDGET_KEYS.values()},
         "exchangeFree": volume.f_bavail * volume.f_frsize,
         "exchangeSize": volume.f_blocks * volume.f_frsize,
     }

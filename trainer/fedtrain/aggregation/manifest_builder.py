@@ -3,11 +3,11 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Self
+from typing import Any, Self
 
 from fedtrain.aggregation.storage.reader import GlobalModel
 from fedtrain.aggregation.validate.acceptance import Candidates, list_accepted, list_rejected
-from fedtrain.contract import AggregateTask, Patch, join_digest
+from fedtrain.contract import BUDGET_KEYS, AggregateTask, Patch, join_digest
 from fedtrain.files.digest import digest_bytes
 from fedtrain.files.manifest import Manifest
 
@@ -69,7 +69,7 @@ def build_manifest(task: AggregateTask, base: GlobalModel, result: RoundResult) 
         last_accepted=last,
         files=base.manifest.files,
         base_model=base.manifest.base_model,
-        measured=_round_measurements(result),
+        measured=_round_measurements(result) | _record_budget(task.budget),
         roster=task.roster,
         previous=None if task.roster is None else digest_bytes(base.manifest_text.encode()),
     )
@@ -79,3 +79,8 @@ def _round_measurements(result: RoundResult) -> dict[str, float]:
     """The manifest's measurements, rounded so that all machines write the same digits."""
     values = {"residual": result.residual, "meanNorm": result.mean_norm}
     return {name: float(f"{value:.6g}") for name, value in values.items() if value is not None}
+
+
+def _record_budget(budget: Mapping[str, Any] | None) -> dict[str, float]:
+    """The budget, so that a copy of the model can state it without its training."""
+    return {} if budget is None else {key: budget[field] for field, key in BUDGET_KEYS.items()}

@@ -12,6 +12,7 @@ Use every name as `contract.X`, whichever module defines it.
 from fedtrain.contract.codecs import *
 from fedtrain.contract.digests import *
 from fedtrain.contract.env import *
+from fedtrain.contract.history import *
 from fedtrain.contract.hub import *
 from fedtrain.contract.patches import *
 from fedtrain.contract.paths import *

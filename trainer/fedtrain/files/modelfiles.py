@@ -18,8 +18,9 @@ from typing import Self
 
 from fedtrain.contract import MODEL_FILE, MODEL_INDEX_FILE
 from fedtrain.files import git_lfs
+from fedtrain.files.digest import Digest, new_hash, tensor_tiles
 from fedtrain.files.layout import Array, TensorFileError, TensorInfo, reject_duplicates
-from fedtrain.files.tensorfile import TensorFile, read_text
+from fedtrain.files.tensorfile import TensorFile, bytes_of, read_text
 
 SUFFIX = ".safetensors"
 INDEX_SUFFIX = ".index.json"
@@ -94,6 +95,16 @@ def open_model(path: str | os.PathLike[str], *, links: bool = False) -> ModelFil
         _check_index(weight_map, files)
         opened.pop_all()
     return ModelFiles(files.values())
+
+
+def digest_model(model: ModelFiles, algorithm: str) -> str:
+    """The digest of all tensors, which does not depend on how the tensors are spread over files."""
+    digest = Digest(algorithm)
+    for name, info in model.tensors.items():
+        for index, start, stop in tensor_tiles(info):
+            tile = new_hash(algorithm, bytes_of(model.read(name, start, stop))).digest()
+            digest.update(name, info.dtype, info.shape, index, tile)
+    return digest.hexdigest()
 
 
 def shard_name(number: int, count: int, whole: str = MODEL_FILE) -> str:

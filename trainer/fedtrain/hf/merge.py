@@ -24,7 +24,7 @@ from peft.utils.integrations import dequantize_module_weight
 from fedtrain import export
 from fedtrain.contract import MANIFEST_FILE, SCHEMA_FILE
 from fedtrain.distributed.collective import SingleRank
-from fedtrain.files import base_fingerprint, base_model, git_lfs, hub_download
+from fedtrain.files import base_fingerprint, base_model, git_lfs, hub_download, model_history
 from fedtrain.files.adapter_config import BASE_CONFIG_FILE
 from fedtrain.files.lora_pairs import CONFIG_FILE
 from fedtrain.files.manifest import Manifest
@@ -58,6 +58,10 @@ def merge(folder: Path, out: Path, dtype: str = "fp32", base: str | None = None)
         merged.to(torch.bfloat16 if dtype == "bf16" else torch.float32).save_pretrained(out)
         for name in manifest.files.keys() - {CONFIG_FILE, BASE_CONFIG_FILE, "config.json"}:
             shutil.copyfile(adapter / name, out / name)
+        used = Path(adapted.active_peft_config.base_model_name_or_path)
+    # An imported adapter's history lacks its base model, so look at the one that was merged.
+    earlier = model_history.find_history(used) if used.is_dir() else []
+    model_history.write_history(out, [*earlier, *model_history.read_own_history(folder)[1]], None)
     return out
 
 

@@ -18,6 +18,7 @@ import numpy as np
 from fedtrain.checkpoint.round_state import RoundState, RoundStateWriter, SavedTensors
 from fedtrain.checkpoint.user_state import State
 from fedtrain.contract import (
+    BASE_ENV,
     DIGESTS_ENV,
     EVALUATION_LABEL,
     MANIFEST_FILE,
@@ -30,11 +31,20 @@ from fedtrain.contract import (
     ParticipantTask,
     Receipt,
     Role,
+    add_history,
 )
 from fedtrain.distributed.collective import Ranks, SingleRank
 from fedtrain.distributed.shared_file import SharedPublication, SharedWriter
 from fedtrain.errors import ContractError, DataError, ExchangeError, TryAgain, is_disk_full
-from fedtrain.files import adapter_config, base_model, codecs, model_config, page_cache, publication
+from fedtrain.files import (
+    adapter_config,
+    base_model,
+    codecs,
+    model_config,
+    model_history,
+    page_cache,
+    publication,
+)
 from fedtrain.files.base_fingerprint import Fingerprint, add_to_schema, read_from_schema
 from fedtrain.files.digest import algorithm_of
 from fedtrain.files.layout import Array
@@ -155,7 +165,9 @@ class Store:
                 "the model has PEFT's layers inside, so from_pretrained could not open its export; "
                 "make the adapter with get_peft_model, and train the model that it returns",
             )
-        text = schema.to_json()
+        base = os.environ.get(BASE_ENV) if self.ranks.rank == 0 else None
+        earlier = model_history.find_history(Path(base)) if base else []
+        text = add_history(schema.to_json(), self.task.training, self.task.uid, earlier)
         if fingerprint is not None:
             text = add_to_schema(text, fingerprint)
         with _exchange_errors(), SharedPublication(self.ranks, self.output, MANIFEST_FILE) as new:

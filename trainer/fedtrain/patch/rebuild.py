@@ -26,12 +26,11 @@ from fedtrain.files import model_config, publication
 from fedtrain.files.digest import algorithm_of, digest_bytes, tensor_tiles
 from fedtrain.files.layout import numpy_dtype
 from fedtrain.files.manifest import Manifest
-from fedtrain.files.modelfiles import ModelFiles, open_model
+from fedtrain.files.modelfiles import ModelFiles, digest_model, open_model
 from fedtrain.files.schema import Schema, TensorSpec
 from fedtrain.files.tensorfile import TensorWriter, read_text
 from fedtrain.patch.errors import BadPatch, DamagedModel, blame
 from fedtrain.patch.reader import PatchReader, read_descriptor
-from fedtrain.verify import digest_model
 
 PIECE = 256 * 1024
 """Elements that a thread patches at a time: whole blocks of any codec, which fit the CPU cache."""

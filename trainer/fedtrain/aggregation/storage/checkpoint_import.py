@@ -11,9 +11,16 @@ import numpy as np
 
 from fedtrain.aggregation.storage import checkpoint_formats
 from fedtrain.common.job_log import Stopwatch, log
-from fedtrain.contract import MANIFEST_FILE, MODEL_FILE, SCHEMA_FILE, ImportTask, Message
+from fedtrain.contract import (
+    MANIFEST_FILE,
+    MODEL_FILE,
+    SCHEMA_FILE,
+    ImportTask,
+    Message,
+    add_history,
+)
 from fedtrain.errors import DataError
-from fedtrain.files import codecs, model_config, name_patterns
+from fedtrain.files import codecs, model_config, model_history, name_patterns
 from fedtrain.files.layout import FLOATING, Array, TensorFileError, TensorInfo, numpy_dtype
 from fedtrain.files.manifest import Manifest
 from fedtrain.files.modelfiles import ModelFiles, open_model
@@ -46,7 +53,8 @@ def _publish(task: ImportTask, folder: Path, algorithm: str) -> str:
     try:
         # The Hugging Face cache consists of links. Following them is safe, because the user who
         # names the path also owns the volume.
-        with open_model(checkpoint_formats.find_model(Path(task.source)), links=True) as model:
+        source = checkpoint_formats.find_model(Path(task.source))
+        with open_model(source, links=True) as model:
             sources = _strip_wrapper_prefixes(model.tensors)
             schema = Schema.from_specs(
                 _infer_spec(name, info)
@@ -65,7 +73,11 @@ def _publish(task: ImportTask, folder: Path, algorithm: str) -> str:
                         _copy_tensor(model, sources[spec.name], writer, spec.name)
                     manifest = _build_manifest(task, schema, writer, files)
                 log(f"imported {len(schema.tensors)} tensors: {stopwatch.format_rate(model.size)}")
-                texts = {SCHEMA_FILE: schema.to_json(), **files}
+                earlier = model_history.find_history(source)
+                texts = {
+                    SCHEMA_FILE: add_history(schema.to_json(), task.training, task.uid, earlier),
+                    **files,
+                }
                 return publication.commit(manifest.to_json(), texts)
     except TensorFileError as error:
         message = f"{task.source}: {checkpoint_formats.explain_error(Path(task.source), error)}"

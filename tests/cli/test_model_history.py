@@ -1,0 +1,148 @@
+"""A model's card is true for every training that went into its weights."""
+
+import json
+
+import numpy as np
+import pytest
+from safetensors.numpy import save_file
+
+from fedoperator.runtime import model_card
+from fedtrain import export
+from fedtrain.aggregation.storage.checkpoint_import import import_model
+from fedtrain.contract import BASE_ENV, ImportTask, ModelRef
+from tests.support.models.adapters import Training
+
+HISTORY = "fedtrain-history.json"
+UID = "0123-4567"
+
+
+def weights():
+    return {"w": np.full(3, 0.1, np.float32)}
+
+
+@pytest.fixture
+def train(tmp_path, monkeypatch):
+    """Runs a training of one round, and returns the folder of its model."""
+
+    def run(name, source=None, epsilon=None):
+        training, model = Training(tmp_path / name, monkeypatch), weights()
+        root = training.exchange.root
+        if source is None:
+            training.begin(model)
+        else:
+            about = {"training": name, "uid": UID, "round": 0, "attempt": 1}
+            task = ImportTask(**about, source=str(source), output="global/0/1")
+            digest = import_model(task, root).result["digest"]
+            training.exchange.model = ModelRef(path="global/0/1", digest=digest)
+        update = training.train("north", model, lambda: np.add(model["w"], 1, out=model["w"]))
+        budget = None
+        if epsilon is not None:  # the aggregator knows of the noise only through the receipt
+            budget, file = {"epsilon": epsilon, "delta": 1e-5, "rounds": 1}, update / "receipt.json"
+            file.write_text(json.dumps(json.loads(file.read_text()) | {"epsilon": epsilon / 2}))
+        training.aggregate(budget=budget)
+        return training.folder
+
+    return run
+
+
+def exported(folder, out, origin=None, dtype="fp32"):
+    export.export(folder, out, dtype)
+    model_card.write_card(folder, out, origin, None)
+    return out
+
+
+def read_card(out):
+    """The card's own rows by name, and the privacy of each earlier training."""
+    lines = (out / "README.md").read_text().splitlines()
+    rows = [line[2:-2].split(" | ") for line in lines if line.startswith("| ")]
+    own = {row[0]: row[1] for row in rows if len(row) == 2}
+    return own, [row[-1] for row in rows if len(row) == 4][1:]
+
+
+def as_released(folder):
+    """Versions before 0.3.0 recorded neither a history nor the budget."""
+    schema, manifest = (folder / name for name in ("schema.json", "manifest.json"))
+    known = {k: v for k, v in json.loads(schema.read_text()).items() if k in ("version", "tensors")}
+    schema.write_text(json.dumps(known))
+    manifest.write_text(json.dumps(json.loads(manifest.read_text()) | {"measured": {}}))
+    return folder
+
+
+SOURCES = {
+    "a model's folder": lambda folder, _: folder,
+    "its file": lambda folder, _: folder / "model.safetensors",
+    "an export": exported,
+    "an export in bf16": lambda folder, out: exported(folder, out, dtype="bf16"),
+}
+
+
+@pytest.mark.parametrize("pass_on", SOURCES.values(), ids=SOURCES)
+def test_a_card_lists_every_earlier_training(train, tmp_path, pass_on):
+    plain = train("plain")
+    second = train("second", pass_on(plain, tmp_path / "1"), epsilon=8)
+    third = train("third", pass_on(second, tmp_path / "2"), epsilon=3)
+    own, earlier = read_card(exported(third, tmp_path / "3"))
+    stated = own["Differential privacy"]
+    assert stated.startswith("this training only: at most epsilon 3 for each person, with delta")
+    assert "if every participant ran fedtrain 0.3.0 or later" in stated
+    assert earlier == ["none", stated.replace("epsilon 3", "epsilon 8")]
+    assert "| second | 1 |" in (tmp_path / "3/README.md").read_text()
+
+
+def test_an_unknown_start_is_not_covered(train, tmp_path):
+    save_file(weights(), tmp_path / "foreign.safetensors")
+    for name, source in (("script", None), ("foreign", tmp_path / "foreign.safetensors")):
+        own, earlier = read_card(exported(train(name, source, epsilon=3), tmp_path / f"{name}-out"))
+        assert own["Starting model"].startswith("not covered")
+        assert earlier == []
+
+
+def test_the_noise_of_a_released_version_is_never_promised(train, tmp_path):
+    old = as_released(train("old", epsilon=8))
+    stored = model_card.Origin(name="old", privacy="at most epsilon 8 for each patient")
+    stated = read_card(exported(old, tmp_path / "1", stored))[0]["Differential privacy"]
+    assert "epsilon 8 for each person, but do not rely on it" in stated
+    for name, source in (("a", tmp_path / "1"), ("b", old)):
+        own, (earlier,) = read_card(exported(train(name, source, epsilon=3), tmp_path / f"{name}2"))
+        assert "do not rely on it" in earlier
+        assert "do not rely on it" not in own["Differential privacy"]
+
+
+def test_a_sites_result_passes_on_what_its_card_says(train, tmp_path):
+    first = train("first", epsilon=8)
+    result = exported(first, tmp_path / "result", model_card.Origin(name="first", privacy="none"))
+    assert read_card(exported(train("a", result), tmp_path / "a2"))[1] == ["none"]
+    # A result of a released agent has no history file, but the model as it arrived.
+    (result / HISTORY).unlink()
+    first.rename(result / "received")
+    assert "epsilon 8" in read_card(exported(train("b", result), tmp_path / "b2"))[1][0]
+
+
+def test_a_base_model_passes_its_history_on(train, tmp_path, monkeypatch):
+    monkeypatch.setenv(BASE_ENV, str(exported(train("plain"), tmp_path / "base")))
+    assert read_card(exported(train("second", epsilon=3), tmp_path / "out"))[1] == ["none"]
+
+
+@pytest.mark.parametrize("pass_on", [SOURCES["a model's folder"], exported])
+def test_a_statement_about_other_weights_is_not_believed(train, tmp_path, capsys, pass_on):
+    source = pass_on(train("first", epsilon=1), tmp_path / "1")
+    (source / "model.safetensors").unlink()
+    save_file(weights(), source / "model.safetensors")
+    own, earlier = read_card(exported(train("second", source), tmp_path / "2"))
+    assert (own["Starting model"].partition(":")[0], earlier) == ("not covered", [])
+    assert "other weights" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("change", "count"),
+    [({"name": "<b>\n# x", "privacy": "[a](b) | c"}, 1), ({"round": "<b>"}, 0), ({"name": []}, 0)],
+)
+def test_a_statement_from_a_file_stays_text_or_is_dropped(train, tmp_path, change, count):
+    file = exported(train("first"), tmp_path / "1") / HISTORY
+    document = json.loads(file.read_text())
+    document["trainings"][0] |= change
+    file.write_text(json.dumps(document))
+    out = exported(train("second", file.parent), tmp_path / "2")
+    assert len(read_card(out)[1]) == count
+    outside_code = "".join((out / "README.md").read_text().split("`")[::2])
+    assert not {"<", "["} & set(outside_code)

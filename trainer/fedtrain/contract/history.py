@@ -1,0 +1,122 @@
+"""The trainings that went into a model's weights, and what each says about differential privacy.
+
+A global model has the earlier trainings under a key of its own in schema.json, which every release
+copies from round to round, and its own budget in the manifest's `measured`. Released versions would
+reject a new field in a manifest or a task. An export has all trainings in `HISTORY_FILE`, with the
+digest of its tensors.
+"""
+
+import dataclasses
+import json
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+HISTORY_FILE = "fedtrain-history.json"
+NO_PRIVACY = "none"
+BUDGET_KEYS = {"epsilon": "budgetEpsilon", "delta": "budgetDelta"}
+"""A field of the budget → its name in a manifest's `measured`."""
+
+_SCHEMA_KEY = "history_v1"
+_TEXT_LIMIT = 500
+_MALFORMED = ValueError, TypeError, KeyError, AttributeError, RecursionError, OverflowError
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TrainingRecord:
+    """One training in a model's history. Its texts come from files, so they may be anything.
+
+    Attributes:
+        round, digest: The global model that the training passed on.
+        privacy: Its guarantee in words, `NO_PRIVACY`, or None if that is unknown.
+        is_early: Whether it may have begun before version 0.3.0, when the noise was predictable.
+    """
+
+    name: str | None
+    round: int
+    digest: str
+    privacy: str | None
+    is_early: bool
+
+
+def describe_budget(budget: Mapping[str, Any] | None) -> str:
+    if budget is None:
+        return NO_PRIVACY
+    epsilon, delta = float(budget["epsilon"]), float(budget["delta"])
+    return f"at most epsilon {epsilon:g} for each person, with delta {delta:g}"
+
+
+def add_history(schema_text: str, name: str, uid: str, earlier: Iterable[TrainingRecord]) -> str:
+    """The schema.json of the initial model of a training, with the earlier trainings."""
+    entry = {"name": name, "uid": uid, "trainings": [dataclasses.asdict(one) for one in earlier]}
+    return json.dumps({**json.loads(schema_text), _SCHEMA_KEY: entry}, indent=1) + "\n"
+
+
+def read_global_history(manifest: Mapping[str, Any], schema_text: str) -> list[TrainingRecord]:
+    """The trainings of a global model, oldest first, so the last one is its own."""
+    try:
+        entry = json.loads(schema_text)[_SCHEMA_KEY]
+        if entry["uid"] != manifest["training"]:
+            raise ValueError("the schema is that of another training")
+        name, earlier = _check_text(entry["name"]), _parse_records(entry["trainings"])
+    except _MALFORMED:  # an earlier version has made the initial model, or nothing can be known
+        name, earlier = None, []
+    own = TrainingRecord(
+        name=name,
+        round=manifest["round"],
+        digest=manifest["digest"],
+        privacy=_describe_privacy(manifest),
+        is_early=name is None,
+    )
+    return [*earlier, own]
+
+
+def encode_history(weights: str, records: Iterable[TrainingRecord]) -> str:
+    """The text of `HISTORY_FILE`. weights: the digest of the tensors that it describes."""
+    trainings = [dataclasses.asdict(record) for record in records]
+    return json.dumps({"weights": weights, "trainings": trainings}, indent=1) + "\n"
+
+
+def decode_history(text: str) -> tuple[str, list[TrainingRecord]]:
+    """Reverse `encode_history`. Raises ValueError."""
+    try:
+        document = json.loads(text)
+        return _check_text(document["weights"]), _parse_records(document["trainings"])
+    except _MALFORMED as error:
+        raise ValueError(f"{HISTORY_FILE} is damaged") from error
+
+
+def _describe_privacy(manifest: Mapping[str, Any]) -> str | None:
+    try:
+        measured = manifest.get("measured", {})
+        if BUDGET_KEYS["epsilon"] in measured:
+            return describe_budget({field: measured[key] for field, key in BUDGET_KEYS.items()})
+        spent = [one.get("epsilon") for one in manifest["accepted"]]
+        if known := [float(epsilon) for epsilon in spent if epsilon is not None]:
+            # Such a manifest does not say what participants who missed its round have spent.
+            return f"epsilon {max(known)} among the last round's participants"
+    except _MALFORMED:
+        return None
+    return NO_PRIVACY if spent else None
+
+
+def _parse_records(entries: Any) -> list[TrainingRecord]:
+    return [_parse_record(entry) for entry in entries]
+
+
+def _parse_record(entry: Any) -> TrainingRecord:
+    if type(entry["round"]) is not int or not 0 <= entry["round"] < 2**31:
+        raise ValueError("a round must be a number")
+    return TrainingRecord(
+        name=None if entry["name"] is None else _check_text(entry["name"]),
+        round=entry["round"],
+        digest=_check_text(entry["digest"]),
+        privacy=None if entry["privacy"] is None else _check_text(entry["privacy"]),
+        is_early=entry["is_early"] is not False,
+    )
+
+
+def _check_text(value: Any) -> str:
+    if not isinstance(value, str) or len(value) > _TEXT_LIMIT:
+        raise ValueError(f"expected at most {_TEXT_LIMIT} characters")
+    return value
