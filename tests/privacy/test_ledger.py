@@ -97,3 +97,39 @@ def test_a_limit_out_of_range_is_refused(tmp_path, epsilon, delta):
     with pytest.raises(ValueError, match="must be a number above 0"):
         ledger.set_limit(tmp_path, epsilon, delta)
     assert not (tmp_path / "privacy").exists()
+
+
+@pytest.mark.parametrize(
+    "name", [".limit.json.new", "limit.json", ".ledger.json.new", ".noise.json.new", "lock", ""]
+)
+@pytest.mark.parametrize("exists", [False, True])
+def test_no_write_follows_a_link(tmp_path, name, exists):
+    outside, link = tmp_path / "audit", tmp_path / "scratch" / "privacy" / name
+    outside.mkdir()
+    if exists:
+        (outside / "log").write_text("entries")
+        (outside / "log").chmod(0o600)
+    link.parent.mkdir(parents=True)
+    link.symlink_to(outside / "log" if name else outside)
+    for write in (
+        lambda folder: ledger.set_limit(folder, 8, 1e-5),
+        lambda folder: ledger.record(folder, LINE),
+        ledger.mark_site,
+    ):
+        if name in ("lock", "") and (write is not ledger.mark_site or not name):
+            with pytest.raises(OSError, match="is a link"):
+                write(tmp_path / "scratch")
+        else:
+            write(tmp_path / "scratch")
+    found = [(path.read_text(), path.stat().st_mode & 0o777) for path in outside.iterdir()]
+    assert found == [("entries", 0o600)] * exists
+
+
+def test_only_lines_of_this_version_have_secure_noise(tmp_path):
+    old = replace(LINE, round=2)
+    ledger.update(tmp_path, lambda known: replace(known, lines=(old,)))
+    assert "predictable" in ledger.read(tmp_path).summary()
+    ledger.record(tmp_path, LINE)
+    ledger.record(tmp_path, old)  # the same attempt once more, after an upgrade
+    assert ledger.read(tmp_path).predictable_lines == (old,)
+    assert "predictable" not in ledger.record(tmp_path / "new", LINE).summary()

@@ -168,10 +168,14 @@ def test_work_without_a_budget_needs_the_owners_permission_and_is_recorded(site,
 
 def test_without_a_limit_of_the_owner_work_without_a_budget_is_only_recorded(site):
     check_limit(site.task("north", SECOND, budget=None))
-    assert ledger.read(site.folder).is_new
-    site.train("north", FIRST, [1])
-    check_limit(site.task("north", SECOND, budget=None))
     assert [entry.uid for entry in ledger.read(site.folder / "north").unbounded] == [SECOND]
+    assert "No epsilon bounds" in ledger.read(site.folder).summary()
+    site.train("north", FIRST, [1])
+
+
+def test_outside_a_site_a_new_ledger_records_a_script_without_a_budget(hospital):
+    next(hospital.enter(budget=None))
+    assert [entry.training != "" for entry in hospital.ledger.unbounded] == [True]
 
 
 def test_a_script_without_a_budget_is_stopped_before_its_round(hospital):
@@ -196,6 +200,7 @@ def test_the_command_in_the_failure_completes_a_restored_ledger(site):
     for _ in range(2):
         assert main.main(str(refusal).split("`")[1].split()[1:]) == 0
         assert site.spent == spent
+    assert ledger.read(site.folder / "north").predictable_lines == ()
     site.train("north", FIRST, [5], accepted=(4, 2), budget=budget)
 
 

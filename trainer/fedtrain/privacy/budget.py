@@ -202,7 +202,7 @@ def _epsilon_left(limit: Limit, spent: list[accounting.Event], delta: float) -> 
 def check_limit(task: ParticipantTask) -> None:
     """Refuse a task that works with the patients without a budget if their owner has set a limit.
 
-    If the task may run, and the patients have a ledger, record there that no epsilon bounds it.
+    If the task may run, record in the ledger, also in a new one, that no epsilon bounds it.
     Raises DataError (BudgetRequired, LedgerDamaged) and TryAgain.
     """
     traits = task.role.traits
@@ -220,7 +220,7 @@ def check_limit(task: ParticipantTask) -> None:
                 f"task to {task.role} has no budget; the owner can allow it with `fedtrain privacy "
                 f"allow {task.uid} --folder {folder}`",
             )
-        if known.owner_limits or not known.is_new:
+        if not any(one.uid == task.uid and one.training for one in known.unbounded):
             ledger.update(folder, lambda now: now.with_unbounded(task.uid, training=task.training))
 
 

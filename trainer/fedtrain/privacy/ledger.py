@@ -1,9 +1,10 @@
-"""The privacy ledger: what all trainings have revealed about an owner's patients, and the limit.
+"""The privacy ledger: what all trainings have revealed about an owner's people, and the limit.
 
 Each participant has a ledger in a folder, usually its scratch volume:
 
     privacy/ledger.json      a line for each update that others may have seen
-    privacy/counts.json      the noisy patient count of each training
+    privacy/noise.json       the attempts among them whose noise was cryptographically secure
+    privacy/counts.json      the noisy count of people of each training
     privacy/unbounded.json   trainings that worked, or may work, without a privacy budget
     privacy/limit.json       the owner's limit for all trainings together
 
@@ -12,37 +13,53 @@ budget counts for each participant, but a limit counts for the site: all ledgers
 limit in any of them applies. So the name of a participant does not decide what is left.
 
 Everything is written before others can see it, so after a crash the ledger may count something that
-nobody saw, but never misses anything. ledger.json keeps the format of version 0.1.0, whose trainer
-images may share the folder. This module needs no packages, because the command line and the agent
-of a site import it, too.
+nobody saw, but never misses anything. Trainer images of earlier versions may share the folder and
+refuse unknown fields, so each file keeps its format and new facts get a file of their own. This
+module needs no packages, because the command line and the agent of a site import it, too.
 """
 
 import dataclasses
 import math
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Self, TypeVar
 
 from fedtrain.privacy import accounting, ledger_files
-from fedtrain.privacy.ledger_entries import LedgerLine, Limit, PatientCount, UnboundedTraining
+from fedtrain.privacy.ledger_entries import (
+    Attempt,
+    LedgerLine,
+    Limit,
+    PatientCount,
+    UnboundedTraining,
+)
 from fedtrain.privacy.ledger_files import (
     COUNTS_FILE,
+    FILES,
     FOLDER,
     LEDGER_FILE,
     LIMIT_FILE,
+    NOISE_FILE,
+    SIZE_LIMIT,
     UNBOUNDED_FILE,
     LedgerError,
+    copy_site,
     find_site,
+    list_site,
     mark_site,
+    read_files,
 )
 
 __all__ = [
     "COUNTS_FILE",
+    "FILES",
     "FOLDER",
     "LEDGER_FILE",
     "LIMIT_FILE",
+    "SIZE_LIMIT",
+    "UNBOUNDED_FILE",
+    "Attempt",
     "BudgetChangedError",
     "BudgetSpentError",
     "Ledger",
@@ -51,11 +68,15 @@ __all__ = [
     "Limit",
     "PatientCount",
     "UnboundedTraining",
+    "copy_site",
     "find_site",
     "format_epsilon",
     "import_entries",
+    "list_site",
     "mark_site",
+    "parse",
     "read",
+    "read_files",
     "record",
     "set_limit",
     "update",
@@ -93,11 +114,13 @@ _FIXED_FIELDS = [
 class Ledger:
     """The ledger in one folder, oldest entries first, with the other ledgers of its site.
 
+    secure: the attempt of each line whose noise came from version 0.3.0 or later.
     own_limit: the limit that the owner has set in this folder, if any.
     """
 
     folder: Path
     lines: tuple[LedgerLine, ...] = ()
+    secure: tuple[Attempt, ...] = ()
     counts: tuple[PatientCount, ...] = ()
     unbounded: tuple[UnboundedTraining, ...] = ()
     own_limit: Limit | None = None
@@ -137,6 +160,16 @@ class Ledger:
         count = self.count_of(first.uid)
         return count.time if count else "", Limit(epsilon=first.epsilon, delta=first.delta)
 
+    @property
+    def predictable_lines(self) -> tuple[LedgerLine, ...]:
+        """This participant's lines whose noise came from a version before 0.3.0."""
+        left, found = Counter(self.secure), []
+        for line in self.lines:
+            left[line.key] -= 1
+            if left[line.key] < 0:
+                found.append(line)
+        return tuple(found)
+
     def lines_of(self, uid: str) -> tuple[LedgerLine, ...]:
         """This participant's lines of the training `uid`."""
         return tuple(line for line in self.lines if line.uid == uid)
@@ -159,6 +192,11 @@ class Ledger:
         if uid is not None:
             return accounting.epsilon(self.events(lambda other: other == uid), delta)
         return accounting.epsilon((event for one in self.site for event in one.events()), delta)
+
+    def site_epsilon(self, delta: float, uid: str) -> float:
+        """The epsilon that all participants of the site have spent in the training `uid`."""
+        events = (event for one in self.site for event in one.events(lambda other: other == uid))
+        return accounting.epsilon(events, delta)
 
     def allows_unbounded(self, uid: str) -> bool:
         """Whether the training `uid` may work with the patients without a privacy budget."""
@@ -187,7 +225,7 @@ class Ledger:
                     )
 
     def with_line(self, line: LedgerLine) -> Self:
-        """Return the ledger with `line` added.
+        """Return the ledger with `line` added, as one with secure noise.
 
         Raises BudgetChangedError if the training began with other numbers, and BudgetSpentError if
         the line exceeds the budget of the training, or the limit of all trainings.
@@ -200,7 +238,7 @@ class Ledger:
                         f"{name} is {now:g}; this training began with {before:g}"
                     )
         self.check_budget(line.uid, Limit(epsilon=line.epsilon, delta=line.delta))
-        longer = replace(self, lines=(*self.lines, line))
+        longer = replace(self, lines=(*self.lines, line), secure=(*self.secure, line.key))
         spent = longer.epsilon(line.delta, line.uid)
         if spent > line.epsilon:
             raise BudgetSpentError(spent, line.epsilon, "the budget of this training")
@@ -213,6 +251,21 @@ class Ledger:
         entries[uid] = replace(entries.get(uid, UnboundedTraining(uid=uid)), **changes)
         return replace(self, unbounded=tuple(entries.values()))
 
+    def with_charges(self, found: "Ledger") -> Self:
+        """Return the ledger with what it lacks of the charges in `found`, which are all its entries
+        but the owner's: the limit, and the exemptions from it."""
+        known = {entry.uid for entry in self.unbounded if entry.training}
+        merged = replace(
+            self,
+            lines=_union(self.lines, found.lines),
+            secure=_union(self.secure, found.secure),
+            counts=_union(self.counts, found.counts),
+        )
+        for entry in found.unbounded:
+            if entry.training and entry.uid not in known:
+                merged = merged.with_unbounded(entry.uid, training=entry.training)
+        return merged
+
     def summary(self) -> str:
         """What is spent, for the owner of the data."""
         limit = self.limit
@@ -220,7 +273,7 @@ class Ledger:
             spent = format_epsilon(self.epsilon(limit.delta))
             text = (
                 f"All trainings together have spent epsilon {spent} of {limit.epsilon:g} for each "
-                f"patient, at delta {limit.delta:g}."
+                f"person, at delta {limit.delta:g}."
             )
             if self.epsilon(limit.delta) >= limit.epsilon:
                 # Without a limit of the owner's, the first training may still use its own budget.
@@ -229,7 +282,7 @@ class Ledger:
         elif counts := [count for one in self.site for count in one.counts]:
             delta = min(count.delta for count in counts)
             text = (
-                f"Counting the patients has spent epsilon {format_epsilon(self.epsilon(delta))} at "
+                f"Counting the people has spent epsilon {format_epsilon(self.epsilon(delta))} at "
                 f"delta {delta:g}. No update was sent within a budget, and no limit is set."
             )
         elif self.is_new:
@@ -238,6 +291,13 @@ class Ledger:
             text = "No training has sent an update within a budget, and no limit is set."
         if any(one.unbounded for one in self.site):
             text += " No epsilon bounds what the trainings without a budget reveal."
+        if predictable := sum(len(one.predictable_lines) for one in self.site):
+            updates = "1 update" if predictable == 1 else f"{predictable} updates"
+            text += (
+                f" {updates} had predictable noise from a fedtrain before 0.3.0. Anyone who saw "
+                "such an update may be able to remove its noise, so epsilon does not bound what "
+                "it reveals."
+            )
         return text
 
 
@@ -272,6 +332,7 @@ def update(folder: Path, decide: Callable[[Ledger], Ledger]) -> Ledger:
         for name, before, after in (
             (COUNTS_FILE, old.counts, new.counts),
             (LEDGER_FILE, old.lines, new.lines),
+            (NOISE_FILE, old.secure, new.secure),  # after a crash, no line passes for secure
             (UNBOUNDED_FILE, old.unbounded, new.unbounded),
         ):
             if after != before:
@@ -299,7 +360,7 @@ def set_limit(folder: Path, epsilon: float, delta: float) -> None:
 
 
 def import_entries(source: Path, folder: Path) -> None:
-    """Copy to the ledger in `folder` what it lacks of the one in `source`; keep the lower limit.
+    """Copy to the ledger in `folder` the charges in `source`, and keep the lower limit.
 
     A site cannot see the ledger on a scratch claim unless a pod copies it. `source` stays as it is,
     and copying twice adds nothing. A `source` that belongs to a site, as on a machine, counts there
@@ -310,17 +371,12 @@ def import_entries(source: Path, folder: Path) -> None:
     found = _read_folder(source)
     if found.is_new and found.own_limit is None:
         return
-    update(
-        folder,
-        lambda known: replace(
-            known,
-            lines=_union(known.lines, found.lines),
-            counts=_union(known.counts, found.counts),
-            unbounded=known.unbounded
-            + tuple(e for e in found.unbounded if all(e.uid != k.uid for k in known.unbounded)),
-            own_limit=min(filter(None, (found.own_limit, known.own_limit)), default=None),
-        ),
-    )
+
+    def add_entries(known: Ledger) -> Ledger:
+        limit = min(filter(None, (found.own_limit, known.own_limit)), default=None)
+        return replace(known.with_charges(found), own_limit=limit)
+
+    update(folder, add_entries)
 
 
 def _union(known: tuple[T, ...], found: Iterable[T]) -> tuple[T, ...]:
@@ -328,14 +384,21 @@ def _union(known: tuple[T, ...], found: Iterable[T]) -> tuple[T, ...]:
     return (*known, *(Counter(found) - Counter(known)).elements())
 
 
-def _read_folder(folder: Path) -> Ledger:
-    limit = ledger_files.read_document(folder, LIMIT_FILE)
-    with ledger_files.parse_errors(folder, LIMIT_FILE):
-        own_limit = None if limit is None else Limit(**limit)
+def parse(folder: Path, files: Mapping[str, bytes]) -> Ledger:
+    """The ledger whose `files`, by name, were read in `folder`. Raises LedgerError."""
+    own_limit = None
+    if LIMIT_FILE in files:
+        with ledger_files.parse_errors(folder, LIMIT_FILE):
+            own_limit = Limit(**ledger_files.parse_document(files[LIMIT_FILE]))
     return Ledger(
         folder=folder,
-        lines=ledger_files.read_entries(folder, LEDGER_FILE, LedgerLine),
-        counts=ledger_files.read_entries(folder, COUNTS_FILE, PatientCount),
-        unbounded=ledger_files.read_entries(folder, UNBOUNDED_FILE, UnboundedTraining),
+        lines=ledger_files.parse_entries(folder, files, LEDGER_FILE, LedgerLine),
+        secure=ledger_files.parse_entries(folder, files, NOISE_FILE, Attempt),
+        counts=ledger_files.parse_entries(folder, files, COUNTS_FILE, PatientCount),
+        unbounded=ledger_files.parse_entries(folder, files, UNBOUNDED_FILE, UnboundedTraining),
         own_limit=own_limit,
     )
+
+
+def _read_folder(folder: Path) -> Ledger:
+    return parse(folder, read_files(folder))

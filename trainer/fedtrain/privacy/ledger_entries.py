@@ -54,6 +54,24 @@ class LedgerLine:
     def event(self) -> accounting.Event:
         return self.noise, self.rate, self.steps
 
+    @property
+    def key(self) -> "Attempt":
+        return Attempt(uid=self.uid, round=self.round, attempt=self.attempt)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Attempt:
+    """One attempt of a participant at a round of the training `uid`."""
+
+    uid: str
+    round: int
+    attempt: int
+
+    def __post_init__(self) -> None:
+        _check_strings(self, "uid")
+        if type(self.round) is not int or type(self.attempt) is not int:
+            raise ValueError("round and attempt must be integers")
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PatientCount:

@@ -1,11 +1,15 @@
-"""Finds, locks, reads and writes the files of a privacy ledger; `ledger` says what they mean."""
+"""Finds, locks, reads and writes the files of a privacy ledger; `ledger` says what they mean.
+
+Scripts can write a ledger's `privacy/`, so no write follows a link there, nor to that folder.
+"""
 
 import contextlib
+import errno
 import fcntl
 import json
 import os
 import stat
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -16,8 +20,12 @@ LEDGER_FILE = "ledger.json"
 COUNTS_FILE = "counts.json"
 UNBOUNDED_FILE = "unbounded.json"
 LIMIT_FILE = "limit.json"
+NOISE_FILE = "noise.json"
+FILES = (COUNTS_FILE, LEDGER_FILE, NOISE_FILE, UNBOUNDED_FILE, LIMIT_FILE)
 SITE_FILE = "site"
 VERSION = 1
+SIZE_LIMIT = 2**25
+"""Size in bytes of the largest file, which has room for about 100,000 lines."""
 
 T = TypeVar("T")
 
@@ -33,36 +41,71 @@ def find_site(folder: Path) -> Path | None:
     return next((one.resolve() for one in around if (one / FOLDER / SITE_FILE).exists()), None)
 
 
+def list_site(site: Path) -> list[Path]:
+    """The site's folder, and those of its subfolders that have a ledger, each under one name."""
+    found = {site.resolve(): site}
+    for path in sorted(site.iterdir(), key=lambda path: (path.is_symlink(), path)):
+        if (path / FOLDER).is_dir():
+            found.setdefault(path.resolve(), path)
+    return list(found.values())
+
+
 def mark_site(folder: Path) -> None:
     """Make the ledgers in `folder` and its subfolders count together. Raises OSError."""
-    path = folder / FOLDER / SITE_FILE
-    if not path.exists():
-        publication.make_folder(path.parent)
-        with contextlib.suppress(FileExistsError), open(path, "x", encoding="utf-8") as file:
-            file.write("The ledgers in all subfolders count towards one limit.\n")
-        publication.sync_folder(path.parent)
+    if not (folder / FOLDER / SITE_FILE).exists():
+        text = b"The ledgers in all subfolders count towards one limit.\n"
+        with _open_folder(folder) as place, contextlib.suppress(FileExistsError):
+            _create(place, SITE_FILE, text)
+        publication.sync_folder(folder / FOLDER)
 
 
-def read_entries(folder: Path, name: str, kind: Callable[..., T]) -> tuple[T, ...]:
-    document = read_document(folder, name)
+def copy_site(source: Path, target: Path, own: str = "") -> None:
+    """Copy all ledgers of a site to a new folder, byte for byte. The subfolder `own` is created
+    even if it has none. Raises LedgerError and OSError."""
+    mark_site(target)
+    publication.make_folder(target / own)
+    for folder in list_site(source):
+        part = target / folder.relative_to(source)
+        with _open_folder(part) as place:
+            for name, content in read_files(folder).items():
+                _create(place, name, content)
+        publication.sync_folder(part / FOLDER)
+        publication.sync_folder(part)
+    publication.sync_folder(target)
+    publication.sync_folder(target.parent)
+
+
+def read_files(folder: Path) -> dict[str, bytes]:
+    """The contents of the ledger's files that exist, by name."""
+    found = {}
+    for name in FILES:
+        try:
+            # A site's agent reads what scripts may have written, so it must not wait for a pipe.
+            descriptor = os.open(folder / FOLDER / name, os.O_RDONLY | os.O_NONBLOCK)
+        except (FileNotFoundError, NotADirectoryError):
+            continue
+        with open(descriptor, "rb") as file, parse_errors(folder, name):
+            status = os.fstat(descriptor)
+            if not stat.S_ISREG(status.st_mode) or status.st_size > SIZE_LIMIT:
+                raise ValueError(f"it is not a regular file of at most {SIZE_LIMIT} bytes")
+            found[name] = file.read(status.st_size)
+    return found
+
+
+def parse_entries(
+    folder: Path, files: Mapping[str, bytes], name: str, kind: Callable[..., T]
+) -> tuple[T, ...]:
+    if name not in files:
+        return ()
     with parse_errors(folder, name):
-        return () if document is None else tuple(kind(**entry) for entry in document["lines"])
+        return tuple(kind(**entry) for entry in parse_document(files[name])["lines"])
 
 
-def read_document(folder: Path, name: str) -> dict[str, Any] | None:
-    """Read a file of the privacy ledger; return None if the file does not exist."""
-    try:
-        # A site's agent reads what scripts may write, so it must not wait for a pipe.
-        descriptor = os.open(folder / FOLDER / name, os.O_RDONLY | os.O_NONBLOCK)
-    except (FileNotFoundError, NotADirectoryError):
-        return None
-    with open(descriptor, "rb") as file, parse_errors(folder, name):
-        if not stat.S_ISREG(os.fstat(descriptor).st_mode):
-            raise ValueError("it is not a regular file")
-        document = json.loads(file.read())
-        if not isinstance(document, dict) or document.pop("version", None) != VERSION:
-            raise ValueError(f"it has no version {VERSION}")
-        return document
+def parse_document(content: bytes) -> dict[str, Any]:
+    document = json.loads(content)
+    if not isinstance(document, dict) or document.pop("version", None) != VERSION:
+        raise ValueError(f"it has no version {VERSION}")
+    return document
 
 
 @contextlib.contextmanager
@@ -84,29 +127,64 @@ def locked(folder: Path) -> Iterator[None]:
     unlocks both if this process dies."""
     with contextlib.ExitStack() as stack:
         for one in dict.fromkeys((find_site(folder) or folder.resolve(), folder.resolve())):
-            publication.make_folder(one / FOLDER)
+            with _open_folder(one) as place, _refuse_link(one / FOLDER / "lock"):
+                flags = os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK
+                lock = os.open("lock", flags, 0o660, dir_fd=place)
+            stack.callback(os.close, lock)
             publication.sync_folder(one)
-            lock = stack.enter_context(open(one / FOLDER / "lock", "a"))
-            _make_group_writable(one / FOLDER / "lock")
+            _make_group_writable(lock)
             fcntl.flock(lock, fcntl.LOCK_EX)
         yield
 
 
 def write_document(folder: Path, name: str, document: dict[str, Any]) -> None:
     """Replace a file of the locked ledger in one step, and flush file and folder to the disk."""
-    path = folder / FOLDER / name
-    new = path.with_name(f".{name}.new")
-    with open(new, "w", encoding="utf-8") as file:
-        _make_group_writable(new)
-        json.dump({"version": VERSION, **document}, file, indent=1)
-        file.write("\n")
+    new, content = f".{name}.new", json.dumps({"version": VERSION, **document}, indent=1) + "\n"
+    if len(content) > SIZE_LIMIT:
+        raise OSError(errno.EFBIG, "the ledger is full", str(folder / FOLDER / name))
+    with _open_folder(folder) as place:
+        with contextlib.suppress(FileNotFoundError):
+            os.unlink(new, dir_fd=place)
+        _create(place, new, content.encode())
+        os.replace(new, name, src_dir_fd=place, dst_dir_fd=place)
+    publication.sync_folder(folder / FOLDER)
+
+
+@contextlib.contextmanager
+def _open_folder(folder: Path) -> Iterator[int]:
+    """Yield a descriptor of the ledger's `privacy/`, which is created if it is missing."""
+    publication.make_folder(folder / FOLDER)
+    with _refuse_link(folder / FOLDER):
+        place = os.open(folder / FOLDER, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+    try:
+        yield place
+    finally:
+        os.close(place)
+
+
+@contextlib.contextmanager
+def _refuse_link(path: Path) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        if path.is_symlink():
+            raise OSError(f"{path} is a link; replace it with what it points to") from error
+        error.filename = str(path)
+        raise
+
+
+def _create(place: int, name: str, content: bytes) -> None:
+    """Write a new file and flush it. Raises FileExistsError if anything has its name."""
+    descriptor = os.open(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o660, dir_fd=place)
+    with open(descriptor, "wb") as file:
+        _make_group_writable(descriptor)
+        file.write(content)
         file.flush()
         publication.sync(file)
-    os.replace(new, path)
-    publication.sync_folder(path.parent)
 
 
-def _make_group_writable(path: Path) -> None:
+def _make_group_writable(descriptor: int) -> None:
     """Let pods of the same group write the file; only the file's owner may change its mode."""
-    with contextlib.suppress(PermissionError):
-        path.chmod(0o660)
+    if os.fstat(descriptor).st_nlink == 1:  # a hard link would change another file's mode
+        with contextlib.suppress(PermissionError):
+            os.fchmod(descriptor, 0o660)
