@@ -91,9 +91,17 @@ def test_an_editor_that_replaces_the_file_withdraws_nothing(site: Site, monkeypa
 def test_a_new_training_of_the_same_name_has_its_own_decisions(site: Site) -> None:
     site.consents.check(LATER, NOW)
     site.consents.save(NAME, ConsentSpec(refuse=LATER.task.uid))
-    assert settle(site) == [GIVEN, WITHDRAWN, REFUSED]
+    assert settle(site) == [GIVEN, REFUSED]
+    assert read_entries(site.root, REFUSED)[0]["replaces"] == UID
     site.consents.allow(LATER)
-    assert settle(site) == [GIVEN, WITHDRAWN, REFUSED, GIVEN]
+    assert settle(site) == [GIVEN, REFUSED, GIVEN]
+
+
+def test_a_consent_to_the_next_training_of_the_same_name_withdraws_nothing(site: Site) -> None:
+    site.consents.check(LATER, NOW)
+    site.consents.allow(LATER)
+    assert settle(site) == [GIVEN, GIVEN]
+    assert read_entries(site.root, GIVEN)[1]["replaces"] == UID
 
 
 def test_a_task_is_recorded_once_even_if_it_takes_several_tries_to_start(site: Site) -> None:

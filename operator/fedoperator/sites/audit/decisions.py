@@ -38,16 +38,17 @@ def list_changes(name: str, spec: ConsentSpec | None, latest: Entry | None) -> l
     allowed = latest.get("uid") if latest["event"] in (GIVEN, CHANGED) else None
     allow, refuse = (None, None) if spec is None else (spec.allow, spec.refuse)
     changes: list[Entry] = []
-    if allowed is not None and (allow is None or allow.training != allowed):
-        reason = INVALID if spec is None else DELETED
-        if allow or refuse:
-            reason = "refused" if refuse == allowed else "answered for another training"
+    answered = refuse if allow is None else allow.training
+    # A consent holds one answer, so that for a later training of the same name takes its place.
+    replaced = {"replaces": allowed} if allowed is not None else {}
+    if allowed is not None and allow is None and answered in (None, allowed):
+        reason = "refused" if answered else INVALID if spec is None else DELETED
         changes.append({"event": WITHDRAWN, "uid": allowed, "reason": reason})
     is_known = refuse == latest.get("uid") and (
         latest["event"] == REFUSED or latest.get("reason") == "refused"
     )
     if refuse is not None and refuse != allowed and not is_known:
-        changes.append({"event": REFUSED, "uid": refuse})
+        changes.append({"event": REFUSED, "uid": refuse, **replaced})
     if spec is not None and allow is not None:
         terms = spec.model_dump(
             mode="json", by_alias=True, exclude_defaults=True, include=set(_PARTS)
@@ -56,7 +57,7 @@ def list_changes(name: str, spec: ConsentSpec | None, latest: Entry | None) -> l
         given = {"uid": allow.training, "digest": digest, **_hide_variables(terms)}
         given |= _describe_person(spec)
         if allow.training != allowed:
-            changes.append({"event": GIVEN, **given})
+            changes.append({"event": GIVEN, **given, **replaced})
         elif digest != latest.get("digest"):
             changed = list(_list_changed_fields(latest, given)) or ["give.env"]
             changes.append({"event": CHANGED, "changed": changed, **given})
