@@ -85,7 +85,7 @@ def test_a_ledger_is_shown_with_a_row_for_each_training(tmp_path, capsys) -> Non
     assert main.main(["privacy", "show", str(tmp_path)]) == 0
     head, first, second, _, total, remark = capsys.readouterr().out.splitlines()
     assert head.split() == [
-        *("TRAINING", "UID", "ROUNDS", "ATTEMPTS", "PATIENTS", "EPSILON", "BUDGET", "DELTA"),
+        *("TRAINING", "UID", "ROUNDS", "ATTEMPTS", "PEOPLE", "EPSILON", "BUDGET", "DELTA"),
     ]
     known = ledger.read(tmp_path)
     spent = known.epsilon(1e-5, "1a2b3c4d")
@@ -94,7 +94,7 @@ def test_a_ledger_is_shown_with_a_row_for_each_training(tmp_path, capsys) -> Non
     assert spent <= float(epsilon) < spent + 0.01, "it is rounded up"
     assert (budget, delta) == ("3", "1e-05")
     assert second.split()[:6] == ["sepsis", "5e6f7a8b", "1", "of", "50", "1"]
-    assert total.endswith("of 3 for each patient, at delta 1e-05.")
+    assert total.endswith("of 3 for each person, at delta 1e-05.")
     assert remark.startswith("The limit is the first training's budget")
     assert main.main(["privacy", "show", str(tmp_path), "-o", "json"]) == 0
     assert len(json.loads(capsys.readouterr().out)["lines"]) == 6
@@ -104,7 +104,7 @@ def test_a_limit_holds_for_all_trainings_together(tmp_path, capsys) -> None:
     assert main.main(["privacy", "show", str(tmp_path)]) == 0
     assert capsys.readouterr().out == "No training has spent anything, and no limit is set.\n"
     assert main.main(["privacy", "limit", "0.5", "--claim", "--folder", str(tmp_path)]) == 0
-    told = "All trainings together have spent epsilon 0.00 of 0.5 for each patient, at delta 1e-05."
+    told = "All trainings together have spent epsilon 0.00 of 0.5 for each person, at delta 1e-05."
     assert capsys.readouterr().out == f"{told}\n"
     with pytest.raises(ledger.BudgetSpentError, match="the limit for all trainings"):
         spend(tmp_path, "1a2b3c4d", 1, 2, 3, 4)

@@ -201,7 +201,8 @@ spec:
       variables.entries.all(entry,
         variables.pod.?runtimeClassName.orValue('') == entry.?runtimeClassName.orValue(''))
     message: "spec.template.spec.runtimeClassName: must be the one that the allowlist has for the Job's consent"
-  # A consent is named TRAINING.PARTICIPANT. `scratch` and `ledgers` hold the site's privacy ledgers.
+  # A consent is named TRAINING.PARTICIPANT. No Job may mount the site's `privacy-ledgers`: each
+  # gets a copy in `ledger-copies`. Agents before 0.3.0 keep their ledgers in `scratch` and `ledgers`.
   # `base` holds the base models that all trainings share, so no Job may write there.
   - expression: >-
       variables.entries.all(entry,
@@ -211,9 +212,9 @@ spec:
             mount.name != v.name ||
             (mount.?readOnly.orValue(false) && mount.?subPath.orValue('').matches('^base/[0-9a-f]{64}$')) ||
             mount.?subPath.orValue('').matches(
-              '^(scratch|ledgers/[a-z0-9][-a-z0-9]*|exchange/' + entry.name.split('.')[0] +
+              '^(scratch|(ledgers|ledger-copies/[0-9a-f][-.0-9a-z]*)/[a-z0-9][-a-z0-9]*|exchange/' + entry.name.split('.')[0] +
               '-[0-9a-f]{8}/(global|global/0|updates/' + entry.name.split('.')[1] + '))$')))))
-    message: "spec.template.spec.containers[0].volumeMounts: of the claim fedtrain-site, a Job may mount only its training's models, its own updates, a ledger and a read-only base model"
+    message: "spec.template.spec.containers[0].volumeMounts: of the claim fedtrain-site, a Job may mount only its training's models, its own updates, a copy of a ledger and a read-only base model"
 ---
 # The agent deletes only the site's Jobs, and their pods with them: orphaned pods would outlive the
 # consent.

@@ -38,7 +38,7 @@ def test_pods_mount_the_owners_claims_and_their_own_folders_of_the_agents_claim(
         if mount["name"] in claims
     }
     assert mounts == {
-        "/fedtrain/ledger": ("fedtrain-site", "scratch", False),
+        "/fedtrain/ledger": ("fedtrain-site", f"ledger-copies/{an_offer().id}/default", False),
         "/data": ("ct-scans", None, True),
         "/scratch": ("digits-scratch", None, False),
         "/fedtrain/global": ("fedtrain-site", f"{FOLDER}/global", True),

@@ -19,6 +19,8 @@ from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent import privacy_ledgers
 from fedoperator.sites.agent.consent import prompt
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
+from fedoperator.sites.agent.ledger import copies
+from fedoperator.sites.agent.ledger.location import Location
 from fedoperator.sites.agent.runner.workloads import build_pod_workload
 from fedoperator.sites.consent_check import Consent, build_request
 from fedtrain import contract
@@ -67,7 +69,7 @@ def test_an_update_leaves_only_if_the_sites_ledger_has_it_within_the_limit(folde
     privacy("limit", 3, "--folder", folder.root / "scratch")
     assert withheld(folder, work) == "LedgerBypassed"
     line = replace(LINE, uid=UID, round=work.task.round, attempt=work.task.attempt)
-    ledger.record(folder.scratch("hospital-a"), line)
+    ledger.record(Location(folder.root, part="hospital-a").folder, line)
     assert withheld(folder, work) is None
     # An old library on a machine records without seeing what other participants have spent.
     shutil.copytree(RELEASED, folder.scratch("north") / "privacy")
@@ -91,19 +93,18 @@ def test_named_ledgers_count_apart_and_a_new_name_cannot_avoid_them(
         answers(monkeypatch, "y\n")
         assert main.main(["consent", NAME, "--out", str(folder.root), "--ledger", name]) == 0
         assert (lacks(folder, work) == []) == exists
-    ledger.record(
-        folder.root / privacy_ledgers.participant_path(work, SiteSettings(ledger="children")), LINE
-    )
+    ledger.record(copies.locate(folder.root, work, SiteSettings(ledger="children")).folder, LINE)
     assert ledger.read(folder.root / "ledgers" / "children").epsilon(1e-5) > 0
     assert ledger.read(folder.root / "scratch").is_new
 
 
-@pytest.mark.parametrize(("name", "path"), [(None, "scratch"), ("children", "ledgers/children")])
-def test_pods_mount_the_ledger_from_the_sites_own_claim(name: str | None, path: str) -> None:
+@pytest.mark.parametrize(("name", "path"), [(None, "default"), ("children", "children")])
+def test_pods_mount_a_copy_from_the_sites_own_claim(name: str | None, path: str) -> None:
     given = SiteSettings.model_validate({"scratch": {"claimName": "mine"}, "ledger": name})
     job = jobs.build_job(build_pod_workload(offer(), given, "hospital", Security()), "")
     container = job["spec"]["template"]["spec"]["containers"][0]
-    mount = {"name": "exchange", "mountPath": contract.LEDGER_MOUNT, "subPath": path}
+    copy = f"ledger-copies/{offer().id}/{path}"
+    mount = {"name": "exchange", "mountPath": contract.LEDGER_MOUNT, "subPath": copy}
     assert mount in container["volumeMounts"]
     assert {"name": contract.LEDGER_ENV, "value": "/fedtrain/ledger/mine"} in container["env"]
 

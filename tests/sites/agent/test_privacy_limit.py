@@ -38,5 +38,5 @@ def test_a_limit_withholds_running_work_and_stops_new_work_until_it_is_allowed(
     until(lambda: reason(agent, second) == "SiteNotReady", 60)
     assert main.main(["privacy", "allow", second.task.uid, "--folder", str(site)]) == 0
     assert over(agent, second).state == "Succeeded"
-    (entry,) = ledger.read(site / "north").unbounded
+    (entry,) = ledger.read(agent.out / "privacy-ledgers" / "default" / "north").unbounded
     assert entry.training == second.task.training

@@ -2,12 +2,16 @@
 
 from dataclasses import replace
 
+from fedoperator.rounds.observed import Problem, WorkloadState
 from fedoperator.runtime.run_directory import RunDir
+from fedoperator.sites.agent.offer_list import OfferedTask
 from fedoperator.sites.agent.outgoing_files import Output
+from fedoperator.sites.agent.steps import NextStep, TaskState, next_step
 from fedtrain.contract import Receipt, Role
 from fedtrain.privacy import ledger
 from tests.support.privacy.ledger_entries import LINE
 from tests.support.sites.privacy_limits import BUDGET, folder, lacks, offer, privacy, withheld
+from tests.support.sites.workload_status import CHILD
 
 __all__ = ["folder"]  # fixtures
 
@@ -39,3 +43,20 @@ def test_its_receipt_leaves_without_numbers_whatever_the_image_wrote(folder: Run
     assert Output.read(folder.root, folder.root, work, None).receipt == empty.to_json()
     without_budget = offer(role=Role.EVALUATE)
     assert Output.read(folder.root, folder.root, without_budget, None).receipt == full.to_json()
+
+
+def test_no_report_says_how_its_workload_fares_even_if_the_budget_is_dropped_later() -> None:
+    def decide(state: WorkloadState, budget: object, *unmet: str) -> NextStep:
+        work = offer(role=Role.EVALUATE, budget=budget)
+        is_well = state in (WorkloadState.READY, WorkloadState.SUCCEEDED)
+        problem = None if is_well else Problem(reason="OutOfMemory", message="")
+        workload = replace(CHILD, key=work.key, state=state, problem=problem)
+        return next_step(TaskState(offered=OfferedTask(offer=work), workload=workload, unmet=unmet))
+
+    assert decide(WorkloadState.PENDING, BUDGET) == decide(WorkloadState.READY, BUDGET)
+    assert decide(WorkloadState.FAILED, BUDGET) == decide(WorkloadState.SUCCEEDED, BUDGET)
+    assert decide(WorkloadState.FAILED, None) != decide(WorkloadState.SUCCEEDED, None)
+    limited = "a limit is set"
+    assert decide(WorkloadState.FAILED, None, limited) == decide(
+        WorkloadState.SUCCEEDED, None, limited
+    )

@@ -41,5 +41,5 @@ def lacks(folder: RunDir, work: Offer) -> list[str]:
 
 
 def withheld(folder: RunDir, work: Offer) -> str | None:
-    trouble = privacy_ledgers.check_upload(folder, work, SiteSettings())
+    trouble = privacy_ledgers.clear_upload(folder, work, SiteSettings())
     return None if trouble is None else trouble.reason

@@ -10,7 +10,8 @@ SCRATCH_ENV = "FEDTRAIN_SCRATCH"
 """The participant's scratch folder; the folder outlives the pods if it is on a volume claim."""
 
 LEDGER_ENV = "FEDTRAIN_LEDGER"
-"""At a site, the participant's folder in the privacy ledger. Default: FEDTRAIN_SCRATCH."""
+"""At a site, the participant's folder in a copy of the privacy ledger, from which the agent takes
+over the task's charges. Default: FEDTRAIN_SCRATCH."""
 
 BASE_ENV = "FEDTRAIN_BASE"
 """Path of the read-only folder with the frozen base model; set if `spec.model.base` is set."""

@@ -23,7 +23,7 @@ BASE_MOUNT = f"{MOUNT}/base"
 """Folder where participants mount the volume claim of the base model."""
 
 LEDGER_MOUNT = f"{MOUNT}/ledger"
-"""Folder where participants at a cluster site mount the site's privacy ledger."""
+"""Folder where participants at a cluster site mount their copy of the site's privacy ledger."""
 
 IDENTITY_MOUNT = f"{MOUNT}/identity"
 """Folder where participants mount the Secret with their secret key and their roster."""

@@ -36,13 +36,15 @@ from fedoperator.sites.agent.audit_recorder import AuditRecorder, NotRecorded
 from fedoperator.sites.agent.check.checks import Checks
 from fedoperator.sites.agent.check.trial import Tools
 from fedoperator.sites.agent.consent.base import ConsentDecision, ConsentStore
+from fedoperator.sites.agent.ledger.copies import LedgerCopies
 from fedoperator.sites.agent.offer_list import OfferedTask
-from fedoperator.sites.agent.outgoing_files import Output
+from fedoperator.sites.agent.outgoing_files import Output, is_only_acknowledged
 from fedoperator.sites.agent.pending_requests import PendingRequests
 from fedoperator.sites.agent.results.keeper import ResultKeeper
 from fedoperator.sites.agent.runner.base import Runner
 from fedoperator.sites.agent.status_lines import format_status, format_title
 from fedoperator.sites.agent.steps import UPLOADED, Action, TaskState, next_step
+from fedoperator.sites.agent.task_notes import TaskNotes
 from fedoperator.sites.agent.terminal import Terminal
 from fedoperator.sites.agent.transport import base_models, catch_up, patches, transfers
 from fedoperator.sites.agent.transport.client import GatewayClient
@@ -70,7 +72,7 @@ _RETRYING = f"retrying at least every {MAX_POLL_DELAY:g} s"
 _RECORD_RETRY_DELAY = 5.0  # before trying again to record a task or an upload
 _BUSY_POLL_INTERVAL = 0.01  # while each poll starts or stops processes
 _GATEWAY, _QUESTION, _CLUSTER, _SECOND_AGENT = "gateway", "question", "cluster", "second agent"
-_REPORTS, _NOTICES = "reports", "notices"
+_REPORTS, _NOTICES, _LEDGER = "reports", "notices", "ledger"
 """Names of pending requests and terminal topics, besides offer ids."""
 
 _Notices = tuple[dict[str, TrainingNotice] | None, list[str]]
@@ -127,6 +129,7 @@ class Agent:
     checks: Checks = field(default_factory=Checks)
     swept_at: float = field(default_factory=time.monotonic)
     recorder: AuditRecorder = field(init=False)
+    copies: LedgerCopies = field(init=False)
 
     def __post_init__(self) -> None:
         self.results = ResultKeeper(
@@ -138,6 +141,8 @@ class Agent:
             is_local=self.is_local,
         )
         self.recorder = AuditRecorder(self.folder, self.consents, self.terminal.log)
+        notes = TaskNotes(self.folder.root, self.results, self._log)
+        self.copies = LedgerCopies(self.folder, notes.collect)
 
     def run(self, signals: Signals) -> None:
         """Poll until a signal arrives. Raises UsageError if the site has another agent."""
@@ -152,6 +157,7 @@ class Agent:
             changed = self.runner.poll()
             self._stop_tasks_without_consent()
             changed |= self.runner.manage_idle(self.consents, self.resident, datetime.now(UTC))
+            self.terminal.set_status(_LEDGER, escape.line(self.copies.poll(self.runner.statuses())))
             self._sweep()
             if self.duplicate_error:
                 self._exit_as_duplicate()
@@ -236,7 +242,7 @@ class Agent:
         self.finishing = {name: one for name, one in self.finishing.items() if name in self.tasks}
         self.fetched &= self.tasks.keys()
         self.terminal.retain_topics(
-            self.tasks.keys() | {_GATEWAY, _REPORTS, _CLUSTER, _SECOND_AGENT, _NOTICES}
+            self.tasks.keys() | {_GATEWAY, _REPORTS, _CLUSTER, _SECOND_AGENT, _NOTICES, _LEDGER}
         )
         for name, task in self.tasks.items():
             if name in finished and not task.is_finished:
@@ -253,6 +259,8 @@ class Agent:
     ) -> bool:
         """Take a task's next step, and return whether to poll again right away. Only the offer that
         `is_newest` for its consent is shown to the owner."""
+        if workload is not None and workload.finished and not self.copies.is_settled(offer_id):
+            return False
         offer = None if task is None else task.offer
         decision = ConsentDecision()
         if offer is not None:
@@ -305,7 +313,7 @@ class Agent:
     def _must_repeat(self, offer: Offer, workload: WorkloadStatus) -> bool:
         """Whether to run a task once more, because a restored coordinator asks for an output that
         it had confirmed, and that the agent has therefore deleted."""
-        if storage.has_output(self.folder, offer):
+        if is_only_acknowledged(offer.task) or storage.has_output(self.folder, offer):
             return False
         return self.repeated.setdefault(offer.id, workload.uid) == workload.uid
 
@@ -369,6 +377,10 @@ class Agent:
         if (shortage := disk_space.find_shortage(self.folder, offer)) is not None:
             self.problems[offer.id] = shortage
             self.requests.delay(name, _ROOM_RETRY_DELAY)
+            return False
+        if (obstacle := self.copies.hand_out(offer, consent.spec.give)) is not None:
+            self.problems[offer.id] = obstacle
+            self.requests.delay(name, POLL_INTERVAL)
             return False
         try:
             storage.remove_key_holder_output(self.folder, offer)
@@ -508,7 +520,7 @@ class Agent:
         if not self.requests.can_start(name):
             return
         self.results.record_task(offer, spec.give)
-        if (problem := privacy_ledgers.check_upload(self.folder, offer, spec.give)) is not None:
+        if (problem := privacy_ledgers.clear_upload(self.folder, offer, spec.give)) is not None:
             self.problems[offer.id] = problem
             return
         metrics = None if spec.leaves is None else spec.leaves.metrics

@@ -46,21 +46,24 @@ class Output:
     def read(cls, root: Path, folder: Path, offer: Offer, metrics: Container[str] | None) -> Self:
         """Read the output in `folder`, keeping only the named metrics, or all for None. Raises
         OSError, and ValueError for an invalid receipt."""
-        role = offer.task.role
-        receipt = nofollow.read_text(root, folder / offer.receipt_name, RECEIPT_LIMIT)
+        role, receipt_name = offer.task.role, offer.receipt_name
+        if is_only_acknowledged(offer.task):
+            receipt = _empty_receipt(offer.task)
+            return cls(
+                root=root, folder=folder, receipt_name=receipt_name, receipt=receipt, files={}
+            )
+        receipt = nofollow.read_text(root, folder / receipt_name, RECEIPT_LIMIT)
         if role is Role.INIT:
             names = [MODEL_FILE, SCHEMA_FILE, *_list_text_files(receipt)]
         else:
             names = [UPDATE_FILE] if role.traits.product is Product.UPDATE else []
             receipt = filter_metrics(receipt, metrics)
-        if role is Role.EVALUATE and offer.task.budget is not None:
-            receipt = _empty_receipt(offer.task)
         files = {}
         for name in sorted(names):
             with nofollow.open_file(root, folder / name) as file:
                 files[name] = _read_version(file)
         return cls(
-            root=root, folder=folder, receipt_name=offer.receipt_name, receipt=receipt, files=files
+            root=root, folder=folder, receipt_name=receipt_name, receipt=receipt, files=files
         )
 
     @property
@@ -79,6 +82,13 @@ class Output:
             if _read_version(file) != self.files[name]:
                 raise ValueError(f"{self.folder / name} has changed since the task ended")
             yield file
+
+
+def is_only_acknowledged(task: ParticipantTask) -> bool:
+    """Whether the task evaluates within a privacy budget. It spends nothing, so the coordinator
+    gets the same receipt whatever happens in it, even if it fails."""
+    traits = task.role.traits
+    return task.budget is not None and traits.within_budget and traits.product is Product.METRICS
 
 
 def filter_metrics(text: str, allowed: Container[str] | None) -> str:

@@ -1,45 +1,41 @@
 """The privacy ledgers of a site, and what the agent does to keep tasks within the owner's limit.
 
-`scratch/` in the agent's folder is the site's ledger, with a subfolder for each participant. An
-owner with separate groups of patients keeps further ledgers in `ledgers/NAME/`, and chooses one in
-the consent. The trainer library checks the limit before it trains. The agent checks again before a
-result leaves, because the library is part of the training's image and may be too old to know the
-site's ledger.
+A site has a default ledger, with a part for each participant. An owner with separate groups of
+people keeps further ones, and chooses one in the consent; the package `ledger` stores them. The
+trainer library checks the limit before it trains. The agent checks again before a result leaves,
+because the library is part of the training's image, and sees only a copy of the ledger.
 """
 
 import shlex
 from collections.abc import Iterable
-from pathlib import Path, PurePosixPath
 
 from fedoperator.api.consent import DEFAULT_LEDGER, LEDGERS_LIMIT, SiteSettings
 from fedoperator.resources.site_protocol import Offer
 from fedoperator.rounds.observed import Problem
 from fedoperator.runtime.run_directory import RunDir
+from fedoperator.sites.agent.ledger import (
+    charges,
+    copies,
+    location,
+    migration,
+    old_noise,
+    task_records,
+)
+from fedoperator.sites.agent.ledger.location import Location
+from fedoperator.sites.agent.outgoing_files import is_only_acknowledged
 from fedoperator.sites.consent_check import Consent
-from fedtrain.contract import BUDGET_SPENT, Role
+from fedtrain.contract import ParticipantTask
 from fedtrain.privacy import ledger
 from fedtrain.privacy.ledger import Ledger, LedgerError
-
-NAMED_LEDGERS_DIR = "ledgers"
-"""Folder in the agent's folder with the ledgers that the owner has named."""
-
-
-def participant_path(offer: Offer, given: SiteSettings) -> PurePosixPath:
-    """The participant's part of its ledger, relative to the agent's folder.
-
-    On a cluster, the part is named after the scratch claim, because it takes over the ledger that
-    earlier versions kept on that claim, whichever participant mounts it.
-    """
-    part = offer.task.participant if given.scratch is None else given.scratch.claim_name
-    return _ledger_path(given.ledger or DEFAULT_LEDGER) / part
 
 
 def describe(folder: RunDir) -> dict[str, str]:
     """What each of the site's ledgers has spent, by the ledger's name."""
     found = {}
-    for name in _ledger_names(folder)[:LEDGERS_LIMIT]:
+    for one in location.list_ledgers(folder.root)[:LEDGERS_LIMIT]:
+        name = one.name
         try:
-            known = _read(folder, name)
+            known = _read(one)
         except (LedgerError, OSError) as error:
             found[name] = f"The ledger cannot be read: {error}"[:2000]
         else:
@@ -60,9 +56,9 @@ def check_start(
     if not offer.task.role.traits.reads_people:
         return []
     name = given.ledger or DEFAULT_LEDGER
-    path = shlex.quote(str(folder.root / _ledger_path(name)))
+    path = shlex.quote(str(Location(folder.root, name).old_folder))
     try:
-        ledgers = {other: _read(folder, other) for other in _ledger_names(folder)}
+        ledgers = {one.name: _read(one) for one in location.list_ledgers(folder.root)}
         uncounted = _uncounted_claims(folder, offer, given, consents)
     except (LedgerError, OSError) as error:
         return ["the site cannot read its privacy ledger", str(error)[:2000]]
@@ -89,33 +85,53 @@ def check_start(
     return []
 
 
-def check_upload(folder: RunDir, offer: Offer, given: SiteSettings) -> Problem | None:
-    """Why a finished task's result must stay at the site, or None if it may leave."""
+def clear_upload(folder: RunDir, offer: Offer, given: SiteSettings) -> Problem | None:
+    """Why a finished task's result must stay at the site, or None if it may leave. A result without
+    a budget is then in the ledger."""
     task = offer.task
-    if not task.role.traits.reads_people:
+    if not task.role.traits.reads_people or is_only_acknowledged(task):
         return None
+    part = copies.locate(folder.root, offer, given)
     try:
-        known = ledger.read(folder.root / participant_path(offer, given))
+        if (record := task_records.read(folder.root, offer.id)) is not None and record.reason:
+            return Problem(reason=record.reason, message=record.message)
+        migration.migrate(folder.root)
+        migration.take_over_changes(folder.root)  # the task may be older than this agent
+        if _has_budget(offer):
+            return _check_update(task, part)
+        return _record_unbounded(task, part.whole)
     except (LedgerError, OSError) as error:
         return Problem(reason="LedgerDamaged", message=f"{error}; nothing was sent")
-    if not _has_budget(offer):
-        if known.allows_unbounded(task.uid):
-            return None
-        message = "the task has no privacy budget, and a limit is set; nothing was sent"
-        return Problem(reason="BudgetRequired", message=message)
-    if task.role is Role.EVALUATE:
-        return None  # it spends nothing, because `Output` sends its receipt without numbers
+
+
+def _check_update(task: ParticipantTask, part: Location) -> Problem | None:
+    known = ledger.read(part.folder)
     if known.limits_for(task.uid) and not known.has_attempt(task.uid, task.round, task.attempt):
         message = (
             "the site's ledger lacks this update, so it was not sent; the training needs an image "
-            "with fedtrain 0.2.0 or later"
+            "with fedtrain 0.3.0 or later"
         )
         return Problem(reason="LedgerBypassed", message=message)
+    key = ledger.Attempt(uid=task.uid, round=task.round, attempt=task.attempt)
+    if key not in known.secure and old_noise.is_refused(part, known):
+        return old_noise.explain_refusal(part)
     try:
         known.check_limits(task.uid)
     except ledger.BudgetSpentError as spent:
-        message = f"the update would take the patients to {spent}; nothing was sent"
-        return Problem(reason=BUDGET_SPENT, message=message)
+        return charges.explain_spent(spent)
+    return None
+
+
+def _record_unbounded(task: ParticipantTask, whole: Location) -> Problem | None:
+    known = _read(whole)
+    if not known.allows_unbounded(task.uid):
+        message = "the task has no privacy budget, and a limit is set; nothing was sent"
+        return Problem(reason="BudgetRequired", message=message)
+    if not any(one.uid == task.uid and one.training for at in known.site for one in at.unbounded):
+        # Not in the participant's part, whose existence says that its old claim has been counted.
+        ledger.update(
+            whole.folder, lambda now: now.with_unbounded(task.uid, training=task.training)
+        )
     return None
 
 
@@ -129,7 +145,7 @@ def _uncounted_claims(
 ) -> list[str]:
     """The scratch claims on which other trainings have kept a ledger that no pod has copied to the
     site. The task's own claim is not among them, because its pods are about to copy it."""
-    root, claims = folder.root / participant_path(offer, given).parent, set()
+    whole, claims = copies.locate(folder.root, offer, given).whole, set()
     for consent in consents:
         asked, other = consent.status.asked, consent.spec.give
         has_sent = consent.status.sent.updates or consent.status.sent.earlier
@@ -140,24 +156,11 @@ def _uncounted_claims(
         shares_ledger = (other.ledger or DEFAULT_LEDGER) == (given.ledger or DEFAULT_LEDGER)
         if shares_ledger and asked.training != offer.task.uid:
             claims.add(other.scratch.claim_name)
-    return sorted(claim for claim in claims if not (root / claim / ledger.FOLDER).exists())
+    roots = (whole.folder, whole.old_folder)
+    return sorted(c for c in claims if not any((r / c / ledger.FOLDER).exists() for r in roots))
 
 
-def _ledger_path(name: str) -> PurePosixPath:
-    return (
-        PurePosixPath("scratch")
-        if name == DEFAULT_LEDGER
-        else PurePosixPath(NAMED_LEDGERS_DIR, name)
-    )
-
-
-def _ledger_names(folder: RunDir) -> list[str]:
-    named = {path.name for path in (folder.root / NAMED_LEDGERS_DIR).glob("*/")} - {DEFAULT_LEDGER}
-    return [DEFAULT_LEDGER, *sorted(named)]
-
-
-def _read(folder: RunDir, name: str) -> Ledger:
+def _read(whole: Location) -> Ledger:
     """Read a ledger, after marking it as a site's, so that all its parts count together."""
-    root: Path = folder.root / _ledger_path(name)
-    ledger.mark_site(root)
-    return ledger.read(root)
+    ledger.mark_site(whole.folder)
+    return ledger.read(whole.folder)

@@ -17,6 +17,9 @@ _ACTIVITIES = {
     Role.OPEN: "is unmasking the sum of the updates",
 }
 
+_START_REASONS = (SITE_DISK_FAILED, "LedgerDamaged", "Queued")
+"""Reasons for which a task cannot start, and that no other line shows."""
+
 _MAX_VIOLATIONS = 5
 """Consent violations shown in one line; `fedtrain consent` shows them all."""
 
@@ -40,7 +43,7 @@ def format_status(offer_id: str, state: TaskState, step: NextStep, command: str)
         return f"{title} is waiting for consent: {why}; to answer, run `{command}`"
     if workload is None and state.unmet:
         return f"{title} cannot start: {'; '.join(state.unmet)}"
-    if step.action is Action.START and state.problem and state.problem.reason == SITE_DISK_FAILED:
+    if step.action is Action.START and state.problem and state.problem.reason in _START_REASONS:
         return f"{title} cannot start: {state.problem.message}"
     if step.action is Action.FETCH and state.problem is not None:
         return f"{title} could not download its files: {state.problem.message}"

@@ -7,7 +7,7 @@ import enum
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from fedoperator.resources.site_protocol import Progress, extract_unsigned
+from fedoperator.resources.site_protocol import Offer, Progress, extract_unsigned
 from fedoperator.resources.task_result import exit_code_for_failure, reason_at_site
 from fedoperator.rounds.observed import (
     DOWNLOAD_FAILING,
@@ -18,7 +18,9 @@ from fedoperator.rounds.observed import (
     WorkloadState,
     WorkloadStatus,
 )
+from fedoperator.sites.agent.ledger.old_noise import PREDICTABLE_NOISE
 from fedoperator.sites.agent.offer_list import OfferedTask
+from fedoperator.sites.agent.outgoing_files import is_only_acknowledged
 from fedoperator.sites.agent.transport.meter import TransferStatus
 from fedtrain.contract import Exit, Role
 
@@ -34,7 +36,11 @@ _MESSAGES = {
     "SiteDiskFailed": f"the site's disk is full or broken; {REDACTED_MESSAGE}",
     "ModelDamaged": f"the global model arrived twice with a wrong digest; {REDACTED_MESSAGE}",
     "BaseModelDamaged": f"the base model arrived twice with a wrong digest; {REDACTED_MESSAGE}",
+    "Queued": "the site is running other tasks first",
+    PREDICTABLE_NOISE: "the site refuses the noise of a fedtrain before 0.3.0; upgrade the image",
 }
+_IMAGE_REASONS = (PREDICTABLE_NOISE, "LedgerBypassed")
+"""Why the agent withholds every update of an image, so that a retry would be in vain."""
 
 
 class Action(enum.Enum):
@@ -105,11 +111,22 @@ def next_step(state: TaskState) -> NextStep:
         return NextStep(Action.START, progress)
     if workload is None:
         return NextStep(Action.FETCH, _download_progress(state))
-    if workload.state is WorkloadState.SUCCEEDED and state.problem is None:
+    return _follow_workload(state, workload, state.offered.offer)
+
+
+def _follow_workload(state: TaskState, workload: WorkloadStatus, offer: Offer | None) -> NextStep:
+    is_concealed = offer is not None and is_only_acknowledged(offer.task)
+    is_evaluation = workload.key.role is Role.EVALUATE
+    if is_evaluation and workload.finished and state.unmet and not is_concealed:
+        # It may have begun with a budget, which the coordinator has dropped to learn the outcome.
+        return NextStep(Action.END, Progress(reason=SITE_NOT_READY, message=state.unmet[0]))
+    has_result = workload.finished if is_concealed else workload.state is WorkloadState.SUCCEEDED
+    if has_result and state.problem is None:
         return NextStep(Action.SEND, _upload_progress(state.transfer))
     if workload.finished:
         return NextStep(Action.WAIT, _failed_progress(workload, state.problem))
-    if workload.state is WorkloadState.READY and not workload.deleting:
+    is_ready = workload.state is WorkloadState.READY and not workload.deleting
+    if is_ready or (is_concealed and not workload.queued):  # a crashed pod is not ready
         return NextStep(Action.WAIT, Progress(state="Ready"))
     return NextStep(Action.WAIT, _waiting_progress(workload))
 
@@ -151,7 +168,7 @@ def _redact_failure(what: str, problem: Problem) -> str:
 def _waiting_progress(workload: WorkloadStatus) -> Progress:
     """The progress of a task that has been started but is not running yet."""
     if workload.queued:
-        return Progress(reason="Queued", message="the site is running other tasks first")
+        return Progress(reason="Queued", message=_MESSAGES["Queued"])
     return _pending_progress(workload.problem)
 
 
@@ -172,6 +189,8 @@ def _failed_progress(workload: WorkloadStatus, upload_problem: Problem | None) -
     if upload_problem is not None:
         # Let the coordinator try again, because the next attempt makes another output.
         code, reason, message = Exit.TRY_AGAIN, upload_problem.reason, _redact(upload_problem)
+        if reason in _IMAGE_REASONS:
+            code = Exit.DATA
     else:
         reason = reason_at_site(workload.problem.reason) if workload.problem else "Failed"
         code = exit_code_for_failure(workload.failure)

@@ -1,4 +1,4 @@
-"""`fedtrain privacy show | limit | allow | recover`: the commands of a privacy ledger's owner."""
+"""`fedtrain privacy show | limit | allow | old-noise | recover`: a data owner's commands."""
 
 import argparse
 import contextlib
@@ -12,6 +12,8 @@ from fedoperator.cli import parsing, table
 from fedoperator.cli.commands.privacy import ledger_check
 from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import format_ranges
+from fedoperator.sites.agent.ledger import location, old_noise
+from fedoperator.sites.audit import ledger_changes
 from fedtrain.privacy import ledger
 from fedtrain.privacy.ledger import Ledger, LedgerLine
 
@@ -19,11 +21,11 @@ _FOLDER = """\
 FOLDER is scratch/ or ledgers/NAME in a site agent's directory, scratch/PARTICIPANT in a run
 directory, or the root of a participant's scratch volume."""
 SHOW = f"""\
-Show how much of the patients' differential privacy budget each training has spent.
+Show how much of each person's differential privacy budget each training has spent.
 
 {_FOLDER}"""
 LIMIT = f"""\
-Set the maximum epsilon per patient across all trainings. Each training's own budget still
+Set the maximum epsilon per person across all trainings. Each training's own budget still
 applies, and a training without a budget is rejected unless you run `fedtrain privacy allow`. At
 a site, spending is summed over all participants and the lowest limit applies. Until you set a
 limit, the first training's budget serves as the limit.
@@ -35,6 +37,13 @@ updates and metrics reveal, and the ledger records the exemption. You can find t
 in the message that rejected it.
 
 {_FOLDER}"""
+OLD_NOISE = """\
+Choose whether a site sends updates whose noise came from a fedtrain before 0.3.0. That noise is
+predictable, so whoever sees such an update may be able to remove it. Until you choose, a ledger
+with a limit refuses these updates, and one without a limit accepts them. A refused update stays
+at the site and spends no budget.
+
+FOLDER is scratch/ or ledgers/NAME in a site agent's directory."""
 RECOVER = """\
 Add missing rounds to a ledger that you restored from a backup. Each missing round before --round
 is counted once, and --round itself is counted --attempt times. Repeat the command for any
@@ -43,7 +52,7 @@ earlier round that took several attempts. The LedgerMissing error shows the exac
 If the backup contains no round of the training, its noise level is unknown. In that case, lower
 your limit by the training's epsilon and ask the coordinator to start a new training."""
 
-_HEADERS = ("training", "uid", "rounds", "attempts", "patients", "epsilon", "budget", "delta")
+_HEADERS = ("training", "uid", "rounds", "attempts", "people", "epsilon", "budget", "delta")
 
 
 def add_parser(commands: parsing.Commands) -> None:
@@ -62,7 +71,7 @@ def add_parser(commands: parsing.Commands) -> None:
         subcommands, "limit", help="limit epsilon across all trainings", description=LIMIT
     )
     limit.add_argument(
-        "epsilon", metavar="EPSILON", type=float, help="maximum epsilon per patient, e.g. 8"
+        "epsilon", metavar="EPSILON", type=float, help="maximum epsilon per person, e.g. 8"
     )
     limit.add_argument(
         "--delta", metavar="D", type=float, default=1e-5, help="delta for the limit (default: 1e-5)"
@@ -73,6 +82,16 @@ def add_parser(commands: parsing.Commands) -> None:
         subcommands, "allow", help="allow a training without a budget", description=ALLOW
     )
     allow.set_defaults(act=_allow)
+
+    noise = parsing.add_command(
+        subcommands,
+        "old-noise",
+        help="accept or refuse updates with the predictable noise of earlier versions",
+        description=OLD_NOISE,
+    )
+    choices = (old_noise.ACCEPT, old_noise.REFUSE)
+    noise.add_argument("choice", choices=choices, help="what to do with such updates")
+    noise.set_defaults(act=_choose_old_noise)
 
     recover = parsing.add_command(
         subcommands, "recover", help="add missing rounds to a restored ledger", description=RECOVER
@@ -91,7 +110,7 @@ def add_parser(commands: parsing.Commands) -> None:
 
     for parser in (allow, recover):
         parser.add_argument("uid", metavar="UID", type=_uid, help="the training's UID")
-    for parser in (limit, allow, recover):
+    for parser in (limit, allow, noise, recover):
         parser.add_argument(
             "--folder", metavar="FOLDER", type=Path, required=True, help="ledger directory"
         )
@@ -105,6 +124,7 @@ def add_parser(commands: parsing.Commands) -> None:
 def _show(options: argparse.Namespace) -> int:
     with _as_usage_errors():
         known = ledger.read(ledger_check.resolve_existing(options.folder))
+        policy = list(_describe_old_noise(options.folder, known))
     if options.output == "json":
         parsing.print_json(_to_json(known))
         return 0
@@ -117,7 +137,7 @@ def _show(options: argparse.Namespace) -> int:
     if rows:
         table.print_table((*_HEADERS, "folder") if is_site else _HEADERS, rows)
         print()
-    print("\n".join(_summarize(known)))
+    print("\n".join([*_summarize(known), *policy]))
     return 0
 
 
@@ -125,10 +145,14 @@ def _limit(options: argparse.Namespace) -> int:
     with _as_usage_errors():
         folder = ledger_check.resolve_for_limit(options.folder, is_claim=options.claim)
         try:
-            ledger.set_limit(folder, options.epsilon, options.delta)
+            limit = ledger.Limit(epsilon=options.epsilon, delta=options.delta)
+            if (site := ledger_check.find_site_ledger(options.folder)) is not None:
+                ledger_changes.record_limit(site.root, site.name, site.part, limit)
+            ledger.set_limit(folder, limit.epsilon, limit.delta)
         except (ValueError, OSError) as error:
             raise UsageError(f"the limit was not written: {error}") from error
-        print("\n".join(_summarize(ledger.read(folder))))
+        known = ledger.read(folder)
+        print("\n".join([*_summarize(known), *_describe_old_noise(options.folder, known)]))
     return 0
 
 
@@ -142,12 +166,39 @@ def _allow(options: argparse.Namespace) -> int:
             raise UsageError(
                 f"the ledger in {options.folder} has no limit, so no exemption is needed"
             )
+        if (site := ledger_check.find_site_ledger(options.folder)) is not None:
+            ledger_changes.record_exemption(site.root, site.name, options.uid)
         ledger.update(folder, add_allowance)
     print(
         f"Training {options.uid} may now run without a budget; there is no bound on what it "
         "reveals."
     )
     return 0
+
+
+def _choose_old_noise(options: argparse.Namespace) -> int:
+    with _as_usage_errors():
+        folder = ledger_check.resolve_existing(options.folder)
+        site = ledger_check.find_site_ledger(options.folder)
+        if site is None or not location.is_migrated(site.root):
+            raise UsageError(
+                f"{options.folder} is not the ledger of a site's agent of version 0.3.0 or later; "
+                "only such an agent can refuse updates, so start it once"
+            )
+        ledger_changes.record_old_noise(site.root, site.name, options.choice)
+        old_noise.choose(site, options.choice)
+        print("\n".join(_describe_old_noise(options.folder, ledger.read(folder))))
+    return 0
+
+
+def _describe_old_noise(given: Path, known: Ledger) -> Iterator[str]:
+    site = ledger_check.find_site_ledger(given)
+    if site is not None and location.is_migrated(site.root):
+        verb = "refuses" if old_noise.is_refused(site, known) else "sends"
+        yield (
+            f"The site {verb} updates with the predictable noise of a fedtrain before 0.3.0; "
+            "change that with `fedtrain privacy old-noise`."
+        )
 
 
 def _recover(options: argparse.Namespace) -> int:
@@ -161,7 +212,11 @@ def _recover(options: argparse.Namespace) -> int:
                 f"--round must be from 1 to {lines[0].rounds}, and --attempt 1 or more"
             )
         missing = _missing_lines(lines, options.round, options.attempt)
-        return dataclasses.replace(known, lines=(*known.lines, *missing))
+        # The missing rounds most likely had the image of the last known one.
+        secure = [line.key for line in missing] if lines[-1].key in known.secure else []
+        return dataclasses.replace(
+            known, lines=(*known.lines, *missing), secure=(*known.secure, *secure)
+        )
 
     with _as_usage_errors():
         known = ledger.update(ledger_check.resolve_existing(options.folder), recover_entries)
@@ -201,6 +256,9 @@ def _to_json(known: Ledger) -> dict[str, object]:
         kind: [dataclasses.asdict(entry) for one in known.site for entry in getattr(one, kind)]
         for kind in ("lines", "counts", "unbounded")
     }
+    document["predictable_noise"] = [
+        dataclasses.asdict(line.key) for one in known.site for line in one.predictable_lines
+    ]
     limits = known.owner_limits
     return {**document, "own_limit": dataclasses.asdict(limits[0]) if limits else None}
 
@@ -208,7 +266,9 @@ def _to_json(known: Ledger) -> dict[str, object]:
 def _rows(known: Ledger, site: tuple[Ledger, ...]) -> Iterator[tuple[object, ...]]:
     """A row for each training in one folder of the site."""
     firsts: list[LedgerLine | ledger.PatientCount] = [*known.lines, *known.counts]
+    predictable = {line.uid for line in known.predictable_lines}
     for uid in dict.fromkeys(entry.uid for entry in firsts):
+        remark = " (predictable noise)" if uid in predictable else ""
         lines, first = known.lines_of(uid), next(entry for entry in firsts if entry.uid == uid)
         rounds = sorted({line.round for line in lines})
         yield (
@@ -217,7 +277,7 @@ def _rows(known: Ledger, site: tuple[Ledger, ...]) -> Iterator[tuple[object, ...
             f"{format_ranges(rounds)} of {lines[0].rounds}" if lines else "none",
             len(lines),
             first.patients,
-            ledger.format_epsilon(known.epsilon(first.delta, uid)),
+            ledger.format_epsilon(known.epsilon(first.delta, uid)) + remark,
             f"{first.epsilon:g}",
             f"{first.delta:g}",
         )

@@ -24,7 +24,7 @@ from fedoperator.runtime import model_card
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites import results
 from fedoperator.sites.agent import nofollow, storage
-from fedoperator.sites.agent.results import figures
+from fedoperator.sites.agent.results import figures, spending
 from fedoperator.sites.agent.results.history import Entry
 from fedoperator.sites.agent.transport import download, programs
 from fedoperator.sites.agent.transport.client import GatewayClient
@@ -203,7 +203,7 @@ class ResultDownload:
         entry, notice = self.entry, self.notice
         origin = model_card.Origin(
             name=entry.name,
-            privacy=entry.privacy,
+            privacy=spending.describe(self.folder.root, self.uid, entry.privacy),
             hub=notice.card.base_hub,
             commit=notice.card.base_commit,
             system_prompt=notice.card.system_prompt,

@@ -20,7 +20,7 @@ from fedoperator.sites.agent.results.history import Entry, Measurements
 from fedoperator.sites.agent.transport import base_models
 from fedoperator.sites.results import Figures
 from fedtrain import contract
-from fedtrain.contract import ParticipantTask, Role
+from fedtrain.contract import ParticipantTask, RecordCounts, Role
 
 _KEPT_EVALUATIONS = 4
 """Evaluations overlap later rounds, so the final model's need not be the last to finish."""
@@ -85,6 +85,8 @@ def _parse(text: str, task: ParticipantTask) -> dict[str, float] | None:
         document = json.loads(text)
         if (document["round"], document["attempt"]) != (task.round, task.attempt):
             return None
+        if "error" in document:
+            return {}
         found = [(name, value) for name, value in document["metrics"].items() if _is_finite(value)]
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
         return None
@@ -126,8 +128,24 @@ def render_section(entry: Entry, figures: Mapping[str, Figures]) -> str:
             *rows,
             "",
         ]
-    notes = list(_explain_gaps(entry, figures))
+    notes = [
+        f"The participant {name} {describe_counts(role, counts)}."
+        for name, own in sorted(entry.records.items())
+        for role, counts in sorted(own.items(), reverse=True)
+    ]
+    notes += _explain_gaps(entry, figures)
     return "\n".join([*lines, *(f"{note}\n" for note in notes)])
+
+
+def describe_counts(role: str, counts: RecordCounts) -> str:
+    """What a task did with its records, as the end of a sentence about its participant."""
+    text = (
+        f"used {counts.used} records of {counts.people} people to {role}, and skipped "
+        f"{counts.skipped} unusable ones"
+    )
+    if counts.failed:
+        text += f"; {counts.failed} passes over a record failed and counted as zero"
+    return text
 
 
 def _format(metrics: Mapping[str, float], name: str) -> str:

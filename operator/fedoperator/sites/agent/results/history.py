@@ -8,6 +8,7 @@ from pydantic import Field
 
 from fedoperator.api.base import StatusModel
 from fedoperator.common.files import write_atomic
+from fedtrain.contract import RecordCounts
 
 FOLDER = "trainings"
 
@@ -32,7 +33,8 @@ class Entry(StatusModel):
     Attributes:
         phase, round: The end or suspension that the agent has announced; "" while it runs.
         participants: Those of the site's participants that have finished a task.
-        privacy: As in the model card's `Origin`, according to the site's own tasks.
+        privacy: The budget that the site's last task named.
+        records: What became of the records in the last task, by participant and role.
         base: As in `StoredResult`.
         stored: The digest of the final model, once it is in `results/` and in the audit log.
     """
@@ -42,6 +44,7 @@ class Entry(StatusModel):
     round: int = 0
     participants: dict[str, Measurements] = Field(default_factory=dict)
     privacy: str | None = None
+    records: dict[str, dict[str, RecordCounts]] = Field(default_factory=dict)
     base: str | None = None
     stored: str | None = None
 

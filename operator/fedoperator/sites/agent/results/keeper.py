@@ -23,6 +23,7 @@ from fedoperator.resources.site_notices import (
 )
 from fedoperator.resources.site_protocol import Offer
 from fedoperator.runtime.run_directory import RunDir
+from fedoperator.sites.agent.ledger.task_records import TaskRecord
 from fedoperator.sites.agent.pending_requests import PendingRequests
 from fedoperator.sites.agent.results import download, figures, lines
 from fedoperator.sites.agent.results.download import ResultDownload
@@ -36,6 +37,7 @@ from fedoperator.sites.agent.transport.errors import (
 )
 from fedoperator.sites.audit import log as audit_log
 from fedoperator.sites.consent_check import Consent
+from fedtrain.contract import RecordCounts
 
 RETRY_DELAY, MAX_RETRY_DELAY = 10.0, 3600.0
 """Seconds before a failed download is repeated. They double unless the disk was merely full."""
@@ -95,6 +97,13 @@ class ResultKeeper:
         uid = offer.task.uid
         entry = self._history.entries.get(uid) or Entry(name=offer.task.training)
         self._history.put(uid, figures.add_task(entry, self.folder, offer, given))
+        self._flush()
+
+    def record_counts(self, task: TaskRecord, counts: RecordCounts) -> None:
+        """Keep a task's counts of records for the model card."""
+        entry = self._history.entries.get(task.uid) or Entry(name=task.training)
+        own = {**entry.records.get(task.participant, {}), task.role: counts}
+        self._history.put(task.uid, entry.replace(records={**entry.records, task.participant: own}))
         self._flush()
 
     def poll(self, notices: Mapping[str, TrainingNotice]) -> None:

@@ -21,6 +21,7 @@ from fedoperator.runtime.executor import Executor
 from fedoperator.runtime.local_commands import Machine
 from fedoperator.sites.agent import nofollow, storage
 from fedoperator.sites.agent.consent.base import ConsentStore
+from fedoperator.sites.agent.ledger import copies
 from fedoperator.sites.agent.runner import workloads
 from fedoperator.sites.agent.runner.local_hub import LocalHub
 from fedoperator.sites.agent.runner.processes import ProcessRunner
@@ -222,7 +223,9 @@ class ResidentRunner(ProcessRunner):
         """Queue new processes, which the executor starts at its next poll. Raises OSError."""
         offer, given, hub = task.offer, task.spec.give, LocalHub(self._wake)
         machine = replace(workloads.machine_for(offer, given, self._machine), hub=hub.address)
-        workload = replace(workloads.build_process_workload(offer, given), resident=True)
+        ledger = str(copies.copy_path(offer, given, resident=True))
+        workload = workloads.build_process_workload(offer, given)
+        workload = replace(workload, resident=True, ledger=ledger)
         self._executor.create(workload, machine)
         script = self._scripts[consent_name(offer)] = Script(name=workload.name, hub=hub, task=task)
         self._log(f"starting the resident script of {consent_name(offer)} (logs/{script.name}.log)")
@@ -232,6 +235,7 @@ class ResidentRunner(ProcessRunner):
         folder = self._machine.folder
         # Write the token each time, because the agent deletes a training's files after an idle day.
         script.hub.write_token(folder.exchange, storage.hub_token_file(folder, task.offer))
+        copies.point_resident(folder, task.offer)
         script.task, script.is_busy = task, True
         script.offer_ids.add(task.offer.id)
         script.hub.assign(task.offer.task)

@@ -13,7 +13,7 @@ from fedoperator.rounds.workloads import Workload, strip_script
 from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import NAMESPACE
 from fedoperator.sites import recipe_command
-from fedoperator.sites.agent import privacy_ledgers
+from fedoperator.sites.agent.ledger import copies
 from fedoperator.sites.agent.transport import base_models
 
 CLAIM = "fedtrain-site"
@@ -95,9 +95,9 @@ def build_pod_workload(
 
 
 def _find_ledger(offer: Offer, given: SiteSettings) -> str | None:
-    """The task's part of the site's ledger. A trial keeps a ledger on its own scratch instead."""
-    is_trial = offer.trial_seconds is not None
-    return None if is_trial else str(privacy_ledgers.participant_path(offer, given))
+    """The task's part of its copy of the ledger. A trial keeps one on its own scratch instead."""
+    has_copy = offer.trial_seconds is None and offer.task.role.traits.reads_people
+    return str(copies.copy_path(offer, given)) if has_copy else None
 
 
 def machine_for(offer: Offer, given: SiteSettings, machine: Machine) -> Machine:

@@ -1,0 +1,6 @@
+"""Keeps a site's privacy ledgers where only the agent and the owner's commands write them.
+
+`location` names the folders, and `migration` moves in what earlier versions kept in the scratch.
+`copies` gives each task a copy of its ledger, and remembers that in a record of `task_records`.
+Afterwards `charges` decides what to take over, and `old_noise` whether old images may train.
+"""

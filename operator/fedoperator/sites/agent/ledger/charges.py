@@ -1,0 +1,113 @@
+"""Takes over charges from a ledger that scripts can write, and nothing that would allow more."""
+
+from collections.abc import Container, Mapping
+from dataclasses import replace
+from pathlib import Path
+
+from fedoperator.rounds.observed import Problem
+from fedoperator.sites.agent import nofollow
+from fedoperator.sites.agent.ledger import old_noise
+from fedoperator.sites.agent.ledger.location import Location
+from fedoperator.sites.audit import ledger_changes
+from fedtrain.contract import BUDGET_SPENT
+from fedtrain.privacy import ledger
+from fedtrain.privacy.ledger import Attempt, Ledger, Limit
+
+_ANY_DELTA, _MAX_EPSILON = 1e-5, 1e100
+
+
+def read_files(root: Path, folder: Path) -> dict[str, bytes]:
+    """The files of the ledger in `folder`, without following links below `root`.
+
+    Raises LedgerError for a file that no library has written, and OSError.
+    """
+    found = {}
+    for name in ledger.FILES:
+        try:
+            text = nofollow.read_text(root, folder / ledger.FOLDER / name, ledger.SIZE_LIMIT)
+        except FileNotFoundError:
+            continue
+        except (nofollow.NotRegular, PermissionError, ValueError) as error:
+            raise ledger.LedgerError(f"the ledger in {folder} is damaged: {error}") from error
+        found[name] = text.encode()
+    return found
+
+
+def parse(folder: Path, files: Mapping[str, bytes]) -> Ledger:
+    """Like `ledger.parse`, but also refuses numbers that the accountant cannot add up."""
+    found = ledger.parse(folder, files)
+    try:
+        if not found.epsilon(_ANY_DELTA) < _MAX_EPSILON:
+            raise ValueError("its epsilon is out of range")
+    except (ArithmeticError, ValueError) as error:
+        raise ledger.LedgerError(f"the ledger in {folder} is damaged: {error}") from error
+    return found
+
+
+def take_over(location: Location, found: Ledger, own: Attempt | None = None) -> Problem | None:
+    """Add the charges and a lower limit in `found` to a part of the site's ledger.
+
+    Returns why the update of the attempt `own` must not leave, in which case it is not charged.
+    Doing this twice adds nothing. Raises LedgerError and OSError.
+    """
+    refusal = None
+
+    def decide(known: Ledger) -> Ledger:
+        nonlocal refusal
+        others = known.with_charges(leave_out(found, {own}))
+        if (limit := choose_limit(others, found.own_limit)) != others.own_limit:
+            assert limit is not None
+            ledger_changes.record_limit(
+                location.root, location.name, location.part, limit, source=found.folder
+            )
+            others = replace(others, own_limit=limit)
+        whole = others.with_charges(found)
+        refusal = _find_refusal(location, others, whole)
+        return others if refusal else whole
+
+    ledger.mark_site(location.whole.folder)
+    ledger.update(location.folder, decide)
+    return refusal
+
+
+def leave_out(found: Ledger, attempts: Container[Attempt | None]) -> Ledger:
+    return replace(
+        found,
+        lines=tuple(line for line in found.lines if line.key not in attempts),
+        secure=tuple(key for key in found.secure if key not in attempts),
+    )
+
+
+def choose_limit(known: Ledger, found: Limit | None) -> Limit | None:
+    """The limit of a part after it has met the limit `found`, which can only tighten the site's."""
+    own, lowest = known.own_limit, known.limit
+    if found is None or lowest is None:
+        return found or own
+    if not known.owner_limits:  # any limit would replace the first training's budget
+        return Limit(
+            epsilon=min(found.epsilon, lowest.epsilon), delta=min(found.delta, lowest.delta)
+        )
+    is_tighter = found < lowest and (own is None or found.delta <= own.delta)
+    return found if is_tighter else own
+
+
+def _find_refusal(location: Location, before: Ledger, after: Ledger) -> Problem | None:
+    """Why the site cannot afford the lines that `after` adds. The task has checked them only
+    against its copy, which lacks what other tasks have spent since."""
+    lines = after.lines[len(before.lines) :]
+    has_old_noise = len(after.secure) - len(before.secure) < len(lines)
+    if has_old_noise and old_noise.is_refused(location, before):
+        return old_noise.explain_refusal(location)
+    try:
+        for line in lines:
+            before = before.with_line(line)
+    except ledger.BudgetSpentError as spent:
+        return explain_spent(spent)
+    except ledger.BudgetChangedError as changed:
+        return Problem(reason="BudgetChanged", message=f"{changed}; nothing was sent")
+    return None
+
+
+def explain_spent(spent: ledger.BudgetSpentError) -> Problem:
+    message = f"the update would take each person to {spent}; nothing was sent"
+    return Problem(reason=BUDGET_SPENT, message=message)

@@ -1,0 +1,75 @@
+"""Where a site's privacy ledgers are, in the agent's folder.
+
+    privacy-ledgers/NAME/       the ledger NAME, with a subfolder (part) for each participant
+    ledger-copies/TASK/NAME/    its copy for one task, which is all that a pod mounts
+    scratch/, ledgers/NAME/     where versions before 0.3.0 kept the default and the named ledgers
+
+Owners still name a ledger by its old folder, which holds it until an agent has migrated the site.
+"""
+
+import re
+from dataclasses import dataclass
+from pathlib import Path
+
+from fedoperator.api.base import NAME_PATTERN
+from fedoperator.api.consent import DEFAULT_LEDGER
+
+FOLDER = "privacy-ledgers"
+COPIES_FOLDER = "ledger-copies"
+_OLD_DEFAULT_FOLDER, _OLD_NAMED_FOLDER = "scratch", "ledgers"
+
+
+@dataclass(frozen=True, slots=True)
+class Location:
+    """The ledger `name` of the agent in `root`, or one `part` of it."""
+
+    root: Path
+    name: str = DEFAULT_LEDGER
+    part: str = ""
+
+    @property
+    def folder(self) -> Path:
+        """Where the entries are now."""
+        if is_migrated(self.root):
+            return self.root / FOLDER / self.name / self.part
+        return self.old_folder
+
+    @property
+    def old_folder(self) -> Path:
+        if self.name == DEFAULT_LEDGER:
+            return self.root / _OLD_DEFAULT_FOLDER / self.part
+        return self.root / _OLD_NAMED_FOLDER / self.name / self.part
+
+    @property
+    def whole(self) -> "Location":
+        return Location(self.root, self.name)
+
+
+def is_migrated(root: Path) -> bool:
+    return (root / FOLDER).is_dir()
+
+
+def list_ledgers(root: Path, *, old: bool = False) -> list[Location]:
+    """The site's ledgers, the default one first; with `old`, those in the old folders."""
+    parent = root / (FOLDER if is_migrated(root) and not old else _OLD_NAMED_FOLDER)
+    named = {path.name for path in parent.glob("*/")} - {DEFAULT_LEDGER}
+    return [Location(root, name) for name in (DEFAULT_LEDGER, *sorted(named))]
+
+
+def parse(folder: Path) -> Location | None:
+    """The ledger or part that an absolute path names in an agent's folder, if any. The path may be
+    that of a task's copy, which the messages of scripts quote."""
+    for whole, part in ((folder, ""), (folder.parent, folder.name)):
+        parent, name = whole.parent, whole.name
+        candidates = [Location(parent, DEFAULT_LEDGER, part)] if name == _OLD_DEFAULT_FOLDER else []
+        if re.fullmatch(NAME_PATTERN, name):
+            if parent.name == FOLDER or (
+                parent.name == _OLD_NAMED_FOLDER and name != DEFAULT_LEDGER
+            ):
+                candidates.append(Location(parent.parent, name, part))
+            if parent.parent.name == COPIES_FOLDER:
+                candidates.append(Location(parent.parent.parent, name, part))
+        for found in candidates:
+            if all((found.root / one).is_dir() for one in ("children", "exchange", "sent")):
+                return found
+    return None

@@ -1,0 +1,87 @@
+"""Moves a site's ledgers out of the folders that scripts can write.
+
+The old files stay as they are, because libraries of earlier versions read them. If one changes
+later, through such a library, a pod that outlived the upgrade or a restored backup, the agent takes
+over its charges like those of any task.
+"""
+
+import contextlib
+import hashlib
+import json
+import shutil
+from collections.abc import Mapping
+from dataclasses import replace
+from pathlib import Path
+
+from fedoperator.common import files
+from fedoperator.sites.agent import nofollow
+from fedoperator.sites.agent.ledger import charges, location, task_records
+from fedoperator.sites.agent.ledger.location import Location
+from fedoperator.sites.audit import ledger_changes
+from fedtrain.privacy import ledger
+
+_SEEN_FILE = "old-files.json"
+"""The digests of the old files whose entries a part has, by name."""
+
+
+def migrate(root: Path) -> None:
+    """Copy all ledgers to their new folder, which appears in one step, unless it exists.
+
+    Raises LedgerError and OSError; the old ledgers then still count.
+    """
+    # Without this mark, the library would copy a participant's scratch into any named ledger.
+    ledger.mark_site(Location(root).old_folder)
+    if location.is_migrated(root):
+        return
+    new = root / f".{location.FOLDER}.new"
+    if new.exists():
+        shutil.rmtree(new)
+    for old in location.list_ledgers(root):
+        ledger.copy_site(old.folder, new / old.name)
+        for part in ledger.list_site(new / old.name):
+            if found := ledger.read_files(part):
+                _write_seen(part, _hash_files(found))
+        # A damaged ledger moves too, and stops all work until the owner has repaired it.
+        with contextlib.suppress(ledger.LedgerError):
+            ledger_changes.record_move(root, old.name, ledger.read(new / old.name))
+    files.sync_directory(new)
+    new.rename(root / location.FOLDER)
+    files.sync_directory(root)
+
+
+def take_over_changes(root: Path) -> None:
+    """Take over what is new in the old folders. Raises LedgerError and OSError."""
+    for old in location.list_ledgers(root, old=True):
+        top = old.old_folder
+        for path in (top, *nofollow.list_folder(top, top)):
+            if nofollow.list_folder(top, path / ledger.FOLDER):
+                _take_over_part(replace(old, part="" if path == top else path.name))
+
+
+def _take_over_part(part: Location) -> None:
+    try:
+        found = charges.read_files(part.whole.old_folder, part.old_folder)
+        digests, seen = _hash_files(found), _read_seen(part.folder)
+        changed = {name: found[name] for name in found if digests[name] != seen.get(name)}
+        entries = charges.parse(part.old_folder, changed)
+    except ledger.LedgerError as error:
+        remedy = f"the ledger has moved to {part.folder}, so you can also delete the old file"
+        raise ledger.LedgerError(f"{error}; {remedy}") from error
+    if changed:
+        charges.take_over(part, charges.leave_out(entries, task_records.list_uncharged(part)))
+        _write_seen(part.folder, seen | digests)
+
+
+def _hash_files(found: Mapping[str, bytes]) -> dict[str, str]:
+    return {name: hashlib.sha256(content).hexdigest() for name, content in found.items()}
+
+
+def _read_seen(folder: Path) -> dict[str, str]:
+    try:
+        return dict(json.loads((folder / ledger.FOLDER / _SEEN_FILE).read_bytes()))
+    except (FileNotFoundError, ValueError, TypeError):
+        return {}  # taking over the same entries again adds nothing
+
+
+def _write_seen(folder: Path, digests: Mapping[str, str]) -> None:
+    files.write_atomic(folder / ledger.FOLDER / _SEEN_FILE, json.dumps(digests), durable=True)

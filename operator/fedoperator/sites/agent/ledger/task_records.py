@@ -1,0 +1,90 @@
+"""What the agent remembers about a task's copy of a ledger, in `ledger-copies/TASK/task.json`.
+
+A record is open from before the task starts until the agent has taken over its charges. It is then
+deleted, unless the agent has refused the task's update.
+"""
+
+from pathlib import Path
+
+from fedoperator.api.base import StatusModel
+from fedoperator.common.files import write_atomic
+from fedoperator.sites.agent.ledger.location import COPIES_FOLDER, Location
+from fedtrain.contract import Product, Role
+from fedtrain.privacy import ledger
+
+_FILE = "task.json"
+
+
+class TaskRecord(StatusModel):
+    """One task that got a copy.
+
+    Attributes:
+        id: The offer's id.
+        ledger_name, part: The part of a ledger that the task writes in its copy.
+        limit: The epsilon and delta of that part's limit when the copy was made.
+        reason, message: Why the agent has refused the update, and left it out of the ledger.
+    """
+
+    id: str
+    training: str
+    uid: str
+    participant: str
+    role: str
+    round: int
+    attempt: int
+    has_budget: bool
+    ledger_name: str
+    part: str
+    limit: list[float] | None = None
+    reason: str = ""
+    message: str = ""
+
+    @property
+    def key(self) -> ledger.Attempt | None:
+        """The attempt that the task charges, or None if it sends no update within a budget."""
+        if not self.has_budget or Role(self.role).traits.product is not Product.UPDATE:
+            return None
+        return ledger.Attempt(uid=self.uid, round=self.round, attempt=self.attempt)
+
+    @property
+    def title(self) -> str:
+        return f"{self.training}, round {self.round}: {self.participant}"
+
+    def locate(self, root: Path) -> Location:
+        return Location(root, self.ledger_name, self.part)
+
+    def locate_copy(self, root: Path) -> Path:
+        """The task's copy of the whole ledger."""
+        return root / COPIES_FOLDER / self.id / self.ledger_name
+
+
+def read(root: Path, offer_id: str) -> TaskRecord | None:
+    """Raises OSError, and LedgerError if the record is damaged."""
+    path = root / COPIES_FOLDER / offer_id / _FILE
+    try:
+        return TaskRecord.model_validate_json(path.read_bytes())
+    except FileNotFoundError:
+        return None
+    except ValueError as error:
+        remedy = "delete its folder, then see `fedtrain privacy recover --help`"
+        raise ledger.LedgerError(f"{path} is damaged; {remedy}") from error
+
+
+def read_all(root: Path) -> list[TaskRecord]:
+    folders = (path for path in sorted((root / COPIES_FOLDER).glob("*/")) if not path.is_symlink())
+    return [record for path in folders if (record := read(root, path.name)) is not None]
+
+
+def write(root: Path, record: TaskRecord) -> None:
+    path = root / COPIES_FOLDER / record.id / _FILE
+    write_atomic(path, record.model_dump_json(by_alias=True), durable=True)
+
+
+def remove(root: Path, offer_id: str) -> None:
+    (root / COPIES_FOLDER / offer_id / _FILE).unlink(missing_ok=True)
+
+
+def list_uncharged(location: Location) -> set[ledger.Attempt]:
+    """The attempts in a part whose updates are still undecided, or were refused."""
+    records = (one for one in read_all(location.root) if one.locate(location.root) == location)
+    return {record.key for record in records if record.key is not None}

@@ -1,0 +1,37 @@
+"""States a training's privacy for the site's model card. The figure comes from the ledger, because
+the coordinator can put any budget into a task."""
+
+from pathlib import Path
+
+from fedoperator.sites.agent.ledger import location
+from fedtrain.privacy import ledger
+
+NO_BUDGET = "none"
+
+
+def describe(root: Path, uid: str, claimed: str | None) -> str:
+    """What the training `uid` has spent at the site in `root`. `claimed` is what its last task
+    said, which counts only if it had no budget: ledgers before 0.3.0 may lack such trainings."""
+    try:
+        ledgers = [ledger.read(one.folder) for one in location.list_ledgers(root)]
+    except (ledger.LedgerError, OSError):
+        return "unknown, because the site's ledger cannot be read"
+    parts = [part for known in ledgers for part in known.site]
+    is_unbounded = any(one.uid == uid and one.training for part in parts for one in part.unbounded)
+    if is_unbounded or claimed == NO_BUDGET:
+        return NO_BUDGET
+    lines = [line for part in parts for line in part.lines_of(uid)]
+    if not lines:
+        return "unknown, because the site's ledger has no update of this training"
+    # The parts of a ledger are about the same people, and different ledgers about different ones.
+    delta = lines[0].delta
+    spent = max(known.site_epsilon(delta, uid) for known in ledgers)
+    text = (
+        f"epsilon {ledger.format_epsilon(spent)} for each person at this site, with delta {delta:g}"
+    )
+    if predictable := sum(line.uid == uid for part in parts for line in part.predictable_lines):
+        return (
+            f"not guaranteed: {predictable} of the site's {len(lines)} updates had predictable "
+            f"noise from a fedtrain before 0.3.0. The ledger counts {text}"
+        )
+    return text

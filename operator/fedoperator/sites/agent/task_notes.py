@@ -1,0 +1,65 @@
+"""Tells the data owner what a task with a privacy budget hides from the coordinator: how many
+records it skipped, and why an evaluation failed."""
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from fedoperator.rounds.observed import WorkloadState, WorkloadStatus
+from fedoperator.sites.agent import nofollow
+from fedoperator.sites.agent.ledger.task_records import TaskRecord
+from fedoperator.sites.agent.results import figures
+from fedoperator.sites.agent.results.keeper import ResultKeeper
+from fedoperator.sites.audit import log as audit_log
+from fedtrain.contract import EVALUATION_ERROR_FILE, RECORD_COUNTS_FILE, RecordCounts
+
+EVALUATION_FAILED = "evaluation failed"
+_FILE_LIMIT, _ERROR_LIMIT = 2**16, 2000
+
+
+@dataclass(slots=True)
+class TaskNotes:
+    """Reads what tasks leave in their copies of the ledger, below the agent's folder `root`."""
+
+    root: Path
+    results: ResultKeeper
+    log: Callable[[str], None]
+    _shown: dict[tuple[str, str, str], RecordCounts] = field(default_factory=dict)
+
+    def collect(self, task: TaskRecord, workload: WorkloadStatus | None) -> None:
+        """Show and keep the notes of a task that has ended. Raises OSError."""
+        if not task.has_budget:
+            return
+        if task.key is None and (error := self._find_error(task, workload)):
+            about = {"training": task.training, "uid": task.uid, "participant": task.participant}
+            fields = {**about, "round": task.round, "attempt": task.attempt, "error": error}
+            audit_log.append(self.root, EVALUATION_FAILED, fields)
+            self.log(f"{task.title} failed to evaluate, which the coordinator is not told: {error}")
+        try:
+            counts = RecordCounts.from_json(self._read(task, RECORD_COUNTS_FILE))
+        except FileNotFoundError:
+            return  # only recipes count their records
+        except (OSError, ValueError) as error:
+            self.log(f"{task.title} left unreadable counts of its records: {error}")
+            return
+        self.results.record_counts(task, counts)
+        topic = (task.uid, task.participant, task.role)
+        if counts.skipped or counts.failed or self._shown.get(topic) != counts:
+            self.log(f"{task.title} {figures.describe_counts(task.role, counts)}")
+        self._shown[topic] = counts
+
+    def _find_error(self, task: TaskRecord, workload: WorkloadStatus | None) -> str:
+        if workload is not None and workload.state is WorkloadState.FAILED:
+            problem = workload.problem
+            return f"{problem.reason}: {problem.message}"[:_ERROR_LIMIT] if problem else "Failed"
+        try:
+            return self._read(task, EVALUATION_ERROR_FILE).strip()[-_ERROR_LIMIT:]
+        except FileNotFoundError:
+            return ""
+        except (OSError, ValueError) as error:
+            return f"its error cannot be read: {error}"
+
+    def _read(self, task: TaskRecord, name: str) -> str:
+        return nofollow.read_text(
+            self.root, task.locate_copy(self.root) / task.part / name, _FILE_LIMIT
+        )

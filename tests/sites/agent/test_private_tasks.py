@@ -1,0 +1,121 @@
+"""A real agent runs tasks with a privacy budget: what it charges, sends and tells the owner."""
+
+import functools
+import json
+
+import pytest
+
+from benchmarks.harness.coordinator import until
+from fedoperator.resources.site_protocol import Offer
+from fedoperator.sites.agent.ledger.location import Location
+from fedoperator.sites.agent.results import figures
+from fedoperator.sites.agent.results.history import History
+from fedtrain.contract import Exit, ModelRef, ParticipantTask, Role
+from fedtrain.privacy import ledger
+from tests.support.sites.agent import Agent, agent, over
+from tests.support.sites.audit_logs import read_entries
+from tests.support.sites.privacy_limits import BUDGET, privacy
+
+__all__ = ["agent"]  # a fixture
+pytestmark = pytest.mark.processes
+
+TRAINS = """
+import os
+from pathlib import Path
+
+import torch
+from fedtrain import rounds
+from fedtrain.contract import RecordCounts
+
+model = torch.nn.Linear(1, 1)
+for rnd in rounds(model, evaluate=lambda _: int("Bob is 47")):
+    copy = Path(os.environ["FEDTRAIN_LEDGER"])
+    counts = RecordCounts(used=600, skipped=7, people=600)
+    (copy / "records.json").write_text(counts.to_json())
+    optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
+    data = torch.utils.data.TensorDataset(torch.ones(600, 1))
+    net, optimizer, loader = rnd.private(
+        model, optimizer, data, patients=None, batch=8, epochs=0.02
+    )
+    for (inputs,) in loader:
+        optimizer.zero_grad()
+        net(inputs).mean().backward()
+        optimizer.step()
+    if rnd.number == 3:  # like an earlier version, leave no word about the noise
+        from fedtrain.privacy import ledger_files
+        write = ledger_files.write_document
+        ledger_files.write_document = lambda *given: given[1] == "noise.json" or write(*given)
+    rnd.submit(samples=600)
+"""
+EVALUATES = """
+import json, os, signal
+
+number = json.loads(os.environ["FEDTRAIN_TASK"])["round"]
+if number == 1:
+    raise ValueError("Ada is 61")
+if number == 2:
+    os.kill(os.getpid(), signal.SIGKILL)
+"""
+
+
+@pytest.fixture(autouse=True)
+def _offer_budgets(monkeypatch: pytest.MonkeyPatch) -> None:
+    budgeted = functools.partial(ParticipantTask, budget=BUDGET)
+    monkeypatch.setattr("benchmarks.harness.coordinator.ParticipantTask", budgeted)
+
+
+def read_receipt(agent: Agent, offer: Offer) -> dict[str, object]:
+    return json.loads((agent.coordinator.root / offer.task.output / "receipt.json").read_text())
+
+
+def test_a_resident_script_gets_a_new_copy_for_each_task(agent: Agent) -> None:
+    (agent.home / "scripts" / "train.py").write_text(TRAINS)
+    (agent.out / "scratch").mkdir()
+    privacy("limit", 8, "--folder", agent.out / "scratch")
+    agent.start("--yes", "--resident=10m")
+    initial = agent.coordinator.offer("north", None, role=Role.INIT, number=0)
+    assert over(agent, initial).state == "Succeeded", agent.said
+    manifest = json.loads(
+        (agent.coordinator.root / initial.task.output / "manifest.json").read_text()
+    )
+    model = ModelRef(path=initial.task.output, digest=manifest["digest"])
+    part = agent.out / "privacy-ledgers" / "default" / "north"
+    for number in (1, 2):
+        offer = agent.coordinator.offer("north", model, number=number, resident=True)
+        assert over(agent, offer).state == "Succeeded", agent.said
+        known = ledger.read(part)
+        assert [key.round for key in known.secure] == [1, 2][:number]
+        assert read_receipt(agent, offer)["epsilon"] == pytest.approx(known.epsilon(1e-5), abs=0.01)
+
+    old = agent.coordinator.offer("north", model, number=3, resident=True)
+    progress = over(agent, old)
+    assert (progress.reason, progress.exit) == ("PredictableNoise", Exit.DATA)
+    assert not (agent.coordinator.root / old.task.output).exists()
+    assert len(ledger.read(Location(agent.out, part="north").folder).lines) == 2
+    until(lambda: "fedtrain privacy old-noise accept" in agent.said)
+    assert agent.said.count("starting the resident script") == 1
+    assert "skipped 7 unusable" in agent.said
+    entry = History(agent.out).entries[old.task.uid]
+    assert "skipped 7 unusable" in figures.render_section(entry, {})
+
+    failing = agent.coordinator.offer("north", model, role=Role.EVALUATE, resident=True)
+    assert over(agent, failing).state == "Succeeded"
+    (failure,) = read_entries(agent.out, "evaluation failed")
+    assert "Bob is 47" in failure["error"]
+
+
+def test_an_evaluation_is_acknowledged_alike_however_it_fails(agent: Agent) -> None:
+    (agent.home / "scripts" / "train.py").write_text(EVALUATES)
+    model = agent.coordinator.model()
+    agent.start("--yes")
+    seen = []
+    for number in (1, 2, 3):
+        offer = agent.coordinator.offer("north", model, role=Role.EVALUATE, number=number)
+        progress = over(agent, offer)
+        assert (progress.state, progress.reason, progress.message) == ("Succeeded", "", "")
+        seen.append(read_receipt(agent, offer) | {"round": None})
+    assert seen[0] == seen[1] == seen[2]
+    assert (seen[0]["samples"], seen[0]["metrics"]) == (0, {})
+    failures = read_entries(agent.out, "evaluation failed")
+    assert [entry["round"] for entry in failures] == [1, 2, 3]
+    assert all(entry["error"][:40] in agent.said for entry in failures)
