@@ -96,7 +96,7 @@ nav:
   - Sites:
     - Connect remote sites: how-to/sites.md
     - Try a training first: how-to/site-check.md
-    - Protect patient data: how-to/site-privacy.md
+    - Protect people's data: how-to/site-privacy.md
     - See what left a site: how-to/site-log.md
     - Get the model at a site: how-to/site-results.md
     - Operate a site: how-to/site-operations.md
