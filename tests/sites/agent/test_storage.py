@@ -53,7 +53,7 @@ def test_participants_keep_what_they_saved_when_the_files_of_their_training_go(
     folder: RunDir,
 ) -> None:
     old, new = training(1), training(1, uid="2a2b3c4d-0000")
-    kept, deleted = ("personal", "scratch", "state"), ("midround",)
+    kept, deleted = ("personal", "scratch", "state"), ("midround", "tokens")
     for offer in (old, new):
         done(folder, offer)
         (folder.logs / f"{offer.id}.log").touch()

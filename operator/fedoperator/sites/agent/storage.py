@@ -259,7 +259,7 @@ def remove_training(folder: RunDir, training: Path) -> None:
 
 
 def remove_logs_and_checkpoints(folder: RunDir, training: Path) -> None:
-    """Delete the logs of a training's scripts, and their mid-round checkpoints.
+    """Delete the logs of a training's scripts, their mid-round checkpoints and a recipe's tokens.
 
     What participants have saved in `scratch` stays: states, local layers and models, and their own
     files. The name of the folder `training` ends in the first 8 characters of the uid, and the
@@ -270,7 +270,8 @@ def remove_logs_and_checkpoints(folder: RunDir, training: Path) -> None:
     scratch = folder.root / "scratch"
     for participant_dir in nofollow.list_folder(scratch, scratch):
         for participant in nofollow.list_folder(scratch, participant_dir / training.name):
-            nofollow.remove(scratch, participant / "midround")
+            for name in ("midround", "tokens"):
+                nofollow.remove(scratch, participant / name)
 
 
 def _needed_paths(folder: RunDir, offer: Offer) -> Iterator[Path]:
