@@ -1,14 +1,25 @@
 """With a privacy budget, the recipe bounds each patient's influence, and keeps counts to itself."""
 
+import contextlib
+import fcntl
 import json
 import math
 import re
+import shutil
 from dataclasses import replace
 
 import pytest
 import torch
 
+from fedtrain.contract import (
+    LEDGER_ENV,
+    RECORD_COUNTS_FILE,
+    TRIAL_DATA_FILE,
+    TRIAL_ENV,
+    RecordCounts,
+)
 from fedtrain.errors import ContractError, DataError
+from fedtrain.participant.exchange_store import Store
 from fedtrain.privacy import budget, ledger
 from fedtrain.privacy.accounting import CLIP
 from tests.support.privacy.hospital import BUDGET
@@ -20,7 +31,7 @@ from tests.support.privacy.language import (
     run_on_two_ranks,
     watch_steps,
 )
-from tests.support.recipes.sft import Site
+from tests.support.recipes.sft import Site, limit_memory
 
 pytestmark = pytest.mark.thorough
 
@@ -73,7 +84,6 @@ def test_a_patient_with_many_records_moves_a_step_by_at_most_the_clipping_norm(s
     assert (wrongly - without).norm() == pytest.approx(len(ODD) * CLIP, rel=1e-4)
 
 
-@pytest.mark.release
 @pytest.mark.processes
 def test_the_bound_holds_with_two_ranks(site, tmp_path):
     sums = []
@@ -107,18 +117,85 @@ def test_one_schedule_spans_the_rounds_and_nothing_exact_leaves(site, capfd):
     assert all(1 < line["loss"] < 10 for line in lines)
 
 
-def test_the_place_of_an_unreadable_record_stays_on_the_scratch(site):
-    (site.data / "train.smith.csv").write_text('id,prompt,completion\n7,"w5,w6\n')
+def test_the_place_of_an_unreadable_header_stays_on_the_scratch(site):
+    (site.data / "train.smith.csv").write_text("id,id,prompt,completion\n")
     with pytest.raises(DataError, match=r"data\.log") as raised:
         site.run(a_task(site), words=(*BY_ID, "--files=*.csv"))
     assert "smith" not in str(raised.value)
     assert raised.value.__context__ is None
-    assert f"{raised.value.reason}: train.smith.csv, line 2" in read_scratch(site, "data.log")
+    assert f"{raised.value.reason}: train.smith.csv, line 1" in read_scratch(site, "data.log")
 
 
 def test_a_budget_needs_patients_or_the_statement(site):
     with pytest.raises(ContractError, match="oneRecordPerPatient"):
         site.run(a_task(site))
+
+
+def test_a_record_that_cannot_fit_fails_the_round_before_any_is_read(site):
+    (site.data / "train.jsonl").unlink()
+    limit_memory(site.patch, lambda ids: ids.shape[1] >= 90)
+    with pytest.raises(ContractError, match="90 tokens") as raised:
+        site.run(a_task(site, maxLength=90), words=BY_ID)
+    assert raised.value.reason == "OutOfMemory"
+    assert ledger.read(site.federation.scratch).is_new
+
+
+@pytest.mark.processes
+def test_the_agent_gets_the_counts_of_each_task_from_all_ranks(site, tmp_path):
+    failing = [{"id": f"x{n}", "prompt": "w30 w30", "completion": "w22"} for n in range(2)]
+    write(site, [*ORDINARY, *failing, ORDINARY[0], {"id": "", "prompt": "w5", "completion": "w6"}])
+    write(site, [*ORDINARY[:3], failing[0]], "test.jsonl")  # only rank 1 gets the last one
+    limit_memory(site.patch, lambda ids: (ids[:, 1] == 30).any())
+    site.patch.setenv(LEDGER_ENV, str(tmp_path / "ledger"))
+    file, publish = tmp_path / "ledger" / RECORD_COUNTS_FILE, Store.publish_evaluation
+
+    def keep_counts(store, submission):
+        shutil.copy(file, tmp_path / "evaluation.json")
+        return publish(store, submission)
+
+    def run():
+        with watch_steps(site.patch):
+            evaluation = replace(site.exchange.evaluate(), budget=BUDGET)
+            site.run(evaluation, a_task(site, steps=3), words=BY_ID)
+        return torch.zeros(1)
+
+    site.patch.setattr(Store, "publish_evaluation", keep_counts)
+    run_on_two_ranks(run, tmp_path / "ranks")
+    tested = RecordCounts.from_json((tmp_path / "evaluation.json").read_text())
+    assert tested == RecordCounts(used=4, skipped=0, people=4, failed=1)
+    trained = RecordCounts.from_json(file.read_text())
+    assert trained == RecordCounts(used=PATIENTS + 3, skipped=1, people=PATIENTS + 2, failed=6)
+    assert "counted as zero: 6" in read_scratch(site, "data.log")
+    assert math.isfinite(json.loads(read_scratch(site, "evaluations.jsonl"))["metrics"]["loss"])
+
+
+def test_tokens_are_in_the_trainings_folder_and_those_of_earlier_versions_go(site):
+    old = site.federation.scratch / "tokens"
+    idle, building, foreign = (
+        old / name for name in (f"tokens-{'a' * 32}", f"tokens-{'b' * 32}", "own")
+    )
+    for folder in (idle, building, foreign):
+        (folder / "entry").mkdir(parents=True)
+    with (building / "lock").open("a") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        site.run(site.exchange.evaluate(), words=BY_ID)
+    assert {entry.parent for entry in old.glob("*/entry")} == {building, foreign}
+    home = site.federation.scratch / "digits-0123-456/north/tokens"
+    assert {file.parents[2] for file in site.federation.scratch.rglob("*.ids")} == {home}
+
+
+@pytest.mark.parametrize("limit", [BUDGET, None])
+def test_a_check_learns_how_many_people_the_column_patient_has(site, limit):
+    rows = [{"patient": n % 20, "prompt": "w5", "completion": "w6"} for n in range(600)]
+    write(site, [*rows, {"patient": 1, "prompt": "w5"}])
+    site.patch.setenv(TRIAL_ENV, "1")
+    task = replace(a_task(site, steps=1), budget=limit)
+    (site.exchange.root / task.output).parent.mkdir(parents=True)  # as the agent does
+    with pytest.raises(DataError, match="100") if limit else contextlib.nullcontext():
+        site.run(task, words=("--one-record-per-patient",))
+    notes = (site.exchange.root / task.output).with_name(TRIAL_DATA_FILE).read_text()
+    assert re.findall(r"\d+ records? of \d+ \w+", notes)[0] == "600 records of 20 people"
+    assert re.findall(r"skipped \d+", notes)[0] == "skipped 1"
 
 
 def test_an_evaluator_needs_no_training_files(site):

@@ -5,17 +5,16 @@ import io
 import json
 import pickle
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import openpyxl
 import pyarrow
 import pyarrow.parquet
 import pytest
-import tokenizers
 import transformers
 
 from fedtrain.errors import DataError
 from fedtrain.recipes.data import DataOptions, prepare
+from tests.support.recipes.records import decode, load, make_tokenizer
 
 pytestmark = pytest.mark.thorough
 
@@ -23,27 +22,6 @@ HEADER = ("prompt", "completion")
 ROWS = [('Fieber, "hoch"; Übelkeit\nseit gestern', "007"), ("NA", "Größe"), ("cough", "12")]
 RECORDS = [dict(zip(HEADER, row, strict=True)) for row in ROWS]
 GOOD = '{"prompt": "a", "completion": "b"}\n'
-
-
-def make_tokenizer():
-    alphabet = sorted(tokenizers.pre_tokenizers.ByteLevel.alphabet())
-    backend = tokenizers.Tokenizer(
-        tokenizers.models.BPE({c: n for n, c in enumerate(alphabet)}, [])
-    )
-    backend.pre_tokenizer = tokenizers.pre_tokenizers.ByteLevel(add_prefix_space=False)
-    backend.decoder = tokenizers.decoders.ByteLevel()
-    return transformers.PreTrainedTokenizerFast(tokenizer_object=backend, eos_token="<eos>")
-
-
-def load(folder: Path, name: str, content: str | bytes | None = None, **options):
-    if content is not None:
-        (folder / name).write_bytes(content.encode() if isinstance(content, str) else content)
-    return prepare(folder, DataOptions(files=(name,), **options), make_tokenizer(), folder / ".c")
-
-
-def decode(dataset) -> list[tuple[str, str]]:
-    text = make_tokenizer().decode
-    return [(text(r["input_ids"]), text([t for t in r["labels"] if t != -100])) for r in dataset]
 
 
 def table(separator=",", header=HEADER) -> str:
@@ -74,6 +52,9 @@ SPELLINGS = {
     "windows.csv": ("Export\r\n\r\n" + table(";", ("PROMPT", "Completion")) + ";").encode("cp1252"),
     "bom.tsv": table("\t").encode("utf-8-sig"),
     "unicode.txt": table("\t").encode("utf-16"),
+    "unmarked.csv": table().encode("utf-16-be"),
+    "spare.csv": table().replace("\r\n", ",\r\n").replace("completion,", "completion"),
+    "windows.json": json.dumps(RECORDS, ensure_ascii=False).encode("cp1252"),
     "sharegpt.jsonl": "\n".join(
         json.dumps({"conversations": [{"from": "human", "value": q}, {"from": "gpt", "value": a}]})
         for q, a in ROWS
@@ -83,9 +64,11 @@ SPELLINGS = {
 }
 
 
+@pytest.mark.parametrize("private", [False, True])
 @pytest.mark.parametrize("name", SPELLINGS)
-def test_every_format_gives_the_same_tokens(tmp_path, name):
-    train, test = load(tmp_path, name, SPELLINGS[name])
+def test_every_format_gives_the_same_tokens(tmp_path, name, private):
+    options = {"private": private, "one_record_per_patient": private}
+    train, test = load(tmp_path, name, SPELLINGS[name], **options)
     assert decode(train) == [(f"{q}\n{a}<eos>", f"{a}<eos>") for q, a in ROWS]
     assert test is None
 
@@ -147,12 +130,18 @@ def test_held_out_patients_stay_whole_and_the_same_when_the_file_grows(tmp_path)
     assert split(120) == [train, test]
 
 
+def test_other_options_replace_the_tokens(tmp_path):
+    for length in (8, 9):
+        load(tmp_path, "a.jsonl", GOOD, max_length=length)
+    assert len({file.parent for file in (tmp_path / ".c").rglob("*.ids")}) == 1
+
+
 def test_callers_at_once_share_one_cache_that_is_reused(tmp_path):
     (tmp_path / "a.jsonl").write_text(GOOD * 50)
     make_tokenizer()
     with ThreadPoolExecutor(3) as pool:
         results = list(pool.map(lambda _: load(tmp_path, "a.jsonl")[0], range(3)))
-    (ids,) = tmp_path.rglob("train.ids")
+    (ids,) = tmp_path.rglob("kept.ids")
     written = ids.stat().st_mtime_ns
     assert len(pickle.loads(pickle.dumps(load(tmp_path, "a.jsonl")[0]))) == 50
     assert ([len(each) for each in results], ids.stat().st_mtime_ns) == ([50] * 3, written)
@@ -226,8 +215,10 @@ def test_test_files_are_not_trained_on(tmp_path):
     assert [len(each) for each in load(tmp_path, "*.jsonl", test_files=("test.*",))] == [3, 1]
 
 
-def test_a_json_list_may_be_longer_than_the_window_that_reads_it(tmp_path):
-    train, _ = load(tmp_path, "a.json", json.dumps(RECORDS * 400, indent=20))
+@pytest.mark.parametrize("private", [False, True])
+def test_a_json_list_may_be_longer_than_the_window_that_reads_it(tmp_path, private):
+    options = {"private": private, "one_record_per_patient": private}
+    train, _ = load(tmp_path, "a.json", json.dumps(RECORDS * 400, indent=20), **options)
     assert list(train) == list(load(tmp_path, "b.json", json.dumps(RECORDS))[0]) * 400
 
 

@@ -1,7 +1,8 @@
 """Builds a tiny model, a tokenizer and a participant's data for the SFT recipe."""
 
 import json
-from collections.abc import Iterator
+import os
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +17,7 @@ from fedtrain.contract import BASE_ENV, DATA_ENV, ModelRef, ParticipantTask
 from fedtrain.files.tensorfile import TensorFile
 from fedtrain.recipes.data import DataOptions, prepare
 from fedtrain.recipes.sft import __main__ as sft
+from fedtrain.recipes.sft import logits, trainer
 from tests.support.participant.exchange import Exchange, Federation
 
 TEMPLATE = "{% for m in messages %}{{ 'w3' if m.role == 'user' else 'w4' }} {{ m.content }} w2 "
@@ -94,6 +96,18 @@ class Site:
         options = DataOptions(files=("train.jsonl",))
         found, _ = prepare(self.data, options, a_tokenizer(), self.data.parent / "cache")
         return [found[index] for index in range(len(found))]
+
+
+def limit_memory(patch: pytest.MonkeyPatch, is_too_much: Callable[[torch.Tensor], Any]) -> None:
+    """Make a pass run out of memory as on a GPU, if `is_too_much` holds for its tokens."""
+
+    def compute(model: Any, batch: Any, head: Any) -> Any:
+        if is_too_much(ids := batch["input_ids"]):
+            os.write(2, f"[W] allocation failed for {ids.numel()} tokens\n".encode())
+            raise torch.OutOfMemoryError(f"Tried to allocate {ids.numel()} MiB")
+        return logits.compute_logits(model, batch, head)
+
+    patch.setattr(trainer, "compute_logits", compute)
 
 
 def distance(one: np.ndarray, other: np.ndarray) -> float:

@@ -1,8 +1,8 @@
 """Stores tokens in flat files, which are mapped into memory.
 
 For each split, `NAME.ids` has the tokens of all records (int32), `NAME.learned` a byte for each
-token, and `NAME.ends` the position at which each record ends (int64). If the recipe names a column
-of patients, `NAME.patients` has a hash of each record's patient (int64).
+token, and `NAME.ends` the position at which each record ends (int64). `NAME.patients` has the
+number of each record's person (int64), which says nothing about the person's id.
 """
 
 import contextlib
@@ -16,13 +16,15 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from fedtrain.files.publication import make_folder
+from fedtrain.log import log
 from fedtrain.recipes.data.tokens import Tokens
 
 IGNORED = -100  # the label for which PyTorch's cross entropy computes no loss
 PARTS = (".ids", ".learned", ".ends", ".patients")
 
-Append = Callable[[Tokens, bytes], None]
-"""Takes a record's tokens, and the hash of its patient or no bytes."""
+Append = Callable[[Tokens, int], None]
+"""Takes a record's tokens and the number of its person."""
 
 
 class TokenDataset:
@@ -36,8 +38,8 @@ class TokenDataset:
         self._patients = _map(stem.with_suffix(".patients"), np.int64)
 
     def list_patients(self) -> NDArray[np.int64]:
-        """A number for each record's patient; without a column of patients, all numbers differ."""
-        return self._patients if len(self._patients) else np.arange(len(self))
+        """The number of each record's person, or `people.UNKNOWN`."""
+        return self._patients
 
     def __len__(self) -> int:
         return len(self._ends)
@@ -65,11 +67,11 @@ def write_tokens(stem: Path) -> Iterator[Append]:
         files = [stack.enter_context(stem.with_suffix(part).open("wb")) for part in PARTS]
         ids, learned, ends, patients = files
 
-        def append(tokens: Tokens, patient: bytes) -> None:
+        def append(tokens: Tokens, person: int) -> None:
             ids.write(tokens.ids.tobytes())
             learned.write(tokens.learned.tobytes())
             ends.write(np.int64(learned.tell()).tobytes())
-            patients.write(patient)
+            patients.write(np.int64(person).tobytes())
 
         yield append
         for file in files:
@@ -79,20 +81,17 @@ def write_tokens(stem: Path) -> Iterator[Append]:
 
 @contextlib.contextmanager
 def open_entry(cache_dir: Path, key: str, build: Callable[[Path], None]) -> Iterator[Path]:
-    """Yield the folder `shelf/key`, which `build` fills once, however many processes ask.
+    """Yield the folder `cache_dir/key`, which `build` fills once, however many processes ask.
 
-    Building removes the shelf's other entries, so that records which were deleted from the data
+    Building removes all other entries, so that records which were deleted from the data
     do not live on as tokens.
     """
-    cache_dir.mkdir(parents=True, exist_ok=True)
+    make_folder(cache_dir)
     with (cache_dir / "lock").open("a") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         entry = cache_dir / key
         if not entry.is_dir():
-            for old in cache_dir.iterdir():
-                if old.is_dir():
-                    # The rename comes first, so that a half-deleted entry is never taken as whole.
-                    shutil.rmtree(old.rename(old.with_suffix(".old")))
+            _remove_entries(cache_dir)
             partial = cache_dir / "partial"
             partial.mkdir(mode=0o770)
             try:
@@ -102,3 +101,27 @@ def open_entry(cache_dir: Path, key: str, build: Callable[[Path], None]) -> Iter
                 raise
             partial.rename(entry)
         yield entry
+
+
+def remove_shared_caches(scratch: Path) -> None:
+    """Delete the tokens that versions before 0.3.0 kept for all trainings of a scratch volume.
+
+    A process of such a version may still run. It keeps the files that it has mapped, a cache that
+    it is building stays, and so do the empty lock files, for which it may be waiting.
+    """
+    for cache_dir in scratch.glob(f"tokens/tokens-{'[0-9a-f]' * 32}"):
+        try:
+            with (cache_dir / "lock").open("a") as lock:
+                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                _remove_entries(cache_dir)
+        except BlockingIOError:
+            continue
+        except OSError as error:
+            log(f"cannot empty an old token cache ({error.strerror}); delete {scratch}/tokens")
+
+
+def _remove_entries(cache_dir: Path) -> None:
+    for old in list(cache_dir.iterdir()):
+        if old.is_dir():
+            # The rename comes first, so that a half-deleted entry is never taken as whole.
+            shutil.rmtree(old.rename(old.with_suffix(".old")))

@@ -4,6 +4,7 @@ import unicodedata
 from collections.abc import Mapping, Sequence
 
 from fedtrain.errors import DataError
+from fedtrain.recipes.data.decoding import decode_value
 from fedtrain.recipes.data.record_types import Location
 
 # The required and the optional columns of each shape. The first that fits wins, because published
@@ -19,8 +20,13 @@ SHAPES = (
 
 def normalize_name(name: str) -> str:
     """Return a column's name without the differences of case, spacing and Unicode form."""
-    plain = unicodedata.normalize("NFKC", name).replace("\ufeff", "").replace("\u200b", "")
-    return " ".join(plain.replace("_", " ").replace("-", " ").casefold().split())
+    return " ".join(fold_text(decode_value(name)).replace("_", " ").replace("-", " ").split())
+
+
+def fold_text(text: str) -> str:
+    """Return a text without the differences of case, white space and Unicode form."""
+    plain = unicodedata.normalize("NFKC", text).replace("\ufeff", "").replace("\u200b", "")
+    return " ".join(plain.casefold().split())
 
 
 class Columns:
@@ -67,12 +73,16 @@ class Columns:
                 )
         return {role: folded.index(name) for role, name in roles.items() if name in folded}
 
-    def missing_error(self, location: Location) -> DataError:
-        # The names that the file does have stay out, because without a header they are values.
+    def describe(self) -> str:
+        """Return the names of the columns that a record needs."""
         wanted = ", or ".join(" and ".join(map(self.name, shape[0])) for shape in self._shapes)
         if "patient" in self._mapping:
             wanted += f", together with {self.name('patient')}"
+        return f"columns named {wanted}"
+
+    def missing_error(self, location: Location) -> DataError:
+        # The names that the file does have stay out, because without a header they are values.
         return DataError(
             "ColumnMissing",
-            f"{location}: expected columns named {wanted}; map yours in recipe.data.columns",
+            f"{location}: expected {self.describe()}; map yours in recipe.data.columns",
         )

@@ -36,10 +36,9 @@ class Counts:
         self.skipped[kind] += 1
         self.first.setdefault(kind, f"{location}: {problem}")
 
-    def check(self, *, skip_all_unusable: bool = False) -> None:
+    def check(self) -> None:
         """Raise a `DataError` if there are no records, or more than a few are unusable."""
-        is_limited = not skip_all_unusable or not self.used
-        if is_limited and self.skipped.total() > count_tolerated(self.read):
+        if self.skipped.total() > count_tolerated(self.read):
             raise DataError(
                 "UnusableRecords",
                 f"{self.source}: {self.skipped.total()} of {self.read} records are unusable: "

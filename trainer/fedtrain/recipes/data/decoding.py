@@ -2,18 +2,14 @@
 
 import codecs
 import re
-from collections.abc import Iterator
 from pathlib import Path
-from typing import TextIO
+from typing import Any, TextIO
 
-from fedtrain.recipes.data.record_types import (
-    MAX_RECORD_CHARACTERS,
-    Location,
-    too_large_error,
-    unreadable_error,
-)
+from fedtrain.recipes.data.record_types import MAX_RECORD_CHARACTERS, Location, unreadable_error
 
 WINDOWS = "cp1252"
+BY_VALUE = "utf-8 or cp1252"
+"""In place of an encoding: the file is opened as UTF-8, and `decode_value` finishes the job."""
 BLOCK = 1 << 16
 BYTE_ORDER_MARKS = (
     (codecs.BOM_UTF32_LE, "utf-32"),  # before UTF-16, whose mark it starts with
@@ -29,16 +25,27 @@ NOT_ASCII = re.compile(r"[^\x00-\x7f]")
 IMPLAUSIBLE = re.compile(
     "[À-ÿ]{4,}|[a-z][ŠŽŸ„‚†‡ˆ‰‹›ƒ”³¹¿¾¥£][a-z]|[\udc80-\udcff]|[‚ƒ][^ -~\\s][‚ƒ]"
 )
+# In Windows-1252, an ß before a quotation mark or a dash is valid UTF-8 for a letter of N'Ko.
+VALID_BY_CHANCE = re.compile("(?<=[a-zA-Z\udc80-\udcff])[\u07c0-\u07ff]")
+
+codecs.register_error("fedtrain.mark", lambda error: ("\ud800", error.end))  # type: ignore[attr-defined]
 
 
-def open_text(path: Path, encoding: str) -> TextIO:
-    """Open a file with any line ends; undecodable bytes become matches of `UNDECODED`."""
-    wide = encoding.startswith(("utf-16", "utf-32"))
-    return path.open(encoding=encoding, errors="surrogatepass" if wide else "surrogateescape")
+def open_text(path: Path, encoding: str, *, private: bool) -> TextIO:
+    """Open a file with any line ends; undecodable bytes become matches of `UNDECODED`.
+
+    Without `private`, reading raises UnicodeError if UTF-16 or UTF-32 has lost a byte.
+    """
+    errors = "surrogateescape"
+    if encoding.startswith(("utf-16", "utf-32")):
+        errors = "fedtrain.mark" if private else "surrogatepass"
+    return path.open(encoding="utf-8" if encoding == BY_VALUE else encoding, errors=errors)
 
 
-def detect_encoding(path: Path, location: Location) -> str:
+def detect_encoding(path: Path, location: Location, *, private: bool) -> str:
     """Return the encoding of the byte order mark, or else UTF-16, UTF-8 or Windows-1252.
+
+    With `private`, only the file's first bytes count, and `BY_VALUE` stands for the last two.
 
     Raises:
         DataError: The file is not text, or its encoding is none of these.
@@ -52,9 +59,13 @@ def detect_encoding(path: Path, location: Location) -> str:
         raise unreadable_error(
             location, "the file is not text; give it the extension of its format"
         )
+    if private:
+        start = start[:4]
     even, odd = start[::2].count(0), start[1::2].count(0)
     if max(even, odd) > len(start) / 8:
         return "utf-16-le" if odd > even else "utf-16-be"
+    if private:
+        return BY_VALUE
 
     foreign, undecoded, _ = _count(path, "utf-8", UNDECODED)
     # Windows-1252 is hardly ever valid UTF-8 by chance, so a file with a fair share of valid
@@ -72,7 +83,7 @@ def detect_encoding(path: Path, location: Location) -> str:
 def _count(path: Path, encoding: str, pattern: re.Pattern[str]) -> tuple[int, int, int]:
     """Count the characters outside ASCII and the matches, and find the line of the first match."""
     foreign, matches, line = 0, 0, 1
-    with open_text(path, encoding) as file:
+    with open_text(path, encoding, private=False) as file:
         while block := file.read(BLOCK):
             first = None if block.isascii() else pattern.search(block)
             if not matches:
@@ -83,12 +94,30 @@ def _count(path: Path, encoding: str, pattern: re.Pattern[str]) -> tuple[int, in
     return foreign, matches, line
 
 
-def read_lines(file: TextIO, location: Location) -> Iterator[str]:
-    """Yield the lines of a file, and refuse one above the limit before it is in memory."""
-    number = 0
-    while line := file.readline(MAX_RECORD_CHARACTERS + 1):
-        number += 1
-        if len(line.rstrip("\n")) > MAX_RECORD_CHARACTERS:
-            raise too_large_error(location.at(number))
-        # Files that were joined have a byte order mark in the middle, and DOS ends one with Ctrl-Z.
-        yield line.lstrip("\ufeff").rstrip("\x1a")
+def decode_value(value: Any) -> Any:
+    """Decode each text in a value as Windows-1252 if it is not UTF-8, judging by that text alone.
+
+    A text that is neither keeps its matches of `UNDECODED`.
+    """
+    if isinstance(value, list):
+        return [decode_value(item) for item in value]
+    if isinstance(value, dict):
+        return {key: decode_value(item) for key, item in value.items()}
+    if not isinstance(value, str) or value.isascii():
+        return value
+    foreign = NOT_ASCII.findall(VALID_BY_CHANCE.sub("", value))
+    if not all("\udc80" <= character <= "\udcff" for character in foreign):
+        return value
+    text = value.encode(errors="surrogateescape").decode(WINDOWS, "surrogateescape")
+    implausible = sum(map(len, IMPLAUSIBLE.findall(text)))
+    return value if implausible * 20 > len(foreign) else text
+
+
+def read_line(file: TextIO, *, private: bool) -> str | None:
+    """Return the next line, or None at the end of the file.
+
+    Without `private`, a line that is too long fails the task, so its rest stays unread.
+    """
+    line = file.readline(-1 if private else MAX_RECORD_CHARACTERS + 8)
+    # Files that were joined have a byte order mark in the middle, and DOS ends one with Ctrl-Z.
+    return line.lstrip("\ufeff").rstrip("\x1a") if line else None

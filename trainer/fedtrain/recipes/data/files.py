@@ -7,12 +7,20 @@ from pathlib import Path, PurePosixPath
 from fedtrain.errors import DataError
 from fedtrain.recipes.data import csv_files, json_files, parquet_excel
 from fedtrain.recipes.data.columns import Columns
-from fedtrain.recipes.data.decoding import WINDOWS, detect_encoding, open_text
+from fedtrain.recipes.data.decoding import (
+    BY_VALUE,
+    WINDOWS,
+    decode_value,
+    detect_encoding,
+    open_text,
+)
 from fedtrain.recipes.data.record_types import (
     MAX_RECORD_CHARACTERS,
+    DamagedRecord,
     Location,
     Record,
     too_large_error,
+    try_record,
     unreadable_error,
 )
 
@@ -73,7 +81,9 @@ def _walk(path: Path) -> Iterator[Path]:
             yield from _walk(path / name)
 
 
-def read_file(folder: Path, name: str, columns: Columns, notes: list[str]) -> Iterator[Record]:
+def read_file(
+    folder: Path, name: str, columns: Columns, notes: list[str], *, private: bool
+) -> Iterator[Record]:
     """Yield the records of a file, and add to `notes` what the log should say about it."""
     path, location = folder / name, Location(name)
     extension = path.suffix.lower()
@@ -81,38 +91,59 @@ def read_file(folder: Path, name: str, columns: Columns, notes: list[str]) -> It
         yield from parquet_excel.read_parquet(path, columns, location)
         return
     if extension == ".xlsx":
-        yield from parquet_excel.read_workbook(path, columns, location, notes)
+        yield from parquet_excel.read_workbook(path, columns, location, notes, private=private)
         return
-    encoding = detect_encoding(path, location)
+    try:
+        encoding = detect_encoding(path, location, private=private)
+    except DataError:
+        if not private or extension not in TEXT:
+            raise
+        yield Record(location, DamagedRecord("the file is not text"))  # one person's document
+        return
     if encoding == WINDOWS:
         notes.append(f"{name} is not Unicode, and is read as Windows-1252")
+    records = _read_text_file(path, encoding, columns, location, private=private)
     try:
-        if extension in JSON:
-            yield from json_files.read_json(path, encoding, columns, location)
-        elif extension in DELIMITED or _is_table(path, encoding, columns):
-            yield from csv_files.read_csv(path, encoding, columns, location)
-        else:
-            yield _read_document(path, encoding, columns, location)
+        yield from _decode_values(records, notes) if encoding == BY_VALUE else records
     except UnicodeError:
         raise unreadable_error(
             location, f"the file is not valid {encoding}; save it as UTF-8"
         ) from None
 
 
-def _is_table(path: Path, encoding: str, columns: Columns) -> bool:
+def _read_text_file(
+    path: Path, encoding: str, columns: Columns, location: Location, *, private: bool
+) -> Iterator[Record]:
+    extension = path.suffix.lower()
+    if extension in JSON:
+        yield from json_files.read_json(path, encoding, columns, location, private=private)
+    elif extension in DELIMITED or _is_table(path, encoding, columns, private=private):
+        yield from csv_files.read_csv(path, encoding, columns, location, private=private)
+    elif columns.match(["text"]) is None:
+        raise columns.missing_error(location)
+    else:
+        with open_text(path, encoding, private=private) as file:
+            text = file.read(MAX_RECORD_CHARACTERS + 1)
+        if len(text) > MAX_RECORD_CHARACTERS:
+            yield Record(location, too_large_error("split the file, which is one record"))
+        else:
+            yield Record(location, {"text": text})
+
+
+def _decode_values(records: Iterable[Record], notes: list[str]) -> Iterator[Record]:
+    is_noted = False
+    for record in records:
+        values = try_record(decode_value, record.values)
+        if not is_noted and isinstance(values, dict) and values != record.values:
+            notes.append(f"{record.location} and other values like it are read as Windows-1252")
+            is_noted = True
+        yield Record(record.location, values)
+
+
+def _is_table(path: Path, encoding: str, columns: Columns, *, private: bool) -> bool:
     """Recognise a table that was saved as .txt, as Excel does for "Unicode Text"."""
-    dialect = csv_files.find_dialect(path, encoding, columns)
+    dialect = csv_files.find_dialect(path, encoding, columns, private=private)
     if dialect is None:
         return False
     _, (line, names) = dialect
     return columns.match(["text"]) is None or (line == 1 and len(names) > 1)
-
-
-def _read_document(path: Path, encoding: str, columns: Columns, location: Location) -> Record:
-    if columns.match(["text"]) is None:
-        raise columns.missing_error(location)
-    with open_text(path, encoding) as file:
-        text = file.read(MAX_RECORD_CHARACTERS + 1)
-    if len(text) > MAX_RECORD_CHARACTERS:
-        raise too_large_error(location, "split the file, which is one record")
-    return Record(location, {"text": text})

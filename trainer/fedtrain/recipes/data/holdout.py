@@ -10,17 +10,12 @@ from fedtrain.recipes.data.examples import Example
 def is_held_out(example: Example, patient: str | None, share: float) -> bool:
     """Tell whether the hash of the patient, or else of the example, falls into `share`."""
     if patient is not None:
-        digest = hash_patient(patient)
+        digest = _hash(patient.strip().casefold())
     elif isinstance(example, str):
         digest = _hash(example)
     else:
         digest = _hash(json.dumps([turn.content for turn in example if turn.role != "system"]))
     return int.from_bytes(digest) < share * 2**64
-
-
-def hash_patient(patient: str) -> bytes:
-    """Return eight bytes for a patient's id, whatever its case and the spaces around it."""
-    return _hash(patient.strip().casefold())
 
 
 def _hash(text: str) -> bytes:

@@ -1,5 +1,6 @@
 """Reads JSON Lines and JSON, one record at a time."""
 
+import itertools
 import json
 import re
 from collections.abc import Iterable, Iterator
@@ -7,9 +8,10 @@ from pathlib import Path
 from typing import TextIO
 
 from fedtrain.recipes.data.columns import Columns, normalize_name
-from fedtrain.recipes.data.decoding import BLOCK, open_text, read_lines
+from fedtrain.recipes.data.decoding import BLOCK, open_text, read_line
 from fedtrain.recipes.data.record_types import (
     MAX_RECORD_CHARACTERS,
+    DamagedRecord,
     Location,
     Record,
     UnusableRecord,
@@ -21,6 +23,7 @@ SPACE = re.compile(r"[\s\ufeff]*")
 WRAPPER = re.compile(r'\{\s*"(data|records|rows|items|examples)"\s*:\s*(?=\[)', re.IGNORECASE)
 # A file whose first line ends inside an object or a list is JSON, whatever its extension says.
 DOCUMENT = re.compile(r"\s*(\[|\{[ \t]*\n)")
+PUNCTUATION = ("[", "]", ",", "}")
 AMBIGUOUS = UnusableRecord("appears twice in the record")
 
 
@@ -50,41 +53,57 @@ def parse_json(text: str) -> object:
         return UnusableRecord(f"is not valid JSON at character {error.pos + 1}")
     except RecursionError:
         return UnusableRecord("is nested too deeply")
+    except MemoryError:
+        return DamagedRecord("does not fit into memory")
 
 
-def read_json(path: Path, encoding: str, columns: Columns, location: Location) -> Iterator[Record]:
-    with open_text(path, encoding) as file:
+def read_json(
+    path: Path, encoding: str, columns: Columns, location: Location, *, private: bool
+) -> Iterator[Record]:
+    with open_text(path, encoding, private=private) as file:
         is_document = path.suffix.lower() == ".json" or DOCUMENT.match(file.read(BLOCK))
-    with open_text(path, encoding) as file:
-        values = _Document(file, location).read() if is_document else _read_lines(file, location)
-        yield from _pick_columns(values, columns, location)
+    with open_text(path, encoding, private=private) as file:
+        if is_document:
+            document = _Document(file, location)
+            values = document.read_leniently() if private else document.read()
+        else:
+            values = _read_lines(file, private=private)
+        yield from _pick_columns(values, columns, location, private=private)
 
 
-def _read_lines(file: TextIO, location: Location) -> Iterator[tuple[int, object]]:
-    for number, line in enumerate(read_lines(file, location), 1):
-        if line.strip():
-            yield number, parse_json(line.rstrip().removesuffix(","))
+def _read_lines(file: TextIO, *, private: bool) -> Iterator[tuple[int, object]]:
+    for number in itertools.count(1):
+        if (line := read_line(file, private=private)) is None:
+            return
+        if len(line.rstrip("\n")) > MAX_RECORD_CHARACTERS:
+            yield number, too_large_error()
+        elif line.strip():
+            value = parse_json(line.rstrip().removesuffix(","))
+            is_invalid = isinstance(value, UnusableRecord)
+            yield number, UnusableRecord(f"the record {value}") if is_invalid else value
 
 
 def _pick_columns(
-    values: Iterable[tuple[int, object]], columns: Columns, location: Location
+    values: Iterable[tuple[int, object]], columns: Columns, location: Location, *, private: bool
 ) -> Iterator[Record]:
-    """Read all records in the shape of the first that has one."""
+    """Read all records in the shape of the first that has one, or with `private` in their own."""
     roles, first = None, None
     for number, value in values:
         here = location.at(number)
-        if not isinstance(value, dict):
-            cause = value if isinstance(value, UnusableRecord) else "is not a JSON object"
-            yield Record(here, UnusableRecord(f"the record {cause}"))
-        elif roles := roles or columns.match(list(value)):
+        if isinstance(value, UnusableRecord):
+            yield Record(here, value)
+        elif not isinstance(value, dict):
+            yield Record(here, UnusableRecord("the record is not a JSON object"))
+        elif roles := (None if private else roles) or columns.match(list(value)):
             # An export may leave out empty values, so the first record need not have this column.
             if "patient" in value and "patient" not in roles.values():
                 roles.setdefault("patient", "patient")
             yield Record(here, {role: value.get(name) for role, name in roles.items()})
         else:
             first = first or here
-            yield Record(here, UnusableRecord("the record is missing a column"))
-    if first and not roles:
+            cause = f"the record is missing a column; expected {columns.describe()}"
+            yield Record(here, UnusableRecord(cause))
+    if first and not roles and not private:
         raise columns.missing_error(first)
 
 
@@ -108,6 +127,29 @@ class _Document:
             else:
                 yield self._read_value()
 
+    def read_leniently(self) -> Iterator[tuple[int, object]]:
+        """Like `read`, but ignore what is between records, and continue after a damaged record."""
+        while character := self._peek():
+            if len(self._text) - self._at < 1024:
+                self._extend()
+            if wrapper := WRAPPER.match(self._text, self._at):
+                self._advance(wrapper.end())
+            elif character in PUNCTUATION:
+                self._advance(self._at + 1)
+            else:
+                line, value = self._read_value()
+                yield line, value
+                if isinstance(value, DamagedRecord):
+                    self._skip_to_object()
+
+    def _skip_to_object(self) -> None:
+        self._advance(self._at + 1)
+        while (start := self._text.find("{", self._at)) < 0:
+            self._advance(len(self._text))
+            if not self._extend():
+                return
+        self._advance(start)
+
     def _read_list(self) -> Iterator[tuple[int, object]]:
         self._expect("[")
         while self._peek() != "]":
@@ -117,25 +159,24 @@ class _Document:
         self._expect("]")
 
     def _read_value(self) -> tuple[int, object]:
-        location = self._place.at(line := self._line)
+        """Return a line's number and the next value, or a `DamagedRecord` without advancing."""
+        line = self._line
         while True:
             try:
                 value, end = DECODER.raw_decode(self._text, self._at)
                 break
-            except RecursionError:
-                raise unreadable_error(location, "the record is nested too deeply") from None
+            except (RecursionError, MemoryError):
+                return line, DamagedRecord("the record is nested too deeply")
             except json.JSONDecodeError as error:
                 # The window may end inside the record: in a string, or in its last few characters.
                 is_cut = error.msg.startswith("Unterminated") or error.pos > len(self._text) - 16
-                if is_cut and len(self._text) - self._at > MAX_RECORD_CHARACTERS:
-                    raise too_large_error(location) from None
+                if is_cut and len(self._text) - self._at > MAX_RECORD_CHARACTERS + 16:
+                    return line, too_large_error()
                 if not (is_cut and self._extend()):
-                    self._advance(error.pos)
-                    raise unreadable_error(
-                        location.at(self._line), "the file is not valid JSON"
-                    ) from None
+                    line += self._text.count("\n", self._at, error.pos)
+                    return line, DamagedRecord("the file is not valid JSON")
         if end - self._at > MAX_RECORD_CHARACTERS:
-            raise too_large_error(location)
+            return line, too_large_error()
         self._advance(end)
         return line, value
 

@@ -16,10 +16,14 @@ class DataOptions:
         files: Glob patterns of the training files, relative to the data folder; none to read
             only the test files.
         test_files: Patterns of the test files, which are never trained on.
-        hold_out: The share of patients, or else of records, that is set aside for testing.
+        hold_out: The share of people, or else of records, that is set aside for testing.
         columns: The name of the column for some of `ROLES`.
         system_prompt: The system message of conversations that have none.
         max_length: The number of tokens after which a record is cut.
+        vocabulary_size: How many tokens the model knows; a record with another is unusable.
+        one_record_per_patient: The owner's statement that nobody has two records.
+        private: Whether the task has a privacy budget. Each record is then read on its own, needs a
+            person, and is skipped whatever is wrong with it.
     """
 
     files: tuple[str, ...]
@@ -28,6 +32,9 @@ class DataOptions:
     columns: Mapping[str, str] = field(default_factory=dict)
     system_prompt: str | None = None
     max_length: int = 1024
+    vocabulary_size: int | None = None
+    one_record_per_patient: bool = False
+    private: bool = False
 
     def __post_init__(self) -> None:
         if problem := self._find_problem():
@@ -45,4 +52,9 @@ class DataOptions:
             return "recipe.data.holdOut: set either holdOut or testFiles"
         if self.max_length < 2:
             return f"recipe.maxLength: {self.max_length} is too short; use e.g. 1024"
+        if self.private and "patient" not in roles and not self.one_record_per_patient:
+            return (
+                "a privacy budget protects people; name the column with their ids in "
+                "recipe.data.columns.patient, or set recipe.data.oneRecordPerPatient"
+            )
         return None

@@ -7,7 +7,7 @@ import itertools
 import math
 import re
 import warnings
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +19,7 @@ from fedtrain.recipes.data.record_types import (
     Record,
     UnusableRecord,
     too_large_error,
+    try_record,
     unreadable_error,
 )
 
@@ -66,11 +67,9 @@ def read_parquet(path: Path, columns: Columns, location: Location) -> Iterator[R
             header = file.schema_arrow.names
             names = {role: header[at] for role, at in columns.locate(header, location).items()}
             batches = file.iter_batches(64, columns=list(set(names.values())), use_threads=False)
-            for number, row in enumerate((r for b in batches for r in b.to_pylist()), 1):
-                values = {role: stringify(row[name]) for role, name in names.items()}
-                if _count_characters(values) > MAX_RECORD_CHARACTERS:
-                    raise too_large_error(rows.at(number))
-                if any(values.values()):
+            for number, row in enumerate(itertools.chain.from_iterable(map(_split, batches)), 1):
+                values = row if isinstance(row, UnusableRecord) else try_record(_pick, row, names)
+                if isinstance(values, UnusableRecord) or any(values.values()):
                     yield Record(rows.at(number), values)
     except (arrow.ArrowException, OSError, ValueError, OverflowError) as error:
         raise unreadable_error(
@@ -78,8 +77,27 @@ def read_parquet(path: Path, columns: Columns, location: Location) -> Iterator[R
         ) from None
 
 
+def _split(batch: Any) -> Iterator[Mapping[str, object] | UnusableRecord]:
+    """Yield a batch's rows, of which some may have a value that Python cannot represent."""
+    rows = try_record(batch.to_pylist)
+    if not isinstance(rows, UnusableRecord):
+        yield from rows
+    elif len(batch) == 1:
+        yield rows
+    else:
+        for at in range(len(batch)):
+            yield from _split(batch.slice(at, 1))
+
+
+def _pick(row: Mapping[str, object], names: Mapping[str, str]) -> dict[str, object]:
+    values = {role: stringify(row[name]) for role, name in names.items()}
+    if _count_characters(values) > MAX_RECORD_CHARACTERS:
+        raise too_large_error()
+    return values
+
+
 def read_workbook(
-    path: Path, columns: Columns, location: Location, notes: list[str]
+    path: Path, columns: Columns, location: Location, notes: list[str], *, private: bool
 ) -> Iterator[Record]:
     """Yield the records of every visible sheet that has the columns."""
     import openpyxl
@@ -93,14 +111,16 @@ def read_workbook(
             here = Location(f"{location.file}, sheet {number}", unit="row")
             rows = _read_sheet(sheet, here)
             top = list(itertools.islice(rows, tables.MAX_TITLE_ROWS))
-            header = tables.find_header(top, columns)
+            header = tables.find_header(top, columns, private=private)
             if header is None or sheet.sheet_state != "visible":
                 if top:
                     notes.append(f"{here} is skipped because it is hidden or lacks the columns")
                 continue
             found = True
             rest = itertools.chain(top, rows)
-            for record in tables.read_rows(rest, header, columns, here, delimited=False):
+            for record in tables.read_rows(
+                rest, header, columns, here, delimited=False, private=private
+            ):
                 yield _refuse_error_cells(record, columns)
     if not found:
         raise columns.missing_error(location)
@@ -119,18 +139,19 @@ def _read_sheet(sheet: Any, location: Location) -> Iterator[tables.Row]:
     sheet.reset_dimensions()  # Some programs state a wrong size, which would cut the table off.
     rows = sheet.iter_rows()
     for number in itertools.count(1):
-        cells = _call_openpyxl(location.at(number), _read_row, rows)
-        if cells is None:
+        row = _call_openpyxl(location.at(number), next, rows, None)
+        if row is None:
             return
-        if _count_characters(cells) > MAX_RECORD_CHARACTERS:
-            raise too_large_error(location.at(number))
-        if any(cells):
+        cells = try_record(_stringify_row, row)
+        if isinstance(cells, UnusableRecord) or any(cells):
             yield number, cells
 
 
-def _read_row(rows: Iterator[Any]) -> list[str] | None:
-    row = next(rows, None)
-    return None if row is None else [_stringify_cell(cell) for cell in row]
+def _stringify_row(row: Any) -> list[str]:
+    cells = [_stringify_cell(cell) for cell in row]
+    if _count_characters(cells) > MAX_RECORD_CHARACTERS:
+        raise too_large_error()
+    return cells
 
 
 def _stringify_cell(cell: Any) -> str:

@@ -4,38 +4,57 @@ import contextlib
 import json
 import os
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 
+import numpy as np
 from blake3 import blake3
 
-from fedtrain.contract import VERSION
 from fedtrain.errors import DataError, FedtrainError, from_exit_code
 from fedtrain.log import log
-from fedtrain.recipes.data.cache import Append, TokenDataset, open_entry, write_tokens
-from fedtrain.recipes.data.columns import Columns
-from fedtrain.recipes.data.counts import Counts
+from fedtrain.recipes.data.cache import TokenDataset, open_entry
 from fedtrain.recipes.data.decoding import BLOCK
-from fedtrain.recipes.data.examples import add_system_prompt, build_example, read_text
-from fedtrain.recipes.data.files import find_files, read_file
-from fedtrain.recipes.data.holdout import hash_patient, is_held_out
+from fedtrain.recipes.data.files import find_files
 from fedtrain.recipes.data.options import DataOptions
-from fedtrain.recipes.data.record_types import Location, Record, UnusableRecord, unreadable_error
-from fedtrain.recipes.data.tokens import Encoder, Tokenizer, Tokens
+from fedtrain.recipes.data.people import UNKNOWN
+from fedtrain.recipes.data.record_types import Location, unreadable_error
+from fedtrain.recipes.data.tokenizing import TokenizePass
+from fedtrain.recipes.data.tokens import Tokenizer
 
 FILES, TEST_FILES = "recipe.data.files", "recipe.data.testFiles"
-MAX_NOTES = 10
+
+Log = Callable[[str], None]
+
+
+@dataclass(frozen=True, slots=True)
+class Split:
+    """The records to train or to test on, and how many records of their files were skipped."""
+
+    records: TokenDataset
+    skipped: int
+
+    def count_people(self) -> int | None:
+        """The number of people with a record, or None if some record's person is not known."""
+        numbers = self.records.list_patients()
+        return None if len(numbers) and numbers.min() == UNKNOWN else len(np.unique(numbers))
 
 
 def prepare(
-    folder: Path,
-    options: DataOptions,
-    tokenizer: Tokenizer,
-    cache: Path,
-    *,
-    log: Callable[[str], None] = log,
-    skip_all_unusable: bool = False,
+    folder: Path, options: DataOptions, tokenizer: Tokenizer, cache: Path, *, log: Log = log
 ) -> tuple[TokenDataset, TokenDataset | None]:
     """Return the training records and the test records, or None if there are no test records.
+
+    See `prepare_splits`; `options` must have files to train on.
+    """
+    training, tests = prepare_splits(folder, options, tokenizer, cache, log=log)
+    assert training is not None, "the options have files"
+    return training.records, (tests.records or None) if tests else None
+
+
+def prepare_splits(
+    folder: Path, options: DataOptions, tokenizer: Tokenizer, cache: Path, *, log: Log = log
+) -> tuple[Split | None, Split | None]:
+    """Return the splits for training and for testing, each None if `options` do not ask for it.
 
     Several processes may call it at once: one tokenizes, and the others wait for its result.
 
@@ -44,16 +63,15 @@ def prepare(
         options: Which files are read, and how.
         tokenizer: The model's tokenizer, from Transformers.
         cache: A folder for the tokens, which are reused while files, options and tokenizer stay
-            the same.
+            the same, and replaced otherwise.
         log: Gets the lines that say how many records were read, skipped and cut.
-        skip_all_unusable: Whether to accept any number of unusable records beside a usable one.
 
     Raises:
-        DataError: A file cannot be read, or more than a few records are unusable.
+        ContractError: The tokenizer or its chat template does not work.
+        DataError: A file cannot be read, or without a budget, more than a few records are unusable.
     """
     try:
-        encoder = Encoder(tokenizer, options.max_length)
-        return _prepare(_TokenizePass(folder, options, encoder, skip_all_unusable), cache, log)
+        return _prepare(folder, options, TokenizePass(folder, options, tokenizer), cache, log)
     except FedtrainError as error:
         # A parser's exception holds the text that it failed on, and `from None` only hides it.
         # Raised outside of this block, the copy has no context.
@@ -62,28 +80,43 @@ def prepare(
 
 
 def _prepare(
-    tokenizing: "_TokenizePass", cache: Path, log: Callable[[str], None]
-) -> tuple[TokenDataset, TokenDataset | None]:
-    folder, options = tokenizing.folder, tokenizing.options
+    folder: Path, options: DataOptions, tokenizing: TokenizePass, cache: Path, log: Log
+) -> tuple[Split | None, Split | None]:
+    if options.private:
+        tokenizing.rehearse()
     with _reading(folder):
         test_files = find_files(folder, options.test_files, TEST_FILES)
         tested = {(folder / name).resolve() for name in test_files}
         files = find_files(folder, options.files, FILES)
         files = [name for name in files if (folder / name).resolve() not in tested]
-        if options.files and not files:
-            raise DataError("NoDataFiles", f"{FILES}: all of its files are in testFiles too")
-        contents = _hash_files(folder, files) + _hash_files(folder, test_files)
-    cache_dir = cache / f"tokens-{blake3(tokenizing.describe().encode()).hexdigest(16)}"
+    if options.files and not files:
+        raise DataError("NoDataFiles", f"{FILES}: all of its files are in testFiles too")
+    settings, lines = tokenizing.describe(), list[str]()
 
-    def build(entry: Path) -> None:
-        lines = tokenizing.write(entry, files, test_files)
-        (entry / "log.json").write_text(json.dumps(lines))
+    def load(source: str, names: Sequence[str]) -> tuple[Split, Split]:
+        def build(entry: Path) -> None:
+            (entry / "log.json").write_text(json.dumps(tokenizing.write(entry, source, names)))
 
-    with open_entry(cache_dir, contents, build) as entry:
-        if os.environ.get("RANK", "0") == "0":
-            for line in json.loads((entry / "log.json").read_text()):
-                log(line)
-        return TokenDataset(entry / "train"), TokenDataset(entry / "test") or None
+        with _reading(folder):
+            key = _hash_files(folder, names, settings)
+        with open_entry(cache / source.rpartition(".")[2], key, build) as entry:
+            skipped, logged = json.loads((entry / "log.json").read_text())
+            lines.extend(logged)
+            kept, held = (Split(TokenDataset(entry / name), skipped) for name in ("kept", "held"))
+        return kept, held
+
+    training, held = load(FILES, files) if files else (None, None)
+    tests = load(TEST_FILES, test_files)[0] if test_files else held if options.hold_out else None
+    if os.environ.get("RANK", "0") == "0":
+        for line in [*lines, *_describe("training", training), *_describe("testing", tests)]:
+            log(line)
+    return training, tests
+
+
+def _describe(purpose: str, split: Split | None) -> Iterator[str]:
+    if split is not None and (people := split.count_people()) is not None:
+        records = "1 record" if len(split.records) == 1 else f"{len(split.records)} records"
+        yield f"for {purpose}: {records} of {'1 person' if people == 1 else f'{people} people'}"
 
 
 @contextlib.contextmanager
@@ -95,82 +128,12 @@ def _reading(folder: Path) -> Iterator[None]:
         raise unreadable_error(Location(name), f"cannot be read ({error.strerror})") from None
 
 
-def _hash_files(folder: Path, names: Sequence[str]) -> str:
+def _hash_files(folder: Path, names: Sequence[str], settings: str) -> str:
     """Hash names and contents, since copying tools can keep the size and time of a changed file."""
-    digest = blake3()
+    digest = blake3(settings.encode())
     for name in names:
         with (folder / name).open("rb") as file:
             while block := file.read(BLOCK):
                 digest.update(block)
             digest.update(json.dumps([name, file.tell()]).encode())
     return digest.hexdigest(16)
-
-
-class _TokenizePass:
-    """One pass over all files."""
-
-    def __init__(
-        self, folder: Path, options: DataOptions, encoder: Encoder, skip_all_unusable: bool
-    ) -> None:
-        self.folder, self.options, self._encoder = folder, options, encoder
-        self._skip_all_unusable = skip_all_unusable
-        self._columns = Columns(options.columns)
-        self._notes: list[str] = []
-
-    def describe(self) -> str:
-        """Return everything besides the files that decides the result."""
-        chosen = vars(self.options) | {"columns": dict(self.options.columns)}
-        settings = [str(self.folder), chosen, self._encoder.describe(), self._skip_all_unusable]
-        return json.dumps([VERSION, *settings], sort_keys=True)
-
-    def write(self, entry: Path, files: Sequence[str], test_files: Sequence[str]) -> list[str]:
-        """Write the tokens of both splits into `entry`, and return the lines for the log."""
-        with write_tokens(entry / "train") as train, write_tokens(entry / "test") as test:
-            counts = []
-            if files:
-                counts.append(self._write_files(Counts(FILES, len(files)), files, train, test))
-            if test_files:
-                empty = Counts(TEST_FILES, len(test_files))
-                counts.append(self._write_files(empty, test_files, test, test))
-        lines = [line for each in counts for line in each.describe(self.options.max_length)]
-        lines += self._notes[:MAX_NOTES]
-        if len(self._notes) > MAX_NOTES:
-            lines.append(f"and {len(self._notes) - MAX_NOTES} more notes like these")
-        if self.options.hold_out and not counts[0].held_out:
-            lines.append("recipe.data.holdOut: no record was held out; raise it to evaluate")
-        return lines
-
-    def _write_files(
-        self,
-        counts: Counts,
-        names: Sequence[str],
-        keep: Append,
-        hold_out: Append,
-    ) -> Counts:
-        for name in names:
-            for record in read_file(self.folder, name, self._columns, self._notes):
-                try:
-                    tokens, patient, held_out = self._encode(record)
-                except UnusableRecord as problem:
-                    counts.skip(record.location, problem)
-                    continue
-                (hold_out if held_out else keep)(tokens, patient)
-                counts.used += 1
-                counts.cut += tokens.was_cut
-                counts.held_out += held_out
-        counts.check(skip_all_unusable=self._skip_all_unusable)
-        return counts
-
-    def _encode(self, record: Record) -> tuple[Tokens, bytes, bool]:
-        """Return a record's tokens, its patient's hash or no bytes, and whether it is held out."""
-        if isinstance(record.values, UnusableRecord):
-            raise record.values
-        example = build_example(record.values, self._columns)
-        tokens = self._encoder.encode(add_system_prompt(example, self.options.system_prompt))
-        share, is_named = self.options.hold_out, "patient" in self.options.columns
-        patient = None
-        if is_named or (share and "patient" in record.values):
-            column = f"column {self._columns.name('patient')}"
-            patient = read_text(record.values.get("patient"), column)
-        hashed = hash_patient(patient) if is_named and patient else b""
-        return tokens, hashed, bool(share) and is_held_out(example, patient, share)

@@ -1,12 +1,15 @@
 """What the readers yield, and how they say where a problem is."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
+from typing import TypeVar
 
 from fedtrain.errors import DataError
 
 # Tokenizing takes some hundred bytes of memory for each character, so a record needs a limit.
 MAX_RECORD_CHARACTERS = 1_000_000
+
+T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,6 +31,14 @@ class UnusableRecord(Exception):
     """One record cannot be used, but the next can be read. The text never quotes the record."""
 
 
+class DamagedRecord(UnusableRecord):
+    """A record that fails the task with `reason`, unless the task has a privacy budget."""
+
+    def __init__(self, cause: str, reason: str = "DataUnreadable") -> None:
+        super().__init__(cause)
+        self.reason = reason
+
+
 @dataclass(frozen=True, slots=True)
 class Record:
     """The values of one record by their role (see `columns.SHAPES`), or why there are none."""
@@ -40,8 +51,18 @@ def unreadable_error(location: Location, cause: str) -> DataError:
     return DataError("DataUnreadable", f"{location}: {cause}")
 
 
-def too_large_error(location: Location, hint: str = "split it") -> DataError:
-    return DataError(
-        "RecordTooLarge",
-        f"{location}: the record has more than {MAX_RECORD_CHARACTERS:,} characters; {hint}",
-    )
+def too_large_error(hint: str = "split it") -> DamagedRecord:
+    cause = f"the record has more than {MAX_RECORD_CHARACTERS:,} characters; {hint}"
+    return DamagedRecord(cause, "RecordTooLarge")
+
+
+def try_record(work: Callable[..., T], *given: object) -> T | UnusableRecord:
+    """Return the result of `work` on one record, or why the record is unusable."""
+    try:
+        return work(*given)
+    except UnusableRecord as problem:
+        return problem.with_traceback(None)
+    except (KeyboardInterrupt, SystemExit):
+        raise
+    except BaseException as error:  # A panic of the tokenizer's Rust code is not an Exception.
+        return DamagedRecord(f"the record cannot be processed ({type(error).__name__})")

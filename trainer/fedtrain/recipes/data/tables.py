@@ -8,12 +8,19 @@ from fedtrain.recipes.data.record_types import Location, Record, UnusableRecord,
 
 MAX_TITLE_ROWS = 50
 
-Row = tuple[int, Sequence[str]]  # the number of a line or row, and its cells
+Header = tuple[int, Sequence[str]]  # the number of a line or row, and its cells
+Row = tuple[int, Sequence[str] | UnusableRecord]
 
 
-def find_header(rows: Iterable[Row], columns: Columns) -> Row | None:
+def find_header(rows: Iterable[Row], columns: Columns, *, private: bool) -> Header | None:
     """Return the first row that names the columns; the rows above it are a title."""
-    headers = [row for row in rows if columns.match(row[1])]
+    headers = (
+        (number, cells)
+        for number, cells in rows
+        if not isinstance(cells, UnusableRecord) and columns.match(cells)
+    )
+    if private:
+        return next(headers, None)
     # A title can be the one word "Text", so a later row wins if it names more columns.
     return max(headers, key=lambda row: count_named(row[1], columns), default=None)
 
@@ -27,14 +34,26 @@ def measure_width(cells: Sequence[str]) -> int:
     return next((n for n in range(len(cells), 0, -1) if cells[n - 1].strip()), 0)
 
 
+def has_width(cells: Sequence[str], width: int) -> bool:
+    """Whether a row has a cell for each of `width` columns, and only empty ones beyond them."""
+    return measure_width(cells) <= width <= len(cells)
+
+
 def read_rows(
-    rows: Iterable[Row], header: Row, columns: Columns, location: Location, *, delimited: bool
+    rows: Iterable[Row],
+    header: Header,
+    columns: Columns,
+    location: Location,
+    *,
+    delimited: bool,
+    private: bool,
 ) -> Iterator[Record]:
     """Yield a record for each row below `header` that is neither empty nor the header again.
 
     In a `delimited` file, a row of another width means that a separator or line break in a cell
-    lacks its quotes, so its cells are in the wrong columns. Rows may end with more separators than
-    the header only if all earlier rows did, because a shifted row can end with an empty cell too.
+    lacks its quotes, so its cells are in the wrong columns. A shifted row can end with an empty
+    cell too, so rows may end with more separators than the header only if all earlier rows did, or
+    with `private`, where earlier rows have no say.
     """
     start, names = header
     positions = columns.locate(names, location.at(start))
@@ -43,17 +62,21 @@ def read_rows(
     padded = delimited and any(name != name.strip() for name in names[:width])
     shortest, titles = sys.maxsize, _fold(names[:width])
     for number, cells in rows:
-        filled = measure_width(cells)
-        if number <= start or not filled:
+        if number <= start:
+            continue
+        if isinstance(cells, UnusableRecord):
+            yield Record(location.at(number), cells)
+            continue
+        if not (filled := measure_width(cells)):
             continue
         if filled == width and sorted(folded := _fold(cells[:filled])) == sorted(titles):
             if folded == titles:
                 continue
             cause = "a second header has the columns in a different order; split the file there"
             raise unreadable_error(location.at(number), cause)
-        is_wide = filled > width or len(cells) > max(shortest, len(names))
-        if delimited and (is_wide or len(cells) < width):
-            more = "more" if is_wide else "fewer"
+        is_shifted = not private and len(cells) > max(shortest, len(names))
+        if delimited and (is_shifted or not has_width(cells, width)):
+            more = "fewer" if len(cells) < width else "more"
             cause = f"the row has {more} cells than the header; check its quotes"
             yield Record(location.at(number), UnusableRecord(cause))
             continue

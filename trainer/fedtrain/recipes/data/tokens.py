@@ -31,12 +31,15 @@ class Tokens:
 class Encoder:
     """Turns examples into at most `max_length` tokens."""
 
-    def __init__(self, tokenizer: Tokenizer, max_length: int) -> None:
+    def __init__(
+        self, tokenizer: Tokenizer, max_length: int, vocabulary_size: int | None = None
+    ) -> None:
         if not tokenizer.is_fast or not tokenizer.eos_token:
             raise ContractError(
                 "BadTokenizer", "model.base: the recipe needs a tokenizer.json with an EOS token"
             )
         self._tokenizer, self._max_length = tokenizer, max_length
+        self._vocabulary_size = vocabulary_size
         self._template: str = tokenizer.get_chat_template() if tokenizer.chat_template else ""
         self._has_marks = bool(GENERATION_MARK.search(self._template))
 
@@ -68,6 +71,9 @@ class Encoder:
                     f"the answer starts after {limit} tokens; raise recipe.maxLength"
                 )
             raise UnusableRecord("the record has no token to learn")
+        # On a GPU, looking up such a token is an error from which the process cannot recover.
+        if self._vocabulary_size is not None and max(ids[:limit]) >= self._vocabulary_size:
+            raise UnusableRecord("the record has a token that the model does not know")
         return Tokens(np.array(ids[:limit], np.int32), learned[:limit], len(ids) > limit)
 
     def _encode_conversation(self, turns: Sequence[Turn]) -> tuple[list[int], NDArray[np.bool_]]:

@@ -19,13 +19,15 @@ from transformers.utils import logging
 
 import fedtrain
 from fedtrain import hf
-from fedtrain.contract import SCRATCH_ENV
+from fedtrain.contract import SCRATCH_ENV, ParticipantTask, training_folder
 from fedtrain.distributed.collective import get_rank
 from fedtrain.errors import ContractError, FedtrainError
-from fedtrain.recipes.data import DataOptions, TokenDataset, prepare
-from fedtrain.recipes.sft.model import has_fast_bf16, limit_length, load_model
+from fedtrain.recipes.data import DataOptions, Split, TokenDataset, prepare_splits
+from fedtrain.recipes.data.cache import remove_shared_caches
+from fedtrain.recipes.sft.model import count_vocabulary, has_fast_bf16, limit_length, load_model
 from fedtrain.recipes.sft.preview import describe_example
-from fedtrain.recipes.sft.private import PrivateRecipeTrainer, prepare_privately
+from fedtrain.recipes.sft.private import PrivateRecipeTrainer
+from fedtrain.recipes.sft.private_data import prepare_privately
 from fedtrain.recipes.sft.settings import parse_arguments, read_tuning
 from fedtrain.recipes.sft.trainer import RecipeTrainer
 from fedtrain.supervisor import outcome, trial_notes
@@ -51,13 +53,13 @@ def train(args: argparse.Namespace, temporary: Path) -> None:
     bf16 = has_fast_bf16()
     rank = fedtrain.adapter_rank(8) if args.lora else None
     model, tokenizer = load_model(fedtrain.base_model(), tuning, rank=rank, bf16=bf16)
-    read: Callable[..., tuple[TokenDataset, TokenDataset | None]] = prepare
-    kind = RecipeTrainer
+    read: Callable[..., tuple[Split | None, Split | None]] = prepare_splits
+    kind: Callable[..., RecipeTrainer] = RecipeTrainer
     if task is not None and task.budget is not None:
-        read = functools.partial(prepare_privately, task, args.one_record_per_patient)
-        kind = PrivateRecipeTrainer
+        read = functools.partial(prepare_privately, task)
+        kind = functools.partial(PrivateRecipeTrainer, task)
     elif trial_notes.is_trial():
-        read = functools.partial(prepare, log=trial_notes.describe_data)
+        read = functools.partial(prepare_splits, log=trial_notes.describe_data)
     trainer = kind(
         model,
         tokenizer,
@@ -67,10 +69,11 @@ def train(args: argparse.Namespace, temporary: Path) -> None:
         packing=tuning.packing,
         fsdp=tuning.fsdp,
     )
+    private = trainer if isinstance(trainer, PrivateRecipeTrainer) else None
 
     # The records are read on first use, because the task that makes the initial model has none.
     @functools.cache
-    def read_records(*, training: bool) -> tuple[TokenDataset, TokenDataset | None]:
+    def read_records(*, training: bool) -> tuple[Split | None, Split | None]:
         options = DataOptions(
             files=tuple(args.files) if training else (),
             test_files=tuple(args.test_files),
@@ -78,28 +81,37 @@ def train(args: argparse.Namespace, temporary: Path) -> None:
             columns=dict(args.column),
             system_prompt=args.system_prompt,
             max_length=limit_length(model, tuning.max_length),
+            vocabulary_size=count_vocabulary(model) if private else None,
+            one_record_per_patient=args.one_record_per_patient,
+            private=private is not None,
         )
-        cache = Path(os.environ.get(SCRATCH_ENV) or temporary) / "tokens"
-        records, tests = read(fedtrain.data_dir(), options, tokenizer, cache)
-        describe_example(records if training else tests, tokenizer)
-        return records, tests
+        splits = read(fedtrain.data_dir(), options, tokenizer, _open_cache(task, temporary))
+        if shown := splits[0 if training else 1]:
+            describe_example(shown.records, tokenizer)
+        return splits
 
     def plan_round(rnd: fedtrain.Round) -> None:
+        if private:
+            private.rehearse(tuning)
+        split = read_records(training=True)[0]
+        assert split is not None, "--files is required"
+        if private:
+            private.begin_counting(split, f"round {rnd.number}")
         # A resident pod outlives a change of spec.rounds, so each round brings its own values.
-        trainer.plan_round(
-            rnd, read_records(training=True)[0], read_tuning(rnd.parameters, lora=args.lora)
-        )
+        trainer.plan_round(rnd, split.records, read_tuning(rnd.parameters, lora=args.lora))
 
     def evaluate(_: Any) -> dict[str, float]:
         # An evaluator has test files only.
         tests = read_records(training=not args.test_files)[1]
-        if tests is None and args.hold_out:
-            message = "recipe.data.holdOut selects no record; raise it, or set testFiles instead"
-            raise ContractError("NoEvaluate", message)
         if tests is None:
             message = "an evaluation needs records; set recipe.data.testFiles or holdOut"
             raise ContractError("NoEvaluate", message)
-        return trainer.measure(tests)
+        if private:
+            private.begin_counting(tests, "evaluation")
+        elif not tests.records:
+            message = "recipe.data.holdOut selects no record; raise it, or set testFiles instead"
+            raise ContractError("NoEvaluate", message)
+        return trainer.measure(tests.records)
 
     # Outside a federation, `rounds` evaluates whenever it can.
     evaluates = task is not None or args.test_files or args.hold_out
@@ -109,6 +121,15 @@ def train(args: argparse.Namespace, temporary: Path) -> None:
         before_round=plan_round,
         patients=TokenDataset.list_patients,
     )
+
+
+def _open_cache(task: ParticipantTask | None, temporary: Path) -> Path:
+    """The folder for the tokens, which is beside the training's checkpoints if there are any."""
+    scratch = os.environ.get(SCRATCH_ENV)
+    if task is None or not scratch:
+        return temporary / "tokens"
+    remove_shared_caches(Path(scratch))
+    return Path(scratch) / training_folder(task.training, task.uid) / task.participant / "tokens"
 
 
 if __name__ == "__main__":

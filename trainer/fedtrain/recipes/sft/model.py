@@ -66,6 +66,12 @@ def limit_length(model: Any, max_length: int) -> int:
     return min(max_length, context) if isinstance(context, int) and context > 0 else max_length
 
 
+def count_vocabulary(model: Any) -> int:
+    """The number of tokens that the model can both read and predict."""
+    embeddings: int = model.get_input_embeddings().weight.shape[0]
+    return min(embeddings, getattr(model.get_output_embeddings(), "out_features", embeddings))
+
+
 def _build_4bit_options(dtype: torch.dtype) -> dict[str, Any]:
     """The arguments of `from_pretrained` for QLoRA (Dettmers et al. 2023)."""
     config = BitsAndBytesConfig(  # type: ignore[no-untyped-call]

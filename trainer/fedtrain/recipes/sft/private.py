@@ -1,29 +1,22 @@
-"""The recipe with a privacy budget: `fedtrain.hf` takes the steps, and counts stay on the scratch.
+"""The recipe with a privacy budget: `fedtrain.hf` takes the steps, and no record can fail one."""
 
-$FEDTRAIN_SCRATCH/<training>-<uid8>/<participant>/data.log
-"""
-
-from pathlib import Path
 from typing import Any
 
+import torch
 from torch.optim.lr_scheduler import LambdaLR
 from transformers import Trainer
 
-from fedtrain.checkpoint import round_state
 from fedtrain.contract import ParticipantTask
-from fedtrain.distributed.collective import get_rank
-from fedtrain.errors import ContractError, DataError
-from fedtrain.log import log
+from fedtrain.errors import ContractError
 from fedtrain.participant.round import Round
-from fedtrain.recipes.data import DataOptions, TokenDataset, prepare
-from fedtrain.recipes.data.tokens import Tokenizer
-from fedtrain.recipes.sft.batches import IGNORED, Batch, Records, pad_records
+from fedtrain.recipes.data import Split
+from fedtrain.recipes.sft.batches import IGNORED, Batch, Records, pad_records, split_batch
 from fedtrain.recipes.sft.logits import shift_labels
+from fedtrain.recipes.sft.model import count_vocabulary, limit_length
+from fedtrain.recipes.sft.private_data import log_locally, publish_counts
 from fedtrain.recipes.sft.settings import Tuning
+from fedtrain.recipes.sft.silence import discard_output
 from fedtrain.recipes.sft.trainer import RecipeTrainer
-from fedtrain.supervisor import trial_notes
-
-DATA_LOG = "data.log"
 
 
 class PrivateRecipeTrainer(RecipeTrainer):
@@ -33,13 +26,68 @@ class PrivateRecipeTrainer(RecipeTrainer):
     training_step = Trainer.training_step
     get_train_dataloader = Trainer.get_train_dataloader
 
-    def __init__(self, *given: Any, **named: Any) -> None:
+    def __init__(self, task: ParticipantTask, *given: Any, **named: Any) -> None:
         _check_unset(packing=named.get("packing"), fsdp=named.get("fsdp"))
         super().__init__(*given, **named)
         for callback in list(self.callback_handler.callbacks):
             self.remove_callback(callback)
         self.data_collator = pad_records
         self.args.remove_unused_columns = False
+        self._task = task
+        self._rehearsed = 0
+        self._current: Split | None = None
+        self._label = ""
+        self._failures: list[str] = []
+
+    def rehearse(self, tuning: Tuning) -> None:
+        """Make the passes of the most demanding record, so that no real one is the first to fail.
+
+        Raises ContractError (OutOfMemory).
+        """
+        length = limit_length(self.model, tuning.max_length)
+        if length <= self._rehearsed:
+            return
+        model: Any = self.model
+        was_training = model.training
+        try:
+            self._backpropagate_longest(length)
+        except (MemoryError, RuntimeError) as error:
+            # A failed allocation on the CPU has no class of its own.
+            is_full = isinstance(error, MemoryError | torch.OutOfMemoryError)
+            if not is_full and "can't allocate memory" not in str(error):
+                raise
+            raise ContractError(
+                "OutOfMemory",
+                f"a made-up record of {length} tokens does not fit into memory; lower "
+                "recipe.maxLength, or set recipe.gradientCheckpointing or recipe.quantization",
+            ) from error
+        finally:
+            model.zero_grad()
+            model.train(was_training)
+        self._rehearsed = length
+
+    def _backpropagate_longest(self, length: int) -> None:
+        model: Any = self.model
+        assert self.optimizer is not None
+        # A step also holds the sum of the gradients, and AdamW's two moments.
+        reserved = [
+            torch.zeros_like(weight, dtype=torch.float32)
+            for weight in model.parameters()
+            if weight.requires_grad
+            for _ in range(1 if self.optimizer.state.get(weight) else 3)
+        ]
+        ids = (torch.arange(length) % count_vocabulary(model)).tolist()
+        batch = self._prepare_inputs(pad_records([{"input_ids": ids, "labels": ids}]))
+        model.train()
+        with self.accelerator.autocast(), self.compute_loss_context_manager():
+            loss = self.compute_loss(model, batch)
+        loss.backward()
+        reserved.clear()
+
+    def begin_counting(self, split: Split, label: str) -> None:
+        """Start the counts of a task that works on `split`; `label` names it in data.log."""
+        self._current, self._label, self._failures = split, label, []
+        publish_counts(split, failed=0)
 
     def plan_round(self, rnd: Round, records: Records, tuning: Tuning) -> None:
         """Set the records, the length and the learning rates of the next round."""
@@ -65,7 +113,48 @@ class PrivateRecipeTrainer(RecipeTrainer):
         self, model: Any, inputs: Batch, return_outputs: bool = False, num_items_in_batch: Any = 1
     ) -> Any:
         learned = (shift_labels(inputs["labels"]) != IGNORED).sum()
-        return super().compute_loss(model, inputs, num_items_in_batch=learned)
+        with discard_output():
+            return super().compute_loss(model, inputs, num_items_in_batch=learned)
+
+    def skip_record(self, error: Exception) -> None:
+        """Count a pass that has failed. The error's text may tell the record's length."""
+        self._failures.append(type(error).__name__)
+
+    def log(self, logs: dict[str, float], start_time: float | None = None) -> None:
+        """All ranks call this after a round's last step, and before they submit."""
+        if self.state.global_step >= self.state.max_steps:
+            self._report_failures()
+        super().log(logs, start_time)
+
+    def measure(self, records: Records) -> dict[str, float]:
+        if not len(records):
+            return {"samples": 0}
+        with discard_output():
+            metrics = super().measure(records)
+        self._report_failures()
+        return metrics
+
+    def _score(self, batch: Batch) -> torch.Tensor:
+        """Leave out the records that fail, so that this rank still meets the others."""
+        try:
+            return super()._score(batch)
+        except Exception as error:
+            if len(batch["input_ids"]) == 1:
+                self.skip_record(error)
+                return torch.zeros(3, dtype=torch.float64, device=self.args.device)
+        singles = split_batch(batch, size=1, tokens=0)
+        return torch.stack([self._score(single) for single in singles]).sum(dim=0)
+
+    def _report_failures(self) -> None:
+        """Tell the data's owner how many passes have failed on all ranks; collective."""
+        assert self._current is not None
+        own = torch.tensor(len(self._failures), device=self.args.device)
+        failed = int(self.accelerator.reduce(own, "sum"))
+        publish_counts(self._current, failed)
+        if failed:
+            cause = f" ({self._failures[0]})" if self._failures else ""
+            line = f"passes over a record that failed and counted as zero: {failed}{cause}"
+            log_locally(self._task, f"{self._label}: ", line)
 
 
 def _check_unset(**fields: object) -> None:
@@ -74,46 +163,3 @@ def _check_unset(**fields: object) -> None:
         if value:
             message = f"a privacy budget does not work with recipe.{name}; remove it"
             raise ContractError("BudgetUnsupported", message)
-
-
-def prepare_privately(
-    task: ParticipantTask,
-    one_record_per_patient: bool,
-    folder: Path,
-    options: DataOptions,
-    tokenizer: Tokenizer,
-    cache: Path,
-) -> tuple[TokenDataset, TokenDataset | None]:
-    """Like `prepare`, but counts, file names and line numbers go to `DATA_LOG` only.
-
-    Unusable records are skipped however many they are, because a limit on them would let a single
-    patient decide whether the round fails, which the coordinator sees.
-    """
-    if "patient" not in options.columns and not one_record_per_patient:
-        raise ContractError(
-            "BadRecipe",
-            "a privacy budget protects patients; name the column with their ids in "
-            "recipe.data.columns.patient, or set recipe.data.oneRecordPerPatient",
-        )
-
-    def write_log(line: str) -> None:
-        if get_rank() == 0:
-            round_state.append(task, DATA_LOG, f"round {task.round}: {line}\n")
-            trial_notes.describe_data(line)
-
-    file = round_state.participant_folder(task) / DATA_LOG
-    try:
-        records = prepare(folder, options, tokenizer, cache, log=write_log, skip_all_unusable=True)
-    except DataError as error:
-        write_log(f"{error.reason}: {error}")
-        reason = error.reason
-    else:
-        if get_rank() == 0:
-            log(f"the numbers of read and skipped records stay at this participant, in {file}")
-        return records
-    # Raised outside of the handler, the error does not carry the original one into the pod's log.
-    if trial_notes.is_trial():  # its scratch is about to be deleted
-        raise DataError(reason, "the data cannot be used; the cause is in the check's details")
-    raise DataError(
-        reason, f"the data cannot be used; the cause stays at the participant, in {file}"
-    )

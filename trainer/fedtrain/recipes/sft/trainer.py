@@ -167,7 +167,7 @@ class RecipeTrainer(Trainer):
         for start in range(0, math.ceil(len(records) / self.args.world_size), _SORTED_TOGETHER):
             batch = pad_records(records[index] for index in mine[start : start + _SORTED_TOGETHER])
             for part in self._split(batch):
-                sums += self._score(self._prepare_inputs(part))
+                sums += self._score(part)
         losses, tokens, right = self.accelerator.reduce(sums, "sum")
         loss = losses / tokens
         return {
@@ -179,6 +179,7 @@ class RecipeTrainer(Trainer):
 
     def _score(self, batch: Batch) -> torch.Tensor:
         """The sum of the losses, the number of learned tokens, and the number of right answers."""
+        batch = self._prepare_inputs(batch)
         with self.accelerator.autocast():
             logits, targets = compute_logits(self.model, batch, self._head)
         losses = functional.cross_entropy(logits, targets, reduction="none")

@@ -1,0 +1,114 @@
+"""With a budget, the coordinator sees the same for two tables that differ in one person.
+
+The noise of the count is chosen so that both tables give the same noisy count, which either may do
+by chance. Everything but the update's values and the times must then be equal.
+"""
+
+import json
+import re
+import shutil
+from dataclasses import replace
+
+import pytest
+import tokenizers
+
+from fedtrain.errors import FedtrainError
+from fedtrain.privacy import budget, mechanism
+from tests.support.privacy.hospital import BUDGET
+from tests.support.privacy.language import BATCH, ORDINARY, PATIENTS, watch_steps
+from tests.support.recipes.sft import TEMPLATE, Site, a_tokenizer, limit_memory
+
+pytestmark = pytest.mark.thorough
+
+MAX_LENGTH = 40
+TABLE = "".join(",".join(row.values()) + "\n" for row in ORDINARY).encode()
+# For each person: the row, and whether the recipe can use it.
+PEOPLE = {
+    "a name on which the template fails": (b"x,Erika Example,w22\n", False),
+    "a name on which the template never ends": (b"x,Max Example,w22\n", False),
+    "a name on which the tokenizer panics": (b"x," + b"z" * 50 + b"!,w22\n", False),
+    "a token that the model lacks": (b"x,extra,w22\n", False),
+    "the greatest length, and no memory for it": (b"x,w30," + b"w31 " * 2000 + b"\n", True),
+    "too large": (b"x,w30," + b"w31 " * 300_000 + b"\n", False),
+    "a broken row": (b'x,"w5,w22\n', False),
+    "another encoding": (("x," + "кашель " * 9 + ",w22\n").encode("cp1251"), False),
+}
+HOSTILE = (
+    "{% macro again() %}{{ again() }}{% endmacro %}"
+    "{% if 'Erika' in messages[0].content %}{{ 1 // 0 }}{% endif %}"
+    "{% if 'Max' in messages[0].content %}{{ again() }}{% endif %}"
+)
+
+
+@pytest.fixture
+def site(tmp_path, monkeypatch):
+    site, tokenizer = Site(tmp_path, monkeypatch), a_tokenizer()
+    tokenizer.chat_template = HOSTILE + TEMPLATE
+    tokenizer.add_tokens(["extra"])
+    backtracking = tokenizers.Regex(r"(z|zz|zzz)+\1y")
+    tokenizer.backend_tokenizer.normalizer = tokenizers.normalizers.Replace(backtracking, "")
+    tokenizer.save_pretrained(site.base)
+    site.begin("--lora")
+    limit_memory(monkeypatch, lambda ids: ids.shape[1] == MAX_LENGTH and (ids[:, 1] == 30).any())
+    return site
+
+
+def observe(site, capfd, rows, *, noise, tests="--test-files=test.csv"):
+    """What leaves a participant that evaluates and then trains on `rows`."""
+    root = site.exchange.root
+    for folder in (site.federation.scratch, *(f for f in root.iterdir() if f.name != "global")):
+        shutil.rmtree(folder, ignore_errors=True)
+    for name in ("train.csv", "test.csv"):
+        (site.data / name).write_bytes(b"id,prompt,completion\n" + rows)
+    site.words = ["--lora", "--files=train.csv", tests, "--column=patient=id"]
+    site.patch.setattr(budget, "draw_noise", lambda _: noise)
+    training = site.task(steps=1, batchSize=BATCH, maxLength=MAX_LENGTH)
+    evaluation = site.exchange.evaluate(parameters=training.parameters)
+    seen = {"error": None}
+    capfd.readouterr()
+    add_noise = mechanism.add_noise
+    try:
+        with watch_steps(site.patch), site.patch.context() as patch:
+            patch.setattr(mechanism, "add_noise", add_noise)  # only the draw is fixed
+            site.run(
+                *(replace(one, budget=BUDGET, unit="Samples") for one in (evaluation, training))
+            )
+    except FedtrainError as error:
+        seen["error"] = (error.exit, error.reason, str(error))
+    seen["log"] = re.sub(r"\d+\.\d+ ?s\b", "", "".join(capfd.readouterr())).splitlines()
+    for file in filter(lambda path: path.is_file(), root.rglob("*")):
+        name = str(file.relative_to(root))
+        seen[name] = file.stat().st_size
+        if file.name == "receipt.json":
+            text = re.sub(r"[0-9a-f]{64}", "", file.read_text())
+            seen[name] = json.loads(text) | {"seconds": None}
+    return seen
+
+
+def test_one_more_person_changes_nothing(site, capfd):
+    observe(site, capfd, b"", noise=0)  # Libraries log some things only once in a process.
+    without = observe(site, capfd, TABLE, noise=0)
+    assert without["error"] is None
+    assert without["updates/north/1/1/receipt.json"]["samples"] == PATIENTS
+    receipts = [seen for name, seen in without.items() if name.endswith("receipt.json")]
+    assert [receipt.get("metrics", {}) for receipt in receipts] == [{}, {}]
+    for kind, (row, is_usable) in PEOPLE.items():
+        # A usable person comes last, where `watch_steps` draws it, and a damaged one first.
+        rows = TABLE + row if is_usable else row + TABLE
+        assert observe(site, capfd, rows, noise=-is_usable) == without, kind
+        (log,) = site.federation.scratch.rglob("data.log")
+        assert ("counted as zero: 1" if is_usable else "skipped 1,") in log.read_text(), kind
+        assert ("Panic" in log.read_text()) == ("panics" in kind)
+
+
+@pytest.mark.parametrize(
+    ("noisy_count", "tests"), [(5, "--test-files=test.csv"), (PATIENTS, "--hold-out=0.001")]
+)
+def test_the_only_usable_record_changes_nothing(site, capfd, noisy_count, tests):
+    unusable = b"p1,w5,\n"
+    observe(site, capfd, TABLE, noise=0)
+    without = observe(site, capfd, unusable, noise=noisy_count, tests=tests)
+    with_one = observe(site, capfd, unusable + b"x,w5,w6\n", noise=noisy_count - 1, tests=tests)
+    assert with_one == without
+    reason = without["error"] and without["error"][1]
+    assert reason == (None if noisy_count == PATIENTS else "BudgetUnusable")

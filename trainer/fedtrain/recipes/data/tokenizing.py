@@ -1,0 +1,139 @@
+"""One pass over a group of files, which writes the tokens and the person of each usable record."""
+
+import json
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from fedtrain.contract import VERSION
+from fedtrain.errors import ContractError, DataError
+from fedtrain.recipes.data import people
+from fedtrain.recipes.data.cache import write_tokens
+from fedtrain.recipes.data.columns import Columns
+from fedtrain.recipes.data.counts import Counts
+from fedtrain.recipes.data.examples import (
+    Example,
+    Turn,
+    add_system_prompt,
+    build_example,
+    read_text,
+)
+from fedtrain.recipes.data.files import read_file
+from fedtrain.recipes.data.holdout import is_held_out
+from fedtrain.recipes.data.options import DataOptions
+from fedtrain.recipes.data.record_types import (
+    MAX_RECORD_CHARACTERS,
+    DamagedRecord,
+    Record,
+    UnusableRecord,
+    try_record,
+)
+from fedtrain.recipes.data.tokens import Encoder, Tokenizer, Tokens
+
+MAX_NOTES = 10
+
+
+@dataclass(frozen=True, slots=True)
+class _Encoded:
+    example: Example
+    tokens: Tokens
+    person: str | None
+    is_held_out: bool
+
+
+class TokenizePass:
+    def __init__(self, folder: Path, options: DataOptions, tokenizer: Tokenizer) -> None:
+        self._folder, self._options = folder, options
+        self._encoder = Encoder(tokenizer, options.max_length, options.vocabulary_size)
+        self._columns = Columns(options.columns)
+
+    def describe(self) -> str:
+        """Return everything besides the files that decides the result."""
+        chosen = vars(self._options) | {"columns": dict(self._options.columns), "files": None}
+        return json.dumps([VERSION, chosen, self._encoder.describe()], sort_keys=True)
+
+    def rehearse(self) -> None:
+        """Tokenize a made-up record of the greatest length. Raises ContractError (BadTokenizer)."""
+        options = self._options
+        text = ("word " * options.max_length)[:MAX_RECORD_CHARACTERS]
+        chat = (Turn("user", "word"), Turn("assistant", text, learned=True))
+        example = add_system_prompt(
+            text if "text" in options.columns else chat, options.system_prompt
+        )
+        problem = try_record(self._encoder.encode, example)
+        if isinstance(problem, UnusableRecord):
+            message = f"model.base cannot tokenize a made-up record: {problem}"
+            if not options.columns.keys() - {"patient"}:
+                message += " (for plain texts, name recipe.data.columns.text)"
+            raise ContractError("BadTokenizer", message)
+
+    def write(self, entry: Path, source: str, names: Sequence[str]) -> tuple[int, list[str]]:
+        """Write the splits `kept` and `held` into `entry`.
+
+        Returns the number of skipped records, and the lines for the log. `source` is the field
+        that matched the files `names`.
+        """
+        options, counts, notes = self._options, Counts(source, len(names)), list[str]()
+        known = people.People(names)
+        with write_tokens(entry / "kept") as keep, write_tokens(entry / "held") as hold_out:
+            for name in names:
+                records = read_file(
+                    self._folder, name, self._columns, notes, private=options.private
+                )
+                for record in records:
+                    found = self._try_to_encode(record)
+                    if isinstance(found, UnusableRecord):
+                        counts.skip(record.location, found)
+                        continue
+                    person = people.UNKNOWN
+                    if found.person is not None:
+                        person = known.number_by_id(found.person)
+                    elif options.one_record_per_patient:
+                        person = known.number_by_content(found.example, name, record.location.file)
+                    (hold_out if found.is_held_out else keep)(found.tokens, person)
+                    counts.used += 1
+                    counts.cut += found.tokens.was_cut
+                    counts.held_out += found.is_held_out
+        if not options.private:  # With a budget, one record would decide whether the task fails.
+            counts.check()
+        lines = counts.describe(options.max_length) + notes[:MAX_NOTES]
+        if len(notes) > MAX_NOTES:
+            lines.append(f"and {len(notes) - MAX_NOTES} more notes like these")
+        if options.hold_out and not counts.held_out:
+            lines.append("recipe.data.holdOut: no record was held out; raise it to evaluate")
+        return counts.skipped.total(), lines
+
+    def _try_to_encode(self, record: Record) -> _Encoded | UnusableRecord:
+        values = record.values
+        if self._options.private:
+            return (
+                values if isinstance(values, UnusableRecord) else try_record(self._encode, values)
+            )
+        if isinstance(values, DamagedRecord):
+            raise DataError(values.reason, f"{record.location}: {values}")
+        try:
+            return values if isinstance(values, UnusableRecord) else self._encode(values)
+        except UnusableRecord as problem:
+            return problem
+
+    def _encode(self, values: Mapping[str, object]) -> _Encoded:
+        example = build_example(values, self._columns)
+        tokens = self._encoder.encode(add_system_prompt(example, self._options.system_prompt))
+        person, share = self._read_person(values), self._options.hold_out
+        return _Encoded(
+            example, tokens, person, bool(share) and is_held_out(example, person, share)
+        )
+
+    def _read_person(self, values: Mapping[str, object]) -> str | None:
+        """Return the id in the named column or else in `patient`, or None without such a column."""
+        options, column = self._options, f"column {self._columns.name('patient')}"
+        if "patient" not in values:
+            return None
+        if not (options.private or options.hold_out or "patient" in options.columns):
+            found = try_record(read_text, values["patient"], column)  # only to count the people
+            return found if isinstance(found, str) else None
+        person = read_text(values["patient"], column)
+        # Such a record may be anybody's, and would give that person a second share of a step.
+        if options.private and people.is_placeholder(person):
+            raise UnusableRecord(f"{column} has a placeholder instead of an id")
+        return person

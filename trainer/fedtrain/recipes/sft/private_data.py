@@ -1,0 +1,68 @@
+"""Reads the records of a task with a privacy budget, and tells only their owner how that went.
+
+$FEDTRAIN_SCRATCH/<training>-<uid8>/<participant>/data.log
+$FEDTRAIN_LEDGER/records.json                                   for a site's agent
+"""
+
+import os
+from pathlib import Path
+
+from fedtrain.checkpoint import round_state
+from fedtrain.common import atomic
+from fedtrain.contract import LEDGER_ENV, RECORD_COUNTS_FILE, ParticipantTask, RecordCounts
+from fedtrain.distributed.collective import get_rank
+from fedtrain.errors import DataError
+from fedtrain.files.publication import make_folder
+from fedtrain.log import log
+from fedtrain.recipes.data import DataOptions, Split, prepare_splits
+from fedtrain.recipes.data.tokens import Tokenizer
+from fedtrain.recipes.sft.silence import discard_output
+from fedtrain.supervisor import trial_notes
+
+DATA_LOG = "data.log"
+
+
+def prepare_privately(
+    task: ParticipantTask, folder: Path, options: DataOptions, tokenizer: Tokenizer, cache: Path
+) -> tuple[Split | None, Split | None]:
+    """Like `prepare_splits`, but counts, file names and line numbers go to `DATA_LOG` only."""
+
+    def write_log(line: str) -> None:
+        log_locally(task, f"round {task.round}: ", line)
+
+    file = round_state.participant_folder(task) / DATA_LOG
+    try:
+        with discard_output():
+            splits = prepare_splits(folder, options, tokenizer, cache, log=write_log)
+    except DataError as error:
+        write_log(f"{error.reason}: {error}")
+        reason = error.reason
+    else:
+        if get_rank() == 0:
+            log(f"the numbers of read and skipped records stay at this participant, in {file}")
+        return splits
+    # Raised outside of the handler, the error does not carry the original one into the pod's log.
+    if trial_notes.is_trial():  # its scratch is about to be deleted
+        raise DataError(reason, "the data cannot be used; the cause is in the check's details")
+    raise DataError(
+        reason, f"the data cannot be used; the cause stays at the participant, in {file}"
+    )
+
+
+def log_locally(task: ParticipantTask, prefix: str, line: str) -> None:
+    """On rank 0, add a line to `DATA_LOG`, where `prefix` precedes it, and to a check's details."""
+    if get_rank() == 0:
+        round_state.append(task, DATA_LOG, f"{prefix}{line}\n")
+        trial_notes.describe_data(line)
+
+
+def publish_counts(split: Split, failed: int) -> None:
+    """On rank 0, leave the counts of the current task for the agent, if this is a site."""
+    if get_rank() == 0 and (folder := os.environ.get(LEDGER_ENV)):
+        people = split.count_people()
+        assert people is not None, "with a budget, a record without a person is skipped"
+        counts = RecordCounts(
+            used=len(split.records), skipped=split.skipped, people=people, failed=failed
+        )
+        make_folder(Path(folder))
+        atomic.replace_file(Path(folder) / RECORD_COUNTS_FILE, counts.to_json())
