@@ -30,6 +30,8 @@ from fedoperator.sites.agent.results.history import Entry
 from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.audit import log as audit_log
 from fedtrain.contract import ModelRef, Role
+from fedtrain.privacy import ledger
+from tests.support.privacy.ledger_entries import LINE
 from tests.support.sites.agent import Agent, agent, over
 from tests.support.tiers import for_release
 
@@ -273,6 +275,21 @@ def test_figures_belong_to_the_models_that_were_measured(site: Site) -> None:
     assert "bad" not in section
     section = figures.render_section(entry, figures.select(entry, "never evaluated"))
     assert "| loss | north | 3 | 1.5 | - |" in section
+
+
+def test_the_card_has_the_ledgers_epsilon_whatever_the_last_task_claims(site: Site) -> None:
+    line = replace(LINE, uid=site.coordinator.uid)
+    ledger.mark_site(site.folder.root / "scratch")
+    spent = ledger.record(site.folder.scratch("north"), line).epsilon(line.delta)
+    site.offer = replace(
+        site.offer, task=replace(site.offer.task, budget=BUDGET | {"epsilon": 0.01})
+    )
+    site.take_part()
+    site.hear("Succeeded")
+    site.reports()
+    card = (site.result / "README.md").read_text()
+    assert f"epsilon {ledger.format_epsilon(spent)} for each person" in card
+    assert "epsilon 0.01" not in card
 
 
 def test_with_a_budget_the_figures_come_from_the_scratch(site: Site) -> None:
