@@ -8,7 +8,7 @@ import pytest
 
 from fedoperator.cli import main
 from fedtrain.contract import LEDGER_ENV, SCRATCH_ENV, Role
-from fedtrain.errors import ContractError, DataError
+from fedtrain.errors import ContractError, DataError, TryAgain
 from fedtrain.privacy import accounting, ledger
 from fedtrain.privacy.budget import AttemptBudget, check_limit
 from tests.support.privacy import forks
@@ -176,6 +176,16 @@ def test_without_a_limit_of_the_owner_work_without_a_budget_is_only_recorded(sit
 def test_outside_a_site_a_new_ledger_records_a_script_without_a_budget(hospital):
     next(hospital.enter(budget=None))
     assert [entry.training != "" for entry in hospital.ledger.unbounded] == [True]
+
+
+def test_only_a_scratch_without_a_ledger_may_fail_to_record_work_without_a_budget(site, capsys):
+    (site.folder / "north").write_text("a file")
+    check_limit(site.task("north", SECOND, budget=None))
+    assert "cannot start a privacy ledger" in capsys.readouterr().err
+    site.train("south", FIRST, [1])
+    with pytest.raises(TryAgain) as raised:
+        check_limit(site.task("north", SECOND, budget=None))
+    assert raised.value.reason == "LedgerFailed"
 
 
 def test_a_script_without_a_budget_is_stopped_before_its_round(hospital):

@@ -200,7 +200,7 @@ def _epsilon_left(limit: Limit, spent: list[accounting.Event], delta: float) -> 
 
 
 def check_limit(task: ParticipantTask) -> None:
-    """Refuse a task that works with the patients without a budget if their owner has set a limit.
+    """Refuse a task that works with people's data without a budget if their owner has set a limit.
 
     If the task may run, record in the ledger, also in a new one, that no epsilon bounds it.
     Raises DataError (BudgetRequired, LedgerDamaged) and TryAgain.
@@ -220,8 +220,15 @@ def check_limit(task: ParticipantTask) -> None:
                 f"task to {task.role} has no budget; the owner can allow it with `fedtrain privacy "
                 f"allow {task.uid} --folder {folder}`",
             )
-        if not any(one.uid == task.uid and one.training for one in known.unbounded):
+        if any(one.uid == task.uid and one.training for one in known.unbounded):
+            return
+        try:
             ledger.update(folder, lambda now: now.with_unbounded(task.uid, training=task.training))
+        except OSError as error:
+            # A plain training needs no writable scratch, unless that already holds a ledger.
+            if is_disk_full(error) or known.owner_limits or not known.is_new:
+                raise
+            log(f"cannot start a privacy ledger, so none lists this training: {error}")
 
 
 def _open_ledger() -> Path | None:
