@@ -33,7 +33,7 @@ def is_spent_failure(spec: TrainingSpec, role: Role, failure: Failure, problem: 
 
 
 def drop_task(spec: TrainingSpec, task: TaskStatus, problem: Problem) -> TaskStatus:
-    """Drop the task of a participant whose patients have too little privacy budget left."""
+    """Drop the task of a participant whose people have too little privacy budget left."""
     message = problem.message
     if spec.site_for(task.name) is not None:  # a script's messages do not leave its site
         assert spec.budget is not None, "only a training with a budget can spend it"
