@@ -47,6 +47,7 @@ BROKEN_JSON = {
     "cut after a key": b'{"prompt":',
     "only a brace": b"{",
     "no JSON": b"x y",
+    "a spare quote": b'{"prompt": "x", "completion": "y"}"',
     "no object": b"[1]",
     "another shape": b'{"text": "x"}',
     "deep": b'{"prompt": ' + b"[" * 5000,

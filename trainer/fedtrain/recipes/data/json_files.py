@@ -136,6 +136,9 @@ class _Document:
                 self._advance(wrapper.end())
             elif character in PUNCTUATION:
                 self._advance(self._at + 1)
+            elif character != "{":  # Read as a text, a stray quote would end in the next record.
+                yield self._line, DamagedRecord("the record is not a JSON object")
+                self._skip_to_object()
             else:
                 line, value = self._read_value()
                 yield line, value
