@@ -99,13 +99,22 @@ class Site:
 
 
 def limit_memory(patch: pytest.MonkeyPatch, is_too_much: Callable[[torch.Tensor], Any]) -> None:
-    """Make a pass run out of memory as on a GPU, if `is_too_much` holds for its tokens."""
+    """Make a pass run out of memory as on a GPU, if `is_too_much` holds for its tokens.
+
+    As a GPU's allocator may, each forward and backward pass writes a warning with its size.
+    """
+
+    def warn(values: torch.Tensor) -> None:
+        os.write(2, f"[W] little memory is left after {values.numel()} values\n".encode())
 
     def compute(model: Any, batch: Any, head: Any) -> Any:
-        if is_too_much(ids := batch["input_ids"]):
-            os.write(2, f"[W] allocation failed for {ids.numel()} tokens\n".encode())
+        warn(ids := batch["input_ids"])
+        if is_too_much(ids):
             raise torch.OutOfMemoryError(f"Tried to allocate {ids.numel()} MiB")
-        return logits.compute_logits(model, batch, head)
+        scores, targets = logits.compute_logits(model, batch, head)
+        if scores.requires_grad:
+            scores.register_hook(warn)  # type: ignore[no-untyped-call]
+        return scores, targets
 
     patch.setattr(trainer, "compute_logits", compute)
 

@@ -15,7 +15,7 @@ from fedtrain.recipes.sft.logits import shift_labels
 from fedtrain.recipes.sft.model import count_vocabulary, limit_length
 from fedtrain.recipes.sft.private_data import log_locally, publish_counts
 from fedtrain.recipes.sft.settings import Tuning
-from fedtrain.recipes.sft.silence import discard_output
+from fedtrain.recipes.sft.silence import SilentLoss, discard_output
 from fedtrain.recipes.sft.trainer import RecipeTrainer
 
 
@@ -114,7 +114,8 @@ class PrivateRecipeTrainer(RecipeTrainer):
     ) -> Any:
         learned = (shift_labels(inputs["labels"]) != IGNORED).sum()
         with discard_output():
-            return super().compute_loss(model, inputs, num_items_in_batch=learned)
+            loss = super().compute_loss(model, inputs, num_items_in_batch=learned)
+        return loss.as_subclass(SilentLoss)
 
     def skip_record(self, error: Exception) -> None:
         """Count a pass that has failed. The error's text may tell the record's length."""
