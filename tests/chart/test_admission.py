@@ -188,11 +188,21 @@ def test_the_agent_can_start_the_jobs_that_it_makes(hospital, role):
     assert try_job(hospital.agent, hospital.make_job(offer)) == ""
 
 
-def test_the_agent_can_mount_the_default_ledger_and_a_named_one(hospital):
+def test_the_agent_can_mount_a_copy_of_the_default_ledger_and_of_a_named_one(hospital):
     other = hospital.make_job(an_offer({"training": "other"}, image=OTHER), "other.hospital-a")
-    for job, ledger in ((hospital.make_job(), "scratch"), (other, "ledgers/genomes")):
+    for job, name, old in (
+        (hospital.make_job(), "default", "scratch"),
+        (other, "genomes", "ledgers/genomes"),
+    ):
         mounts = job["spec"]["template"]["spec"]["containers"][0]["volumeMounts"]
-        assert ledger in [mount.get("subPath") for mount in mounts]
+        (copy,) = (one for one in mounts if one.get("subPath", "").startswith("ledger-copies/"))
+        assert copy["subPath"].endswith(f"/{name}")
+        assert try_job(hospital.agent, job) == ""
+        task = copy["subPath"].rpartition("/")[0]
+        for refused in (f"privacy-ledgers/{name}", "ledger-copies", task, f"{task}/task.json"):
+            copy["subPath"] = refused
+            assert "a copy of a ledger" in try_job(hospital.agent, job)
+        copy["subPath"] = old  # as an agent before 0.3.0 does
         assert try_job(hospital.agent, job) == ""
 
 
