@@ -2,6 +2,7 @@
 
 import json
 import logging
+import os
 import re
 import subprocess
 import sys
@@ -175,6 +176,7 @@ class Skipping(transformers.Trainer):
         loss = super().compute_loss(model, inputs, **named)
         if inputs["input_ids"].shape[1] > 50:
             loss.backward()
+            os.write(2, b"Tried to allocate")
             raise torch.OutOfMemoryError
         return loss
 
@@ -182,10 +184,11 @@ class Skipping(transformers.Trainer):
         self.skipped += (type(error),)
 
 
-def test_a_record_whose_pass_fails_counts_as_zero_if_the_trainer_skips_it(script):
+def test_a_record_whose_pass_fails_counts_as_zero_if_the_trainer_skips_it(script, capfd):
     trainer = script.plain(ORDINARY + ODD, Skipping)
     torch.testing.assert_close(script.measure(trainer, 1), script.measure(script.plain(), 2))
     assert trainer.skipped == (torch.OutOfMemoryError,)
+    assert "allocate" not in capfd.readouterr().err
 
 
 def test_without_records_a_round_takes_its_steps_if_the_noisy_count_allows_it(script):

@@ -14,6 +14,7 @@ import torch
 from torch.utils.data import DataLoader, IterableDataset
 from transformers import Trainer, TrainerState
 
+from fedtrain.common.silence import discard_output
 from fedtrain.errors import ContractError
 from fedtrain.hf.lr_schedule import seek
 from fedtrain.hf.private_checks import check_trainer
@@ -78,11 +79,12 @@ def _try_pass(trainer: Trainer, model: Any, inputs: Any, *, counts: bool) -> tor
     A recipe has that method, because the coordinator chooses its model, and must not learn from a
     failure who was drawn.
     """
-    try:
+    if not hasattr(trainer, "skip_record"):
         return _backpropagate(trainer, model, inputs)
+    try:
+        with discard_output():  # a warning of the allocator would tell the record's length
+            return _backpropagate(trainer, model, inputs)
     except Exception as error:
-        if not hasattr(trainer, "skip_record"):
-            raise
         if counts:
             trainer.skip_record(error)
         return None

@@ -6,6 +6,7 @@ import torch
 from torch.optim.lr_scheduler import LambdaLR
 from transformers import Trainer
 
+from fedtrain.common.silence import discard_output
 from fedtrain.contract import ParticipantTask
 from fedtrain.errors import ContractError
 from fedtrain.participant.round import Round
@@ -15,7 +16,6 @@ from fedtrain.recipes.sft.logits import shift_labels
 from fedtrain.recipes.sft.model import count_vocabulary, limit_length
 from fedtrain.recipes.sft.private_data import log_locally, publish_counts
 from fedtrain.recipes.sft.settings import Tuning
-from fedtrain.recipes.sft.silence import SilentLoss, discard_output
 from fedtrain.recipes.sft.trainer import RecipeTrainer
 
 
@@ -113,9 +113,7 @@ class PrivateRecipeTrainer(RecipeTrainer):
         self, model: Any, inputs: Batch, return_outputs: bool = False, num_items_in_batch: Any = 1
     ) -> Any:
         learned = (shift_labels(inputs["labels"]) != IGNORED).sum()
-        with discard_output():
-            loss = super().compute_loss(model, inputs, num_items_in_batch=learned)
-        return loss.as_subclass(SilentLoss)
+        return super().compute_loss(model, inputs, num_items_in_batch=learned)
 
     def skip_record(self, error: Exception) -> None:
         """Count a pass that has failed. The error's text may tell the record's length."""

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from fedtrain.checkpoint import round_state
 from fedtrain.common import atomic
+from fedtrain.common.silence import discard_output
 from fedtrain.contract import LEDGER_ENV, RECORD_COUNTS_FILE, ParticipantTask, RecordCounts
 from fedtrain.distributed.collective import get_rank
 from fedtrain.errors import DataError
@@ -16,7 +17,6 @@ from fedtrain.files.publication import make_folder
 from fedtrain.log import log
 from fedtrain.recipes.data import DataOptions, Split, prepare_splits
 from fedtrain.recipes.data.tokens import Tokenizer
-from fedtrain.recipes.sft.silence import discard_output
 from fedtrain.supervisor import trial_notes
 
 DATA_LOG = "data.log"

@@ -5,9 +5,6 @@ import logging
 import os
 import sys
 from collections.abc import Iterator
-from typing import Any
-
-import torch
 
 
 @contextlib.contextmanager
@@ -30,11 +27,3 @@ def discard_output() -> Iterator[None]:
         stack.callback(logging.disable, logging.root.manager.disable)
         logging.disable()
         yield
-
-
-class SilentLoss(torch.Tensor):
-    """A loss whose backward pass prints nothing, since a warning may tell the record's length."""
-
-    def backward(self, *given: Any, **named: Any) -> None:
-        with discard_output():
-            super().backward(*given, **named)  # type: ignore[no-untyped-call]
