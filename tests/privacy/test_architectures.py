@@ -6,10 +6,10 @@ import pytest
 import torch
 from torch import nn
 
-from fedtrain.privacy import mechanism
+from fedtrain.privacy import mechanism, record_gradients
 from fedtrain.privacy.mutation_check import MutationCheck
 from fedtrain.privacy.patients import Patients
-from tests.support.privacy.hospital import FORMS, sum_clipped, watch_gradients
+from tests.support.privacy.hospital import sum_clipped, watch_gradients
 
 pytestmark = [
     pytest.mark.thorough,  # Transformers takes long to import
@@ -70,9 +70,12 @@ def loss_of(model, texts):
     return nn.functional.cross_entropy(model(input_ids=texts).logits.transpose(1, 2), texts)
 
 
-@pytest.mark.parametrize("form", FORMS)
+@pytest.mark.parametrize(
+    ("form", "few"), [("private", 0), *(("train_privately", n) for n in (0, 10**9))]
+)
 @pytest.mark.parametrize("name", CASES)
-def test_a_step_has_the_clipped_sum(hospital_with, monkeypatch, name, form):
+def test_a_step_has_the_clipped_sum(hospital_with, monkeypatch, name, form, few):
+    monkeypatch.setattr(record_gradients, "_FEW_VALUES", few)
     monkeypatch.setattr(Patients, "draw", lambda self, rate: torch.tensor(DRAWN))
     monkeypatch.setattr(mechanism, "add_noise", lambda *_: None)
     model = make_model(name)

@@ -122,7 +122,6 @@ for rnd in rounds(torch.nn.Linear(2, 1), evaluate=lambda _: result):
 """
 
 
-@pytest.mark.release
 @pytest.mark.processes
 def test_two_ranks_leave_nothing_in_the_message_the_log_or_the_exchange(tmp_path):
     exchange, scratch = Exchange(tmp_path), tmp_path / "scratch"

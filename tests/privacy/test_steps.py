@@ -134,7 +134,7 @@ def test_patients_are_drawn_independently_and_each_gives_one_of_its_records():
     assert patients.count == len(owner.unique())
     sizes, seen = [], torch.zeros(900)
     for _ in range(draws):
-        drawn = patients.draw(rate)
+        drawn = torch.from_numpy(patients.draw(rate))
         assert len(owner[drawn].unique()) == len(drawn)
         sizes.append(len(drawn))
         seen[drawn] += 1
@@ -157,7 +157,7 @@ def test_ranks_divide_each_draw_and_get_equally_many_passes():
             rank=rank, world=3, gather=lambda x: [x], broadcast=lambda _: bytes(32)
         )
         people = Patients(ids, 40, ranks)
-        steps = SimpleNamespace(ranks=ranks, optimizer=sgd, planned=50, taken=0)
+        steps = SimpleNamespace(ranks=ranks, trained=[], planned=50, taken=0)
         steps.draw = lambda people=people: people.draw(0.3).tolist()
         steps.begin_pass = steps.finish = lambda: None
         loader = PrivateLoader(DataLoader(range(40)), steps, SteadyRates(sgd))

@@ -11,7 +11,7 @@ from torch.utils.data import DataLoader, Subset
 
 from fedtrain import Round
 from fedtrain.errors import ContractError
-from fedtrain.privacy import mechanism
+from fedtrain.privacy import mechanism, record_gradients
 from fedtrain.privacy.patients import Patients
 from tests.support.privacy.hospital import (
     PATIENTS,
@@ -27,8 +27,14 @@ Pair = collections.namedtuple("Pair", ["x", "y"])
 PAIRS = list(records())
 
 
+@pytest.fixture(params=[0, 10**9], ids=["vmap of grad", "views"])
+def method(request, monkeypatch):
+    """Use the method for large models, and that for small ones."""
+    monkeypatch.setattr(record_gradients, "_FEW_VALUES", request.param)
+
+
 @pytest.fixture
-def compare(hospital_with, monkeypatch, capfd):
+def compare(hospital_with, monkeypatch, capfd, method):
     """A function that compares two steps with their naive twin, and says whether vmap took them."""
     monkeypatch.setattr(Patients, "draw", lambda self, rate: torch.tensor(DRAWN))
     monkeypatch.setattr(mechanism, "add_noise", lambda *_: None)
@@ -108,7 +114,7 @@ def test_parameters_that_the_loss_has_captured_get_their_gradient(compare):
     [lambda n, r: classify(n, r).detach(), lambda n, r: n(r[0]), lambda n, r: 1.0],
     ids=["detached", "several numbers", "a float"],
 )
-def test_a_loss_that_cannot_train_is_refused(hospital, loss):
+def test_a_loss_that_cannot_train_is_refused(hospital, loss, method):
     sgd = torch.optim.SGD(hospital.model.parameters(), lr=0.1)
     with pytest.raises(ContractError) as raised:
         hospital.train_by("train_privately", loss, sgd, records())

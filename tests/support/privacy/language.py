@@ -36,7 +36,7 @@ def watch_steps(patch: pytest.MonkeyPatch) -> Iterator[list[tuple[torch.Tensor, 
     draw, steps = Patients.draw, []
 
     def draw_some(patients: Patients, rate: float) -> torch.Tensor:
-        records = draw(patients, 1.0)
+        records = torch.from_numpy(draw(patients, 1.0))
         return torch.cat([records[:DRAWN], records[PATIENTS:]])
 
     def note(optimizer: Any, *_: Any) -> None:

@@ -121,10 +121,7 @@ class Round:
     ) -> float:
         """Train the round with DP-SGD, within `spec.privacy.budget`. Call it once, on all ranks.
 
-            def loss(model, record):
-                x, y = record
-                return criterion(model(x), y)
-
+            loss = lambda model, record: criterion(model(record[0]), record[1])
             rnd.train_privately(model, optimizer, data, loss=loss, patients=ids, batch=64)
 
         It computes many records at once with `torch.func.vmap` if that can run the loss, and one

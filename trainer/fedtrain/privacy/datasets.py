@@ -1,14 +1,22 @@
 """Reads a script's dataset so that each record is collated alone, and no padding sees two."""
 
 import copy
-from collections.abc import Callable, Hashable, Iterator, MutableMapping, Sequence
+import functools
+from collections.abc import Callable, Hashable, Iterable, Iterator, MutableMapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
 import torch
 from torch import Tensor
-from torch.utils.data import DataLoader, Dataset, IterableDataset, TensorDataset, default_collate
+from torch.utils.data import (
+    DataLoader,
+    Dataset,
+    IterableDataset,
+    TensorDataset,
+    default_collate,
+    get_worker_info,
+)
 
 from fedtrain.errors import ContractError
 from fedtrain.privacy import randomness
@@ -26,38 +34,50 @@ def as_data_loader(data: Any) -> "DataLoader[Any]":
     return data if isinstance(data, DataLoader) else DataLoader(data)
 
 
-def clone_loader(source: "DataLoader[Any]", batches: Any = None, **sampling: Any) -> Any:
-    """A DataLoader that works as `source` does, with another sampler.
+def clone_loader(source: "DataLoader[Any]", **changes: Any) -> "DataLoader[Any]":
+    """A DataLoader with the dataset and the workers of `source`, but another sampler."""
+    kept = ["dataset", "collate_fn", "num_workers", "pin_memory", "timeout", "worker_init_fn"]
+    kept += ["multiprocessing_context", "prefetch_factor"]
+    return DataLoader(**{name: getattr(source, name) for name in kept} | changes)
 
-    batches: a dataset of collated batches, to read in place of the source's records.
+
+def read_each(
+    source: "DataLoader[Any]", reader: "Dataset[Any]", keys: Iterator[Any], *, is_secret: bool
+) -> Iterable[Any]:
+    """Read `reader[key]` for each key, in the workers of `source` if it has any.
+
+    is_secret: whether nobody may be able to replay a random augmentation of the records.
     """
-    if batches is not None:
-        sampling["batch_size"] = None
-    return DataLoader(
-        source.dataset if batches is None else batches,
-        collate_fn=source.collate_fn if batches is None else _keep,
-        num_workers=source.num_workers,
-        pin_memory=source.pin_memory,
-        timeout=source.timeout,
-        worker_init_fn=source.worker_init_fn,
-        multiprocessing_context=source.multiprocessing_context,
-        prefetch_factor=source.prefetch_factor,
-        **sampling,
-    )
+    if is_secret:
+        randomness.reseed_generators()
+    if not source.num_workers:
+        return map(reader.__getitem__, keys)
+    begin = functools.partial(_begin_worker, source.worker_init_fn, is_secret)
+    unbatched = {"batch_size": None, "collate_fn": _keep, "worker_init_fn": begin}
+    return clone_loader(source, dataset=reader, sampler=keys, **unbatched)
+
+
+def _begin_worker(begin: Callable[[int], None] | None, is_secret: bool, number: int) -> None:
+    worker: Any = get_worker_info()
+    # The script's function and its dataset expect to find that dataset here.
+    object.__setattr__(worker, "dataset", worker.dataset.dataset)
+    if begin is not None:
+        begin(number)
+    if is_secret:
+        randomness.reseed_generators()
 
 
 def _keep(batch: Any) -> Any:
     return batch
 
 
-class SecretlySeeded(Dataset[Any]):
-    """Each record as a batch of one. Its augmentation cannot be replayed, also in a worker."""
+class Single(Dataset[Any]):
+    """Maps an index to that record, as a batch of one."""
 
     def __init__(self, source: "DataLoader[Any]") -> None:
         self.dataset, self._collate = source.dataset, source.collate_fn
 
     def __getitem__(self, index: int) -> Any:
-        randomness.reseed_generators()
         return self._collate(_read_records(self.dataset, [index]))
 
 
@@ -65,15 +85,15 @@ class SecretlySeeded(Dataset[Any]):
 class Stack:
     """Records of one shape, each as a batch of one.
 
-    template: the first record. tensors: each of its tensors for all records, of shape [records,
-    *shape]; or None if the record holds more than tensors, and is therefore alone.
+    template: the structure of a record. tensors: each of its tensors for all records, of shape
+    [records, *shape]; or None if the template is a record that cannot be stacked with others.
     """
 
     template: Any
     tensors: list[Tensor] | None
 
     def __len__(self) -> int:
-        return 1 if self.tensors is None else len(self.tensors[0])
+        return 1 if self.tensors is None else self.tensors[0].shape[0]
 
     def build_record(self, tensors: Sequence[Tensor]) -> Any:
         """A record like the template, with other tensors."""
@@ -85,6 +105,9 @@ class Stack:
         if self.tensors is None:
             yield Stack(map_tensors(lambda tensor: tensor.to(device), self.template), None)
             return
+        if len(self) <= size and all(one.device == device for one in self.tensors):
+            yield self
+            return
         for at in range(0, len(self), size):
             yield Stack(self.template, [one[at : at + size].to(device) for one in self.tensors])
 
@@ -95,20 +118,19 @@ class Stack:
 
 
 class Stacked(Dataset[list[Stack]]):
-    """Maps a list of indices to the stacks of those records. is_secret: see `SecretlySeeded`."""
+    """Maps a list of indices to the stacks of those records."""
 
-    def __init__(self, source: "DataLoader[Any]", *, is_secret: bool) -> None:
-        self.dataset, self._collate, self._is_secret = source.dataset, source.collate_fn, is_secret
+    def __init__(self, source: "DataLoader[Any]") -> None:
+        self.dataset, self._collate = source.dataset, source.collate_fn
 
     def __getitem__(self, indices: list[int]) -> list[Stack]:
         if not indices:
             return []
         is_default = self._collate is default_collate
         if is_default and type(self.dataset) is TensorDataset:
-            chosen = torch.tensor(indices)
-            return [_unsqueeze([tensor[chosen] for tensor in self.dataset.tensors])]
-        if self._is_secret:
-            randomness.reseed_generators()
+            chosen = torch.from_numpy(np.array(indices)[:, None])
+            tensors = [tensor[chosen] for tensor in self.dataset.tensors]
+            return [Stack(tensors, tensors)]
         records = _read_records(self.dataset, indices)
         if not is_default:
             records = [self._collate([record]) for record in records]

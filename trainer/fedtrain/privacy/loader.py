@@ -9,7 +9,7 @@ step has a pass, and all ranks have equally many; a script may therefore communi
 
 import math
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
 from typing import Any
@@ -18,7 +18,7 @@ from torch import Tensor
 from torch.utils.data import DataLoader
 
 from fedtrain.errors import ContractError
-from fedtrain.privacy.datasets import SecretlySeeded, clone_loader
+from fedtrain.privacy.datasets import Single, read_each
 from fedtrain.privacy.learning_rates import ReplayedRates, SteadyRates
 from fedtrain.privacy.record_gradients import ClassWeightWarning
 from fedtrain.privacy.steps import PrivateSteps
@@ -99,16 +99,17 @@ class PrivateLoader:
         self._rates.close()
 
     def _yield_records(self) -> Iterator[Any]:
-        batches: Any = (None for _ in self._sample_records())
-        if len(self._source.dataset):  # type: ignore[arg-type]
-            data = SecretlySeeded(self._source)
-            batches = clone_loader(self._source, data, sampler=self._sample_records())
+        source, indices = self._source, self._sample_records()
+        batches: Iterable[Any] = (None for _ in indices)
+        if len(source.dataset):  # type: ignore[arg-type]
+            batches = read_each(source, Single(source), indices, is_secret=True)
         for number, batch in enumerate(batches):
             self.waiting = self._drawn.popleft()
             self._steps.begin_pass()
             self._rates.begin_pass()
             # The script may leave out zero_grad(), and the last person's gradient must not stay.
-            self._steps.optimizer.zero_grad()
+            for parameter in self._steps.trained:
+                parameter.grad = None
             if number == 0:
                 self._watching.enter_context(ClassWeightWarning())
             yield batch

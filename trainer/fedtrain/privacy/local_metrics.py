@@ -11,12 +11,14 @@ import json
 import os
 import traceback
 from collections.abc import Callable, Mapping
+from pathlib import Path
 from typing import Any
 
 from fedtrain.checkpoint import round_state
-from fedtrain.contract import LEDGER_ENV, ParticipantTask, Role
+from fedtrain.contract import EVALUATION_ERROR_FILE, LEDGER_ENV, ParticipantTask, Role
 from fedtrain.distributed.error_sync import SyncedRanks
 from fedtrain.errors import ContractError
+from fedtrain.log import log
 from fedtrain.supervisor import trial_notes
 
 METRICS_FILE = "metrics.jsonl"
@@ -44,8 +46,8 @@ def evaluate_locally(
     if error is None:
         save_metrics(task, ranks, samples, metrics)
         return
-    if os.environ.get(LEDGER_ENV):  # at a site, the log stays with the owner
-        ranks.log(f"the evaluation failed, which the coordinator is not told:\n{error}")
+    if ranks.rank == 0 and (folder := os.environ.get(LEDGER_ENV)):
+        _tell_owner(Path(folder), error)
     save_metrics(task, ranks, 0, {}, error=error)
 
 
@@ -69,6 +71,15 @@ def save_metrics(
     )
     what = "metrics and errors" if is_evaluation else "metrics"
     ranks.log(f"{what} stay at this participant, in {file}")
+
+
+def _tell_owner(folder: Path, error: str) -> None:
+    """At a site, the log stays with the owner, and the agent reports the file's text."""
+    log(f"the evaluation failed, which the coordinator is not told:\n{error}")
+    try:
+        (folder / EVALUATION_ERROR_FILE).write_text(error[-2000:], "utf-8", "replace")
+    except OSError as failure:
+        log(f"the agent cannot be told: {failure}")
 
 
 def _check_scratch(task: ParticipantTask) -> None:

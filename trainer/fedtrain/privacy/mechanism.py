@@ -7,8 +7,10 @@ when a certain person was drawn, which no epsilon covers.
 import math
 from collections.abc import Sequence
 
+import numpy as np
 import torch
 from torch import Tensor
+from torch.linalg import vector_norm
 
 from fedtrain.models.tensor_names import as_real
 from fedtrain.privacy.accounting import CLIP
@@ -33,31 +35,39 @@ def add_clipped(sums: Sequence[Tensor], gradients: Sequence[Tensor]) -> None:
 
     gradients: for each sum, a tensor of shape [records, *sum.shape].
     """
-    totals = [as_real(total).view(-1) for total in sums]
-    rows = [
-        as_real(part.to(total.dtype).resolve_conj()).reshape(len(part), -1)
-        for total, part in zip(sums, gradients, strict=True)
-    ]
-    parts = [_measure_blocks(part).to(sums[0].device) for part in rows]
-    norms = torch.linalg.vector_norm(torch.cat(parts, dim=1), dim=1)
-    is_finite = norms.isfinite()
-    factors = torch.where(is_finite, CLIP / norms.clamp(min=CLIP), 0)
-    # A factor of zero is not enough, because zero times NaN is NaN. A GPU would have to wait for
-    # the answer, so it always replaces them.
-    is_clean = norms.device.type == "cpu" and bool(is_finite.all())
-    for total, part in zip(totals, rows, strict=True):
-        total.addmv_((part if is_clean else part.nan_to_num()).t(), factors.to(total))
+    pairs = [_flatten(total, part) for total, part in zip(sums, gradients, strict=True)]
+    parts = [_measure_rows(rows).to(sums[0].device) for _, rows in pairs]
+    norms = parts[0] if len(parts) == 1 else vector_norm(torch.stack(parts), dim=0)
+    factors = norms.clamp(min=CLIP).reciprocal_()
+    # A GPU would have to wait to learn that all norms are finite.
+    if norms.device.type != "cpu" or not math.isfinite(norms.max()):
+        # A factor of zero is not enough, because zero times NaN is NaN.
+        factors.nan_to_num_(0.0)
+        pairs = [(total, rows.nan_to_num()) for total, rows in pairs]
+    for total, rows in pairs:
+        total.add_((factors.to(rows) @ rows).view(total.shape), alpha=CLIP)
 
 
-def _measure_blocks(rows: Tensor) -> Tensor:
-    """The norms of blocks of each row. The CPU adds squares one after the other, so in float32 it
+def _flatten(total: Tensor, gradients: Tensor) -> tuple[Tensor, Tensor]:
+    """A real view of `total`, and a row for each record in that view's order."""
+    if gradients.dtype != total.dtype or gradients.requires_grad:
+        gradients = gradients.detach().to(total.dtype)
+    if total.is_complex():
+        total, gradients = as_real(total), as_real(gradients.resolve_conj())
+    elif total.ndim == 2 and not gradients.is_contiguous():  # that of a linear layer is transposed
+        total, gradients = total.mT, gradients.mT
+    return total, gradients.reshape(gradients.shape[0], -1)
+
+
+def _measure_rows(rows: Tensor) -> Tensor:
+    """The norm of each row, in blocks. The CPU adds squares one after the other, so in float32 it
     would underestimate the norm of millions of values, and clip too little."""
     whole = rows.shape[1] // _BLOCK * _BLOCK
-    rest: Tensor = torch.linalg.vector_norm(rows[:, whole:], dim=1, keepdim=True)
-    if not whole:
-        return rest
-    blocks = torch.linalg.vector_norm(torch.unflatten(rows[:, :whole], 1, (-1, _BLOCK)), dim=2)
-    return torch.cat([blocks, rest], dim=1).square().sum(1, keepdim=True).sqrt()
+    if whole:
+        blocks = vector_norm(torch.unflatten(rows[:, :whole], 1, (-1, _BLOCK)), dim=2)
+        rest = vector_norm(rows[:, whole:], dim=1)
+        return (blocks.square().sum(1) + rest.square()).sqrt()  # type: ignore[no-any-return]
+    return vector_norm(rows, dim=1)  # type: ignore[no-any-return]
 
 
 def add_noise(total: Tensor, deviation: float, stream: SecretStream) -> None:
@@ -67,7 +77,10 @@ def add_noise(total: Tensor, deviation: float, stream: SecretStream) -> None:
     noise (Mironov 2012, "On significance of the least significant bits for differential privacy").
     """
     grid = 2.0 ** round(math.log2(deviation / 1000))
-    for piece in torch.split(as_real(total).view(-1), PIECE):
-        noisy = stream.draw_normal(len(piece)).mul_(deviation).add_(piece.cpu())
+    values = as_real(total).view(-1)
+    for at in range(0, values.numel(), PIECE):
+        piece = values[at : at + PIECE]
+        units = stream.draw_normal(piece.numel()) * (deviation / grid)
+        units += np.multiply(piece.numpy(force=True), 1 / grid, dtype=np.float64)
         # Adding zero turns -0.0 into 0.0, whose sign would show on which side the sum was.
-        piece.copy_(noisy.div_(grid).round_().mul_(grid).add_(0.0).to(piece.dtype))
+        piece.copy_(torch.from_numpy((np.rint(units, out=units) + 0.0) * grid))

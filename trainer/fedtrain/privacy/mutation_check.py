@@ -1,12 +1,12 @@
 """Find tensors that anything but the private optimizer changed since the round began.
 
 `MutationCheck` keeps a copy of each tensor, and compares the tensors with their copies before each
-private step and at the end of the round. The copies need little memory: the gradients of a batch of
-n records take n times as much. On a GPU, the results of the comparisons are read only at the end of
+private step and at the end of the round. The copies need little memory: the sum of the gradients
+takes as much. On a GPU, the results of the comparisons are read only at the end of
 the round, so no step waits for them.
 
-Tensors that are not exchanged matter too, such as the base model below an adapter: if patients
-changed them without noise, they would influence the gradients of all later patients. The base
+Tensors that are not exchanged matter too, such as the base model below an adapter: if records
+changed them without noise, they would influence the gradients of all later records. The base
 model's buffers are copied like exchanged tensors. Its parameters are too large for that, so only
 their version counters are compared. PEFT advances the counter of a parameter in every pass if it
 adapts the parameter itself, as in a mixture of experts, so those get a checksum instead.
@@ -34,7 +34,7 @@ class MutationCheck:
         self._copies: dict[str, Tensor] = {}
         self._versions: dict[str, int] = {}
         self._checksums: dict[str, int] = {}
-        self._differ: dict[str, Tensor] = {}
+        self._differ: dict[str, bool | Tensor] = {}
         self._names: dict[int, str] = {}
         self._changed_earlier: str | None = None
         self.reset()
@@ -92,22 +92,21 @@ class MutationCheck:
                     others[name] = buffer
         return {name: one for name, one in others.items() if id(one) not in known} | {**exchanged}
 
-    @torch.no_grad()
     def _compare(self, name: str, tensor: Tensor) -> None:
         # A tensor that was changed and restored counts as changed, because gradients may depend on
         # the change.
-        differs = torch.tensor(self._versions.get(name) != tensor._version)
+        differs: bool | Tensor = self._versions.get(name) != tensor._version
         if name in self._checksums:
-            differs = torch.tensor(self._checksums[name] != _checksum(tensor))
+            differs = self._checksums[name] != _checksum(tensor)
         copy = self._copies.get(name)
         if copy is not None and (copy.shape, copy.dtype) != (tensor.shape, tensor.dtype):
-            differs = torch.tensor(True)
-        elif copy is not None:
+            differs = True
+        elif copy is not None and not differs:
             if copy.device != tensor.device:  # the script moved the model to another device
                 copy = self._copies[name] = copy.to(tensor.device)
-            differs = differs | (_bits(tensor) != _bits(copy)).any()
-        known = self._differ.get(name)
-        self._differ[name] = differs if known is None else known | differs
+            now, before = _bits(tensor), _bits(copy)
+            differs = not torch.equal(now, before) if copy.is_cpu else (now != before).any()
+        self._differ[name] = self._differ.get(name, False) | differs
 
 
 def _find_adapted_parameters(model: nn.Module) -> set[int]:

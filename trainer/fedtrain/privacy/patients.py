@@ -11,8 +11,7 @@ from collections.abc import Iterable
 from typing import Any
 
 import numpy as np
-import torch
-from torch import Tensor
+from numpy.typing import NDArray
 
 from fedtrain.distributed.collective import Ranks
 from fedtrain.errors import DataError
@@ -29,7 +28,7 @@ class Patients:
 
     def __init__(self, ids: Iterable[Any] | None, records: int, ranks: Ranks) -> None:
         if ids is None:
-            numbers, digest = torch.arange(records), str(records)
+            numbers, digest = np.arange(records), str(records)
         else:
             numbers, digest = _number_patients(ids, records)
         for rank, other in enumerate(ranks.gather(digest)):
@@ -37,20 +36,20 @@ class Patients:
                 message = f"rank {ranks.rank} and rank {rank} have different patients="
                 raise _bad_patients(f"{message}; pass all data to every rank, in the same order")
         self.count = int(numbers.max()) + 1 if records else 0
-        self._sizes = torch.bincount(numbers, minlength=self.count)
-        self._starts = self._sizes.cumsum(0) - self._sizes
-        self._records = numbers.argsort(stable=True)
+        self._sizes = np.bincount(numbers, minlength=self.count)
+        self._starts = self._sizes.cumsum() - self._sizes
+        self._records = numbers.argsort(kind="stable")
         self._stream = randomness.SecretStream(ranks.broadcast(randomness.draw_key()))
 
-    def draw(self, rate: float) -> Tensor:
+    def draw(self, rate: float) -> NDArray[np.int64]:
         """Draw patients with probability `rate`; return a random record of each drawn patient."""
-        drawn = self._stream.draw_uniform(self.count) < rate
+        drawn = np.flatnonzero(self._stream.draw_uniform(self.count) < rate)
         starts, sizes = self._starts[drawn], self._sizes[drawn]
         which = self._stream.draw_uniform(len(sizes)) * sizes
-        return self._records[starts + torch.minimum(which.long(), sizes - 1)]
+        return self._records[starts + np.minimum(which.astype(np.int64), sizes - 1)]
 
 
-def _number_patients(ids: Iterable[Any], records: int) -> tuple[Tensor, str]:
+def _number_patients(ids: Iterable[Any], records: int) -> tuple[NDArray[np.int64], str]:
     """Give each patient a number; return the number for each record, and a digest of all ids."""
     given = list(ids.tolist() if hasattr(ids, "tolist") else ids)
     if len(given) != records:
@@ -65,7 +64,7 @@ def _number_patients(ids: Iterable[Any], records: int) -> tuple[Tensor, str]:
             raise _bad_patients(f"patients= has an id that is a {what}; use strings or integers")
         numbers.setdefault(each, len(numbers))
     digest = hashlib.sha256("\n".join(map(repr, given)).encode("utf-8", "surrogatepass"))
-    return torch.tensor([numbers[each] for each in given], dtype=torch.long), digest.hexdigest()
+    return np.array([numbers[each] for each in given], np.int64), digest.hexdigest()
 
 
 def _bad_patients(message: str) -> DataError:

@@ -14,8 +14,10 @@ from collections.abc import Iterable
 import numpy as np
 import torch
 from blake3 import blake3
-from torch import Tensor
+from numpy.typing import NDArray
 
+_LEAST_PAIRS = 1 << 11
+"""Small tensors share one computation of normal numbers."""
 _WORDS = 624
 _HEAD = struct.pack("<QiiQ", 0, 1, 1, 0)
 """The first fields of the state of torch's Mersenne Twister: seed, left, seeded, next."""
@@ -34,22 +36,27 @@ class SecretStream:
     def __init__(self, key: bytes) -> None:
         self._hash = blake3(key=key)
         self._position = 0
+        self._normal = np.zeros(0)
 
-    def draw_uniform(self, count: int) -> Tensor:
+    def draw_uniform(self, count: int) -> NDArray[np.float64]:
         """Multiples of 2⁻⁵³ in [0, 1)."""
-        return (self._draw_words(count) & (2**53 - 1)).double().mul_(2.0**-53)
+        return (self._draw_words(count) & (2**53 - 1)) * 2.0**-53
 
-    def draw_normal(self, count: int) -> Tensor:
+    def draw_normal(self, count: int) -> NDArray[np.float64]:
         """Standard normal numbers (Box and Muller 1958); 63 bits take the tails beyond 9."""
-        first, second = self._draw_words(count + count % 2).view(2, -1)
-        radius = (first & (2**63 - 1)).double().add_(0.5).mul_(2.0**-63).log_().mul_(-2).sqrt_()
-        angle = second.double().mul_(math.pi * 2.0**-63)
-        return torch.stack([angle.cos(), angle.sin()]).mul_(radius).view(-1)[:count]
+        if len(self._normal) < count:
+            pairs = max(_LEAST_PAIRS, (count + 1) // 2)
+            uniform = ((self._draw_words(pairs) & (2**63 - 1)) + 0.5) * 2.0**-63
+            radius = torch.from_numpy(uniform).log_().mul_(-2).sqrt_()
+            angle = torch.from_numpy(self._draw_words(pairs) * (math.pi * 2.0**-63))
+            self._normal = torch.stack([angle.cos(), angle.sin()]).mul_(radius).view(-1).numpy()
+        drawn, self._normal = self._normal[:count], self._normal[count:]
+        return drawn
 
-    def _draw_words(self, count: int) -> Tensor:
+    def _draw_words(self, count: int) -> NDArray[np.int64]:
         data = self._hash.digest(8 * count, seek=self._position)
         self._position += len(data)
-        return torch.from_numpy(np.frombuffer(data, "<i8").copy())
+        return np.frombuffer(data, "<i8")
 
 
 def reseed_generators(devices: Iterable[torch.device] = ()) -> None:
@@ -59,7 +66,7 @@ def reseed_generators(devices: Iterable[torch.device] = ()) -> None:
     Whoever can replay the dropout masks can tell that one more record has shifted them for all
     later records, and on the CPU `torch.manual_seed` keeps only 32 bits.
     """
-    random.seed(os.urandom(4 * _WORDS))
+    random.seed()  # without an argument it takes 624 words from the operating system
     np.random.seed(_draw_state())
     state = _HEAD + _draw_state().astype(np.uint64).tobytes()
     whole = bytearray(state + _BLANK_STATE[len(state) :])
@@ -73,5 +80,5 @@ def reseed_generators(devices: Iterable[torch.device] = ()) -> None:
             torch.get_device_module(device).manual_seed(seed)
 
 
-def _draw_state() -> "np.ndarray[tuple[int, ...], np.dtype[np.uint32]]":
+def _draw_state() -> NDArray[np.uint32]:
     return np.frombuffer(os.urandom(4 * _WORDS), np.uint32)

@@ -2,6 +2,7 @@
 
 import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import nullcontext
 from typing import Any
 
 import torch
@@ -14,6 +15,11 @@ from fedtrain.privacy.datasets import Stack
 
 Loss = Callable[[Any, Any], Tensor]
 """A function from the model and a batch of one record to that record's loss."""
+_RecordLoss = Callable[[Sequence[Tensor], Sequence[Tensor]], Tensor]
+"""The same for values of the trained parameters, and the record's tensors."""
+
+_FEW_VALUES = 1 << 13
+"""Up to this many trained values, calls take longer than arithmetic, and views need fewer calls."""
 
 _MAX_VALUES = 1 << 24
 """Most values in the gradients of all records that `vmap` computes at once."""
@@ -34,11 +40,19 @@ class RecordGradients:
         microbatch: int | None,
         explain: Callable[[Exception], None],
     ) -> None:
-        self._module, self._trained, self._explain = _WithLoss(model, loss), trained, explain
-        self._names = {id(one): name for name, one in self._module.named_parameters()}
-        fitting = max(1, _MAX_VALUES // sum(parameter.numel() for parameter in trained))
-        is_inside = all(id(parameter) in self._names for parameter in trained)
-        self._size = min(microbatch or fitting, fitting) if is_inside else 1
+        self._model, self._trained, self._loss, self._explain = model, trained, loss, explain
+        numbers = {id(parameter): number for number, parameter in enumerate(trained)}
+        self._slots = [
+            (layer._parameters, name, numbers[id(parameter)])
+            for layer in model.modules()
+            for name, parameter in layer._parameters.items()
+            if id(parameter) in numbers
+        ]
+        values = sum(parameter.numel() for parameter in trained)
+        self._differentiate = _differentiate_views if values <= _FEW_VALUES else _map_gradient
+        fitting = max(1, _MAX_VALUES // values)
+        self._size = min(microbatch or fitting, fitting)
+        self._restore = _save_attributes(model)
         self._is_first = True
 
     def compute(self, stack: Stack) -> Iterator[tuple[list[Tensor], Tensor]]:
@@ -51,58 +65,109 @@ class RecordGradients:
                     mapped = self._map(part, part.tensors)
                 except Exception as error:  # if the loss itself is at fault, a pass fails too
                     self._size = 1
+                    self._restore()
                     self._explain(error)
             yield from map(self._run_pass, part.list_records()) if mapped is None else [mapped]
 
     def _map(self, stack: Stack, tensors: list[Tensor]) -> tuple[list[Tensor], Tensor]:
-        weights = {n: p.detach() for n, p in self._module.named_parameters() if p.requires_grad}
-        names = [self._names[id(parameter)] for parameter in self._trained]
+        def compute_loss(weights: Sequence[Tensor], own: Sequence[Tensor]) -> Tensor:
+            self._install(weights)
+            return self._compute_loss(stack.build_record(own))
 
-        def compute_loss(trained: list[Tensor], own: list[Tensor]) -> Tensor:
-            given = weights | dict(zip(names, trained, strict=True))
-            return self._call(
-                lambda: torch.func.functional_call(self._module, given, (stack.build_record(own),))
-            )
+        try:
+            with warnings.catch_warnings():
+                warnings.filterwarnings("ignore", "There is a performance drop")
+                return self._differentiate(compute_loss, self._trained, tensors)
+        finally:
+            self._install(self._trained)
 
-        each = torch.func.grad_and_value(compute_loss)
-        with warnings.catch_warnings():
-            warnings.filterwarnings("ignore", "There is a performance drop")
-            gradients, losses = torch.func.vmap(each, (None, 0), randomness="different")(
-                [weights[name] for name in names], tensors
-            )
-        if losses.requires_grad:  # vmap's gradients lack this part of the loss
-            raise RuntimeError("the loss uses parameters that it does not get from the model")
-        return gradients, losses
+    def _install(self, weights: Sequence[Tensor]) -> None:
+        """Do what `torch.func.functional_call` does, without searching the model each time."""
+        for parameters, name, number in self._slots:
+            parameters[name] = weights[number]  # type: ignore[assignment]
 
     def _run_pass(self, record: Any) -> tuple[list[Tensor], Tensor]:
         for parameter in self._trained:
             parameter.grad = None
-        loss = self._call(lambda: self._module(record))
+        loss = self._compute_loss(record)
+        if not loss.requires_grad:
+            raise _bad_loss()
         loss.backward()  # type: ignore[no-untyped-call]
         return take_gradients(self._trained), loss.detach().reshape(1)
 
-    def _call(self, compute_loss: Callable[[], Any]) -> Tensor:
-        if self._is_first:
-            with ClassWeightWarning():  # type: ignore[no-untyped-call]
-                loss = compute_loss()
-            self._is_first = False
-        else:
-            loss = compute_loss()
-        if not (isinstance(loss, Tensor) and loss.numel() == 1 and loss.requires_grad):
-            message = "loss= must return one number, as a tensor that has a gradient"
-            raise ContractError("LossUnsupported", f"rnd.train_privately: {message}")
-        return loss.reshape(())
+    def _compute_loss(self, record: Any) -> Tensor:
+        with ClassWeightWarning() if self._is_first else nullcontext():  # type: ignore[no-untyped-call]
+            loss = self._loss(self._model, record)
+        self._is_first = False
+        if not isinstance(loss, Tensor) or loss.numel() != 1:
+            raise _bad_loss()
+        return loss.reshape(()) if loss.ndim else loss
 
 
-class _WithLoss(nn.Module):
-    """Lets `functional_call` replace the model's parameters for the whole loss."""
+def _map_gradient(
+    compute_loss: _RecordLoss, trained: list[Tensor], tensors: list[Tensor]
+) -> tuple[list[Tensor], Tensor]:
+    """Run the forward and the backward pass under `vmap`; return the gradients and the losses."""
 
-    def __init__(self, model: nn.Module, loss: Loss) -> None:
-        super().__init__()
-        self.model, self._loss = model, lambda record: loss(model, record)
+    def compute_checked(weights: Sequence[Tensor], own: Sequence[Tensor]) -> Tensor:
+        loss = compute_loss(weights, own)
+        if not loss.requires_grad:  # torch would return zeros
+            raise _bad_loss()
+        return loss
 
-    def forward(self, record: Any) -> Tensor:
-        return self._loss(record)
+    each = torch.func.grad_and_value(compute_checked)
+    mapped = torch.func.vmap(each, (None, 0), randomness="different")
+    gradients, losses = mapped([parameter.detach() for parameter in trained], tensors)
+    if losses.requires_grad:
+        _check_unused(torch.autograd.grad(losses.sum(), trained, allow_unused=True))
+    return [gradient.detach() for gradient in gradients], losses.detach()
+
+
+def _differentiate_views(
+    compute_loss: _RecordLoss, trained: list[Tensor], tensors: list[Tensor]
+) -> tuple[list[Tensor], Tensor]:
+    """Like `_map_gradient`, but each record gets a view of the weights, whose gradient is then
+    that record's alone, so that only the forward pass needs `vmap`."""
+    count, records = len(trained), tensors[0].shape[0]
+    views = [one.detach().expand(records, *one.shape).requires_grad_() for one in trained]
+    mapped = torch.func.vmap(
+        lambda *own: compute_loss(own[:count], own[count:]), randomness="different"
+    )
+    losses = mapped(*views, *tensors)
+    found = torch.autograd.grad(losses.sum(), [*views, *trained], allow_unused=True)
+    _check_unused(found[count:])
+    pairs = zip(views, found[:count], strict=True)
+    return [torch.zeros_like(view) if own is None else own for view, own in pairs], losses.detach()
+
+
+def _check_unused(gradients: Sequence[Tensor | None]) -> None:
+    if any(gradient is not None for gradient in gradients):
+        raise RuntimeError("the loss uses parameters that it does not get from the model")
+
+
+def _save_attributes(model: nn.Module) -> Callable[[], None]:
+    """Return a function that gives all layers the attributes that they have now.
+
+    A forward pass that fails half-way may leave a layer changed, as PEFT's for experts does.
+    """
+    kinds = [(layer, type(layer)) for layer in model.modules()]
+    tables = [vars(layer) for layer, _ in kinds]
+    tables += [value for table in tables for value in table.values() if isinstance(value, dict)]
+    contents = [dict(table) for table in tables]
+
+    def restore() -> None:
+        for layer, kind in kinds:
+            layer.__class__ = kind
+        for table, content in zip(tables, contents, strict=True):
+            table.clear()
+            table.update(content)
+
+    return restore
+
+
+def _bad_loss() -> ContractError:
+    message = "loss= must return one number, as a tensor that has a gradient"
+    return ContractError("LossUnsupported", f"rnd.train_privately: {message}")
 
 
 def take_gradients(parameters: Sequence[Tensor]) -> list[Tensor]:

@@ -71,14 +71,12 @@ class PrivateSteps:
         self._check_norms()
         randomness.reseed_generators(self._devices)
 
-    @torch.no_grad()
     def add(self, gradients: Sequence[Tensor]) -> None:
         """Add records to the step, with a tensor of shape [records, *shape] for each parameter."""
         self._check_norms()
         self._sums = self._sums or mechanism.create_sums(self.trained)
         mechanism.add_clipped(self._sums, gradients)
 
-    @torch.no_grad()
     def finish(self) -> None:
         """Add the noise to the sum of all ranks, and let the optimizer step; collective."""
         self.check_state()

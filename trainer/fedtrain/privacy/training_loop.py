@@ -10,7 +10,7 @@ from torch.utils.data import DataLoader
 
 from fedtrain.errors import ContractError
 from fedtrain.log import log
-from fedtrain.privacy.datasets import Stacked, clone_loader
+from fedtrain.privacy.datasets import Stacked, read_each
 from fedtrain.privacy.plain_training import PlainSteps
 from fedtrain.privacy.record_gradients import Loss, RecordGradients
 from fedtrain.privacy.steps import PrivateSteps, list_trained
@@ -59,12 +59,12 @@ def train(
     shares = (steps.draw()[ranks.rank :: ranks.world] for _ in range(steps.planned - steps.taken))
     losses = []
     with torch.enable_grad():
-        for stacks in clone_loader(source, Stacked(source, is_secret=is_private), sampler=shares):
+        for stacks in read_each(source, Stacked(source), shares, is_secret=is_private):
             for stack in stacks:
                 steps.begin_pass()
                 for each, own in gradients.compute(stack):
                     steps.add(each)
-                    losses.append(own.float())
+                    losses.append(own)
                     on_pass()
             steps.finish()
             on_step()
@@ -72,7 +72,7 @@ def train(
 
 
 def _average(losses: list[torch.Tensor], steps: PrivateSteps | PlainSteps) -> float:
-    own = torch.cat(losses) if losses else torch.zeros(0)
+    own = torch.cat(losses).double() if losses else torch.zeros(0)
     finite = own[own.isfinite()]
     totals = steps.ranks.gather((float(finite.sum()), len(finite)))
     count = sum(count for _, count in totals)
