@@ -19,8 +19,8 @@ ROOT = Path(__file__).parents[1]
 EXTRAS = {
     "controller": ("operator", "hub"),
     "tracker": ("tracking",),
-    "trainer": ("trainer", "private", "signing"),
-    "recipes": ("trainer", "private", "signing", "hf", "recipes"),
+    "trainer": ("trainer", "signing"),
+    "recipes": ("trainer", "signing", "hf", "recipes"),
 }
 """Image → its groups of optional dependencies in pyproject.toml."""
 
