@@ -162,6 +162,7 @@ nav:
   - benchmarks/operator.md
   - benchmarks/sites.md
   - benchmarks/slow-networks.md
+  - benchmarks/privacy.md
   - benchmarks/secure-aggregation.md
   - benchmarks/fine-tuning.md
   - benchmarks/convergence.md
