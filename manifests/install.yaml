@@ -16,8 +16,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.2.0
-    app.kubernetes.io/version: "0.2.0"
+    helm.sh/chart: fedtrain-0.3.0
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
 automountServiceAccountToken: false
 ---
@@ -30,8 +30,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.2.0
-    app.kubernetes.io/version: "0.2.0"
+    helm.sh/chart: fedtrain-0.3.0
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
     grafana_dashboard: "1"
   annotations:
@@ -8800,8 +8800,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.2.0
-    app.kubernetes.io/version: "0.2.0"
+    helm.sh/chart: fedtrain-0.3.0
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
 rules:
 - apiGroups: [fedtrain.dev]
@@ -8843,8 +8843,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.2.0
-    app.kubernetes.io/version: "0.2.0"
+    helm.sh/chart: fedtrain-0.3.0
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
 rules:
 - apiGroups: [fedtrain.dev]
@@ -8860,8 +8860,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.2.0
-    app.kubernetes.io/version: "0.2.0"
+    helm.sh/chart: fedtrain-0.3.0
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
 rules:
 - apiGroups: [fedtrain.dev]
@@ -8876,8 +8876,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.2.0
-    app.kubernetes.io/version: "0.2.0"
+    helm.sh/chart: fedtrain-0.3.0
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
 roleRef:
   apiGroup: rbac.authorization.k8s.io
@@ -8898,8 +8898,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.2.0
-    app.kubernetes.io/version: "0.2.0"
+    helm.sh/chart: fedtrain-0.3.0
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
 rules:
 - apiGroups: [coordination.k8s.io]
@@ -8919,8 +8919,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.2.0
-    app.kubernetes.io/version: "0.2.0"
+    helm.sh/chart: fedtrain-0.3.0
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
 roleRef:
   apiGroup: rbac.authorization.k8s.io
@@ -8940,8 +8940,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.2.0
-    app.kubernetes.io/version: "0.2.0"
+    helm.sh/chart: fedtrain-0.3.0
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   selector:
@@ -8966,8 +8966,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: test
-    helm.sh/chart: fedtrain-0.2.0
-    app.kubernetes.io/version: "0.2.0"
+    helm.sh/chart: fedtrain-0.3.0
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   clusterIP: None
@@ -8988,8 +8988,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.2.0
-    app.kubernetes.io/version: "0.2.0"
+    helm.sh/chart: fedtrain-0.3.0
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   replicas: 1
@@ -9021,12 +9021,12 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
       - name: operator
-        image: "fedtrain/controller:0.2.0"
+        image: "fedtrain/controller:0.3.0"
         imagePullPolicy: IfNotPresent
         command: [python, -m, fedoperator]
         env:
         - name: FEDTRAIN_CONTROLLER_IMAGE
-          value: "fedtrain/controller:0.2.0"
+          value: "fedtrain/controller:0.3.0"
         - name: FEDTRAIN_NAMESPACE
           value: ""
         - name: FEDTRAIN_LEASE_NAMESPACE
@@ -9121,8 +9121,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: tracker
-    helm.sh/chart: fedtrain-0.2.0
-    app.kubernetes.io/version: "0.2.0"
+    helm.sh/chart: fedtrain-0.3.0
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   failurePolicy: Ignore
@@ -9161,8 +9161,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: tracker
-    helm.sh/chart: fedtrain-0.2.0
-    app.kubernetes.io/version: "0.2.0"
+    helm.sh/chart: fedtrain-0.3.0
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   policyName: fedtrain-system-fedtrain-tracker

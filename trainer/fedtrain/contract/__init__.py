@@ -22,5 +22,5 @@ from fedtrain.contract.roles import *
 from fedtrain.contract.strategies import *
 from fedtrain.contract.tasks import *
 
-VERSION = "0.2.0"
+VERSION = "0.3.0"
 """Version of fedtrain; the operator and the trainer library are released together."""
