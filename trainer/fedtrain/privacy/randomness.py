@@ -40,7 +40,7 @@ class SecretStream:
 
     def draw_uniform(self, count: int) -> NDArray[np.float64]:
         """Multiples of 2⁻⁵³ in [0, 1)."""
-        return (self._draw_words(count) & (2**53 - 1)) * 2.0**-53
+        return (self._draw_words(count) & (2**53 - 1)).astype(np.float64) * 2.0**-53
 
     def draw_normal(self, count: int) -> NDArray[np.float64]:
         """Standard normal numbers (Box and Muller 1958); 63 bits take the tails beyond 9."""

@@ -96,7 +96,7 @@ class RecordGradients:
         return take_gradients(self._trained), loss.detach().reshape(1)
 
     def _compute_loss(self, record: Any) -> Tensor:
-        with ClassWeightWarning() if self._is_first else nullcontext():  # type: ignore[no-untyped-call]
+        with ClassWeightWarning() if self._is_first else nullcontext():
             loss = self._loss(self._model, record)
         self._is_first = False
         if not isinstance(loss, Tensor) or loss.numel() != 1:
