@@ -51,10 +51,11 @@ def run_loop(model: nn.Module, optimizer: Any, loader: Any) -> None:
 
 
 def time_opacus(model: nn.Module) -> float:
-    """The seconds of one epoch, which has `STEPS` steps, without wrapping the model."""
+    """The seconds of one epoch, which has `STEPS` steps, including the call that wraps."""
     from opacus import PrivacyEngine
 
     warnings.simplefilter("ignore")  # about its generator, and the first layer's hook
+    started = time.process_time()
     parts = PrivacyEngine(accountant="rdp").make_private(
         module=model,
         optimizer=torch.optim.SGD(model.parameters(), lr=0.01),
@@ -62,7 +63,6 @@ def time_opacus(model: nn.Module) -> float:
         noise_multiplier=1.0,
         max_grad_norm=1.0,
     )
-    started = time.process_time()
     run_loop(*parts)
     return time.process_time() - started
 

@@ -240,6 +240,15 @@ def test_a_gradient_of_millions_of_equal_values_is_clipped_to_the_norm(dtype):
     assert sums[0].abs().double().norm() == pytest.approx(CLIP, rel=1e-5)
 
 
+def test_the_sum_keeps_its_precision_under_autocast():
+    gradients = 3 + torch.rand(1025, 300, generator=torch.Generator().manual_seed(0))
+    sums = mechanism.create_sums([gradients[0]] * 2)
+    with torch.autocast("cpu", torch.bfloat16):
+        mechanism.add_clipped(sums[:1], [gradients[1:]])
+        mechanism.add_clipped(sums[1:], [gradients])
+    assert (sums[1] - sums[0]).norm() == pytest.approx(CLIP, rel=1e-3)
+
+
 @pytest.mark.parametrize("form", FORMS)
 @pytest.mark.parametrize(
     ("name", "warnings"), [("class weights", 1), ("class weights by record", 0)]

@@ -178,3 +178,19 @@ def test_an_interrupted_round_continues_with_its_scheduler(hospital, monkeypatch
     if changes:
         attempt(3)
         torch.testing.assert_close(hospital.update(attempt=2), hospital.update(attempt=3))
+
+
+def test_under_autocast_each_step_sees_the_weights_of_the_last_one(hospital, method):
+    sgd = torch.optim.SGD(hospital.model.parameters(), lr=1)
+    fresh = []
+
+    def loss(net, record):
+        with torch.no_grad():
+            x, layer = torch.eye(4), net[0]
+            wanted = nn.functional.linear(x, layer.weight.clone(), layer.bias.clone())
+        fresh.append(torch.equal(layer(x), wanted))
+        return classify(net, record)
+
+    with torch.autocast("cpu", torch.bfloat16):
+        hospital.train_by("train_privately", loss, sgd, records(), steps=3, microbatch=1)
+    assert set(fresh) == {True}

@@ -128,8 +128,11 @@ class Stacked(Dataset[list[Stack]]):
             return []
         is_default = self._collate is default_collate
         if is_default and type(self.dataset) is TensorDataset:
-            chosen = torch.from_numpy(np.array(indices)[:, None])
-            tensors = [tensor[chosen] for tensor in self.dataset.tensors]
+            chosen = torch.from_numpy(np.array(indices))
+            tensors = [
+                one.index_select(0, chosen.to(one.device)).unsqueeze(1)
+                for one in self.dataset.tensors
+            ]
             return [Stack(tensors, tensors)]
         records = _read_records(self.dataset, indices)
         if not is_default:

@@ -36,16 +36,24 @@ def add_clipped(sums: Sequence[Tensor], gradients: Sequence[Tensor]) -> None:
     gradients: for each sum, a tensor of shape [records, *sum.shape].
     """
     pairs = [_flatten(total, part) for total, part in zip(sums, gradients, strict=True)]
-    parts = [_measure_rows(rows).to(sums[0].device) for _, rows in pairs]
-    norms = parts[0] if len(parts) == 1 else vector_norm(torch.stack(parts), dim=0)
+    each = [_measure_rows(rows).to(sums[0].device) for _, rows in pairs]
+    norms = each[0] if len(each) == 1 else vector_norm(torch.stack(each), dim=0)
     factors = norms.clamp(min=CLIP).reciprocal_()
-    # A GPU would have to wait to learn that all norms are finite.
-    if norms.device.type != "cpu" or not math.isfinite(norms.max()):
+    if _has_exact_products(norms) and math.isfinite(norms.max()):
+        parts = (torch.mv(rows.mT, factors.to(rows)) for _, rows in pairs)
+    else:
         # A factor of zero is not enough, because zero times NaN is NaN.
-        factors.nan_to_num_(0.0)
-        pairs = [(total, rows.nan_to_num()) for total, rows in pairs]
-    for total, rows in pairs:
-        total.add_((factors.to(rows) @ rows).view(total.shape), alpha=CLIP)
+        column = factors.nan_to_num_(0.0).unsqueeze(1)
+        parts = (rows.nan_to_num().mul_(column.to(rows)).sum(0) for _, rows in pairs)
+    for (total, _), part in zip(pairs, parts, strict=True):
+        total.add_(part.view(total.shape), alpha=CLIP)
+
+
+def _has_exact_products(tensor: Tensor) -> bool:
+    """Whether a matrix product keeps all bits. Autocast and TF32 would round the sum so coarsely
+    that one record could move it by several times the clipping norm."""
+    precision = torch.backends.mkldnn.matmul.fp32_precision  # type: ignore[attr-defined]
+    return tensor.is_cpu and precision in ("none", "ieee") and not torch.is_autocast_enabled("cpu")
 
 
 def _flatten(total: Tensor, gradients: Tensor) -> tuple[Tensor, Tensor]:

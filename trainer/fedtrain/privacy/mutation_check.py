@@ -106,7 +106,11 @@ class MutationCheck:
                 copy = self._copies[name] = copy.to(tensor.device)
             now, before = _bits(tensor), _bits(copy)
             differs = not torch.equal(now, before) if copy.is_cpu else (now != before).any()
-        self._differ[name] = self._differ.get(name, False) | differs
+        known = self._differ.get(name, False)
+        if known is False or differs is True:
+            self._differ[name] = differs
+        elif isinstance(known, Tensor) and isinstance(differs, Tensor):
+            self._differ[name] = known | differs
 
 
 def _find_adapted_parameters(model: nn.Module) -> set[int]:

@@ -43,7 +43,7 @@ class Patients:
 
     def draw(self, rate: float) -> NDArray[np.int64]:
         """Draw patients with probability `rate`; return a random record of each drawn patient."""
-        drawn = np.flatnonzero(self._stream.draw_uniform(self.count) < rate)
+        drawn = self._stream.draw_subset(self.count, rate)
         starts, sizes = self._starts[drawn], self._sizes[drawn]
         which = self._stream.draw_uniform(len(sizes)) * sizes
         return self._records[starts + np.minimum(which.astype(np.int64), sizes - 1)]

@@ -38,6 +38,11 @@ class SecretStream:
         self._position = 0
         self._normal = np.zeros(0)
 
+    def draw_subset(self, count: int, rate: float) -> NDArray[np.intp]:
+        """Each number below `count` with the probability `rate`, rounded down to 32 bits."""
+        halves = self._draw_words((count + 1) // 2).view(np.uint32)[:count]
+        return np.flatnonzero(halves < int(rate * 2**32))
+
     def draw_uniform(self, count: int) -> NDArray[np.float64]:
         """Multiples of 2⁻⁵³ in [0, 1)."""
         return (self._draw_words(count) & (2**53 - 1)).astype(np.float64) * 2.0**-53

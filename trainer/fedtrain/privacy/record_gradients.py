@@ -1,6 +1,5 @@
 """The gradient of each record's own loss, by `torch.func.vmap` or by a pass for each record."""
 
-import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import nullcontext
 from typing import Any
@@ -75,9 +74,7 @@ class RecordGradients:
             return self._compute_loss(stack.build_record(own))
 
         try:
-            with warnings.catch_warnings():
-                warnings.filterwarnings("ignore", "There is a performance drop")
-                return self._differentiate(compute_loss, self._trained, tensors)
+            return self._differentiate(compute_loss, self._trained, tensors)
         finally:
             self._install(self._trained)
 

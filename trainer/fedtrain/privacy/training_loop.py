@@ -1,6 +1,7 @@
 """The loop of `rnd.train_privately`, in which the script's loss only ever sees one record."""
 
 import math
+import warnings
 from collections.abc import Callable
 from typing import Any
 
@@ -58,7 +59,8 @@ def train(
     gradients = RecordGradients(model, steps.trained, loss, microbatch=microbatch, explain=explain)
     shares = (steps.draw()[ranks.rank :: ranks.world] for _ in range(steps.planned - steps.taken))
     losses = []
-    with torch.enable_grad():
+    with torch.enable_grad(), warnings.catch_warnings():
+        warnings.filterwarnings("ignore", "There is a performance drop")  # vmap loops by itself
         for stacks in read_each(source, Stacked(source), shares, is_secret=is_private):
             for stack in stacks:
                 steps.begin_pass()
@@ -66,7 +68,9 @@ def train(
                     steps.add(each)
                     losses.append(own)
                     on_pass()
+                    del each  # so that the next gradients can reuse its memory
             steps.finish()
+            torch.clear_autocast_cache()  # an autocast around this call keeps the old weights
             on_step()
     return _average(losses, steps)
 
