@@ -159,6 +159,57 @@ def test_concurrent_tasks_do_not_pass_the_limit_together(site: LedgerSite) -> No
     assert site.known.epsilon(1e-5) <= limit
 
 
+@pytest.mark.parametrize("second", [{"participant": "south"}, {"training": "renamed"}])
+def test_tasks_that_would_write_the_same_line_are_each_charged(site: LedgerSite, second) -> None:
+    if "participant" in second:
+        site.given = SiteSettings.model_validate({"scratch": {"claimName": "shared"}})
+    site.train(site.start())
+    site.end_tasks()
+    both = [site.train(site.start(round=2)), offer(budget=BUDGET, round=2, **second)]
+    if (waiting := site.copies.hand_out(both[1], site.given)) is not None:
+        assert waiting.reason == copies.QUEUED
+        site.end_tasks()
+        site.start(round=2, **second)
+    site.train(both[1])
+    site.end_tasks()
+    assert [site.withheld(work) for work in both] == [None, None]
+    assert [line.round for line in site.lines] == [1, 2, 2]
+
+
+@pytest.mark.parametrize(
+    ("library", "choice", "reason"),
+    [
+        ("writes its claim", "accept", "LedgerBypassed"),
+        ("writes the scratch", "refuse", "PredictableNoise"),
+        ("writes the scratch", "accept", None),
+    ],
+)
+def test_a_repeated_attempt_does_not_leave_on_the_charge_of_its_first_run(
+    site: LedgerSite, library, choice, reason
+) -> None:
+    site.restart()
+    site.command("limit", 8)
+    site.command("old-noise", choice)
+    site.train(site.start())
+    site.end_tasks()
+    work, (line,) = site.start(), site.lines
+    if library == "writes the scratch":
+        ledger.update(site.folder.scratch("hospital-a"), lambda now: replace(now, lines=(line,)))
+    site.restart()
+    assert (site.withheld(work), len(site.lines)) == (reason, 1 if reason else 2)
+
+
+def test_a_charged_update_is_reported_again_for_free(site: LedgerSite) -> None:
+    site.command("limit", 8)
+    work = site.train(site.start())
+    storage.output_folder(site.folder, work).mkdir(parents=True)
+    site.restart()
+    site.start()
+    site.end_tasks()
+    assert storage.has_output(site.folder, work)
+    assert (site.withheld(work), len(site.lines)) == (None, 1)
+
+
 def test_a_first_round_waits_until_another_has_claimed_its_share(site: LedgerSite) -> None:
     site.command("limit", 3.2)
     north, south = site.start(), offer(budget=BUDGET, round=1, participant="south")

@@ -107,11 +107,7 @@ def clear_upload(folder: RunDir, offer: Offer, given: SiteSettings) -> Problem |
 def _check_update(task: ParticipantTask, part: Location) -> Problem | None:
     known = ledger.read(part.folder)
     if known.limits_for(task.uid) and not known.has_attempt(task.uid, task.round, task.attempt):
-        message = (
-            "the site's ledger lacks this update, so it was not sent; the training needs an image "
-            "with fedtrain 0.3.0 or later"
-        )
-        return Problem(reason="LedgerBypassed", message=message)
+        return charges.BYPASSED
     key = ledger.Attempt(uid=task.uid, round=task.round, attempt=task.attempt)
     if key not in known.secure and old_noise.is_refused(part, known):
         return old_noise.explain_refusal(part)

@@ -13,6 +13,11 @@ from fedtrain.contract import BUDGET_SPENT
 from fedtrain.privacy import ledger
 from fedtrain.privacy.ledger import Attempt, Ledger, Limit
 
+BYPASSED = Problem(
+    reason="LedgerBypassed",
+    message="the site's ledger lacks this update, so it was not sent; the training needs an image "
+    "with fedtrain 0.3.0 or later",
+)
 _ANY_DELTA, _MAX_EPSILON = 1e-5, 1e100
 
 

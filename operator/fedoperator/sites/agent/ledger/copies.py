@@ -5,7 +5,7 @@ Every step can be repeated, and the copy is deleted last, so the agent may be ki
 
 import contextlib
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from pathlib import Path, PurePosixPath
 
@@ -21,7 +21,7 @@ from fedoperator.sites.agent.ledger.location import COPIES_FOLDER, Location
 from fedoperator.sites.agent.ledger.task_records import TaskRecord
 from fedoperator.sites.consent_check import consent_name
 from fedtrain.privacy import ledger
-from fedtrain.privacy.ledger import Ledger, LedgerError
+from fedtrain.privacy.ledger import Ledger, LedgerError, LedgerLine
 
 QUEUED = "Queued"
 
@@ -109,7 +109,13 @@ class LedgerCopies:
             if (first := self._find_uncounted(record)) is not None:
                 message = f"it follows {first.title}, which has yet to claim its share of the limit"
                 return Problem(reason=QUEUED, message=message)
+            if (twin := self._find_twin(record)) is not None:
+                message = f"it follows {twin.title}, which shares its part of the privacy ledger"
+                return Problem(reason=QUEUED, message=message)
             self._remove_uncharged(offer, record)
+            if not storage.has_output(self._folder, offer):
+                known = ledger.read(record.locate(self._root).folder)
+                record = record.replace(earlier_runs=len(_list_own(record, known.lines)))
             self._load()[offer.id] = self._write_copy(record)
         except LedgerError as error:
             return Problem(reason="LedgerDamaged", message=str(error))
@@ -149,6 +155,12 @@ class LedgerCopies:
             if not self._has_counted(other):
                 return other
         return None
+
+    def _find_twin(self, new: TaskRecord) -> TaskRecord | None:
+        """Another task that charges the same attempt to the same part, as participants with one
+        scratch claim do. Their equal lines would be taken over as one."""
+        same = (one for one in self._load().values() if one.key is not None and one.key == new.key)
+        return next((one for one in same if one.locate(self._root) == new.locate(self._root)), None)
 
     def _has_counted(self, record: TaskRecord) -> bool:
         known = ledger.read(record.locate(self._root).folder)
@@ -192,6 +204,8 @@ class LedgerCopies:
                 found = replace(found, own_limit=None)
             if not found.is_new or found.own_limit:
                 refusal = charges.take_over(part, found, record.key)
+            if record.earlier_runs and len(_list_own(record, found.lines)) <= record.earlier_runs:
+                refusal = charges.BYPASSED
         self._on_ended(record, workload)
         if refusal is None or record.key is None:
             task_records.remove(self._root, record.id)
@@ -209,14 +223,20 @@ class LedgerCopies:
     def _add_old_line(self, record: TaskRecord, found: Ledger) -> Ledger:
         """Add the task's line if its library is so old that it wrote it to the scratch."""
         part = record.locate(self._root)
-        if record.key is None or found.has_attempt(record.uid, record.round, record.attempt):
+        if record.key is None or len(_list_own(record, found.lines)) > record.earlier_runs:
             return found
         if not nofollow.list_folder(part.whole.old_folder, part.old_folder / ledger.FOLDER):
             return found
         old = charges.read_files(part.whole.old_folder, part.old_folder)
         text = {name: old[name] for name in old.keys() & {ledger.LEDGER_FILE}}
-        lines = (one for one in charges.parse(part.old_folder, text).lines if one.key == record.key)
-        return replace(found, lines=(*found.lines, *lines))
+        lines = _list_own(record, charges.parse(part.old_folder, text).lines)
+        taken = len(_list_own(record, found.predictable_lines))
+        return replace(found, lines=(*found.lines, *lines[taken:]))
+
+
+def _list_own(record: TaskRecord, lines: Iterable[LedgerLine]) -> list[LedgerLine]:
+    """The lines of the task's attempt."""
+    return [line for line in lines if line.key == record.key]
 
 
 def _build_record(offer: Offer, part: Location) -> TaskRecord:

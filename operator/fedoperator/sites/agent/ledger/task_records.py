@@ -22,6 +22,8 @@ class TaskRecord(StatusModel):
         id: The offer's id.
         ledger_name, part: The part of a ledger that the task writes in its copy.
         limit: The epsilon and delta of that part's limit when the copy was made.
+        earlier_runs: How many earlier runs of the attempt are charged, if this run must make an
+            update of its own. A coordinator can offer an attempt again.
         reason, message: Why the agent has refused the update, and left it out of the ledger.
     """
 
@@ -36,6 +38,7 @@ class TaskRecord(StatusModel):
     ledger_name: str
     part: str
     limit: list[float] | None = None
+    earlier_runs: int = 0
     reason: str = ""
     message: str = ""
 
