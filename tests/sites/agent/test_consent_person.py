@@ -1,5 +1,6 @@
 """The owner of the data, not the coordinator, decides who counts as one person for a recipe."""
 
+import contextlib
 import io
 from dataclasses import replace
 from pathlib import Path
@@ -12,12 +13,18 @@ from fedoperator.api.training import Security
 from fedoperator.cli import main
 from fedoperator.resources import jobs
 from fedoperator.resources.site_protocol import Offer
-from fedoperator.sites.agent import audit_recorder
+from fedoperator.runtime.executor import Executor
+from fedoperator.runtime.local_commands import Machine
+from fedoperator.runtime.run_directory import RunDir
+from fedoperator.sites.agent import audit_recorder, storage
 from fedoperator.sites.agent.consent import prompt, yaml_file
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
+from fedoperator.sites.agent.ledger.copies import LedgerCopies
 from fedoperator.sites.agent.runner import workloads
+from fedoperator.sites.agent.runner.resident import ResidentRunner
 from fedoperator.sites.audit import decisions, formats
 from fedoperator.sites.recipe_command import NOT_A_RECIPE, RecipeCommand
+from fedtrain.contract import HUB_ENV
 from fedtrain.recipes.sft.settings import parse_arguments
 from tests.support.sites.consent_answers import NAME, answers
 from tests.support.sites.offers import BASE, NOW, an_offer
@@ -86,6 +93,25 @@ def run_as_job(offer: Offer, give: SiteSettings) -> list[str]:
 )
 def test_the_recipe_reads_the_owners_answer_and_no_other(run, person, read, offer) -> None:
     assert read_as_recipe(run(offer, SiteSettings(person=person))) == read
+
+
+def test_a_resident_recipe_reads_the_owners_answer(consents, monkeypatch, tmp_path: Path) -> None:
+    answers(monkeypatch, "y\n")
+    assert consent(consents, "--person-column=mrn") == 0
+    offer, folder, commands = replace(a_recipe(*VISITS), resident=True), RunDir(tmp_path), []
+    with folder.lock():
+        storage.prepare(folder)
+    assert LedgerCopies(folder, lambda *_: None).hand_out(offer, SiteSettings()) is None
+    machine = Machine(folder=folder, scripts=tmp_path, claims={}, runs_whole_training=False)
+    executor = Executor(folder, machine, 1)
+    monkeypatch.setattr(
+        executor, "create", lambda one, on: commands.extend(on.build_commands(one, "1"))
+    )
+    with contextlib.closing(ResidentRunner(machine, executor, 60, lambda: None, print)) as runner:
+        runner.start(offer, consents.read(NAME))
+    command = commands[0]
+    assert HUB_ENV in command.environment, "it is resident"
+    assert read_as_recipe(command.arguments) == ("mrn", False)
 
 
 def test_every_other_argument_of_a_recipe_is_kept() -> None:
