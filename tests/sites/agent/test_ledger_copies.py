@@ -12,8 +12,9 @@ from fedoperator.api.consent import SiteSettings
 from fedoperator.cli import main
 from fedoperator.sites.agent import storage
 from fedoperator.sites.agent.ledger import copies, task_records
+from fedoperator.sites.agent.outgoing_files import Output
 from fedoperator.sites.agent.results import spending
-from fedtrain.contract import Role
+from fedtrain.contract import UPDATE_FILE, Receipt, Role
 from fedtrain.errors import DataError
 from fedtrain.privacy import accounting, ledger
 from fedtrain.privacy.budget import AttemptBudget
@@ -278,6 +279,27 @@ def test_a_refused_update_is_gone_before_its_task_runs_again(site: LedgerSite) -
     assert not storage.has_output(site.folder, work)
     site.end_tasks()
     assert (site.withheld(work), len(site.lines)) == (None, 1)
+
+
+def test_a_refused_update_does_not_leave_under_a_similar_uid(site: LedgerSite) -> None:
+    site.command("limit", 8)
+    charged = site.train(site.start())
+    site.end_tasks()
+    refused = site.train(site.start(uid=f"{UID[:8]}-twin"), is_old=True)
+    output = storage.output_folder(site.folder, refused)
+    output.mkdir(parents=True)
+    (output / UPDATE_FILE).touch()
+    about = {"round": 1, "participant": "hospital-a", "attempt": 1, "base": None, "digest": None}
+    receipt = Receipt(training=refused.task.uid, size=0, samples=1, **about)
+    (output / refused.receipt_name).write_text(receipt.to_json())
+    site.end_tasks()
+    site.start()
+    site.end_tasks()
+    assert (site.withheld(refused), site.withheld(charged)) == ("PredictableNoise", None)
+    with pytest.raises(ValueError, match="another training"):
+        Output.read(
+            site.folder.exchange, storage.output_folder(site.folder, charged), charged, None
+        )
 
 
 @pytest.mark.parametrize("role", [role for role in Role if role.traits.reads_people])

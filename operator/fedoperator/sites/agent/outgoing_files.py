@@ -58,6 +58,10 @@ class Output:
         else:
             names = [UPDATE_FILE] if role.traits.product is Product.UPDATE else []
             receipt = filter_metrics(receipt, metrics)
+            # Uids that begin alike share a folder, where the other's update may be uncharged.
+            has_budget = offer.task.budget is not None and role.traits.within_budget
+            if has_budget and Receipt.from_json(receipt).training != offer.task.uid:
+                raise ValueError(f"{folder} holds the update of another training")
         files = {}
         for name in sorted(names):
             with nofollow.open_file(root, folder / name) as file:
