@@ -2,6 +2,7 @@
 
 import io
 import json
+import random
 
 import openpyxl
 import pyarrow
@@ -140,3 +141,16 @@ def test_a_template_that_cannot_work_fails_before_any_file_is_read(tmp_path, tem
     with pytest.raises(ContractError) as raised:
         prepare(tmp_path, DataOptions(files=("absent.csv",), **PRIVATE), tokenizer, tmp_path)
     assert raised.value.reason == "BadTokenizer"
+
+
+@pytest.mark.parametrize("value", ["range(9999) | random", "lipsum(1, false, 5, 9)"])
+def test_a_templates_random_numbers_carry_nothing_to_the_next_record(tmp_path, value):
+    """A template that sees a generator advance can refuse all records after a name."""
+    tokenizer = make_tokenizer()
+    tokenizer.chat_template = "{{ " + value + " }}{{ messages | join(attribute='content') }}"
+    options, found = DataOptions(files=("a.csv",), **PRIVATE), []
+    for first in (b"", b"Erika,y\n"):
+        (tmp_path / "a.csv").write_bytes(HEADER + first + b"cough,c\n")
+        random.seed(7)  # the coordinator knows the task's seed
+        found.append(prepare(tmp_path, options, tokenizer, tmp_path / ".c")[0][-1])
+    assert found[0] == found[1]

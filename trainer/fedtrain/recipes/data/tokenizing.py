@@ -44,7 +44,9 @@ class _Encoded:
 class TokenizePass:
     def __init__(self, folder: Path, options: DataOptions, tokenizer: Tokenizer) -> None:
         self._folder, self._options = folder, options
-        self._encoder = Encoder(tokenizer, options.max_length, options.vocabulary_size)
+        self._encoder = Encoder(
+            tokenizer, options.max_length, options.vocabulary_size, private=options.private
+        )
         self._columns = Columns(options.columns)
 
     def describe(self) -> str:

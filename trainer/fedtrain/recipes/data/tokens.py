@@ -1,6 +1,7 @@
 """Applies a model's chat template, and finds the tokens of the answers."""
 
 import json
+import random
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -29,17 +30,26 @@ class Tokens:
 
 
 class Encoder:
-    """Turns examples into at most `max_length` tokens."""
+    """Turns examples into at most `max_length` tokens.
+
+    With `private`, the template's random numbers are the same for every example. Otherwise it
+    could tell from them that a certain record came earlier, and change all later ones.
+    """
 
     def __init__(
-        self, tokenizer: Tokenizer, max_length: int, vocabulary_size: int | None = None
+        self,
+        tokenizer: Tokenizer,
+        max_length: int,
+        vocabulary_size: int | None = None,
+        *,
+        private: bool = False,
     ) -> None:
         if not tokenizer.is_fast or not tokenizer.eos_token:
             raise ContractError(
                 "BadTokenizer", "model.base: the recipe needs a tokenizer.json with an EOS token"
             )
         self._tokenizer, self._max_length = tokenizer, max_length
-        self._vocabulary_size = vocabulary_size
+        self._vocabulary_size, self._private = vocabulary_size, private
         self._template: str = tokenizer.get_chat_template() if tokenizer.chat_template else ""
         self._has_marks = bool(GENERATION_MARK.search(self._template))
 
@@ -143,6 +153,8 @@ class Encoder:
 
     def _apply(self, turns: Sequence[Turn], **options: object) -> Any:
         messages = [{"role": turn.role, "content": turn.content} for turn in turns]
+        if self._private:
+            random.seed(0)  # Jinja's `random` and `lipsum` use the global generator.
         try:
             return self._tokenizer.apply_chat_template(messages, **options)
         except jinja2.TemplateSyntaxError as error:
