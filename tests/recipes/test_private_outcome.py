@@ -12,8 +12,13 @@ from dataclasses import replace
 import pytest
 import tokenizers
 
+from fedoperator.rounds.observed import WorkloadStatus
+from fedoperator.runtime.status_file import finished_status
+from fedtrain import launch
+from fedtrain.contract import Exit
 from fedtrain.errors import FedtrainError
 from fedtrain.privacy import budget, mechanism
+from fedtrain.supervisor import outcome
 from tests.support.privacy.hospital import BUDGET
 from tests.support.privacy.language import BATCH, ORDINARY, PATIENTS, watch_steps
 from tests.support.recipes.sft import TEMPLATE, Site, a_tokenizer, limit_memory
@@ -21,6 +26,7 @@ from tests.support.recipes.sft import TEMPLATE, Site, a_tokenizer, limit_memory
 pytestmark = pytest.mark.thorough
 
 MAX_LENGTH = 40
+WORKLOAD = WorkloadStatus(key=None, name="north", created_at=None)
 TABLE = "".join(",".join(row.values()) + "\n" for row in ORDINARY).encode()
 # For each person: the row, and whether the recipe can use it.
 PEOPLE = {
@@ -53,6 +59,19 @@ def site(tmp_path, monkeypatch):
     return site
 
 
+def read_status(root, task, outcomes):
+    """What the operator makes of the exit code and the termination message of a task's pod."""
+    if (message := launch.read_result(task.role, root / task.output)) is not None:
+        noisy = dict.fromkeys(message.result.keys() & {"digest", "seconds"})
+        code, message = Exit.OK, replace(message, result=message.result | noisy)
+    else:
+        ended = outcome.CommandResult(role=task.role, code=1, outcomes=outcomes)
+        verdict = outcome.decide_verdict(ended)
+        code, message = verdict.exit, verdict.message
+    (file := root.with_name("termination-log")).write_bytes(message.encode())
+    return finished_status(WORKLOAD, code, file, "log")
+
+
 def observe(site, capfd, rows, *, noise, tests="--test-files=test.csv"):
     """What leaves a participant that evaluates and then trains on `rows`."""
     root = site.exchange.root
@@ -64,7 +83,7 @@ def observe(site, capfd, rows, *, noise, tests="--test-files=test.csv"):
     site.patch.setattr(budget, "draw_noise", lambda _: noise)
     training = site.task(steps=1, batchSize=BATCH, maxLength=MAX_LENGTH)
     evaluation = site.exchange.evaluate(parameters=training.parameters)
-    seen = {"error": None}
+    seen, outcomes = {"error": None}, []
     capfd.readouterr()
     add_noise = mechanism.add_noise
     try:
@@ -75,6 +94,8 @@ def observe(site, capfd, rows, *, noise, tests="--test-files=test.csv"):
             )
     except FedtrainError as error:
         seen["error"] = (error.exit, error.reason, str(error))
+        outcomes.append(outcome.from_exception(error, rank=0))
+    seen["status"] = [read_status(root, task, outcomes) for task in (evaluation, training)]
     seen["log"] = re.sub(r"\d+\.\d+ ?s\b", "", "".join(capfd.readouterr())).splitlines()
     for file in filter(lambda path: path.is_file(), root.rglob("*")):
         name = str(file.relative_to(root))
@@ -92,6 +113,7 @@ def test_one_more_person_changes_nothing(site, capfd):
     assert without["updates/north/1/1/receipt.json"]["samples"] == PATIENTS
     receipts = [seen for name, seen in without.items() if name.endswith("receipt.json")]
     assert [receipt.get("metrics", {}) for receipt in receipts] == [{}, {}]
+    assert [status.result["samples"] for status in without["status"]] == [0, PATIENTS]
     for kind, (row, is_usable) in PEOPLE.items():
         # A usable person comes last, where `watch_steps` draws it, and a damaged one first.
         rows = TABLE + row if is_usable else row + TABLE
@@ -110,5 +132,5 @@ def test_the_only_usable_record_changes_nothing(site, capfd, noisy_count, tests)
     without = observe(site, capfd, unusable, noise=noisy_count, tests=tests)
     with_one = observe(site, capfd, unusable + b"x,w5,w6\n", noise=noisy_count - 1, tests=tests)
     assert with_one == without
-    reason = without["error"] and without["error"][1]
-    assert reason == (None if noisy_count == PATIENTS else "BudgetUnusable")
+    reasons = [status.problem and status.problem.reason for status in without["status"]]
+    assert reasons == [None, None if noisy_count == PATIENTS else "BudgetUnusable"]

@@ -2,7 +2,7 @@
 
 import json
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -12,9 +12,9 @@ import tokenizers
 import torch
 import transformers
 
-from fedtrain import Round, hf, rounds
 from fedtrain.contract import BASE_ENV, DATA_ENV, ModelRef, ParticipantTask
 from fedtrain.files.tensorfile import TensorFile
+from fedtrain.participant.task_source import TaskSource
 from fedtrain.recipes.data import DataOptions, prepare
 from fedtrain.recipes.sft import __main__ as sft
 from fedtrain.recipes.sft import logits, trainer
@@ -79,14 +79,11 @@ class Site:
     def run(self, *tasks: ParticipantTask, words: tuple[str, ...] = ()) -> None:
         """Do all tasks in one run of the script, as a resident pod does."""
 
-        def do_tasks(*given: Any, **named: Any) -> Iterator[Round]:
-            for task in tasks:
-                self.federation.perform(task)
-                yield from rounds(*given, **named)
-
         self.federation.perform(tasks[0])
-        self.patch.setattr(hf.trainer, "rounds", do_tasks)
-        sft.main([*self.words, *words])
+        with self.patch.context() as patch:
+            patch.setattr(TaskSource, "is_resident", len(tasks) > 1)
+            patch.setattr(TaskSource, "tasks", lambda _: iter(tasks))
+            sft.main([*self.words, *words])
 
     def update(self, task: ParticipantTask) -> np.ndarray:
         with TensorFile.open(self.exchange.root / task.output / "update.safetensors") as file:
