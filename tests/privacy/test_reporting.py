@@ -61,10 +61,11 @@ def test_describe_names_who_has_no_budget_left(cluster: SimulatedCluster) -> Non
 
 
 def test_a_run_ends_with_the_reason_and_the_model(cluster: SimulatedCluster, tmp_path) -> None:
-    first, model, _ = console.format_result(cluster.training, tmp_path).splitlines()
+    first, model, _, hint = console.format_result(cluster.training, tmp_path).splitlines()
     assert first.startswith("Succeeded: stopped after round 2 of 9: one more round would take")
     assert "accuracy 0.2" in first
     assert "/global/2/" in model
+    assert "evaluations.jsonl" in hint
 
 
 def test_trackers_get_a_round_once_it_may_no_longer_be_evaluated(cluster: SimulatedCluster) -> None:

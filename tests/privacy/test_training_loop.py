@@ -2,6 +2,8 @@
 
 import collections
 import copy
+import json
+import random
 
 import numpy as np
 import pytest
@@ -10,6 +12,7 @@ from torch import nn
 from torch.utils.data import DataLoader, Subset
 
 from fedtrain import Round
+from fedtrain.contract import LEDGER_ENV
 from fedtrain.errors import ContractError
 from fedtrain.privacy import mechanism, record_gradients
 from fedtrain.privacy.patients import Patients
@@ -83,17 +86,65 @@ def test_the_loss_gets_each_record_as_its_loader_would_collate_it(compare, name)
     assert compare(small_model(), loss, data)
 
 
-class Recurrent(nn.Module):
-    def __init__(self):
+class Layered(nn.Module):
+    """A layer, the function that gives it four numbers of a record, and a head."""
+
+    def __init__(self, layer, call):
         super().__init__()
-        self.lstm = nn.LSTM(1, 2, batch_first=True)
+        self.layer, self.call, self.head = layer, call, nn.Linear(8, 2)
 
     def forward(self, x):
-        return self.lstm(x[..., None])[0][:, -1]
+        return self.head(self.call(self.layer, x).reshape(1, 8))
 
 
-def test_a_recurrent_layer_gets_the_clipped_sum(compare):
-    compare(Recurrent(), classify, records())
+def as_tokens(layer, x):
+    return layer((x > 0).long() + (x > 1).long())
+
+
+def as_sequence(layer, x):
+    return layer(x[..., None])[0]
+
+
+def as_pairs(layer, x):
+    return layer(torch.stack([x, x.square()], dim=2))
+
+
+LAYERS = {
+    "embedding with padding": (lambda: nn.Embedding(3, 2, padding_idx=0), as_tokens),
+    "embedding by frequency": (lambda: nn.Embedding(3, 2, scale_grad_by_freq=True), as_tokens),
+    "sparse embedding": (lambda: nn.Embedding(3, 2, padding_idx=1, sparse=True), as_tokens),
+    "bag with padding": (lambda: nn.EmbeddingBag(3, 8, padding_idx=0), as_tokens),
+    "LSTM": (lambda: nn.LSTM(1, 2, batch_first=True), as_sequence),
+    "GRU": (lambda: nn.GRU(1, 2, batch_first=True), as_sequence),
+    "attention": (lambda: nn.TransformerEncoderLayer(2, 1, 4, 0.0, batch_first=True), as_pairs),
+    "grouped convolution": (lambda: nn.Conv1d(4, 4, 3, padding=1, groups=2), as_pairs),
+    "transposed convolution": (lambda: nn.ConvTranspose1d(4, 4, 1), as_pairs),
+    "instance norm": (lambda: nn.InstanceNorm1d(4, eps=0.1, affine=True), as_pairs),
+    "PReLU": (lambda: nn.PReLU(4), as_pairs),
+}
+
+
+@pytest.mark.parametrize("name", LAYERS)
+def test_a_layer_gives_each_record_the_gradient_that_it_has_alone(compare, name):
+    torch.manual_seed(0)
+    make, call = LAYERS[name]
+    compare(Layered(make(), call), classify, records())
+
+
+def test_gradients_that_are_not_finite_are_counted_for_the_owner_alone(
+    hospital, monkeypatch, capfd
+):
+    monkeypatch.setattr(Patients, "draw", lambda self, rate: torch.tensor(DRAWN))
+    data = records()
+    data.tensors[0][1:4] = float("nan")
+    sgd = torch.optim.SGD(hospital.model.parameters(), lr=0.1)
+    hospital.train_by("train_privately", classify, sgd, data, steps=2)
+    (file,) = hospital.federation.scratch.rglob("metrics.jsonl")
+    assert json.loads(file.read_text())["notFinite"] == 6
+    assert "finite" not in capfd.readouterr().err.replace(str(file), "").split("spent yet")[1]
+    monkeypatch.setenv(LEDGER_ENV, str(hospital.federation.scratch))  # as at a site
+    hospital.train_by("train_privately", classify, sgd, data, steps=2, attempt=2)
+    assert "6 records had a gradient that was not finite" in capfd.readouterr().err
 
 
 def test_a_loss_that_branches_on_a_value_gets_a_pass_for_each_record(compare):
@@ -101,6 +152,17 @@ def test_a_loss_that_branches_on_a_value_gets_a_pass_for_each_record(compare):
         return classify(net, record) * (2 if record[1].item() else 1)
 
     assert not compare(small_model(), loss, records())
+
+
+def test_a_hook_on_a_parameter_changes_each_records_gradient(compare):
+    model = small_model()
+    model[0].weight.register_hook(lambda gradient: gradient * torch.tensor([0, 1, 0, 1]))
+    compare(model, classify, records())
+
+
+@pytest.mark.parametrize("draw", [random.random, np.random.rand])
+def test_a_loss_that_draws_outside_torch_gets_a_number_for_each_record(compare, draw):
+    assert not compare(small_model(), lambda n, r: classify(n, r) + 0 * draw(), records())
 
 
 def test_parameters_that_the_loss_has_captured_get_their_gradient(compare):
@@ -126,6 +188,15 @@ def test_an_error_of_the_loss_is_raised_as_it_is(hospital):
     sgd = torch.optim.SGD(hospital.model.parameters(), lr=0.1)
     with pytest.raises(IndexError):
         hospital.train_by("train_privately", lambda _, record: record[2], sgd, records())
+
+
+def test_a_second_call_in_a_round_is_refused_by_its_own_name(hospital):
+    for rnd in hospital.enter(budget=None):
+        sgd = torch.optim.SGD(hospital.model.parameters(), lr=0.1)
+        rnd.train_privately(hospital.model, sgd, records(), loss=classify, patients=None)
+        with pytest.raises(ContractError, match="train_privately"):
+            rnd.train_privately(hospital.model, sgd, records(), loss=classify, patients=None)
+        break
 
 
 def test_an_optimizer_of_another_model_is_refused_before_anything_is_spent(hospital):

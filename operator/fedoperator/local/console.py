@@ -165,6 +165,9 @@ def format_result(training: Training, exchange: Path) -> str:
     status, model = training.status, training.status.global_model
     summary = _join(format_success(status), _format_elapsed(status.started_at, status.finished_at))
     location = [f"model: {exchange / model.path}", f"digest: {model.digest}"] if model else []
+    if training.spec.budget is not None:
+        files = "metrics.jsonl and evaluations.jsonl on each participant's scratch volume"
+        location.append(f"metrics and errors stay private; read them in {files}")
     return "\n".join([summary, *location, *_format_baselines(training)])
 
 

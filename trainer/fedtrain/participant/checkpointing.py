@@ -88,7 +88,8 @@ class Checkpointer:
     def resume(self, every: int | timedelta, parts: Mapping[str, Any]) -> dict[str, Any]:
         """See `Round.resume`."""
         if self._contents is not None:
-            raise ContractError("ResumedTwice", "rnd.resume was called twice in one round")
+            message = "rnd.resume was called twice in one round; rnd.train_privately calls it too"
+            raise ContractError("ResumedTwice", message)
         if isinstance(every, timedelta):
             self._every_seconds = every.total_seconds()
         else:

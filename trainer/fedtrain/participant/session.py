@@ -30,7 +30,7 @@ from fedtrain.participant.submit_checks import (
 )
 from fedtrain.participant.tokenizer_check import check_exported_files
 from fedtrain.privacy.budget import AttemptBudget, check_limit, check_task
-from fedtrain.privacy.local_metrics import evaluate_locally, save_metrics
+from fedtrain.privacy.local_metrics import evaluate_locally, save_training
 from fedtrain.supervisor import outcome
 
 if TYPE_CHECKING:
@@ -223,7 +223,8 @@ class Session:
         `PrivateRound.check` and `PrivateRound.spend`.
         """
         line = self.ranks.on_all_ranks(lambda: private.check(has_state=bool(self.state)))
-        save_metrics(self.store.task, self.ranks, submission.samples, submission.metrics)
+        numbers = submission.samples, submission.metrics
+        save_training(self.store.task, self.ranks, *numbers, private.count_not_finite())
         epsilon = self.ranks.on_rank_zero(lambda: private.spend(line))
         return Submission(samples=line.patients, steps=line.steps, metrics={}, epsilon=epsilon)
 

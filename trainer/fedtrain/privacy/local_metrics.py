@@ -44,14 +44,29 @@ def evaluate_locally(
         own = traceback.format_exc()
     error = next(filter(None, ranks.gather(own)), None)
     if error is None:
-        save_metrics(task, ranks, samples, metrics)
+        _save(task, ranks, samples, metrics)
         return
     if ranks.rank == 0 and (folder := os.environ.get(LEDGER_ENV)):
         _tell_owner(Path(folder), error)
-    save_metrics(task, ranks, 0, {}, error=error)
+    _save(task, ranks, 0, {}, error=error)
 
 
-def save_metrics(
+def save_training(
+    task: ParticipantTask,
+    ranks: SyncedRanks,
+    samples: int,
+    metrics: Mapping[str, float],
+    not_finite: int,
+) -> None:
+    """Save a round's metrics, and how many of its gradients counted as zero; collective."""
+    _save(task, ranks, samples, metrics, **({"notFinite": not_finite} if not_finite else {}))
+    if not_finite and (os.environ.get(LEDGER_ENV) or trial_notes.is_trial()):
+        line = f"{not_finite} records had a gradient that was not finite, and counted as zero"
+        ranks.log(line)  # at a site, the log stays with the owner
+        trial_notes.describe_data(line)
+
+
+def _save(
     task: ParticipantTask,
     ranks: SyncedRanks,
     samples: int,

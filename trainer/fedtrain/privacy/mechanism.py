@@ -30,23 +30,27 @@ def create_sums(parameters: Sequence[Tensor]) -> list[Tensor]:
     ]
 
 
-def add_clipped(sums: Sequence[Tensor], gradients: Sequence[Tensor]) -> None:
+def add_clipped(sums: Sequence[Tensor], gradients: Sequence[Tensor]) -> Tensor | int:
     """Add each record's gradient to `sums`, scaled down to a norm of at most CLIP.
 
-    gradients: for each sum, a tensor of shape [records, *sum.shape].
+    gradients: for each sum, a tensor of shape [records, *sum.shape]. Returns the number of
+    records whose gradient is not finite.
     """
     pairs = [_flatten(total, part) for total, part in zip(sums, gradients, strict=True)]
     each = [_measure_rows(rows).to(sums[0].device) for _, rows in pairs]
     norms = each[0] if len(each) == 1 else vector_norm(torch.stack(each), dim=0)
     factors = norms.clamp(min=CLIP).reciprocal_()
+    not_finite: Tensor | int = 0
     if _has_exact_products(norms) and math.isfinite(norms.max()):
         parts = (torch.mv(rows.mT, factors.to(rows)) for _, rows in pairs)
     else:
+        not_finite = (~norms.isfinite()).sum()
         # A factor of zero is not enough, because zero times NaN is NaN.
         column = factors.nan_to_num_(0.0).unsqueeze(1)
         parts = (rows.nan_to_num().mul_(column.to(rows)).sum(0) for _, rows in pairs)
     for (total, _), part in zip(pairs, parts, strict=True):
         total.add_(part.view(total.shape), alpha=CLIP)
+    return not_finite
 
 
 def _has_exact_products(tensor: Tensor) -> bool:

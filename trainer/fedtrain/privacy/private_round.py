@@ -129,6 +129,11 @@ class PrivateRound:
             raise ContractError("ChangedOutsideBudget", f"{message}; nothing was sent")
         return self._line
 
+    def count_not_finite(self) -> int:
+        """How many gradients of this attempt were not finite, on all ranks; collective."""
+        assert self._steps is not None, "the round was checked"
+        return sum(self._ranks.gather(int(self._steps.not_finite)))
+
     def spend(self, line: LedgerLine) -> float:
         """On rank 0, write the round into the ledger; return the epsilon spent by this training."""
         return self._budget.spend(line)

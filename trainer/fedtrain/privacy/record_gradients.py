@@ -1,9 +1,12 @@
 """The gradient of each record's own loss, by `torch.func.vmap` or by a pass for each record."""
 
+import pickle
+import random
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import nullcontext
 from typing import Any
 
+import numpy as np
 import torch
 from torch import Tensor, nn
 from torch.overrides import TorchFunctionMode
@@ -18,7 +21,7 @@ _RecordLoss = Callable[[Sequence[Tensor], Sequence[Tensor]], Tensor]
 """The same for values of the trained parameters, and the record's tensors."""
 
 _FEW_VALUES = 1 << 13
-"""Up to this many trained values, calls take longer than arithmetic, and views need fewer calls."""
+"""Up to this many values of linear layers, calls outweigh arithmetic, and views need fewer."""
 
 _MAX_VALUES = 1 << 24
 """Most values in the gradients of all records that `vmap` computes at once."""
@@ -42,15 +45,19 @@ class RecordGradients:
         self._model, self._trained, self._loss, self._explain = model, trained, loss, explain
         numbers = {id(parameter): number for number, parameter in enumerate(trained)}
         self._slots = [
-            (layer._parameters, name, numbers[id(parameter)])
+            (layer, name, numbers[id(parameter)])
             for layer in model.modules()
             for name, parameter in layer._parameters.items()
             if id(parameter) in numbers
         ]
         values = sum(parameter.numel() for parameter in trained)
-        self._differentiate = _differentiate_views if values <= _FEW_VALUES else _map_gradient
+        # With a view for each record, vmap gets some layers wrong, such as an embedding's padding.
+        is_linear = all(type(layer) is nn.Linear for layer, _, _ in self._slots)
+        use_views = is_linear and values <= _FEW_VALUES
+        self._differentiate = _differentiate_views if use_views else _map_gradient
         fitting = max(1, _MAX_VALUES // values)
-        self._size = min(microbatch or fitting, fitting)
+        has_hooks = any(p._backward_hooks or p._post_accumulate_grad_hooks for p in trained)
+        self._size = 1 if has_hooks else min(microbatch or fitting, fitting)  # vmap calls no hooks
         self._restore = _save_attributes(model)
         self._is_first = True
 
@@ -73,15 +80,19 @@ class RecordGradients:
             self._install(weights)
             return self._compute_loss(stack.build_record(own))
 
+        before = _read_generators() if self._is_first else None
         try:
-            return self._differentiate(compute_loss, self._trained, tensors)
+            mapped = self._differentiate(compute_loss, self._trained, tensors)
         finally:
             self._install(self._trained)
+        if before is not None and before != _read_generators():
+            raise RuntimeError("all records would share a random number of numpy or Python")
+        return mapped
 
     def _install(self, weights: Sequence[Tensor]) -> None:
         """Do what `torch.func.functional_call` does, without searching the model each time."""
-        for parameters, name, number in self._slots:
-            parameters[name] = weights[number]  # type: ignore[assignment]
+        for layer, name, number in self._slots:
+            layer._parameters[name] = weights[number]  # type: ignore[assignment]
 
     def _run_pass(self, record: Any) -> tuple[list[Tensor], Tensor]:
         for parameter in self._trained:
@@ -140,6 +151,10 @@ def _differentiate_views(
 def _check_unused(gradients: Sequence[Tensor | None]) -> None:
     if any(gradient is not None for gradient in gradients):
         raise RuntimeError("the loss uses parameters that it does not get from the model")
+
+
+def _read_generators() -> bytes:
+    return pickle.dumps((random.getstate(), np.random.get_state()))
 
 
 def _save_attributes(model: nn.Module) -> Callable[[], None]:

@@ -32,6 +32,7 @@ class PrivateSteps:
     Attributes:
         trained: the parameters that the optimizer trains.
         planned, taken: number of steps in the round, and so far, also before an interruption.
+        not_finite: number of gradients on this rank that were not finite, and counted as zero.
     """
 
     def __init__(
@@ -47,6 +48,7 @@ class PrivateSteps:
         self.optimizer, self.ranks = optimizer, ranks
         self.trained = list_trained(optimizer)
         self.planned, self.taken = line.steps, 0
+        self.not_finite: Tensor | int = 0
         self._line, self._patients, self._mutations = line, patients, mutations
         self._devices = {parameter.device for parameter in model.parameters()}
         self._norms = {
@@ -75,7 +77,7 @@ class PrivateSteps:
         """Add records to the step, with a tensor of shape [records, *shape] for each parameter."""
         self._check_norms()
         self._sums = self._sums or mechanism.create_sums(self.trained)
-        mechanism.add_clipped(self._sums, gradients)
+        self.not_finite += mechanism.add_clipped(self._sums, gradients)
 
     def finish(self) -> None:
         """Add the noise to the sum of all ranks, and let the optimizer step; collective."""
