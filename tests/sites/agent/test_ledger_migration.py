@@ -117,3 +117,27 @@ def test_a_damaged_limit_moves_too_and_the_owner_can_write_it_again(site: Ledger
     site.command("limit", 9)
     site.restart()
     assert_same_totals(site)
+
+
+@pytest.mark.parametrize("commit", ["5cb97011", "216ec15e"])
+def test_the_owner_is_told_once_of_the_move_and_of_the_old_cards(site, commit) -> None:
+    install(site, commit)
+    (site.root / "results" / "digits-69ea3f25").mkdir(parents=True)
+    site.restart()
+    said = "\n".join(site.said)
+    assert f"has moved to {site.root / 'privacy-ledgers' / 'default'}" in said
+    assert "predictable noise" in said
+    assert f"fedtrain export {site.root / 'results'}/" in said
+    site.restart()
+    assert "\n".join(site.said) == said
+
+
+def test_a_new_site_hears_of_no_move_and_a_mere_limit_brings_no_warning(site, tmp_path) -> None:
+    site.restart()
+    assert site.said == []
+    limited = LedgerSite(tmp_path / "limited")
+    limited.command("limit", 4)
+    limited.restart()
+    (line,) = limited.said
+    assert "has moved" in line
+    assert "predictable" not in line

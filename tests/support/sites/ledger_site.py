@@ -26,11 +26,12 @@ class LedgerSite:
         self.root, self.folder, self.given = root, RunDir(root), SiteSettings()
         with self.folder.lock():
             storage.prepare(self.folder)
-        self.copies = copies.LedgerCopies(self.folder, lambda *_: None)
+        self.said: list[str] = []
+        self.copies = copies.LedgerCopies(self.folder, lambda *_: None, self.said.append)
 
     def restart(self) -> None:
         """Start a new agent, which finds none of the last one's workloads."""
-        self.copies = copies.LedgerCopies(self.folder, lambda *_: None)
+        self.copies = copies.LedgerCopies(self.folder, lambda *_: None, self.said.append)
         self.end_tasks()
 
     def end_tasks(self) -> None:

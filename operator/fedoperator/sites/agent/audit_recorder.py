@@ -97,6 +97,19 @@ class AuditRecorder:
         self._blocked[offer.id] = TransferStatus(percent=0, total=output.size, problem=problem)
         return False
 
+    def record_withheld(self, offer: Offer, consent: Consent, problem: Problem) -> bool:
+        """Record why an output stays at the site, and return whether that worked. Otherwise
+        `read_status` says why not."""
+        why = {"reason": problem.reason, "message": problem.message}
+        try:
+            self._record_decision(consent.name, consent.spec)
+            self._append(_identify("withheld", offer) | why)
+        except NotRecorded as error:
+            self._blocked[offer.id] = TransferStatus(percent=0, total=0, problem=error.problem)
+            return False
+        self._blocked.pop(offer.id, None)
+        return True
+
     def read_status(self, offer_id: str) -> TransferStatus | None:
         """The status of an upload that cannot start because it cannot be recorded."""
         return self._blocked.get(offer_id)

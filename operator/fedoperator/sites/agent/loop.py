@@ -142,7 +142,7 @@ class Agent:
         )
         self.recorder = AuditRecorder(self.folder, self.consents, self.terminal.log)
         notes = TaskNotes(self.folder.root, self.results, self._log)
-        self.copies = LedgerCopies(self.folder, notes.collect)
+        self.copies = LedgerCopies(self.folder, notes.collect, self._log)
 
     def run(self, signals: Signals) -> None:
         """Poll until a signal arrives. Raises UsageError if the site has another agent."""
@@ -521,7 +521,10 @@ class Agent:
             return
         self.results.record_task(offer, spec.give)
         if (problem := privacy_ledgers.clear_upload(self.folder, offer, spec.give)) is not None:
-            self.problems[offer.id] = problem
+            if self.recorder.record_withheld(offer, consent, problem):
+                self.problems[offer.id] = problem
+            else:
+                self.requests.delay(name, _RECORD_RETRY_DELAY)
             return
         metrics = None if spec.leaves is None else spec.leaves.metrics
         try:

@@ -60,13 +60,17 @@ class LedgerCopies:
 
     Args:
         on_ended: Gets a task's record and workload while its copy still exists. May raise OSError.
+        log: Shows a line to the owner.
     """
 
     def __init__(
-        self, folder: RunDir, on_ended: Callable[[TaskRecord, WorkloadStatus | None], None]
+        self,
+        folder: RunDir,
+        on_ended: Callable[[TaskRecord, WorkloadStatus | None], None],
+        log: Callable[[str], None],
     ) -> None:
         self._folder, self._root = folder, folder.root
-        self._on_ended = on_ended
+        self._on_ended, self._log = on_ended, log
         self._open: dict[str, TaskRecord] | None = None
         self._has_read_old_folders = False
 
@@ -126,7 +130,9 @@ class LedgerCopies:
     def _load(self) -> dict[str, TaskRecord]:
         """The open records by offer id. The first call also migrates the site, and tidies up."""
         if self._open is None:
-            migration.migrate(self._root)
+            if migration.migrate(self._root):
+                for line in migration.describe_move(self._root):
+                    self._log(line)
             (self._root / COPIES_FOLDER).mkdir(exist_ok=True)
             files.sync_directory(self._root)
             records = {record.id: record for record in task_records.read_all(self._root)}

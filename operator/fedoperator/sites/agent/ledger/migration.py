@@ -8,12 +8,14 @@ over its charges like those of any task.
 import contextlib
 import hashlib
 import json
+import shlex
 import shutil
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 
 from fedoperator.common import files
+from fedoperator.sites import results
 from fedoperator.sites.agent import nofollow
 from fedoperator.sites.agent.ledger import charges, location, task_records
 from fedoperator.sites.agent.ledger.location import Location
@@ -24,15 +26,15 @@ _SEEN_FILE = "old-files.json"
 """The digests of the old files whose entries a part has, by name."""
 
 
-def migrate(root: Path) -> None:
+def migrate(root: Path) -> bool:
     """Copy all ledgers to their new folder, which appears in one step, unless it exists.
 
-    Raises LedgerError and OSError; the old ledgers then still count.
+    Returns whether it did. Raises LedgerError and OSError; the old ledgers then still count.
     """
     # Without this mark, the library would copy a participant's scratch into any named ledger.
     ledger.mark_site(Location(root).old_folder)
     if location.is_migrated(root):
-        return
+        return False
     new = root / f".{location.FOLDER}.new"
     if new.exists():
         shutil.rmtree(new)
@@ -47,6 +49,28 @@ def migrate(root: Path) -> None:
     files.sync_directory(new)
     new.rename(root / location.FOLDER)
     files.sync_directory(root)
+    return True
+
+
+def describe_move(root: Path) -> Iterator[str]:
+    """What the owner must know after `migrate`; nothing at a new site. Raises OSError."""
+    has_old_noise = False
+    for one in location.list_ledgers(root):
+        moved = f"the privacy ledger in {one.old_folder} has moved to {one.folder}"
+        try:
+            known = ledger.read(one.folder)
+        except ledger.LedgerError as error:
+            yield f"{moved}, but cannot be read: {error}"
+            continue
+        if known.owner_limits or not known.is_new:
+            yield f"{moved}. {known.summary()}"
+        has_old_noise |= any(part.predictable_lines for part in known.site)
+    if has_old_noise and (folder := root / results.FOLDER).is_dir():
+        yield (
+            f"the model cards already in {folder} overstate the guarantee, because that noise was "
+            f"predictable; `fedtrain export {shlex.quote(str(folder))}/NAME NEW_FOLDER` writes a "
+            "model with a corrected card"
+        )
 
 
 def take_over_changes(root: Path) -> None:
