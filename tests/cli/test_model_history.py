@@ -146,3 +146,23 @@ def test_a_statement_from_a_file_stays_text_or_is_dropped(train, tmp_path, chang
     assert len(read_card(out)[1]) == count
     outside_code = "".join((out / "README.md").read_text().split("`")[::2])
     assert not {"<", "["} & set(outside_code)
+
+
+def test_a_released_result_of_unknown_privacy_still_warns_of_its_noise(train, tmp_path):
+    old = as_released(train("old", epsilon=8))
+    result = exported(old, tmp_path / "result")
+    (result / HISTORY).unlink()
+    manifest = old.rename(result / "received") / "manifest.json"
+    # A site's copy of the manifest has nothing about the participants' updates.
+    manifest.write_text(json.dumps(json.loads(manifest.read_text()) | {"accepted": []}))
+    (earlier,) = read_card(exported(train("next", result), tmp_path / "out"))[1]
+    assert earlier.startswith("unknown")
+    assert "predictable" in earlier
+
+
+@pytest.mark.parametrize("make", [as_released, lambda folder: folder], ids=["old", "new"])
+def test_noise_that_is_known_to_be_predictable_is_not_hedged(train, tmp_path, make):
+    known = "not guaranteed: 1 of 1 updates had predictable noise"
+    origin = model_card.Origin(name="first", privacy=known)
+    out = exported(make(train("first", epsilon=8)), tmp_path / "out", origin)
+    assert read_card(out)[0]["Differential privacy"] == known

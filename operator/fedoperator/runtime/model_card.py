@@ -32,6 +32,12 @@ from fedtrain.contract import describe_budget as describe_budget
 
 FILE = "README.md"
 ADAPTER_CONFIG = "adapter_config.json"
+NOT_GUARANTEED = "not guaranteed"
+"""The start of a statement about privacy that promises nothing, and so needs no caveat."""
+_UNKNOWN_EARLY = (
+    "unknown, and do not rely on any noise in it: it may come from fedtrain before 0.3.0, whose "
+    "noise was predictable"
+)
 _UNKNOWN_START = (
     "not covered: fedtrain does not know what the initial weights or a base model were trained on"
 )
@@ -178,6 +184,8 @@ def _qualify(record: TrainingRecord) -> str | None:
     """A training's guarantee, with what limits it. No file says which version drew the noise."""
     if record.privacy is None or record.privacy == NO_PRIVACY:
         return record.privacy
+    if record.privacy.startswith(NOT_GUARANTEED):  # a site's ledger knows who drew the noise
+        return record.privacy
     # Results that a site stored before 0.3.0 say "patient".
     stated = "this training only: " + record.privacy.replace("each patient", "each person")
     if record.is_early:
@@ -191,9 +199,8 @@ def _render_history(history: Sequence[TrainingRecord]) -> Iterator[str]:
         yield "\nIts starting model came from these trainings, according to its files:\n"
         yield "| Training | Rounds | Digest | Differential privacy |\n|---|---|---|---|"
         for one in earlier:
-            yield format_row(
-                (one.name or "unknown", one.round, one.digest, _qualify(one) or "unknown")
-            )
+            privacy = _qualify(one) or (_UNKNOWN_EARLY if one.is_early else "unknown")
+            yield format_row((one.name or "unknown", one.round, one.digest, privacy))
         yield (
             "\nIf a person's records were in several of the trainings on this card, their epsilons "
             "and deltas add up, and a single one without differential privacy leaves no guarantee."

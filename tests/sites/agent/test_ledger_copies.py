@@ -265,7 +265,7 @@ def test_predictable_noise_is_refused_without_a_charge_unless_the_owner_accepts_
     capsys.readouterr()
     assert main.main(["privacy", "show", str(site.root / "scratch")]) == 0
     assert ("2 updates had predictable noise" in capsys.readouterr().out) == is_sent
-    assert ("predictable" in spending.describe(site.root, UID, "epsilon 3")) == is_sent
+    assert ("predictable" in spending.describe(site.root, "bank", UID, "epsilon 3")) == is_sent
 
 
 def test_a_refused_update_is_gone_before_its_task_runs_again(site: LedgerSite) -> None:
@@ -309,11 +309,11 @@ def test_every_upload_without_a_budget_is_recorded_whatever_the_image(site, role
     assert site.withheld(work) is None
     site.command("limit", 3)
     assert "No epsilon bounds" in site.known.summary()
-    assert spending.describe(site.root, UID, "epsilon 3") == "none"
+    assert spending.describe(site.root, "bank", UID, "epsilon 3") == "none"
 
 
 def test_the_card_has_what_all_participants_spent_whatever_a_task_claims(site: LedgerSite) -> None:
-    assert spending.describe(site.root, UID, "epsilon 0.1").startswith("unknown")
+    assert spending.describe(site.root, "bank", UID, "epsilon 0.1").startswith("unknown")
     for name in ("north", "south"):
         site.train(site.start(participant=name))
         site.end_tasks()
@@ -321,7 +321,8 @@ def test_the_card_has_what_all_participants_spent_whatever_a_task_claims(site: L
     site.command("limit", 20)
     site.train(site.start(uid=OTHER))
     site.end_tasks()
-    assert spending.describe(site.root, UID, "epsilon 0.1").startswith(f"epsilon {spent} for each")
+    stated = spending.describe(site.root, "bank", UID, "epsilon 0.1")
+    assert stated.startswith(f"epsilon {spent} for each person at the site bank,")
 
 
 def test_limits_and_exemptions_are_logged_and_do_not_change_otherwise(site: LedgerSite) -> None:

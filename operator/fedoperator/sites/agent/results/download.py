@@ -49,6 +49,7 @@ class ResultDownload:
     """
 
     folder: RunDir
+    site: str
     uid: str
     entry: Entry
     notice: TrainingResult
@@ -203,7 +204,7 @@ class ResultDownload:
         entry, notice = self.entry, self.notice
         origin = model_card.Origin(
             name=entry.name,
-            privacy=spending.describe(self.folder.root, self.uid, entry.privacy),
+            privacy=spending.describe(self.folder.root, self.site, self.uid, entry.privacy),
             hub=notice.card.base_hub,
             commit=notice.card.base_commit,
             system_prompt=notice.card.system_prompt,

@@ -188,7 +188,12 @@ class ResultKeeper:
     def _start_download(self, uid: str, entry: Entry, delivery: _Delivery) -> None:
         result, name = delivery.result, f"result {uid}"
         job = ResultDownload(
-            folder=self.folder, uid=uid, entry=entry, notice=result, is_local=self.is_local
+            site=self.client.site,
+            folder=self.folder,
+            uid=uid,
+            entry=entry,
+            notice=result,
+            is_local=self.is_local,
         )
 
         def store(client: GatewayClient) -> Path:

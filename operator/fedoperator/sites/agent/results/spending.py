@@ -3,14 +3,16 @@ the coordinator can put any budget into a task."""
 
 from pathlib import Path
 
+from fedoperator.common.formatting import pluralize
+from fedoperator.runtime.model_card import NOT_GUARANTEED
 from fedoperator.sites.agent.ledger import location
 from fedtrain.privacy import ledger
 
 NO_BUDGET = "none"
 
 
-def describe(root: Path, uid: str, claimed: str | None) -> str:
-    """What the training `uid` has spent at the site in `root`. `claimed` is what its last task
+def describe(root: Path, site: str, uid: str, claimed: str | None) -> str:
+    """What the training `uid` has spent at `site`, in `root`. `claimed` is what its last task
     said, which counts only if it had no budget: ledgers before 0.3.0 may lack such trainings."""
     try:
         ledgers = [ledger.read(one.folder) for one in location.list_ledgers(root)]
@@ -26,12 +28,12 @@ def describe(root: Path, uid: str, claimed: str | None) -> str:
     # The parts of a ledger are about the same people, and different ledgers about different ones.
     delta = lines[0].delta
     spent = max(known.site_epsilon(delta, uid) for known in ledgers)
-    text = (
-        f"epsilon {ledger.format_epsilon(spent)} for each person at this site, with delta {delta:g}"
-    )
+    epsilon = f"epsilon {ledger.format_epsilon(spent)}"
     if predictable := sum(line.uid == uid for part in parts for line in part.predictable_lines):
         return (
-            f"not guaranteed: {predictable} of the site's {len(lines)} updates had predictable "
-            f"noise from a fedtrain before 0.3.0. The ledger counts {text}"
+            f"{NOT_GUARANTEED}: {predictable} of {pluralize(len(lines), 'update')} from the site "
+            f"{site} had predictable noise from a fedtrain before 0.3.0, so the {epsilon} in its "
+            f"ledger, with delta {delta:g}, does not hold"
         )
-    return text
+    # An export passes this text on to readers elsewhere, so it names the site.
+    return f"{epsilon} for each person at the site {site}, with delta {delta:g}"
