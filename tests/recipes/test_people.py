@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from fedtrain.errors import DataError
 from tests.support.recipes.records import decode, load
 
 pytestmark = pytest.mark.thorough
@@ -30,6 +31,11 @@ def test_the_named_column_wins_and_then_the_column_patient(tmp_path, capsys, opt
     train, _ = load(tmp_path, "a.csv", VISITS, **options)
     assert len(set(train.list_patients())) == people
     assert f"600 records of {people} people" in capsys.readouterr().err
+
+
+def test_a_misspelled_column_names_the_owners_option(tmp_path):
+    with pytest.raises(DataError, match=r"together with wrad; .*--person-column"):
+        load(tmp_path, "a.csv", VISITS, columns={"patient": "wrad"})
 
 
 def test_nobody_is_counted_without_a_column_or_the_statement(tmp_path, capsys):

@@ -27,7 +27,7 @@ def test_it_takes_numbers_only_and_none_from_a_quoted_record() -> None:
     [
         ("600 records of 20 people", f"at least {accounting.MIN_PATIENTS} people"),
         ("1 record of 1 person", f"at least {accounting.MIN_PATIENTS} people"),
-        ("600 records of 600 people", "Every record counts as another person"),
+        ("600 records of 600 people", "Every record counts as a different person"),
     ],
 )
 def test_with_a_budget_it_warns_of_a_suspicious_count(note: str, warning: str) -> None:

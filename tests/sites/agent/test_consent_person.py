@@ -101,7 +101,7 @@ def test_a_resident_recipe_reads_the_owners_answer(consents, monkeypatch, tmp_pa
     offer, folder, commands = replace(a_recipe(*VISITS), resident=True), RunDir(tmp_path), []
     with folder.lock():
         storage.prepare(folder)
-    assert LedgerCopies(folder, lambda *_: None).hand_out(offer, SiteSettings()) is None
+    assert LedgerCopies(folder, lambda *_: None, print).hand_out(offer, SiteSettings()) is None
     machine = Machine(folder=folder, scripts=tmp_path, claims={}, runs_whole_training=False)
     executor = Executor(folder, machine, 1)
     monkeypatch.setattr(
@@ -162,7 +162,7 @@ def test_saying_yes_does_not_answer_the_question(consents, monkeypatch, capsys, 
     type_answers(monkeypatch, "y\ny\n\nyes\nnone\n$(HOME)\n")
     assert consent(consents) == 1
     assert consents.read(NAME).spec.allow is None
-    assert "visit_id identifies a person, guesses the coordinator" in capsys.readouterr().out
+    assert "the coordinator guesses that the column visit_id" in capsys.readouterr().out
     type_answers(monkeypatch, f"y\ny\n{typed}\n")
     assert consent(consents) == 0
     assert consents.read(NAME).spec.give.person == person
@@ -178,6 +178,18 @@ def test_the_answer_outlasts_a_new_suggestion(consents, monkeypatch) -> None:
     assert consent(consents) == 0
     consents.allow_all = True
     assert consents.check(a_recipe(*VISITS), NOW).consent.spec.give.person == MRN
+
+
+def test_a_second_training_of_the_same_name_offers_the_answer(consents, monkeypatch, capsys):
+    type_answers(monkeypatch, "y\n")
+    assert consent(consents, "--person-column=mrn") == 0
+    consents.check(a_recipe(*VISITS, task=BUDGET | {"uid": "7e7e7e7e-second"}), NOW)
+    capsys.readouterr()
+    type_answers(monkeypatch, "y\n\n")
+    assert consent(consents) == 0
+    assert "mrn identifies a person; press Enter" in capsys.readouterr().out
+    spec = consents.read(NAME).spec
+    assert (spec.allow.training, spec.give.person) == ("7e7e7e7e-second", MRN)
 
 
 def test_without_a_budget_there_is_no_second_question(consents, monkeypatch) -> None:

@@ -82,7 +82,10 @@ class Columns:
 
     def missing_error(self, location: Location) -> DataError:
         # The names that the file does have stay out, because without a header they are values.
-        return DataError(
-            "ColumnMissing",
-            f"{location}: expected {self.describe()}; map yours in recipe.data.columns",
-        )
+        remedy = "map yours in recipe.data.columns"
+        if "patient" in self._mapping:
+            remedy = (
+                "at a site, the owner names the last one with --person-column; otherwise, map "
+                "yours in recipe.data.columns"
+            )
+        return DataError("ColumnMissing", f"{location}: expected {self.describe()}; {remedy}")

@@ -97,8 +97,8 @@ def describe_records(notes: Sequence[str], person: Person | None, *, private: bo
             )
         elif private and records == people:
             lines.append(
-                "Warning: Every record counts as another person. If anybody has two records, name "
-                "the column that identifies them with --person-column."
+                "Warning: Every record counts as a different person. If anybody has two records, "
+                "name the column that identifies them with --person-column."
             )
     elif private and notes:
         lines.append("People: not counted, which needs readable data and a recipe from 0.3.0 on")

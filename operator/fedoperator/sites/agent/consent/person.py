@@ -48,7 +48,7 @@ def format_question(spec: ConsentSpec) -> list[str]:
     rows = []
     command = None if spec.allow is None else RecipeCommand.parse(spec.allow)
     if command is not None and command.person is not None:
-        rows.append(("Suggested", f"{describe(command.person)}, guesses the coordinator"))
+        rows.append(("Suggested", f"the coordinator guesses that {describe(command.person)}"))
     if spec.give.person is not None:
         rows.append(("Your answer", f"{describe(spec.give.person)}; press Enter to keep that"))
     return [
