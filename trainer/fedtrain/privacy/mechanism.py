@@ -16,7 +16,7 @@ from fedtrain.models.tensor_names import as_real
 from fedtrain.privacy.accounting import CLIP
 from fedtrain.privacy.randomness import SecretStream
 
-PIECE = 1 << 16
+PIECE = 1 << 15
 """Most values that get their noise at once, so that the CPU's memory does not grow with a model."""
 
 _BLOCK = 1 << 12
@@ -92,7 +92,9 @@ def add_noise(total: Tensor, deviation: float, stream: SecretStream) -> None:
     values = as_real(total).view(-1)
     for at in range(0, values.numel(), PIECE):
         piece = values[at : at + PIECE]
-        units = stream.draw_normal(piece.numel()) * (deviation / grid)
-        units += np.multiply(piece.numpy(force=True), 1 / grid, dtype=np.float64)
-        # Adding zero turns -0.0 into 0.0, whose sign would show on which side the sum was.
-        piece.copy_(torch.from_numpy((np.rint(units, out=units) + 0.0) * grid))
+        noisy = stream.draw_normal(piece.numel())
+        noisy *= deviation
+        noisy += piece.numpy(force=True)
+        np.rint(np.multiply(noisy, 1 / grid, out=noisy), out=noisy)
+        noisy += 0.0  # turns -0.0, whose sign would show on which side the sum was, into 0.0
+        piece.copy_(torch.from_numpy(np.multiply(noisy, grid, out=noisy)))

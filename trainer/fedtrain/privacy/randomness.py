@@ -48,13 +48,16 @@ class SecretStream:
         return (self._draw_words(count) & (2**53 - 1)).astype(np.float64) * 2.0**-53
 
     def draw_normal(self, count: int) -> NDArray[np.float64]:
-        """Standard normal numbers (Box and Muller 1958); 63 bits take the tails beyond 9."""
+        """Standard normal numbers (Box and Muller 1958); a radius of 63 bits reaches 9."""
         if len(self._normal) < count:
-            pairs = max(_LEAST_PAIRS, (count + 1) // 2)
-            uniform = ((self._draw_words(pairs) & (2**63 - 1)) + 0.5) * 2.0**-63
-            radius = torch.from_numpy(uniform).log_().mul_(-2).sqrt_()
-            angle = torch.from_numpy(self._draw_words(pairs) * (math.pi * 2.0**-63))
-            self._normal = torch.stack([angle.cos(), angle.sin()]).mul_(radius).view(-1).numpy()
+            pairs = max(_LEAST_PAIRS, (count + 3) // 4 * 2)
+            uniform = torch.from_numpy(np.add(self._draw_words(pairs) & (2**63 - 1), 0.5))
+            radius = uniform.mul_(2.0**-63).log_().mul_(-2).sqrt_()
+            angle = torch.from_numpy(self._draw_words(pairs // 2).view("<i4") * (math.pi / 2**31))
+            both = torch.empty(2, pairs, dtype=torch.float64)
+            torch.cos(angle, out=both[0])
+            torch.sin(angle, out=both[1])
+            self._normal = both.mul_(radius).view(-1).numpy()
         drawn, self._normal = self._normal[:count], self._normal[count:]
         return drawn
 
