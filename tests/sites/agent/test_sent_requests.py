@@ -79,6 +79,7 @@ def test_nothing_leaves_until_it_can_be_counted(agent: Agent) -> None:
         agent.start("--yes")
         until(lambda: "cannot be recorded" in agent.said, 60)
         assert b"/output" not in wire.recorded
+        assert agent.said.count("cannot update the consent") == 1
         obstacle.rmdir()
         assert over(agent, offer).state == "Succeeded"
     assert read_sent(agent)["updates"] == 1

@@ -63,6 +63,7 @@ class FileConsentStore:
     log: Callable[[str], None] = print
     _files: dict[str, ConsentFile] = field(default_factory=dict)
     _broken_since: dict[str, float] = field(default_factory=dict)
+    _unwritable: set[str] = field(default_factory=set)
     _declined: dict[str, Permissions] = field(default_factory=dict)
 
     def check(self, offer: Offer, now: datetime, *, is_newest: bool = True) -> ConsentDecision:
@@ -92,10 +93,21 @@ class FileConsentStore:
             return ConsentDecision(file.consent, [str(invalid)])
         has_new_status = is_newest and consent.status != file.consent.status
         if has_new_status and name not in self._broken_since:
+            self._write_status(name, consent)
+        return ConsentDecision(consent, violations, unmet, give.base_folder is not None)
+
+    def _write_status(self, name: str, consent: Consent) -> None:
+        """The status only informs the owner, so after a failure the next check tries again."""
+        try:
             # If an editor has just broken the file, the next read reports it.
             with contextlib.suppress(UsageError):
                 yaml_file.update(self._path(name), status=consent.status)
-        return ConsentDecision(consent, violations, unmet, give.base_folder is not None)
+        except OSError as error:
+            if name not in self._unwritable:
+                self.log(escape.line(f"cannot update the consent {name}: {error}; retrying"))
+            self._unwritable.add(name)
+        else:
+            self._unwritable.discard(name)
 
     def _with_facts(self, consent: Consent, offer: Offer, old: Consent) -> Consent:
         """Add the scripts' digests to the recorded request, and what else the question shows."""
