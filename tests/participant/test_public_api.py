@@ -29,7 +29,7 @@ def test_a_round_has_exactly_the_documented_members() -> None:
     members = {*vars(fedtrain.Round), *(field.name for field in dataclasses.fields(fedtrain.Round))}
     assert {name for name in members if not name.startswith("_")} == {
         *("number", "participant", "parameters", "seed", "deadline", "state", "unit", "final"),
-        *("scratch", "submit", "private", "attach", "resume", "step", "alive"),
+        *("scratch", "submit", "train_privately", "private", "attach", "resume", "step", "alive"),
         *("gradient_terms", "proximal_term", "personal_gradients"),
     }
 

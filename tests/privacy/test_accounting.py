@@ -92,16 +92,16 @@ def test_a_batch_of_a_third_of_the_patients_survives_a_count_that_is_too_low():
 @pytest.mark.parametrize(
     ("change", "sentence"),
     [
-        ({"patients": 99}, "99 patients are too few for a privacy budget; a participant needs 100"),
+        ({"patients": 99}, "99 people are too few for a privacy budget; a participant needs 100"),
         (
             {"batch": 1001},
-            "batch=1001 is out of range for about 2000 patients; use a batch from 1 to 666",
+            "batch=1001 is out of range for about 2000 people; use a batch from 1 to 666",
         ),
         ({"epochs": math.inf}, "epochs=inf must be a positive number"),
         ({"epochs": math.nan}, "epochs=nan must be a positive number"),
         (
             {"patients": 100_000},
-            "delta 1e-05 is too large for about 100000 patients; use a delta below",
+            "delta 1e-05 is too large for about 100000 people; use a delta below",
         ),
     ],
 )

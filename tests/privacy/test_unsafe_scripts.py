@@ -216,9 +216,9 @@ class Endless(IterableDataset):
         ({"patients": [None] * 120}, "BadPatients", "NoneType"),
         ({"patients": [float("nan")] * 120}, "BadPatients", "NaN"),
         ({"patients": list(torch.arange(120))}, "BadPatients", "Tensor"),
-        ({"patients": np.arange(120) // 2}, "BudgetUnusable", "60 patients are too few"),
+        ({"patients": np.arange(120) // 2}, "BudgetUnusable", "60 people are too few"),
         ({"batch": 61}, "BudgetUnusable", "use a batch from 1 to 40"),
-        ({"batch": 0}, "BudgetUnusable", "batch=0 is out of range for about 120 patients"),
+        ({"batch": 0}, "BudgetUnusable", "batch=0 is out of range for about 120 people"),
         ({"epochs": 0}, "BudgetUnusable", "epochs=0 must be a positive number"),
         ({"steps": 0}, "BadSteps", "steps=0 must be a positive integer"),
         ({"steps": 2.5}, "BadSteps", "steps=2.5 must be a positive integer"),
@@ -233,7 +233,7 @@ def test_unusable_arguments_are_refused_by_name(hospital, private, reason, sente
 
 def test_a_delta_that_one_patient_in_all_may_exceed_is_refused(hospital):
     hospital.budget["delta"] = 0.01
-    refused(hospital, "BudgetUnusable", "delta 0.01 is too large for about 120 patients")
+    refused(hospital, "BudgetUnusable", "delta 0.01 is too large for about 120 people")
 
 
 def test_an_epsilon_that_no_noise_can_reach_is_refused(hospital):

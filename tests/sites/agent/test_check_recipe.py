@@ -89,7 +89,7 @@ def test_it_shows_the_records_and_a_missing_column_and_spends_no_budget(agent, t
     code, said = run_check(agent, write_data(tmp_path / "right", "diagnosis,specialty"))
     assert code == 0
     assert "read 302 records from 1 file, skipped 1, cut 1" in said
-    assert "People 301 records of 301 people Warning Every record counts as another" in said
+    assert "People 301 records of 301 people Warning Every record counts as a different" in said
     assert "Skipped 1 record that" in said
     assert "w3 w17 w18 w2 w4[[w19 w2]]" in said
     assert "the same as in the global model" in said

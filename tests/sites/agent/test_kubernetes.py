@@ -43,7 +43,7 @@ async def test_the_owner_allows_a_request_and_the_update_reaches_the_coordinator
     await until(lambda: agent.is_in("Asked"))
     made = await agent.consent()
     assert "spec" not in made
-    assert made["status"]["context"] == {"coordinator": agent.coordinator.url}
+    assert made["status"]["context"] == {"coordinator": agent.coordinator.url, "canSetPerson": True}
     assert await agent.harness.jobs() == {}
 
     await agent.allow(offer)

@@ -136,20 +136,20 @@ def plan(
     limit, delta = float(budget["epsilon"]), float(budget["delta"])
     if patients < MIN_PATIENTS:
         raise ValueError(
-            f"about {patients} patients are too few for a privacy budget; a participant needs "
+            f"about {patients} people are too few for a privacy budget; a participant needs "
             f"{MIN_PATIENTS} or more"
         )
     # The advice leaves room for the noise, with which the next training counts fewer patients.
     if not 1 <= batch <= patients / 2:
         raise ValueError(
-            f"batch={batch} is out of range for about {patients} patients; use a batch from 1 to "
-            f"{patients // 3}, a third of the patients"
+            f"batch={batch} is out of range for about {patients} people; use a batch from 1 to "
+            f"{patients // 3}, a third of the people"
         )
     if not 0 < epochs < math.inf:
         raise ValueError(f"epochs={epochs} must be a positive number")
     if delta * patients >= 1:
         raise ValueError(
-            f"delta {delta:g} is too large for about {patients} patients; use a delta below "
+            f"delta {delta:g} is too large for about {patients} people; use a delta below "
             f"{1 / (10 * patients):.1g}"
         )
     rate, steps = batch / patients, steps or math.ceil(epochs * patients / batch)
