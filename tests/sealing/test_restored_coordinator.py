@@ -103,7 +103,10 @@ WAITING = SCRIPT.replace(
 
 
 @pytest.mark.release
-def test_key_holders_at_sites_tell_a_restored_coordinator_that_the_set_has_changed(tmp_path):
+def test_key_holders_at_sites_tell_a_restored_coordinator_that_the_set_has_changed(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setenv("MISSING_STATE", "1:newest")  # the sites have pruned the state of round 1
     holders, out, backup = NAMES[:2], tmp_path / "out", tmp_path / "backup"
     here = {"name": "c", "identity": {"secretName": "c"}, "scratch": {"claimName": "c"}}
     participants = [*({"name": n, "site": n} for n in holders), here]

@@ -337,6 +337,7 @@ def test_an_agent_that_is_killed_at_every_stage_stores_one_result(agent: Agent) 
     agent.start("--yes")
     assert over(agent, coordinator.offer("north", coordinator.model())).state == "Succeeded"
     agent.stop(signal.SIGKILL)
+    earlier = len(agent.said)  # the gateway may still have the notice of another test's training
     model = coordinator.model(2, 20_000_000, strategy="FedAvg", contributors=["north"])
     coordinator.announce("north", phase="Succeeded", model=model)
     for stage in (".tmp-*/.tmp-*/model.safetensors", ".tmp-*/export-*", "digits-*"):
@@ -350,4 +351,4 @@ def test_an_agent_that_is_killed_at_every_stage_stores_one_result(agent: Agent) 
     assert main.main(["models", "verify", str(result), f"--digest={model.digest}"]) == 0
     assert load_file(result / "model.safetensors")["w"].shape == (20_000_000,)
     assert sum(e["event"] == "model received" for e in audit_log.read_entries(agent.out)) == 1
-    assert agent.said.count("has succeeded") == 1
+    assert agent.said[earlier:].count("has succeeded") == 1
