@@ -32,7 +32,7 @@ from fedoperator.sites.agent.consent.scripts import SiteScripts
 from fedoperator.sites.agent.consent.yaml_file import ConsentFile
 from fedoperator.sites.consent_check import NO_REQUESTS, Consent, consent_name, find_violations
 from fedoperator.sites.recipe_command import check_person, find_person
-from fedtrain.contract import DATA_ENV
+from fedtrain.contract import DATA_ENV, is_disk_full
 
 EDIT_GRACE = 2.0
 """Seconds until a file counts as deleted or invalid, because editors save in several steps."""
@@ -97,12 +97,17 @@ class FileConsentStore:
         return ConsentDecision(consent, violations, unmet, give.base_folder is not None)
 
     def _write_status(self, name: str, consent: Consent) -> None:
-        """The status only informs the owner, so after a failure the next check tries again."""
+        """The status only informs the owner, so after a failure the next check tries again.
+
+        A full disk is raised, because the agent could not save a request or an answer either.
+        """
         try:
             # If an editor has just broken the file, the next read reports it.
             with contextlib.suppress(UsageError):
                 yaml_file.update(self._path(name), status=consent.status)
         except OSError as error:
+            if is_disk_full(error):
+                raise
             if name not in self._unwritable:
                 self.log(escape.line(f"cannot update the consent {name}: {error}; retrying"))
             self._unwritable.add(name)
