@@ -16,6 +16,7 @@ from fedtrain.contract.history import *
 from fedtrain.contract.hub import *
 from fedtrain.contract.patches import *
 from fedtrain.contract.paths import *
+from fedtrain.contract.recipes import *
 from fedtrain.contract.record_counts import *
 from fedtrain.contract.results import *
 from fedtrain.contract.roles import *
