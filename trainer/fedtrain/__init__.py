@@ -21,9 +21,18 @@ if TYPE_CHECKING:
     from fedtrain.participant.round import Round as Round
 
 from fedtrain.contract import VERSION
+from fedtrain.contract.label_counts import LabelCounts
 
 __version__ = VERSION
-__all__ = ["Round", "__version__", "adapter_rank", "base_model", "data_dir", "rounds"]
+__all__ = [
+    "LabelCounts",
+    "Round",
+    "__version__",
+    "adapter_rank",
+    "base_model",
+    "data_dir",
+    "rounds",
+]
 
 _MODULES = {
     "Round": "participant.round",

@@ -14,6 +14,7 @@ from fedtrain.contract.digests import *
 from fedtrain.contract.env import *
 from fedtrain.contract.history import *
 from fedtrain.contract.hub import *
+from fedtrain.contract.label_counts import *
 from fedtrain.contract.patches import *
 from fedtrain.contract.paths import *
 from fedtrain.contract.recipes import *

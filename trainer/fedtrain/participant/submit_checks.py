@@ -8,7 +8,7 @@ from typing import Any
 
 import numpy as np
 
-from fedtrain.contract import METRIC_NAME, METRICS_LIMIT
+from fedtrain.contract import METRIC_NAME, METRICS_LIMIT, LabelCounts
 from fedtrain.errors import ContractError, DataError, FedtrainError
 from fedtrain.log import log
 from fedtrain.participant.exchange_store import Submission
@@ -87,6 +87,9 @@ def parse_evaluation(metrics: Any, *, private: bool = False) -> tuple[dict[str, 
         raise ContractError("BadMetric", message)
     rest = dict(metrics)
     samples = parse_samples(rest.pop("samples", 1), private=private)
+    if isinstance(rest.get("counts"), LabelCounts):
+        scores = rest.pop("counts").compute_scores()
+        rest = scores | rest | scores  # they come first, so that the limit never drops them
     return clean_metrics(rest, private=private), samples
 
 
