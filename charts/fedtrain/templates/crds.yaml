@@ -2168,15 +2168,17 @@ spec:
                     limit".format([self.hangTimeout])'
                   rule: '!has(self.hangTimeout) || self.hangTimeout.matches(''[1-9]'')'
               recipe:
-                description: Fine-tunes the language model in model.base without a script of your
-                  own. With spec.adapters, the recipe trains a LoRA adapter, and otherwise all weights.
+                description: Fine-tunes the model in model.base without a script of your own. With
+                  spec.adapters, the recipe trains a LoRA adapter, and otherwise all weights.
                 properties:
                   name:
-                    description: 'SFT: supervised fine-tuning on conversations, prompts with completions,
-                      or plain text.'
-                    type: string
+                    description: SFT teaches a language model to write the answers or texts in your
+                      files. TextClassification teaches a model to label texts as they are labeled
+                      in your files.
                     enum:
                     - SFT
+                    - TextClassification
+                    type: string
                   data:
                     description: The files that each participant trains and evaluates on.
                     properties:
@@ -2244,7 +2246,52 @@ spec:
                             pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
                             title: text without $( and $$
                             type: string
-                            description: Column with plain text, all of which the model learns.
+                            description: Column with the text. SFT learns all of it, and the other
+                              recipes label it.
+                          label:
+                            maxLength: 256
+                            minLength: 1
+                            pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                            title: text without $( and $$
+                            type: string
+                            description: Column with the record's label, or with its labels if multiLabel
+                              is set.
+                          tokens:
+                            maxLength: 256
+                            minLength: 1
+                            pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                            title: text without $( and $$
+                            type: string
+                            description: Column with the list of a text's words.
+                          tags:
+                            maxLength: 256
+                            minLength: 1
+                            pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                            title: text without $( and $$
+                            type: string
+                            description: Column with a tag for each of the tokens, such as B-Disease
+                              or O.
+                          spans:
+                            maxLength: 256
+                            minLength: 1
+                            pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                            title: text without $( and $$
+                            type: string
+                            description: Column with the start, end and label of each entity in the
+                              text.
+                          context:
+                            items:
+                              maxLength: 256
+                              minLength: 1
+                              pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                              title: text without $( and $$
+                              type: string
+                            maxItems: 16
+                            minItems: 1
+                            type: array
+                            description: Further columns that the model reads together with the prompt
+                              or the text.
+                            x-kubernetes-list-type: atomic
                           patient:
                             maxLength: 256
                             minLength: 1
@@ -2255,10 +2302,16 @@ spec:
                               records of a person together, and holdOut never splits them. At a site,
                               the owner of the data may name another column.
                         type: object
-                        x-kubernetes-validations:
-                        - message: name only one of messages, prompt and completion, or text
-                          rule: '(has(self.messages) ? 1 : 0) + (has(self.text) ? 1 : 0) + (has(self.prompt)
-                            || has(self.completion) ? 1 : 0) <= 1'
+                      labelMap:
+                        maxProperties: 2000
+                        type: object
+                        x-kubernetes-map-type: atomic
+                        description: 'Maps words that the data uses in place of a label to that label,
+                          such as {cardio: cardiology}. At a site, the owner of the data may add entries.'
+                        additionalProperties:
+                          maxLength: 256
+                          minLength: 1
+                          type: string
                       oneRecordPerPatient:
                         type: boolean
                         description: States that each record belongs to a different person, so that
@@ -2271,6 +2324,27 @@ spec:
                     x-kubernetes-validations:
                     - message: testFiles and holdOut are mutually exclusive; remove one
                       rule: '!has(self.testFiles) || !has(self.holdOut)'
+                  labels:
+                    items:
+                      maxLength: 256
+                      minLength: 1
+                      title: text
+                      type: string
+                    maxItems: 2000
+                    minItems: 1
+                    type: array
+                    description: The labels that the model learns, in the order of its outputs. Those
+                      in the data are matched ignoring case and surrounding space. With their map,
+                      they may take 56 KiB as JSON.
+                    x-kubernetes-list-type: atomic
+                  multiLabel:
+                    type: boolean
+                    description: Whether a record may have any number of labels, instead of exactly
+                      one.
+                  freezeBase:
+                    type: boolean
+                    description: Whether to train only a classification head, on features that are
+                      computed once.
                   systemPrompt:
                     maxLength: 4000
                     minLength: 1
@@ -2319,8 +2393,8 @@ spec:
                     exclusiveMinimum: true
                     maximum: 1
                     type: number
-                    description: 'Peak learning rate of AdamW. Default: 0.0002 with adapters, and
-                      0.00002 without.'
+                    description: Peak learning rate of AdamW. The default depends on the recipe and
+                      on what it trains; for SFT, it is 0.0002 with adapters, and 0.00002 without.
                     minimum: 0
                   schedule:
                     default: Constant
@@ -2390,6 +2464,86 @@ spec:
                 - data
                 type: object
                 x-kubernetes-validations:
+                - fieldPath: .systemPrompt
+                  messageExpression: '"%s has no such setting; remove it, or use SFT".format([self.name])'
+                  rule: '!has(self.systemPrompt) || self.name in [''SFT'']'
+                - fieldPath: .packing
+                  messageExpression: '"%s has no such setting; remove it, or use SFT".format([self.name])'
+                  rule: '!self.packing || self.name in [''SFT'']'
+                - fieldPath: .quantization
+                  messageExpression: '"%s has no such setting; remove it, or use SFT".format([self.name])'
+                  rule: '!has(self.quantization) || self.name in [''SFT'']'
+                - fieldPath: .labels
+                  messageExpression: '"%s has no such setting; remove it, or use TextClassification".format([self.name])'
+                  rule: '!has(self.labels) || self.name in [''TextClassification'']'
+                - fieldPath: .data.labelMap
+                  messageExpression: '"%s has no such setting; remove it, or use TextClassification".format([self.name])'
+                  rule: '!has(self.data.labelMap) || self.name in [''TextClassification'']'
+                - fieldPath: .multiLabel
+                  messageExpression: '"%s has no such setting; remove it, or use TextClassification".format([self.name])'
+                  rule: '!has(self.multiLabel) || self.name in [''TextClassification'']'
+                - fieldPath: .freezeBase
+                  messageExpression: '"%s has no such setting; remove it, or use TextClassification".format([self.name])'
+                  rule: '!has(self.freezeBase) || self.name in [''TextClassification'']'
+                - fieldPath: .labels
+                  message: TextClassification needs 2 or more; list all labels that any participant
+                    has
+                  rule: self.name != 'TextClassification' || (has(self.labels) && size(self.labels)
+                    >= 2)
+                - fieldPath: .data.columns
+                  message: SFT has no column label; remove it, or use one of messages, prompt, completion,
+                    text, context, patient
+                  rule: '!has(self.data.columns) || self.name != ''SFT'' || !has(self.data.columns.label)'
+                - fieldPath: .data.columns
+                  message: SFT has no column tokens; remove it, or use one of messages, prompt, completion,
+                    text, context, patient
+                  rule: '!has(self.data.columns) || self.name != ''SFT'' || !has(self.data.columns.tokens)'
+                - fieldPath: .data.columns
+                  message: SFT has no column tags; remove it, or use one of messages, prompt, completion,
+                    text, context, patient
+                  rule: '!has(self.data.columns) || self.name != ''SFT'' || !has(self.data.columns.tags)'
+                - fieldPath: .data.columns
+                  message: SFT has no column spans; remove it, or use one of messages, prompt, completion,
+                    text, context, patient
+                  rule: '!has(self.data.columns) || self.name != ''SFT'' || !has(self.data.columns.spans)'
+                - fieldPath: .data.columns
+                  message: name only one of messages, prompt and completion, or text; context goes
+                    with prompt or text
+                  rule: '!has(self.data.columns) || self.name != ''SFT'' || (!has(self.data.columns.prompt)
+                    && !has(self.data.columns.completion) && !has(self.data.columns.text) && !has(self.data.columns.context))
+                    || (!has(self.data.columns.messages) && !has(self.data.columns.text)) || (!has(self.data.columns.messages)
+                    && !has(self.data.columns.prompt) && !has(self.data.columns.completion))'
+                - fieldPath: .data.columns
+                  message: TextClassification has no column messages; remove it, or use one of text,
+                    label, context, patient
+                  rule: '!has(self.data.columns) || self.name != ''TextClassification'' || !has(self.data.columns.messages)'
+                - fieldPath: .data.columns
+                  message: TextClassification has no column prompt; remove it, or use one of text,
+                    label, context, patient
+                  rule: '!has(self.data.columns) || self.name != ''TextClassification'' || !has(self.data.columns.prompt)'
+                - fieldPath: .data.columns
+                  message: TextClassification has no column completion; remove it, or use one of text,
+                    label, context, patient
+                  rule: '!has(self.data.columns) || self.name != ''TextClassification'' || !has(self.data.columns.completion)'
+                - fieldPath: .data.columns
+                  message: TextClassification has no column tokens; remove it, or use one of text,
+                    label, context, patient
+                  rule: '!has(self.data.columns) || self.name != ''TextClassification'' || !has(self.data.columns.tokens)'
+                - fieldPath: .data.columns
+                  message: TextClassification has no column tags; remove it, or use one of text, label,
+                    context, patient
+                  rule: '!has(self.data.columns) || self.name != ''TextClassification'' || !has(self.data.columns.tags)'
+                - fieldPath: .data.columns
+                  message: TextClassification has no column spans; remove it, or use one of text,
+                    label, context, patient
+                  rule: '!has(self.data.columns) || self.name != ''TextClassification'' || !has(self.data.columns.spans)'
+                - fieldPath: .freezeBase
+                  message: trains only a head, so fsdp would have no effect; remove one of them
+                  rule: '!has(self.freezeBase) || !self.freezeBase || !self.fsdp'
+                - fieldPath: .freezeBase
+                  message: trains only a head, so gradientCheckpointing would have no effect; remove
+                    one of them
+                  rule: '!has(self.freezeBase) || !self.freezeBase || !self.gradientCheckpointing'
                 - message: steps and epochs are mutually exclusive; remove one
                   rule: '!has(self.steps) || !has(self.epochs)'
                 - fieldPath: .duration
@@ -2910,7 +3064,52 @@ spec:
                               pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
                               title: text without $( and $$
                               type: string
-                              description: Column with plain text, all of which the model learns.
+                              description: Column with the text. SFT learns all of it, and the other
+                                recipes label it.
+                            label:
+                              maxLength: 256
+                              minLength: 1
+                              pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                              title: text without $( and $$
+                              type: string
+                              description: Column with the record's label, or with its labels if multiLabel
+                                is set.
+                            tokens:
+                              maxLength: 256
+                              minLength: 1
+                              pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                              title: text without $( and $$
+                              type: string
+                              description: Column with the list of a text's words.
+                            tags:
+                              maxLength: 256
+                              minLength: 1
+                              pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                              title: text without $( and $$
+                              type: string
+                              description: Column with a tag for each of the tokens, such as B-Disease
+                                or O.
+                            spans:
+                              maxLength: 256
+                              minLength: 1
+                              pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                              title: text without $( and $$
+                              type: string
+                              description: Column with the start, end and label of each entity in
+                                the text.
+                            context:
+                              items:
+                                maxLength: 256
+                                minLength: 1
+                                pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                                title: text without $( and $$
+                                type: string
+                              maxItems: 16
+                              minItems: 1
+                              type: array
+                              description: Further columns that the model reads together with the
+                                prompt or the text.
+                              x-kubernetes-list-type: atomic
                             patient:
                               maxLength: 256
                               minLength: 1
@@ -2921,10 +3120,16 @@ spec:
                                 all records of a person together, and holdOut never splits them. At
                                 a site, the owner of the data may name another column.
                           type: object
-                          x-kubernetes-validations:
-                          - message: name only one of messages, prompt and completion, or text
-                            rule: '(has(self.messages) ? 1 : 0) + (has(self.text) ? 1 : 0) + (has(self.prompt)
-                              || has(self.completion) ? 1 : 0) <= 1'
+                        labelMap:
+                          maxProperties: 2000
+                          type: object
+                          x-kubernetes-map-type: atomic
+                          description: Adds entries to recipe.data.labelMap, and replaces those for
+                            the same words.
+                          additionalProperties:
+                            maxLength: 256
+                            minLength: 1
+                            type: string
                         microBatchSize:
                           maximum: 65536
                           minimum: 1
@@ -4821,6 +5026,94 @@ spec:
             - rule: '!has(self.recipe) || (has(self.adapters) || !(has(self.recipe.loraAlpha) || has(self.recipe.targetModules)))'
               message: loraAlpha and targetModules are for LoRA; add spec.adapters, or remove them
               fieldPath: .recipe
+            - rule: '!has(self.recipe) || (self.participants.all(p, !has(p.recipe) || !has(p.recipe.columns)
+                || self.recipe.name != ''SFT'' || !has(p.recipe.columns.label)))'
+              messageExpression: '"recipe.columns of %s: SFT has no column label; remove it, or use
+                one of messages, prompt, completion, text, context, patient".format([self.participants.filter(p,
+                !(!has(p.recipe) || !has(p.recipe.columns) || self.recipe.name != ''SFT'' || !has(p.recipe.columns.label)))[0].name])'
+              fieldPath: .participants
+            - rule: '!has(self.recipe) || (self.participants.all(p, !has(p.recipe) || !has(p.recipe.columns)
+                || self.recipe.name != ''SFT'' || !has(p.recipe.columns.tokens)))'
+              messageExpression: '"recipe.columns of %s: SFT has no column tokens; remove it, or use
+                one of messages, prompt, completion, text, context, patient".format([self.participants.filter(p,
+                !(!has(p.recipe) || !has(p.recipe.columns) || self.recipe.name != ''SFT'' || !has(p.recipe.columns.tokens)))[0].name])'
+              fieldPath: .participants
+            - rule: '!has(self.recipe) || (self.participants.all(p, !has(p.recipe) || !has(p.recipe.columns)
+                || self.recipe.name != ''SFT'' || !has(p.recipe.columns.tags)))'
+              messageExpression: '"recipe.columns of %s: SFT has no column tags; remove it, or use
+                one of messages, prompt, completion, text, context, patient".format([self.participants.filter(p,
+                !(!has(p.recipe) || !has(p.recipe.columns) || self.recipe.name != ''SFT'' || !has(p.recipe.columns.tags)))[0].name])'
+              fieldPath: .participants
+            - rule: '!has(self.recipe) || (self.participants.all(p, !has(p.recipe) || !has(p.recipe.columns)
+                || self.recipe.name != ''SFT'' || !has(p.recipe.columns.spans)))'
+              messageExpression: '"recipe.columns of %s: SFT has no column spans; remove it, or use
+                one of messages, prompt, completion, text, context, patient".format([self.participants.filter(p,
+                !(!has(p.recipe) || !has(p.recipe.columns) || self.recipe.name != ''SFT'' || !has(p.recipe.columns.spans)))[0].name])'
+              fieldPath: .participants
+            - rule: '!has(self.recipe) || (self.participants.all(p, !has(p.recipe) || !has(p.recipe.columns)
+                || self.recipe.name != ''SFT'' || (!has(p.recipe.columns.prompt) && !has(p.recipe.columns.completion)
+                && !has(p.recipe.columns.text) && !has(p.recipe.columns.context)) || (!has(p.recipe.columns.messages)
+                && !has(p.recipe.columns.text)) || (!has(p.recipe.columns.messages) && !has(p.recipe.columns.prompt)
+                && !has(p.recipe.columns.completion))))'
+              messageExpression: '"recipe.columns of %s: name only one of messages, prompt and completion,
+                or text; context goes with prompt or text".format([self.participants.filter(p, !(!has(p.recipe)
+                || !has(p.recipe.columns) || self.recipe.name != ''SFT'' || (!has(p.recipe.columns.prompt)
+                && !has(p.recipe.columns.completion) && !has(p.recipe.columns.text) && !has(p.recipe.columns.context))
+                || (!has(p.recipe.columns.messages) && !has(p.recipe.columns.text)) || (!has(p.recipe.columns.messages)
+                && !has(p.recipe.columns.prompt) && !has(p.recipe.columns.completion))))[0].name])'
+              fieldPath: .participants
+            - rule: '!has(self.recipe) || (self.participants.all(p, !has(p.recipe) || !has(p.recipe.columns)
+                || self.recipe.name != ''TextClassification'' || !has(p.recipe.columns.messages)))'
+              messageExpression: '"recipe.columns of %s: TextClassification has no column messages;
+                remove it, or use one of text, label, context, patient".format([self.participants.filter(p,
+                !(!has(p.recipe) || !has(p.recipe.columns) || self.recipe.name != ''TextClassification''
+                || !has(p.recipe.columns.messages)))[0].name])'
+              fieldPath: .participants
+            - rule: '!has(self.recipe) || (self.participants.all(p, !has(p.recipe) || !has(p.recipe.columns)
+                || self.recipe.name != ''TextClassification'' || !has(p.recipe.columns.prompt)))'
+              messageExpression: '"recipe.columns of %s: TextClassification has no column prompt;
+                remove it, or use one of text, label, context, patient".format([self.participants.filter(p,
+                !(!has(p.recipe) || !has(p.recipe.columns) || self.recipe.name != ''TextClassification''
+                || !has(p.recipe.columns.prompt)))[0].name])'
+              fieldPath: .participants
+            - rule: '!has(self.recipe) || (self.participants.all(p, !has(p.recipe) || !has(p.recipe.columns)
+                || self.recipe.name != ''TextClassification'' || !has(p.recipe.columns.completion)))'
+              messageExpression: '"recipe.columns of %s: TextClassification has no column completion;
+                remove it, or use one of text, label, context, patient".format([self.participants.filter(p,
+                !(!has(p.recipe) || !has(p.recipe.columns) || self.recipe.name != ''TextClassification''
+                || !has(p.recipe.columns.completion)))[0].name])'
+              fieldPath: .participants
+            - rule: '!has(self.recipe) || (self.participants.all(p, !has(p.recipe) || !has(p.recipe.columns)
+                || self.recipe.name != ''TextClassification'' || !has(p.recipe.columns.tokens)))'
+              messageExpression: '"recipe.columns of %s: TextClassification has no column tokens;
+                remove it, or use one of text, label, context, patient".format([self.participants.filter(p,
+                !(!has(p.recipe) || !has(p.recipe.columns) || self.recipe.name != ''TextClassification''
+                || !has(p.recipe.columns.tokens)))[0].name])'
+              fieldPath: .participants
+            - rule: '!has(self.recipe) || (self.participants.all(p, !has(p.recipe) || !has(p.recipe.columns)
+                || self.recipe.name != ''TextClassification'' || !has(p.recipe.columns.tags)))'
+              messageExpression: '"recipe.columns of %s: TextClassification has no column tags; remove
+                it, or use one of text, label, context, patient".format([self.participants.filter(p,
+                !(!has(p.recipe) || !has(p.recipe.columns) || self.recipe.name != ''TextClassification''
+                || !has(p.recipe.columns.tags)))[0].name])'
+              fieldPath: .participants
+            - rule: '!has(self.recipe) || (self.participants.all(p, !has(p.recipe) || !has(p.recipe.columns)
+                || self.recipe.name != ''TextClassification'' || !has(p.recipe.columns.spans)))'
+              messageExpression: '"recipe.columns of %s: TextClassification has no column spans; remove
+                it, or use one of text, label, context, patient".format([self.participants.filter(p,
+                !(!has(p.recipe) || !has(p.recipe.columns) || self.recipe.name != ''TextClassification''
+                || !has(p.recipe.columns.spans)))[0].name])'
+              fieldPath: .participants
+            - rule: '!has(self.recipe) || (self.participants.all(p, !has(p.recipe) || !has(p.recipe.labelMap)
+                || self.recipe.name in [''TextClassification'']))'
+              messageExpression: '"recipe.labelMap of %s: the recipe has no labels; remove it, or
+                use TextClassification".format([self.participants.filter(p, !(!has(p.recipe) || !has(p.recipe.labelMap)
+                || self.recipe.name in [''TextClassification'']))[0].name])'
+              fieldPath: .participants
+            - rule: '!has(self.recipe) || (!has(self.adapters) || !has(self.recipe.freezeBase) ||
+                !self.recipe.freezeBase)'
+              message: trains only a head, and spec.adapters would train more; remove one of them
+              fieldPath: .recipe.freezeBase
             - rule: '!has(self.recipe) || (has(self.adapters) || !has(self.recipe.quantization))'
               message: 4-bit weights cannot be trained; add spec.adapters, or remove it
               fieldPath: .recipe.quantization

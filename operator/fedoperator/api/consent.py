@@ -31,7 +31,7 @@ from fedoperator.api.field_types import (
     is_reserved_env,
 )
 from fedoperator.api.privacy import Budget
-from fedoperator.api.recipe import Text as ColumnName
+from fedoperator.api.recipe_columns import Text as ColumnName
 from fedoperator.api.secagg_rules import Fingerprint, PartyIdentity
 from fedoperator.api.site import IMAGE_PATTERN
 from fedoperator.api.trainer import Labels, PullSecret, Toleration

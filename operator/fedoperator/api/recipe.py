@@ -1,58 +1,33 @@
 """The field spec.recipe: fine-tuning with a script that comes with fedtrain (`fedtrain.recipes`).
 
-This is the one place where a recipe becomes a command, arguments and parameters, so rounds, Jobs
-and the agents of sites need not know recipes. What decides which data are read goes into arguments,
-which a site's consent covers by value. Tuning values go into parameters.
+This is the one place where a recipe becomes a command, arguments and parameters, so rounds and Jobs
+need not know recipes. Names, settings and column roles come from `contract.RECIPES`, which also
+says which settings are arguments. A site's consent covers those by value.
 """
 
-from typing import Annotated, Any, Literal
+from collections.abc import Callable, Iterator, Sequence
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 from pydantic import Field
+from pydantic.alias_generators import to_snake
 
+from fedoperator.api import recipe_labels
 from fedoperator.api.base import ATOMIC, ConditionalRule, Duration, Model, Rule, parse_duration
+from fedoperator.api.recipe_columns import PLAIN_TEXT, Columns, Text, list_column_rules
+from fedoperator.api.recipe_labels import LabelMap, Labels
+from fedtrain.contract import RECIPE_OPTIONS, RECIPES, RecipeInfo, merge_label_maps
 
-COMMAND = ("torchrun", "-m", "fedtrain.recipes.sft")
+if TYPE_CHECKING:
+    RecipeName = str
+else:
+    RecipeName = Literal[tuple(RECIPES)]
 
-# Kubernetes expands $(NAME) and $$ in a container's arguments, and would change such a text.
-_TEXT: dict[str, Any] = {
-    "pattern": r"^([^$\x00]|\$[^$(\x00])*\$?$",
-    "min_length": 1,
-    "title": "text without $( and $$",
-}
-Text = Annotated[str, Field(max_length=256, **_TEXT)]
 Globs = Annotated[list[Text], Field(min_length=1, max_length=32)]
 MicroBatchSize = Annotated[int, Field(ge=1, le=65536, title="number of records")]
 
 
-class Columns(Model):
-    """Which columns of the data hold what. Needed only if they do not have the usual names."""
-
-    rules = (
-        Rule(
-            cel=(
-                "(has(self.messages) ? 1 : 0) + (has(self.text) ? 1 : 0) + "
-                "(has(self.prompt) || has(self.completion) ? 1 : 0) <= 1"
-            ),
-            check=lambda c: sum(map(bool, (c.messages, c.text, c.prompt or c.completion))) <= 1,
-            message="name only one of messages, prompt and completion, or text",
-        ),
-    )
-
-    messages: Text | None = None
-    """Column with a conversation. The model learns the assistant's turns."""
-
-    prompt: Text | None = None
-    """Column with the user's question."""
-
-    completion: Text | None = None
-    """Column with the answer that the model learns."""
-
-    text: Text | None = None
-    """Column with plain text, all of which the model learns."""
-
-    patient: Text | None = None
-    """Column with the person's id. A privacy budget protects all records of a person together,
-    and holdOut never splits them. At a site, the owner of the data may name another column."""
+def build_command(name: RecipeName) -> list[str]:
+    return ["torchrun", "-m", RECIPES[name].module]
 
 
 class RecipeData(Model):
@@ -77,6 +52,10 @@ class RecipeData(Model):
     when the files grow."""
 
     columns: Columns | None = None
+    label_map: LabelMap | None = None
+    """Maps words that the data uses in place of a label to that label, such as
+    {cardio: cardiology}. At a site, the owner of the data may add entries."""
+
     one_record_per_patient: bool | None = None
     """States that each record belongs to a different person, so that privacy.budget needs no
     columns.patient. A person with several records is then protected less than epsilon says, unless
@@ -91,15 +70,77 @@ class RecipeOverride(Model):
     columns: Columns | None = None
     """Replaces recipe.data.columns, but keeps the shared `patient` unless it sets its own."""
 
+    label_map: LabelMap | None = None
+    """Adds entries to recipe.data.labelMap, and replaces those for the same words."""
+
     micro_batch_size: MicroBatchSize | None = None
     """Overrides recipe.microBatchSize, for example for a GPU with less memory."""
 
 
+def _find_owners(setting: str) -> list[str]:
+    return [name for name, info in RECIPES.items() if setting in info.settings]
+
+
+def _refuse_setting(setting: str) -> Rule:
+    """A rule that allows a setting only for the recipes that know it."""
+    owners = _find_owners(setting)
+    field = "data.labelMap" if setting == "labelMap" else setting
+    # The API server fills in `packing: false` for every recipe, so only true counts as set.
+    is_set = "self.packing" if setting == "packing" else f"has(self.{field})"
+
+    def check(recipe: Any) -> bool:
+        value = getattr(recipe.data if setting == "labelMap" else recipe, to_snake(setting))
+        return recipe.name in owners or (not value if setting == "packing" else value is None)
+
+    return Rule(
+        field=field,
+        cel=f"!{is_set} || self.name in {owners}",
+        check=check,
+        message=f"{{0}} has no such setting; remove it, or use {' or '.join(owners)}",
+        values=("self.name",),
+    )
+
+
+def _require_labels(name: str) -> Rule:
+    fewest = RECIPES[name].fewest_labels
+    return Rule(
+        field="labels",
+        cel=f"self.name != '{name}' || (has(self.labels) && size(self.labels) >= {fewest})",
+        check=lambda recipe: recipe.name != name or len(recipe.labels or ()) >= fewest,
+        message=f"{name} needs {fewest} or more; list all labels that any participant has",
+    )
+
+
+def _apply_to_shared_columns(rule: Rule) -> Rule:
+    return Rule(
+        field="data.columns",
+        cel=f"!has(self.data.columns) || {rule.cel}",
+        check=lambda recipe: rule.check((recipe.name, recipe.data.columns or Columns())),
+        message=rule.message,
+    )
+
+
+def _refuse_with_frozen_base(setting: str) -> Rule:
+    return Rule(
+        field="freezeBase",
+        cel=f"!has(self.freezeBase) || !self.freezeBase || !self.{setting}",
+        check=lambda recipe: not (recipe.freeze_base and getattr(recipe, to_snake(setting))),
+        message=f"trains only a head, so {setting} would have no effect; remove one of them",
+    )
+
+
+_SETTINGS = dict.fromkeys(setting for info in RECIPES.values() for setting in info.settings)
+
+
 class Recipe(Model):
-    """Fine-tunes the language model in model.base without a script of your own. With spec.adapters,
-    the recipe trains a LoRA adapter, and otherwise all weights."""
+    """Fine-tunes the model in model.base without a script of your own. With spec.adapters, the
+    recipe trains a LoRA adapter, and otherwise all weights."""
 
     rules = (
+        *(_refuse_setting(one) for one in _SETTINGS if len(_find_owners(one)) < len(RECIPES)),
+        *map(_require_labels, _find_owners("labels")),
+        *map(_apply_to_shared_columns, list_column_rules("self.name", "self.data.columns")),
+        *map(_refuse_with_frozen_base, ("fsdp", "gradientCheckpointing")),
         Rule(
             cel="!has(self.steps) || !has(self.epochs)",
             check=lambda recipe: recipe.steps is None or recipe.epochs is None,
@@ -125,11 +166,21 @@ class Recipe(Model):
         ),
     )
 
-    name: Literal["SFT"]
-    """SFT: supervised fine-tuning on conversations, prompts with completions, or plain text."""
-
+    name: RecipeName = Field(
+        description=" ".join(f"{name} {info.purpose}." for name, info in RECIPES.items())
+    )
     data: RecipeData
-    system_prompt: Annotated[str, Field(max_length=4000, **_TEXT)] | None = None
+    labels: Labels | None = None
+    """The labels that the model learns, in the order of its outputs. Those in the data are matched
+    ignoring case and surrounding space. With their map, they may take 56 KiB as JSON."""
+
+    multi_label: bool | None = None
+    """Whether a record may have any number of labels, instead of exactly one."""
+
+    freeze_base: bool | None = None
+    """Whether to train only a classification head, on features that are computed once."""
+
+    system_prompt: Annotated[str, Field(max_length=4000, **PLAIN_TEXT)] | None = None
     """System message for conversations that have none of their own."""
 
     steps: Annotated[int, Field(ge=1, le=10_000_000, title="number of steps")] | None = None
@@ -150,7 +201,8 @@ class Recipe(Model):
     gradients. Default: as many as fit into 4,096 tokens on a GPU, or 1,024 on a CPU."""
 
     learning_rate: Annotated[float, Field(gt=0, le=1)] | None = None
-    """Peak learning rate of AdamW. Default: 0.0002 with adapters, and 0.00002 without."""
+    """Peak learning rate of AdamW. The default depends on the recipe and on what it trains; for
+    SFT, it is 0.0002 with adapters, and 0.00002 without."""
 
     schedule: Literal["Constant", "Linear", "Cosine"] = "Constant"
     """How the learning rate falls after the warm-up, over all of spec.rounds. If you change
@@ -183,6 +235,10 @@ class Recipe(Model):
     """Names of the layers that get a LoRA adapter, such as q_proj. Default: all linear layers
     except the output layer."""
 
+    @property
+    def info(self) -> RecipeInfo:
+        return RECIPES[self.name]
+
     def find_columns(self, override: RecipeOverride | None) -> Columns:
         """The columns at a participant with the given overrides."""
         shared = self.data.columns or Columns()
@@ -194,28 +250,53 @@ class Recipe(Model):
         """The script's arguments at a participant with the given overrides."""
         override = override or RecipeOverride()
         columns = self.find_columns(override)
-        options: list[tuple[str, object]] = [
+        data: list[tuple[str, object]] = [
             *(("files", pattern) for pattern in self.data.files),
             *(("test-files", pattern) for pattern in self.data.test_files or ()),
             ("hold-out", self.data.hold_out),
-            *(("column", f"{role}={name}") for role, name in columns.to_dict().items()),
-            ("system-prompt", self.system_prompt),
-            ("micro-batch-size", override.micro_batch_size or self.micro_batch_size),
+            *(("column", f"{role}={name}") for role, name in columns.list_pairs()),
         ]
-        arguments = [f"--{name}={value}" for name, value in options if value is not None]
+        arguments = [f"--{name}={value}" for name, value in data if value is not None]
+        own = {
+            "labelMap": merge_label_maps(self.data.label_map, override.label_map),
+            "microBatchSize": override.micro_batch_size or self.micro_batch_size,
+        }
+        for name, option in self.info.options.items():
+            arguments += option.write(own[name] if name in own else getattr(self, to_snake(name)))
         if self.data.one_record_per_patient:
             arguments.append("--one-record-per-patient")
         return [*arguments, "--lora"] if lora else arguments
 
     def build_parameters(self, rounds: int, *, lora: bool) -> dict[str, Any]:
         """The script's parameters, which are the same for all participants."""
-        parameters = {"rounds": rounds, "learningRate": 2e-4 if lora else 2e-5} | self.to_dict()
-        for name in ("name", "data", "systemPrompt", "microBatchSize"):
-            parameters.pop(name, None)
+        rate = self.info.choose_learning_rate(lora=lora, frozen=bool(self.freeze_base))
+        parameters = {"rounds": rounds, "learningRate": rate} | {
+            name: value
+            for name, value in self.to_dict().items()
+            if name in self.info.settings and name not in RECIPE_OPTIONS
+        }
         if self.duration is not None:
             parameters["seconds"] = int(parse_duration(parameters.pop("duration")).total_seconds())
             return parameters
-        return parameters if self.steps else {"epochs": 1.0, **parameters}
+        return parameters if self.steps else {"epochs": self.info.settings["epochs"], **parameters}
+
+    def check_labels(self, overrides: Sequence[RecipeOverride | None]) -> Iterator[tuple[str, str]]:
+        """(field of the spec, message) for each problem with the labels that CEL cannot find."""
+        labels, shared = self.labels or [], self.data.label_map or {}
+        targets = self.info.list_map_targets(labels)
+        for message in (
+            *recipe_labels.check_words(labels),
+            *recipe_labels.check_size(labels, shared),
+        ):
+            yield "recipe.labels", message
+        for message in recipe_labels.check_label_map(shared, targets) if labels else ():
+            yield "recipe.data.labelMap", message
+        for index, override in enumerate(overrides if labels else ()):
+            if override is None or not (own := override.label_map):
+                continue
+            too_large = recipe_labels.check_size(labels, merge_label_maps(shared, own))
+            for message in (*recipe_labels.check_label_map(own, targets), *too_large):
+                yield f"participants[{index}].recipe.labelMap", message
 
 
 _with_recipe = ConditionalRule("!has(self.recipe) || ({})", lambda spec: spec.recipe is None)
@@ -236,6 +317,31 @@ def _without_budget(name: str, is_set: str, reason: str) -> Rule:
 
 def _cel_has_no_script(trainer: str) -> str:
     return f"(!has({trainer}) || !(has({trainer}.command) || has({trainer}.args)))"
+
+
+def _check_overrides(field: str, cel: str, check: Callable[[Any, Any], bool], message: str) -> Rule:
+    """A rule for each participant `p` whose recipe has `field`; `check` gets the recipe's name and
+    that field. The message names the first participant who breaks it."""
+    holds = f"!has(p.recipe) || !has(p.recipe.{field}) || {cel}"
+
+    def find_offender(spec: Any) -> str | None:
+        for one in spec.participants:
+            value = getattr(one.recipe, to_snake(field), None)
+            if value is not None and not check(spec.recipe.name, value):
+                return str(one.name)
+        return None
+
+    return _with_recipe(
+        "participants",
+        f"self.participants.all(p, {holds})",
+        lambda spec: find_offender(spec) is None,
+        f"recipe.{field} of {{0}}: {message}",
+        (f"self.participants.filter(p, !({holds}))[0].name", find_offender),
+    )
+
+
+def _apply_to_own_columns(rule: Rule) -> Rule:
+    return _check_overrides("columns", rule.cel, lambda *pair: rule.check(pair), rule.message)
 
 
 def _has_patient_ids(spec: Any) -> bool:
@@ -288,6 +394,19 @@ RULES = (
             spec.adapters or not (spec.recipe.lora_alpha or spec.recipe.target_modules)
         ),
         "loraAlpha and targetModules are for LoRA; add spec.adapters, or remove them",
+    ),
+    *map(_apply_to_own_columns, list_column_rules("self.recipe.name", "p.recipe.columns")),
+    _check_overrides(
+        "labelMap",
+        f"self.recipe.name in {_find_owners('labelMap')}",
+        lambda name, _: "labelMap" in RECIPES[name].settings,
+        f"the recipe has no labels; remove it, or use {' or '.join(_find_owners('labelMap'))}",
+    ),
+    _with_recipe(
+        "recipe.freezeBase",
+        "!has(self.adapters) || !has(self.recipe.freezeBase) || !self.recipe.freezeBase",
+        lambda spec: spec.adapters is None or not spec.recipe.freeze_base,
+        "trains only a head, and spec.adapters would train more; remove one of them",
     ),
     _with_recipe(
         "recipe.quantization",

@@ -35,7 +35,7 @@ from fedoperator.api.field_types import (
 from fedoperator.api.network import Network
 from fedoperator.api.personalization import Ditto, FineTune, Personalization
 from fedoperator.api.privacy import Budget, Privacy
-from fedoperator.api.recipe import COMMAND, Recipe, RecipeOverride
+from fedoperator.api.recipe import Recipe, RecipeOverride, build_command
 from fedoperator.api.scheduling import Scheduling
 from fedoperator.api.secagg_rules import PartyIdentity
 from fedoperator.api.status import TrainingStatus
@@ -571,7 +571,7 @@ class TrainingSpec(Model):
         if self.recipe is None:
             return trainer
         args = self.recipe.build_arguments(participant.recipe, lora=self.adapters is not None)
-        return trainer.replace(command=list(COMMAND), args=args)
+        return trainer.replace(command=build_command(self.recipe.name), args=args)
 
     @property
     def script_parameters(self) -> dict[str, Any]:

@@ -9,15 +9,17 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Self
 
-from fedoperator.api import recipe
 from fedoperator.api.consent import ConsentSpec, Permissions, Person, SiteSettings
 from fedoperator.api.trainer import TrainerFields
+from fedtrain.contract import RECIPES, RecipeInfo
 
-_LAUNCHERS = [(program, *recipe.COMMAND[1:]) for program in ("torchrun", "python", "python3")]
+_LAUNCHERS: dict[tuple[str, ...], RecipeInfo] = {
+    (program, "-m", info.module): info
+    for program in ("torchrun", "python", "python3")
+    for info in RECIPES.values()
+}
 _ONE_RECORD = "--one-record-per-patient"
-_OPTIONS = frozenset(
-    {"--files", "--test-files", "--hold-out", "--column", "--system-prompt", "--micro-batch-size"}
-)
+_OPTIONS = ("--files", "--test-files", "--hold-out", "--column")
 _FLAGS = (_ONE_RECORD, "--lora")
 _PERSON = "patient="
 
@@ -38,20 +40,27 @@ class RecipeCommand:
     def parse(cls, request: Permissions | TrainerFields) -> Self | None:
         """The request's command, or None if it may be anything else than the recipe."""
         words = [*(request.command or ()), *(request.args or ())]
-        launcher, rest = tuple(words[: len(recipe.COMMAND)]), iter(words[len(recipe.COMMAND) :])
+        launcher, rest = tuple(words[:3]), iter(words[3:])
         # Kubernetes expands $(NAME) in a word, and the coordinator chooses the variables.
         if launcher not in _LAUNCHERS or any("$(" in word for word in words):
             return None
+        own = _LAUNCHERS[launcher].options.values()
+        flags = (*_FLAGS, *(option.name for option in own if option.kind == "flag"))
+        names = (*_OPTIONS, *(option.name for option in own if option.kind != "flag"))
         options: list[tuple[str, str | None]] = []
         for word in rest:
             name, has_value, value = word.partition("=")
-            if word in _FLAGS:
+            if word in flags:
                 options.append((word, None))
-            elif name in _OPTIONS and (has_value or not (value := next(rest, "-")).startswith("-")):
+            elif name in names and (has_value or not (value := next(rest, "-")).startswith("-")):
                 options.append((name, value))
             else:
                 return None
         return cls(launcher, tuple(options))
+
+    @property
+    def info(self) -> RecipeInfo:
+        return _LAUNCHERS[self.launcher]
 
     @property
     def arguments(self) -> list[str]:

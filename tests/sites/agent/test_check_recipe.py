@@ -56,7 +56,7 @@ def offer_recipe(agent, model, **task):
     a_tokenizer().save_pretrained(source)
     base = coordinator.base({path.name: path.read_bytes() for path in source.iterdir()})
     role, number = (Role.INIT, 0) if model is None else (Role.TRAIN, 1)
-    trainer = {"command": list(recipe.COMMAND), "args": ARGS}
+    trainer = {"command": recipe.build_command("SFT"), "args": ARGS}
     offer = coordinator.offer("north", model, role=role, number=number, base=base, **trainer)
     return amend(coordinator, offer, **TASK, **task)
 

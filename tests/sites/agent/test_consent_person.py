@@ -29,13 +29,14 @@ from fedtrain.recipes.sft.settings import parse_arguments
 from tests.support.sites.consent_answers import NAME, answers
 from tests.support.sites.offers import BASE, NOW, an_offer
 
-MODULE = recipe.COMMAND[-1]
+COMMAND = tuple(recipe.build_command("SFT"))
+MODULE = COMMAND[-1]
 MRN, ONE_EACH = Person(column="mrn"), Person(one_record_each=True)
 BUDGET = {"budget": {"epsilon": 3, "delta": 1e-5, "rounds": 5}}
 VISITS = ("--files=train.csv", "--column=patient=visit_id")
 
 
-def a_recipe(*args: str, command=recipe.COMMAND, task=BUDGET) -> Offer:
+def a_recipe(*args: str, command=COMMAND, task=BUDGET) -> Offer:
     return an_offer(task, command=list(command), args=list(args))
 
 
@@ -86,7 +87,7 @@ def run_as_job(offer: Offer, give: SiteSettings) -> list[str]:
         a_recipe("--files=a"),
         a_recipe("--one-record-per-patient", "--files=a", "--one-record-per-patient"),
         a_recipe("--files", "a", "--column", "patient=visit_id", "--column=patient=row"),
-        a_recipe("patient=visit_id", command=[*recipe.COMMAND, "--files=a", "--column"]),
+        a_recipe("patient=visit_id", command=[*COMMAND, "--files=a", "--column"]),
         a_recipe("-m", MODULE, *VISITS, command=["python"]),
         replace(a_recipe(*VISITS), trial_seconds=60),
     ],
@@ -119,7 +120,7 @@ def test_every_other_argument_of_a_recipe_is_kept() -> None:
     spec = recipe.Recipe(name="SFT", data=data, system_prompt="--lora $5", micro_batch_size=2)
     args = [*spec.build_arguments(None, lora=True), "--hold-out=0.1"]
     words = run_as_process(a_recipe(*args), SiteSettings(person=MRN))
-    assert words == [*recipe.COMMAND, *args, "--column=patient=mrn"]
+    assert words == [*COMMAND, *args, "--column=patient=mrn"]
 
 
 @pytest.mark.parametrize(

@@ -80,11 +80,13 @@ def test_it_shows_the_files_and_columns_of_a_recipe(consents: FileConsentStore) 
     data = {"files": ["a b.csv", "*.jsonl"], "holdOut": 0.1}
     data["columns"] = {"prompt": "Größe", "patient": "mrn"}
     arguments = recipe.Recipe(name="SFT", data=data).build_arguments(None, lora=True)
-    rows = rows_of(question(consents, an_offer(command=list(recipe.COMMAND), args=arguments)))
+    rows = rows_of(
+        question(consents, an_offer(command=recipe.build_command("SFT"), args=arguments))
+    )
     assert rows["Files"].startswith('"a b.csv", *.jsonl to train; a share of 0.1')
     assert rows["Columns"] == '"Größe" as prompt, completion as completion'
     assert rows["Person"] == "the column mrn identifies a person (the coordinator's guess)"
-    sly = an_offer(command=list(recipe.COMMAND), args=[*arguments, "--file", "secret.csv"])
+    sly = an_offer(command=recipe.build_command("SFT"), args=[*arguments, "--file", "secret.csv"])
     rows = rows_of(question(consents, sly))
     assert "Files" not in rows
     assert rows["Command"].endswith("--file secret.csv")

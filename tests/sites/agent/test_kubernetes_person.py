@@ -41,7 +41,9 @@ def container_of(job):
 async def test_the_owner_tries_one_column_and_consents_with_another(agent):
     args = ["--files=train.csv", "--column=patient=visit_id"]
     model = agent.coordinator.model()
-    agent.coordinator.offer("north", model, image=IMAGE, command=list(recipe.COMMAND), args=args)
+    agent.coordinator.offer(
+        "north", model, image=IMAGE, command=recipe.build_command("SFT"), args=args
+    )
     await until(lambda: agent.is_in("Asked"))
 
     check = await confirm(agent, "site", "check", "--person-column=ward")

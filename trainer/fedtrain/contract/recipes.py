@@ -6,36 +6,118 @@ is added is an argument, which is passed only if it is set.
 """
 
 import json
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Literal
 
-__all__ = ["RECIPES", "RECIPE_OPTIONS", "RecipeInfo", "RecipeOption"]
+__all__ = [
+    "COLUMN_ROLES",
+    "RECIPES",
+    "RECIPE_OPTIONS",
+    "RecipeInfo",
+    "RecipeOption",
+    "merge_label_maps",
+    "normalize_label",
+]
+
+_ARGUMENT_LIMIT = 4096
+"""Characters in one argument of a trainer or a consent."""
+
+
+def normalize_label(label: str) -> str:
+    """The form in which labels are compared, which ignores case and surrounding space."""
+    return label.strip().casefold()
+
+
+def merge_label_maps(*maps: Mapping[str, str] | None) -> dict[str, str]:
+    """One map with the entries of all, in which the last entry for a word wins."""
+    entries = (entry for one in maps for entry in (one or {}).items())
+    return dict({normalize_label(word): (word, label) for word, label in entries}.values())
 
 
 @dataclass(frozen=True, slots=True)
 class RecipeOption:
-    """The argument that carries a setting: a flag, or `--name=` with a text or with JSON."""
+    """The argument that carries a setting: a flag, or `--name=` with a text or with JSON.
+
+    A `list` or `map` of texts is JSON. If it is too long for one argument, the option is repeated,
+    each time with a list or map of the next entries.
+    """
 
     name: str
-    kind: Literal["flag", "text", "json"]
+    kind: Literal["flag", "text", "list", "map"]
 
-    def write(self, value: object) -> list[str]:
+    def write(self, value: Any) -> list[str]:
         """The words for a setting's value, of which there are none if it is not set."""
         if not value:
             return []
         if self.kind == "flag":
             return [self.name]
-        if self.kind == "json":
-            value = json.dumps(value, ensure_ascii=False, separators=(",", ":"))
-        return [f"{self.name}={value}"]
+        if self.kind == "text":
+            return [f"{self.name}={value}"]
+        if self.kind == "list":
+            return list(self._pack(map(_quote, value), "[]"))
+        # Sorted, because the API server does not keep the order of a map, and consents cover words.
+        entries = (f"{_quote(key)}:{_quote(value[key])}" for key in sorted(value))
+        return list(self._pack(entries, "{}"))
+
+    def _pack(self, entries: Iterable[str], brackets: str) -> Iterator[str]:
+        start = word = f"{self.name}={brackets[0]}"
+        for entry in entries:
+            if word != start and len(word) + len(entry) >= _ARGUMENT_LIMIT:
+                yield word[:-1] + brackets[1]
+                word = start
+            word += f"{entry},"
+        yield word[:-1] + brackets[1]
+
+    def read(self, texts: Sequence[str]) -> Any:
+        """The list or map in the values of all occurrences of the option.
+
+        Raises ValueError if one of them is not the JSON of a list or map of texts.
+        """
+        assert self.kind in ("list", "map")
+        parts = [self._parse(text) for text in texts]
+        if self.kind == "map":
+            return merge_label_maps(*parts)
+        return [entry for part in parts for entry in part]
+
+    def _parse(self, text: str) -> Any:
+        try:
+            part = json.loads(text)
+        except (ValueError, RecursionError):
+            part = None
+        if not isinstance(part, list if self.kind == "list" else dict) or not all(
+            isinstance(entry, str) for entry in (part.values() if isinstance(part, dict) else part)
+        ):
+            raise ValueError(f"{self.name} needs a {self.kind} of texts in JSON")
+        return part
+
+
+def _quote(text: str) -> str:
+    # Kubernetes would expand $(NAME) and $$ in an argument.
+    return json.dumps(text, ensure_ascii=False).replace("$", "\\u0024")
 
 
 RECIPE_OPTIONS: Mapping[str, RecipeOption] = {
     "systemPrompt": RecipeOption("--system-prompt", "text"),
     "microBatchSize": RecipeOption("--micro-batch-size", "text"),
+    "labels": RecipeOption("--labels", "list"),
+    "labelMap": RecipeOption("--label-map", "map"),
+    "multiLabel": RecipeOption("--multi-label", "flag"),
+    "freezeBase": RecipeOption("--freeze-base", "flag"),
 }
 """The settings that travel as arguments. All others are parameters."""
+
+COLUMN_ROLES: Mapping[str, str] = {
+    "messages": "Column with a conversation. The model learns the assistant's turns.",
+    "prompt": "Column with the user's question.",
+    "completion": "Column with the answer that the model learns.",
+    "text": "Column with the text. SFT learns all of it, and the other recipes label it.",
+    "label": "Column with the record's label, or with its labels if multiLabel is set.",
+    "tokens": "Column with the list of a text's words.",
+    "tags": "Column with a tag for each of the tokens, such as B-Disease or O.",
+    "spans": "Column with the start, end and label of each entity in the text.",
+}
+"""The fields of `recipe.data.columns` besides `context` and `patient`, with their descriptions."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,23 +129,60 @@ class RecipeInfo:
         purpose: What the recipe does, for the owner of the data; it completes "The recipe ...".
         columns: The roles that `recipe.data.columns` may name, in groups of which a table uses one.
             `patient` goes with any group.
-        settings: The fields of `spec.recipe` that the recipe knows besides `name` and `data`, with
-            their defaults.
-        learning_rates: The default of `learningRate`, by what is trained: `all` weights or `lora`.
+        context: The roles to which `columns.context` may add further columns.
+        usual_columns: What the recipe reads if no column is named, if not just those of `columns`.
+        settings: The fields of `spec.recipe` that the recipe knows besides `name` and `data`, and
+            `labelMap` of `data`, with their defaults. A default that the CRD has applies to every
+            recipe, because the API server fills it in.
+        fewest_labels: How many `labels` the recipe needs, if it has that setting.
+        has_tags: Whether the labels are kinds of entities, so that `labelMap` may also lead to the
+            tags `O`, `B-<label>` and `I-<label>`.
+        learning_rates: The default of `learningRate`, by what is trained: `all` weights, `lora`, or
+            with `freezeBase` only the `head`.
     """
 
     module: str
     purpose: str
     columns: tuple[tuple[str, ...], ...]
+    context: tuple[str, ...] = ()
+    usual_columns: tuple[str, ...] = ()
     settings: Mapping[str, Any]
+    fewest_labels: int = 1
+    has_tags: bool = False
     learning_rates: Mapping[str, float]
 
     @property
-    def roles(self) -> tuple[str, ...]:
-        return (*dict.fromkeys(role for group in self.columns for role in group), "patient")
+    def role_groups(self) -> list[tuple[str, ...]]:
+        """The groups of `columns`, with `context` in those that it may join."""
+        return [(*g, "context") if set(g) & set(self.context) else g for g in self.columns]
 
-    def choose_learning_rate(self, *, lora: bool) -> float:
-        return self.learning_rates["lora" if lora else "all"]
+    @property
+    def roles(self) -> tuple[str, ...]:
+        named = dict.fromkeys(role for group in self.columns for role in group)
+        return (*named, *(("context",) if self.context else ()), "patient")
+
+    @property
+    def options(self) -> dict[str, RecipeOption]:
+        """The recipe's part of `RECIPE_OPTIONS`."""
+        return {name: option for name, option in RECIPE_OPTIONS.items() if name in self.settings}
+
+    def can_combine(self, roles: Iterable[str]) -> bool:
+        """Whether one table can have columns for all of `roles`."""
+        named = set(roles) - {"patient"}
+        return any(named <= set(group) for group in self.role_groups)
+
+    def describe_columns(self) -> str:
+        """The groups of `columns` in words, such as "tokens and tags, or text and spans"."""
+        *others, last = (" and ".join(group) for group in self.columns)
+        return f"{', '.join(others)}, or {last}" if others else last
+
+    def list_map_targets(self, labels: Sequence[str]) -> list[str]:
+        """What the words of `labelMap` may be mapped to."""
+        tags = ("O", *(prefix + label.strip() for label in labels for prefix in ("B-", "I-")))
+        return [*labels, *(tags if self.has_tags else ())]
+
+    def choose_learning_rate(self, *, lora: bool, frozen: bool = False) -> float:
+        return self.learning_rates["head" if frozen else "lora" if lora else "all"]
 
 
 _SHARED_SETTINGS: Mapping[str, Any] = {
@@ -81,13 +200,28 @@ _SHARED_SETTINGS: Mapping[str, Any] = {
     "loraAlpha": None,
     "targetModules": None,
 }
+_LABEL_SETTINGS: Mapping[str, Any] = {**_SHARED_SETTINGS, "labels": None, "labelMap": None}
 
 RECIPES: Mapping[str, RecipeInfo] = {
     "SFT": RecipeInfo(
         module="fedtrain.recipes.sft",
         purpose="teaches a language model to write the answers or texts in your files",
         columns=(("messages",), ("prompt", "completion"), ("text",)),
+        context=("prompt", "text"),
+        usual_columns=(
+            *("messages", "conversations", "prompt", "completion", "instruction", "input"),
+            *("output", "history", "system", "tools", "text"),
+        ),
         settings={**_SHARED_SETTINGS, "systemPrompt": None, "packing": False, "quantization": None},
         learning_rates={"all": 2e-5, "lora": 2e-4},
+    ),
+    "TextClassification": RecipeInfo(
+        module="fedtrain.recipes.text_classification",
+        purpose="teaches a model to label texts as they are labeled in your files",
+        columns=(("text", "label"),),
+        context=("text",),
+        settings={**_LABEL_SETTINGS, "multiLabel": False, "freezeBase": False},
+        fewest_labels=2,
+        learning_rates={"all": 1e-4, "lora": 1e-3, "head": 1e-2},
     ),
 }

@@ -201,6 +201,9 @@ def _check_cross_field(spec: TrainingSpec) -> Iterator[FieldProblem]:
             value = rule.read_values(spec)[0] if rule.values else None
             yield FieldProblem(f"spec.{rule.field}", value, rule.format_message(spec))
     yield from _check_parameters(spec)
+    if spec.recipe is not None:
+        for field, message in spec.recipe.check_labels([one.recipe for one in spec.participants]):
+            yield FieldProblem(f"spec.{field}", None, message, operator_only=True)
     yield from _check_mounts(spec)
     yield from _check_shared_scratch(spec)
     yield from _check_offer_sizes(spec)

@@ -2,8 +2,18 @@
 
 from typing import Any
 
+from fedtrain.contract import RECIPES
 from tests.support.api.mistakes.base import Mistake, participants
 
+ONE_SHAPE = (
+    "name only one of messages, prompt and completion, or text; context goes with prompt or text"
+)
+WITH_LABELS = " or ".join(name for name, info in RECIPES.items() if "labels" in info.settings)
+FEW_LABELS = (
+    "spec.recipe.labels: TextClassification needs 2 or more; list all labels that any participant "
+    "has"
+)
+NOT_A_LABEL = "which is not a label; map each word in the data to one of the recipe's labels"
 DATA = {"data": {"claimName": "records"}}
 NO_PATIENTS = (
     "spec.recipe.data: privacy.budget protects people; name the column with their ids in "
@@ -25,6 +35,15 @@ def with_recipe(**fields: Any) -> dict[str, Any]:
         "parameters": {},
         **participants(DATA, DATA),
     }
+
+
+def with_classifier(**fields: Any) -> dict[str, Any]:
+    return with_recipe(**{"name": "TextClassification", "labels": ["yes", "no"], **fields})
+
+
+def south_with(**recipe: Any) -> dict[str, Any]:
+    """Two participants, of whom south changes the recipe."""
+    return participants(DATA, DATA | {"recipe": recipe})
 
 
 OF_RECIPES = (
@@ -111,7 +130,97 @@ OF_RECIPES = (
     Mistake(
         "columns of two shapes",
         with_recipe(data={"files": ["a"], "columns": {"text": "note", "prompt": "question"}}),
-        ("spec.recipe.data.columns: name only one of messages, prompt and completion, or text",),
+        (f"spec.recipe.data.columns: {ONE_SHAPE}",),
+    ),
+    Mistake(
+        "context for a conversation",
+        with_recipe(data={"files": ["a"], "columns": {"messages": "chat", "context": ["age"]}}),
+        (f"spec.recipe.data.columns: {ONE_SHAPE}",),
+    ),
+    Mistake(
+        "a participant's columns of two shapes",
+        with_recipe() | south_with(columns={"messages": "chat", "completion": "answer"}),
+        (f"spec.participants: recipe.columns of south: {ONE_SHAPE}",),
+    ),
+    Mistake(
+        "a column of another recipe",
+        with_recipe(data={"files": ["a"], "columns": {"text": "note", "label": "specialty"}}),
+        (
+            "spec.recipe.data.columns: SFT has no column label; remove it, or use one of messages, "
+            "prompt, completion, text, context, patient",
+        ),
+    ),
+    Mistake(
+        "a participant's column of another recipe",
+        with_classifier() | south_with(columns={"prompt": "note"}),
+        (
+            "spec.participants: recipe.columns of south: TextClassification has no column prompt; "
+            "remove it, or use one of text, label, context, patient",
+        ),
+    ),
+    Mistake(
+        "a setting of another recipe",
+        with_recipe(freezeBase=False),
+        ("spec.recipe.freezeBase: SFT has no such setting; remove it, or use TextClassification",),
+    ),
+    Mistake(
+        "packing for a classifier",
+        with_classifier(packing=True),
+        ("spec.recipe.packing: TextClassification has no such setting; remove it, or use SFT",),
+    ),
+    Mistake(
+        "a map of labels for SFT",
+        with_recipe(data={"files": ["a"], "labelMap": {"a": "b"}}),
+        (f"spec.recipe.data.labelMap: SFT has no such setting; remove it, or use {WITH_LABELS}",),
+    ),
+    Mistake(
+        "a participant's map of labels for SFT",
+        with_recipe() | south_with(labelMap={"a": "b"}),
+        (
+            "spec.participants: recipe.labelMap of south: the recipe has no labels; remove it, or "
+            f"use {WITH_LABELS}",
+        ),
+    ),
+    Mistake("a classifier without labels", with_recipe(name="TextClassification"), (FEW_LABELS,)),
+    Mistake("a classifier with one label", with_classifier(labels=["yes"]), (FEW_LABELS,)),
+    Mistake(
+        "labels that differ only in case and space",
+        with_classifier(labels=["Straße", " ", "STRASSE "]),
+        (
+            'spec.recipe.labels: " " is blank; remove it',
+            'spec.recipe.labels: "STRASSE " repeats "Straße", since case and surrounding space are '
+            "ignored; remove one of them",
+        ),
+        theirs=None,
+    ),
+    Mistake(
+        "maps to labels that do not exist",
+        with_classifier(data={"files": ["a"], "labelMap": {"1": "YES", "2": "maybe"}})
+        | south_with(labelMap={"no": "nein"}),
+        (
+            f'spec.recipe.data.labelMap: "2" is mapped to "maybe", {NOT_A_LABEL}',
+            f'spec.participants[1].recipe.labelMap: "no" is mapped to "nein", {NOT_A_LABEL}',
+        ),
+        theirs=None,
+    ),
+    Mistake(
+        "a frozen base with adapters",
+        with_classifier(freezeBase=True) | {"adapters": {"rank": 8}},
+        (
+            "spec.recipe.freezeBase: trains only a head, and spec.adapters would train more; "
+            "remove one of them",
+        ),
+    ),
+    *(
+        Mistake(
+            f"a frozen base with {setting}",
+            with_classifier(freezeBase=True, **{setting: True}),
+            (
+                f"spec.recipe.freezeBase: trains only a head, so {setting} would have no effect; "
+                "remove one of them",
+            ),
+        )
+        for setting in ("fsdp", "gradientCheckpointing")
     ),
     Mistake(
         "LoRA's settings without adapters",

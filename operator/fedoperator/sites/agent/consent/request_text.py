@@ -6,7 +6,6 @@ command cannot push them off the screen.
 
 from collections.abc import Iterator, Sequence
 
-from fedoperator.api import recipe
 from fedoperator.api.consent import (
     DEFAULT_LEDGER,
     ConsentSpec,
@@ -132,7 +131,7 @@ def _describe_recipe(allow: Permissions, on_cluster: bool) -> Iterator[Row]:
     """What fedtrain's own recipe reads, unless its arguments could mean something else."""
     command = RecipeCommand.parse(allow)
     if command is None:
-        if any(recipe.COMMAND[-1] in word for word in (*allow.command, *allow.args)):
+        if any("fedtrain.recipes" in word for word in (*allow.command, *allow.args)):
             unusual = "it is started in an unusual way, so only the command says what it reads"
             yield "Recipe", f"{unusual} and who counts as one person"
         return
