@@ -119,14 +119,14 @@ def test_a_checkpoint_trains_if_only_the_layout_or_settings_differ(a_training, t
 
 
 @pytest.mark.parametrize("saved", ["BertForMaskedLM", "BertForSequenceClassification"])
-def test_a_checkpoint_with_another_head_names_the_spec_that_works(a_training, tmp_path, saved):
+def test_a_checkpoint_with_another_head_is_refused(a_training, tmp_path, saved):
     from transformers import AutoModelForSequenceClassification
 
     checkpoint = a_checkpoint(tmp_path / "base", an_encoder(saved))
     model = AutoModelForSequenceClassification.from_pretrained(
         checkpoint, num_labels=3, ignore_mismatched_sizes=True
     )
-    with pytest.raises(ContractError, match=r"spec\.model\.base") as raised:
+    with pytest.raises(ContractError, match="build the same model") as raised:
         train_from(checkpoint, a_training(), model, None)
     assert raised.value.reason == "SchemaMismatch"
 

@@ -4,7 +4,7 @@ import pytest
 
 from fedoperator.rounds.observed import AttemptKey, Failure, Problem, WorkloadState
 from fedtrain.contract import Role
-from tests.support.rounds.simulator import SimulatedCluster, a_training
+from tests.support.rounds.simulator import SimulatedCluster, a_cluster, a_training
 
 
 def initializing(minimum: int = 2, local: str = "east") -> SimulatedCluster:
@@ -115,3 +115,12 @@ def test_the_task_leaves_a_participant_that_is_removed_during_its_turn():
     north, _, east = (one.to_dict() for one in cluster.settle().training.spec.participants)
     cluster.edit_spec(participants=[east, north]).settle().succeed_all(Role.PREPARE)
     assert asked(cluster).participant == "east"
+
+
+@pytest.mark.parametrize("reason", ["SchemaMismatch", "TextsMismatch", "LabelsMismatch"])
+@pytest.mark.parametrize("model", [{"init": {}}, {"claimName": "models", "path": "bert"}])
+def test_a_mismatch_mentions_the_claim_only_if_the_model_came_from_one(reason, model):
+    cluster = a_cluster(model=model).in_round(1)
+    cluster.fail(cluster.task("north"), Failure.CONTRACT, reason)
+    message = cluster.settle().participant("north").message
+    assert ("claimName" in message) == ("spec.model.base" in message) == ("claimName" in model)

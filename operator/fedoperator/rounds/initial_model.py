@@ -6,6 +6,7 @@ site holds up the training by refusing, by not answering, or by being away.
 """
 
 from collections.abc import Iterator
+from dataclasses import replace
 from datetime import datetime, timedelta
 
 from fedoperator.api.base import parse_duration
@@ -18,6 +19,7 @@ from fedoperator.rounds.plan import Event
 from fedtrain.contract import Role
 
 _LONGEST_TURN = timedelta(days=7)
+_MISMATCHES = frozenset({"SchemaMismatch", "TextsMismatch", "LabelsMismatch"})
 
 
 def takes_turns(spec: TrainingSpec) -> bool:
@@ -91,6 +93,19 @@ def describe_way_out(spec: TrainingSpec) -> str:
     if _has_choice(spec):
         return "; to get the initial model from another participant, list that one first"
     return ""
+
+
+def add_import_hint(spec: TrainingSpec, problem: Problem) -> Problem:
+    """Add a hint if the script does not fit an imported model. A participant cannot tell where the
+    global model came from, although those of 0.2.0 give this hint in any case."""
+    is_relevant = spec.model.claim_name is not None and problem.reason in _MISMATCHES
+    if not is_relevant or "claimName" in problem.message:
+        return problem
+    hint = (
+        "spec.model.claimName imports a model as it is; to change a Hugging Face model, name it in "
+        "spec.model.base instead, and load fedtrain.base_model()"
+    )
+    return replace(problem, message=f"{problem.message} ({hint})")
 
 
 def describe_turn(spec: TrainingSpec, task: TaskStatus | None) -> Problem | None:

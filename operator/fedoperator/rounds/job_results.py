@@ -11,7 +11,14 @@ from dataclasses import replace
 from fedoperator.api.base import GlobalModel
 from fedoperator.api.round import FederatedRound, RoundStatus, TaskStatus
 from fedoperator.api.training import Training, TrainingSpec
-from fedoperator.rounds import deadline, privacy_budget, result_parsing, retry, secagg
+from fedoperator.rounds import (
+    deadline,
+    initial_model,
+    privacy_budget,
+    result_parsing,
+    retry,
+    secagg,
+)
 from fedoperator.rounds.context import Context
 from fedoperator.rounds.observed import (
     RESULT_LOST,
@@ -91,6 +98,7 @@ def _update_task(context: Context, role: Role, number: int, task: TaskStatus) ->
             return privacy_budget.drop_task(context.spec, task, problem)
         if task.name and context.spec.site_for(task.name) is None:
             problem = _add_network_hint(context.training, problem)
+        problem = initial_model.add_import_hint(context.spec, problem)
         return retry.record_failure(task, role, failure, problem, retries, context.now)
     if task.state == "Suspended":
         return task

@@ -135,11 +135,11 @@ def check_schema(schema: Schema, weights: Weights) -> None:
     for spec in schema.tensors:
         if spec.name not in names:
             message = f"{spec.name!r} is in the global model but not in the script's"
-            raise _mismatch(message, _USE_BASE_MODEL)
+            raise _mismatch(message)
         mine = own[names[spec.name]]
         if mine.shape != spec.shape:
             message = f"{list(spec.shape)} in the global model, {list(mine.shape)} in the script's"
-            raise _mismatch(f"{spec.name!r} is {message}", _USE_BASE_MODEL)
+            raise _mismatch(f"{spec.name!r} is {message}")
         if (mine.kind == "integer") != (spec.kind == "integer"):
             message = f"{spec.dtype} in the global model, {mine.dtype} in the script's"
             raise _mismatch(f"{spec.name!r} is {message}")
@@ -147,15 +147,8 @@ def check_schema(schema: Schema, weights: Weights) -> None:
     missing = sorted(own.keys() - covered)
     if missing:
         message = f"{missing[0]!r} is in the script's model but not in the global one"
-        raise _mismatch(message, _USE_BASE_MODEL)
+        raise _mismatch(message)
 
 
-_SAME_MODEL = "build the same model in every role"
-_USE_BASE_MODEL = (
-    f"{_SAME_MODEL}; for a Hugging Face model, replace spec.model.claimName with spec.model.base "
-    "and init: {}, and load fedtrain.base_model()"
-)
-
-
-def _mismatch(message: str, remedy: str = _SAME_MODEL) -> ContractError:
-    return ContractError("SchemaMismatch", f"{message}; {remedy}")
+def _mismatch(message: str) -> ContractError:
+    return ContractError("SchemaMismatch", f"{message}; build the same model in every role")

@@ -16,7 +16,7 @@ from fedtrain.files.layout import Tiles
 from fedtrain.models.weights import Weights
 from fedtrain.optim.correction import Correction
 from fedtrain.optim.proximal import TERM_UNUSED, Proximal
-from fedtrain.participant import seeds
+from fedtrain.participant import label_check, seeds
 from fedtrain.participant.checkpointing import Checkpointer
 from fedtrain.participant.exchange_store import Store, Submission
 from fedtrain.participant.local_layers import LocalLayers
@@ -78,6 +78,13 @@ class Session:
         if role is Role.INIT:
             self._publish_untrained(base_digest)
             return
+        # This comes before loading, which would only report the size of the head.
+        mismatch = self.ranks.on_rank_zero(
+            lambda: label_check.find_mismatch(self.store, self.files, self.layers)
+        )
+        if mismatch is not None:
+            self._refuse_labels(mismatch)
+            return
         self._reset_model()
         self._load()
         self._compare_frozen(has_digest=base_digest is not None)
@@ -96,6 +103,17 @@ class Session:
         sharded, personal = self.layers.all_weights.sharded, self.layers.personal is not None
         check_task(task, arrays=arrays, sharded=sharded, personal=personal)
         self.ranks.on_rank_zero(lambda: check_limit(task))
+
+    def _refuse_labels(self, mismatch: str) -> None:
+        """Fail the task, unless it is an evaluation whose errors must stay at the participant."""
+        task = self.store.task
+        if task.role is not Role.EVALUATE or task.budget is None:
+            self.ranks.on_rank_zero(lambda: label_check.refuse(task, mismatch))
+
+        def fail(_: Any) -> Mapping[str, Any]:
+            raise label_check.build_error(mismatch)
+
+        self.evaluate(fail)
 
     def _seed_generators(self) -> None:
         task, rank = self.store.task, self.ranks.rank

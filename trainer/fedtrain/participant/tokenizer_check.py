@@ -9,8 +9,8 @@ from fedtrain.participant.exchange_store import Store
 from fedtrain.participant.global_model import model_errors
 
 _REMEDY = (
-    "instead of spec.model.claimName use model: {init: {}, base: ...} and load "
-    "fedtrain.base_model(), and build the same tokenizer and config in every role"
+    "let the script make the initial model from fedtrain.base_model(), and build the same "
+    "tokenizer and config in every role"
 )
 
 
