@@ -12,7 +12,7 @@ from fedoperator.api.training import Training
 from fedoperator.common import escape
 from fedoperator.common.formatting import align_columns, format_metrics, join_first, seconds_between
 from fedoperator.report import baselines_table
-from fedoperator.rounds import evaluation, quarantine, training_status
+from fedoperator.rounds import contributions, evaluation, quarantine, training_status
 from fedoperator.rounds.plan import Event
 
 _IN_ROUND_LINE = frozenset({"RoundPublished", "Evaluated", "Succeeded", "Failed"})
@@ -157,7 +157,7 @@ def format_round(record: FederatedRound, rounds: int) -> str:
 
 def format_success(status: TrainingStatus) -> str:
     metrics = format_metrics(status.metrics) + status.metrics_note
-    return _join(f"Succeeded: {status.message}", metrics)
+    return _join(": ".join(contributions.split_success(status)), metrics)
 
 
 def format_result(training: Training, exchange: Path) -> str:

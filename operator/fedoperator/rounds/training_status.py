@@ -1,6 +1,7 @@
 """Computes the status of a training from its rounds: progress, metrics, and why it waits."""
 
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
 from datetime import datetime
 
 from fedoperator.api.base import Condition, GlobalModel
@@ -12,6 +13,7 @@ from fedoperator.rounds import (
     abandonment,
     baseline_alone,
     baselines,
+    contributions,
     deadline,
     early_stopping,
     evaluation,
@@ -76,6 +78,7 @@ def build(context: Context, rounds: Rounds) -> TrainingStatus:
         "started_at": old.started_at or now,
         "base": model_fetch.find_base(training, rounds.values()),
         "participants": _count_participants(current.status.participants, len(out)),
+        "contributions": contributions.track(training, rounds),
         "quarantine": _format_quarantine(out),
         "personalized": current.status.personalized,
     }
@@ -83,6 +86,9 @@ def build(context: Context, rounds: Rounds) -> TrainingStatus:
     update |= _model_fields(training, rounds)
     new = old.replace(**update)
     phase, problem = _determine_phase(context, rounds)
+    if phase == "Succeeded":
+        absent = contributions.describe_absent(spec, new.contributions)
+        problem = replace(problem, message=contributions.qualify(problem.message, absent))
     settled = sum(p.state in ("Reported", "Accepted") for p in current.status.participants)
     return new.replace(
         phase=phase,

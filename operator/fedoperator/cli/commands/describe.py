@@ -22,7 +22,13 @@ from fedoperator.common.formatting import (
 )
 from fedoperator.report import baselines_table
 from fedoperator.report.sites_table import SiteView
-from fedoperator.rounds import abandonment, privacy_budget, quarantine, round_warnings
+from fedoperator.rounds import (
+    abandonment,
+    contributions,
+    privacy_budget,
+    quarantine,
+    round_warnings,
+)
 from fedoperator.runtime.run_directory import NAMESPACE
 from fedtrain.contract import Role
 
@@ -150,9 +156,8 @@ def _describe_progress(
 ) -> Iterator[tuple[str, str]]:
     status, spec = training.status, training.spec
     seconds = seconds_between(status.started_at, status.finished_at)
-    phase = status.phase + (
-        "" if seconds is None else f" after {timedelta(seconds=round(seconds))}"
-    )
+    phase = contributions.split_success(status)[0] if status.phase == "Succeeded" else status.phase
+    phase += "" if seconds is None else f" after {timedelta(seconds=round(seconds))}"
     is_cut_short = interrupted and status.phase != "Suspended"
     yield "Status", f"Interrupted (was {phase})" if is_cut_short else phase
     abandoned = ", ".join(map(str, status.abandoned_rounds or ()))

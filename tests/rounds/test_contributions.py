@@ -1,0 +1,77 @@
+"""The end of a training names the participants of which the model contains no update."""
+
+import json
+
+from fedoperator.cli.commands import describe
+from fedoperator.local import console
+from fedoperator.rounds.observed import Failure
+from fedtrain.contract import Role
+from tests.support.rounds.simulator import SimulatedCluster, a_cluster, with_a_budget
+
+
+def play(cluster: SimulatedCluster, **fails_in: range) -> SimulatedCluster:
+    for _ in range(200):
+        cluster.settle()
+        if cluster.training.status.terminal:
+            return cluster
+        for key in cluster.active_tasks(Role.TRAIN):
+            if key.round in fails_in.get(key.participant, ()):
+                cluster.fail(key, Failure.CONTRACT, "LabelsMismatch")
+        cluster.succeed_all()
+    raise AssertionError("it never ends")
+
+
+def test_a_participant_that_failed_in_every_round_is_named_everywhere():
+    cluster = play(a_cluster(4, rounds=6, history=2), east=range(9), west=range(2, 9))
+    status, said = cluster.training.status, "Succeeded without east: 6 rounds published"
+    assert console.format_success(status) == said
+    assert next(c.message for c in status.conditions if c.type == "Complete") == said
+    assert (cluster.events[-1].reason, cluster.events[-1].message) == ("Succeeded", said)
+    lines = describe.summarize(cluster.training, list(cluster.rounds.values()), "", "x", False)
+    assert any(line.startswith("Status:") and "Succeeded without east" in line for line in lines)
+
+
+def test_one_accepted_update_is_a_contribution():
+    status = play(a_cluster(3), east=range(3)).training.status
+    assert console.format_success(status) == "Succeeded: 3 rounds published"
+
+
+def test_participants_that_selection_skipped_are_told_from_those_that_failed():
+    cluster = a_cluster(5, rounds=1, selection={"fraction": 0.6}).in_round(1)
+    failed, *invited = cluster.round().spec.invited
+    skipped = sorted({p.name for p in cluster.training.spec.participants} - {failed, *invited})
+    message = play(cluster, **{failed: range(9)}).training.status.message
+    assert message.startswith(
+        f"Succeeded without {failed}, and without {', '.join(skipped)} (never invited): "
+    )
+
+
+def test_a_participant_without_budget_from_the_start_is_named():
+    cluster = with_a_budget(a_cluster(3, rounds=9))
+    cluster.ledger["north"] = cluster.budget_attempts
+    status = play(cluster).training.status
+    assert status.message.startswith("Succeeded without north: stopped after round 2 of 9")
+
+
+def test_a_removed_participant_is_not_missed_and_keeps_its_contribution_if_it_returns():
+    cluster = a_cluster(4, rounds=6).in_round(1)
+    everybody = cluster.training.spec.to_dict()["participants"]
+    cluster.fail(cluster.task("west"), Failure.DATA)
+    cluster.in_round(2).edit_spec(participants=everybody[:2])
+    cluster.in_round(5).edit_spec(participants=everybody[:3])
+    assert play(cluster, east=range(9)).training.status.message == "6 rounds published"
+
+
+def test_nobody_is_named_if_the_earlier_rounds_are_unknown():
+    cluster = a_cluster(3, rounds=5).in_round(4)
+    status = cluster.training.status.replace(contributions=None)  # as 0.2.0 has stored it
+    cluster.training = cluster.training.replace(status=status)
+    assert play(cluster, east=range(9)).training.status.message == "5 rounds published"
+
+
+def test_a_thousand_participants_take_one_short_line_and_little_status():
+    names = [{"name": f"{'x' * 35}-{number:04d}"} for number in range(1000)]
+    status = play(a_cluster(names, rounds=2, selection={"fraction": 0.005})).training.status
+    assert " and 987 more (never invited): 2 rounds published" in status.message
+    assert len(status.message) < 300
+    assert len(json.dumps(status.to_dict())) < 3000
