@@ -51,19 +51,25 @@ def write_records(folder: Path, count: int, seed: int) -> list[Conversation]:
     return conversations
 
 
+def load_recipe(base: Path) -> tuple[Any, Any, bool]:
+    """The recipe with its model, its default settings, and whether it computes in bfloat16."""
+    from fedtrain.recipes.sft.recipe import SFT
+    from fedtrain.recipes.training.loading import has_fast_bf16
+    from fedtrain.recipes.training.settings import parse_arguments, read_tuning
+
+    args, tuning = parse_arguments("SFT", ["--files=*"]), read_tuning("SFT", {}, lora=True)
+    return SFT(base, args, tuning, rank=8, bf16=has_fast_bf16()), tuning, has_fast_bf16()
+
+
 def build_recipe(base: Path, work: Path, *, packing: bool) -> Contestant:
     from fedtrain import hf
     from fedtrain.recipes.data import DataOptions, prepare
-    from fedtrain.recipes.sft.model import has_fast_bf16, load_model
-    from fedtrain.recipes.sft.settings import read_tuning
-    from fedtrain.recipes.sft.trainer import RecipeTrainer
+    from fedtrain.recipes.training.trainer import RecipeTrainer
 
-    tuning, bf16 = read_tuning({}, lora=True), has_fast_bf16()
-    model, tokenizer = load_model(base, tuning, rank=8, bf16=bf16)
-    records, _ = prepare(work / "data", DataOptions(files=("train.*",)), tokenizer, work / "cache")
-    trainer = RecipeTrainer(
-        model, tokenizer, work, micro_batch_size=None, bf16=bf16, packing=packing
-    )
+    recipe, tuning, bf16 = load_recipe(base)
+    options = DataOptions(files=("train.*",))
+    records, _ = prepare(work / "data", options, recipe.create_encoder(options), work / "cache")
+    trainer = RecipeTrainer(recipe, work, micro_batch_size=None, bf16=bf16, packing=packing)
 
     def train() -> None:
         hf.train_each_round(
@@ -78,11 +84,7 @@ def build_trl(base: Path, work: Path, conversations: list[Conversation]) -> Cont
     import datasets
     import trl
 
-    from fedtrain.recipes.sft.model import has_fast_bf16, load_model
-    from fedtrain.recipes.sft.settings import read_tuning
-
-    tuning, bf16 = read_tuning({}, lora=True), has_fast_bf16()
-    model, tokenizer = load_model(base, tuning, rank=8, bf16=bf16)
+    recipe, tuning, bf16 = load_recipe(base)
     args = trl.SFTConfig(
         str(work / "trl"),
         num_train_epochs=1,
@@ -97,7 +99,9 @@ def build_trl(base: Path, work: Path, conversations: list[Conversation]) -> Cont
     )
     rows = [{"prompt": messages[:1], "completion": messages[1:]} for messages in conversations]
     data = datasets.Dataset.from_list(rows)
-    trainer = trl.SFTTrainer(model, args, train_dataset=data, processing_class=tokenizer)
+    trainer = trl.SFTTrainer(
+        recipe.model, args, train_dataset=data, processing_class=recipe.tokenizer
+    )
     return trainer, trainer.train, sum(map(len, trainer.train_dataset["input_ids"]))
 
 
@@ -107,7 +111,7 @@ def measure_speed(work: Path) -> list[str]:
     import torch
     import transformers
 
-    from fedtrain.recipes.sft.model import has_fast_bf16
+    from fedtrain.recipes.training.loading import has_fast_bf16
 
     class Stopwatch(transformers.TrainerCallback):
         seconds = 0.0

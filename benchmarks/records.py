@@ -14,6 +14,7 @@ from pathlib import Path
 from transformers import AutoTokenizer
 
 from fedtrain.recipes.data import DataOptions, prepare
+from fedtrain.recipes.sft.encoder import ExampleEncoder
 
 
 def write_records(path: Path, count: int) -> None:
@@ -35,7 +36,8 @@ def main(extension: str, *counts: str) -> None:
             folder = Path(name)
             write_records(folder / f"train.{extension}", count)
             start = time.process_time()
-            prepare(folder, DataOptions(files=("train.*",)), tokenizer, folder / "cache")
+            options = DataOptions(files=("train.*",))
+            prepare(folder, options, ExampleEncoder(tokenizer, options), folder / "cache")
             seconds = time.process_time() - start
         peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024
         print(f"{count} records: {seconds:.1f} processor seconds, peak memory {peak:.0f} MiB")

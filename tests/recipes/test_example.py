@@ -37,8 +37,9 @@ def measure_loss(root, recipe):
     """The loss of the exported model on north's test records, as Transformers computes it."""
     import transformers
 
-    from fedtrain.recipes.data import DataOptions, prepare
-    from fedtrain.recipes.sft.batches import pad_records
+    from fedtrain.recipes.data import DataOptions
+    from fedtrain.recipes.training.batches import pad_records
+    from tests.support.recipes.records import prepare
 
     tokenizer = transformers.AutoTokenizer.from_pretrained(root / "runs/specialties-model")
     model = transformers.AutoModelForCausalLM.from_pretrained(root / "runs/specialties-model")

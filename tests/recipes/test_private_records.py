@@ -10,8 +10,8 @@ import pyarrow.parquet
 import pytest
 
 from fedtrain.errors import ContractError
-from fedtrain.recipes.data import DataOptions, prepare
-from tests.support.recipes.records import decode, load, make_tokenizer
+from fedtrain.recipes.data import DataOptions
+from tests.support.recipes.records import decode, load, make_tokenizer, prepare
 
 pytestmark = pytest.mark.thorough
 

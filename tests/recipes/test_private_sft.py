@@ -181,7 +181,7 @@ def test_tokens_are_in_the_trainings_folder_and_those_of_earlier_versions_go(sit
         site.run(site.exchange.evaluate(), words=BY_ID)
     assert {entry.parent for entry in old.glob("*/entry")} == {building, foreign}
     home = site.federation.scratch / "digits-0123-456/north/tokens"
-    assert {file.parents[2] for file in site.federation.scratch.rglob("*.ids")} == {home}
+    assert {file.parents[2] for file in site.federation.scratch.rglob("*.values")} == {home}
 
 
 @pytest.mark.parametrize("limit", [BUDGET, None])
@@ -218,7 +218,7 @@ def test_what_cannot_be_private_is_refused_at_the_participant_too(site, paramete
 @pytest.mark.filterwarnings("ignore")  # bitsandbytes warns about its CPU kernels
 @pytest.mark.parametrize("bf16", [False, True])
 def test_4_bit_weights_fedprox_and_a_kept_optimizer_work_between_evaluations(site, bf16):
-    site.patch.setattr("fedtrain.recipes.sft.__main__.has_fast_bf16", lambda: bf16)
+    site.patch.setattr("fedtrain.recipes.training.script.has_fast_bf16", lambda: bf16)
     options = {"strategy": "FedProx", "proximal": 0.1, "optimizer_state": "Keep"}
     tasks = [replace(a_task(site, n, steps=2, quantization="NF4"), **options) for n in (1, 2)]
     evaluation = replace(site.exchange.evaluate(), budget=BUDGET)

@@ -13,8 +13,8 @@ import pytest
 import transformers
 
 from fedtrain.errors import DataError
-from fedtrain.recipes.data import DataOptions, prepare
-from tests.support.recipes.records import decode, load, make_tokenizer
+from fedtrain.recipes.data import DataOptions
+from tests.support.recipes.records import decode, load, make_tokenizer, prepare
 
 pytestmark = pytest.mark.thorough
 
@@ -133,7 +133,7 @@ def test_held_out_patients_stay_whole_and_the_same_when_the_file_grows(tmp_path)
 def test_other_options_replace_the_tokens(tmp_path):
     for length in (8, 9):
         load(tmp_path, "a.jsonl", GOOD, max_length=length)
-    assert len({file.parent for file in (tmp_path / ".c").rglob("*.ids")}) == 1
+    assert len({file.parent for file in (tmp_path / ".c").rglob("*.values")}) == 1
 
 
 def test_callers_at_once_share_one_cache_that_is_reused(tmp_path):
@@ -141,7 +141,7 @@ def test_callers_at_once_share_one_cache_that_is_reused(tmp_path):
     make_tokenizer()
     with ThreadPoolExecutor(3) as pool:
         results = list(pool.map(lambda _: load(tmp_path, "a.jsonl")[0], range(3)))
-    (ids,) = tmp_path.rglob("kept.ids")
+    (ids,) = tmp_path.rglob("kept.values")
     written = ids.stat().st_mtime_ns
     assert len(pickle.loads(pickle.dumps(load(tmp_path, "a.jsonl")[0]))) == 50
     assert ([len(each) for each in results], ids.stat().st_mtime_ns) == ([50] * 3, written)
@@ -203,8 +203,8 @@ def test_only_the_answers_of_a_chat_are_learned(tmp_path, kind):
     turns = zip(["user", "assistant"] * 2, "abcd", strict=True)
     messages = [{"role": role, "content": content} for role, content in turns]
     (tmp_path / "a.jsonl").write_text(json.dumps({"messages": messages}))
-    options = DataOptions(files=("a.jsonl",), system_prompt="Be brief.")
-    ((text, labels),) = decode(prepare(tmp_path, options, tokenizer, tmp_path)[0])
+    options = DataOptions(files=("a.jsonl",))
+    ((text, labels),) = decode(prepare(tmp_path, options, tokenizer, tmp_path, "Be brief.")[0])
     assert text.startswith("[system]Be brief.<eos>[user]a")
     assert labels == learned
 

@@ -13,17 +13,19 @@ import torch
 from fedtrain import Round, hf
 from fedtrain.contract import BASE_ENV, DATA_ENV
 from fedtrain.errors import ContractError
-from fedtrain.recipes.sft import __main__ as sft
-from fedtrain.recipes.sft.batches import RoundBatches, pad_records
 from fedtrain.recipes.sft.logits import compute_logits, find_head
-from fedtrain.recipes.sft.settings import read_tuning
-from fedtrain.recipes.sft.trainer import RecipeTrainer
+from fedtrain.recipes.sft.recipe import SFT
+from fedtrain.recipes.training import script as recipe_script
+from fedtrain.recipes.training.batches import RoundBatches, pad_records
+from fedtrain.recipes.training.settings import parse_arguments, read_tuning
+from fedtrain.recipes.training.trainer import RecipeTrainer
 from tests.support.recipes.sft import (
     RECORDS,
     Site,
     a_model,
     a_tokenizer,
     distance,
+    write_script,
 )
 
 pytestmark = pytest.mark.thorough
@@ -76,7 +78,7 @@ def test_the_first_loss_and_the_steps_are_those_of_trl(site: Site, tmp_path: Pat
 
 @pytest.mark.parametrize("bf16", [False, True])
 def test_resident_pods_and_new_pods_give_the_same_updates(site: Site, bf16: bool) -> None:
-    site.patch.setattr(sft, "has_fast_bf16", lambda: bf16)
+    site.patch.setattr(recipe_script, "has_fast_bf16", lambda: bf16)
     site.begin("--lora")
     options = {"steps": 3, "batchSize": 3, "schedule": "Linear", "gradientCheckpointing": True}
     apart, together = ([site.task(n, attempt, **options) for n in (1, 3)] for attempt in (1, 2))
@@ -122,8 +124,7 @@ def test_two_processes_take_the_same_steps_as_one(site: Site) -> None:
     # The second step has a single record, so that one rank has none.
     one, two = (site.task(1, attempt, epochs=1, batchSize=6) for attempt in (1, 2))
     site.run(one)
-    script = "from fedtrain.recipes.sft import __main__ as sft\n"
-    script += "sft.has_fast_bf16 = lambda: False\nsft.main()\n"
+    script = write_script(site)
     env = {BASE_ENV: str(site.base), DATA_ENV: str(site.data), "OMP_NUM_THREADS": "1"}
     words = [*site.words, "--micro-batch-size=2"]
     ended = site.exchange.run(script, two, processes=2, arguments=words, env=env)
@@ -144,7 +145,11 @@ def test_the_metrics_are_those_of_one_record_at_a_time(tmp_path: Path) -> None:
         ids[-1] = (ids[-1] + (number % 3 == 2)) % 32
         records.append({"input_ids": ids, "labels": [-100] * (1 + number) + ids[1 + number :]})
     loss = model(**pad_records(records)).loss.item()
-    trainer = RecipeTrainer(model, a_tokenizer(), tmp_path, micro_batch_size=4, bf16=False)
+    model.save_pretrained(tmp_path)
+    a_tokenizer().save_pretrained(tmp_path)
+    args, tuning = parse_arguments("SFT", ["--files=*"]), read_tuning("SFT", {}, lora=False)
+    recipe = SFT(tmp_path, args, tuning, rank=None, bf16=False)
+    trainer = RecipeTrainer(recipe, tmp_path, micro_batch_size=4, bf16=False)
     expected = {"loss": loss, "perplexity": np.exp(loss), "accuracy": 4 / 6, "samples": 6}
     assert trainer.measure(records) == pytest.approx(expected, rel=1e-5)
 
@@ -173,11 +178,17 @@ def test_a_round_sees_every_record_before_it_repeats_one() -> None:
 
 @pytest.mark.parametrize(
     "parameters",
-    [{"steps": 0}, {"batchSize": 1.5}, {"epochs": 1, "steps": 1}, {"schedule": "cosine"}],
+    [
+        {"steps": 0},
+        {"batchSize": 1.5},
+        {"epochs": 1, "steps": 1},
+        {"schedule": "cosine"},
+        {"decay": 1},
+    ],
 )
 def test_a_parameter_that_cannot_work_is_refused_by_name(parameters: dict[str, Any]) -> None:
     with pytest.raises(ContractError, match=next(iter(parameters))) as caught:
-        read_tuning(parameters, lora=True)
+        read_tuning("SFT", parameters, lora=True)
     assert caught.value.reason == "BadParameter"
 
 

@@ -11,12 +11,12 @@ import pytest
 from fedtrain import Round
 from fedtrain.contract import BASE_ENV, DATA_ENV
 from fedtrain.errors import ContractError
-from fedtrain.recipes.sft import __main__ as sft
-from fedtrain.recipes.sft import time_limit
-from fedtrain.recipes.sft.batches import pad_records
-from fedtrain.recipes.sft.packing import check_packing, pack_batch
-from fedtrain.recipes.sft.trainer import RecipeTrainer
-from tests.support.recipes.sft import RECORDS, Site, a_model, distance
+from fedtrain.recipes.training import script as recipe_script
+from fedtrain.recipes.training import time_limit
+from fedtrain.recipes.training.batches import pad_records
+from fedtrain.recipes.training.packing import check_packing, pack_batch
+from fedtrain.recipes.training.trainer import RecipeTrainer
+from tests.support.recipes.sft import RECORDS, Site, a_model, distance, write_script
 from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.thorough
@@ -31,8 +31,7 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
 
 def run_ranks(site: Site, task: Any, *words: str, bf16: bool = False, setup: str = "") -> str:
     """Do a task in two processes, and return their log."""
-    script = "from fedtrain.recipes.sft import __main__ as sft\n"
-    script += f"sft.has_fast_bf16 = lambda: {bf16}\n{setup}\nsft.main()\n"
+    script = write_script(site, bf16=bf16, setup=setup)
     env = {BASE_ENV: str(site.base), DATA_ENV: str(site.data), "OMP_NUM_THREADS": "1"}
     ended = site.exchange.run(script, task, processes=2, arguments=[*site.words, *words], env=env)
     assert ended.code == 0, ended.log
@@ -88,7 +87,7 @@ def test_ranks_whose_clocks_differ_stop_at_the_same_step(site: Site) -> None:
     site.begin("--lora")
     one, two = site.task(steps=4, schedule="Linear"), site.task(1, 2, seconds=60, schedule="Linear")
     site.run(one)
-    setup = "import itertools, os\nfrom fedtrain.recipes.sft import time_limit as clock\n"
+    setup = "import itertools, os\nfrom fedtrain.recipes.training import time_limit as clock\n"
     setup += "clock.monotonic = itertools.count(0, 15 + 25 * int(os.environ['RANK'])).__next__"
     run_ranks(site, two, setup=setup)
     assert site.exchange.receipt(two).steps == 4
@@ -147,7 +146,9 @@ def test_two_sharded_processes_train_as_one_does(site: Site, lora: bool) -> None
     options = {"batchSize": 5, "gradientCheckpointing": lora, "packing": lora}
     one, two = site.task(**options), site.task(1, 2, fsdp=True, **options)
     site.run(one)
-    setup = "from fedtrain.recipes.sft.trainer import RecipeTrainer as T\nplan = T.plan_round\n"
+    setup = (
+        "from fedtrain.recipes.training.trainer import RecipeTrainer as T\nplan = T.plan_round\n"
+    )
     setup += (
         "T.plan_round = lambda t, *a: print(set(map(type, t.model.parameters()))) or plan(t, *a)"
     )
@@ -162,7 +163,7 @@ def test_two_sharded_processes_train_as_one_does(site: Site, lora: bool) -> None
 @for_release
 @pytest.mark.processes
 def test_frozen_weights_in_bfloat16_can_be_sharded_too(site: Site) -> None:
-    site.patch.setattr(sft, "has_fast_bf16", lambda: True)
+    site.patch.setattr(recipe_script, "has_fast_bf16", lambda: True)
     site.begin("--lora")
     one, two = site.task(steps=2), site.task(1, 2, steps=2, fsdp=True)
     site.run(one)
@@ -175,7 +176,7 @@ def test_frozen_weights_in_bfloat16_can_be_sharded_too(site: Site) -> None:
 @pytest.mark.filterwarnings("ignore")  # bitsandbytes warns about its CPU kernels
 @pytest.mark.parametrize("bf16", [False, pytest.param(True, marks=for_release)])
 def test_4_bit_weights_train_alike_before_and_after_an_evaluation(site: Site, bf16: bool) -> None:
-    site.patch.setattr(sft, "has_fast_bf16", lambda: bf16)
+    site.patch.setattr(recipe_script, "has_fast_bf16", lambda: bf16)
     site.begin("--lora")
     plain = site.task(steps=2)
     before, after = (site.task(1, attempt, steps=2, quantization="NF4") for attempt in (2, 3))

@@ -11,9 +11,10 @@ import torch
 import transformers
 import yaml
 
-from fedtrain.recipes.data import DataOptions, prepare
-from fedtrain.recipes.sft.batches import pad_records
-from fedtrain.recipes.sft.model import has_fast_bf16
+from fedtrain.recipes.data import DataOptions
+from fedtrain.recipes.training.batches import pad_records
+from fedtrain.recipes.training.loading import has_fast_bf16
+from tests.support.recipes.records import prepare
 from tests.support.recipes.sft import a_model, a_tokenizer
 from tests.support.tiers import for_release
 

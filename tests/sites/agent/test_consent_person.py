@@ -25,7 +25,7 @@ from fedoperator.sites.agent.runner.resident import ResidentRunner
 from fedoperator.sites.audit import decisions, formats
 from fedoperator.sites.recipe_command import NOT_A_RECIPE, RecipeCommand
 from fedtrain.contract import HUB_ENV
-from fedtrain.recipes.sft.settings import parse_arguments
+from fedtrain.recipes.training.settings import parse_arguments
 from tests.support.sites.consent_answers import NAME, answers
 from tests.support.sites.offers import BASE, NOW, an_offer
 
@@ -63,7 +63,7 @@ def consent(consents: FileConsentStore, *flags: str) -> int:
 
 def read_as_recipe(words: list[str]) -> tuple[str | None, bool]:
     """The person's column and the statement, as the recipe's own parser reads them."""
-    parsed = parse_arguments(words[words.index(MODULE) + 1 :])
+    parsed = parse_arguments("SFT", words[words.index(MODULE) + 1 :])
     return dict(parsed.column).get("patient"), parsed.one_record_per_patient
 
 

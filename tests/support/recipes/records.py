@@ -6,7 +6,9 @@ from pathlib import Path
 import tokenizers
 import transformers
 
-from fedtrain.recipes.data import DataOptions, prepare
+from fedtrain.recipes import data
+from fedtrain.recipes.data import DataOptions
+from fedtrain.recipes.sft.encoder import ExampleEncoder
 
 
 def make_tokenizer():
@@ -22,10 +24,19 @@ def make_tokenizer():
 get_tokenizer = functools.cache(make_tokenizer)
 
 
+def prepare(folder, options, tokenizer, cache, system_prompt=None, **more):
+    """Read files as the SFT recipe does."""
+    encoder = ExampleEncoder(tokenizer, options, system_prompt)
+    return data.prepare(folder, options, encoder, cache, **more)
+
+
 def load(folder: Path, name: str, content: str | bytes | None = None, **options):
     if content is not None:
         (folder / name).write_bytes(content.encode() if isinstance(content, str) else content)
-    return prepare(folder, DataOptions(files=(name,), **options), get_tokenizer(), folder / ".c")
+    prompt = options.pop("system_prompt", None)
+    return prepare(
+        folder, DataOptions(files=(name,), **options), get_tokenizer(), folder / ".c", prompt
+    )
 
 
 def decode(dataset) -> list[tuple[str, str]]:

@@ -15,10 +15,11 @@ import transformers
 from fedtrain.contract import BASE_ENV, DATA_ENV, ModelRef, ParticipantTask
 from fedtrain.files.tensorfile import TensorFile
 from fedtrain.participant.task_source import TaskSource
-from fedtrain.recipes.data import DataOptions, prepare
-from fedtrain.recipes.sft import __main__ as sft
-from fedtrain.recipes.sft import logits, trainer
+from fedtrain.recipes.data import DataOptions
+from fedtrain.recipes.sft import logits, recipe
+from fedtrain.recipes.training import script
 from tests.support.participant.exchange import Exchange, Federation
+from tests.support.recipes.records import prepare
 
 TEMPLATE = "{% for m in messages %}{{ 'w3' if m.role == 'user' else 'w4' }} {{ m.content }} w2 "
 TEMPLATE += "{% endfor %}{% if add_generation_prompt %}w4 {% endif %}"
@@ -45,6 +46,8 @@ def a_tokenizer() -> Any:
 class Site:
     """A participant with a base model and records of different lengths."""
 
+    kind: Any = recipe.SFT
+
     def __init__(self, folder: Path, patch: pytest.MonkeyPatch) -> None:
         self.base, self.data, self.patch = folder / "base", folder / "data", patch
         self.exchange = Exchange(folder)
@@ -59,7 +62,7 @@ class Site:
         (self.data / "train.jsonl").write_text("".join(json.dumps(row) + "\n" for row in rows))
         (self.data / "test.jsonl").write_text('{"prompt": "w30 w20", "completion": "w22"}\n')
         patch.setenv(BASE_ENV, str(self.base))
-        patch.setattr(sft, "has_fast_bf16", lambda: False)  # the same numbers on every machine
+        patch.setattr(script, "has_fast_bf16", lambda: False)  # the same numbers on every machine
         self.words = FILES
 
     def begin(self, *words: str) -> None:
@@ -83,7 +86,7 @@ class Site:
         with self.patch.context() as patch:
             patch.setattr(TaskSource, "is_resident", len(tasks) > 1)
             patch.setattr(TaskSource, "tasks", lambda _: iter(tasks))
-            sft.main([*self.words, *words])
+            script.run_recipe(self.kind, [*self.words, *words])
 
     def update(self, task: ParticipantTask) -> np.ndarray:
         with TensorFile.open(self.exchange.root / task.output / "update.safetensors") as file:
@@ -93,6 +96,15 @@ class Site:
         options = DataOptions(files=("train.jsonl",))
         found, _ = prepare(self.data, options, a_tokenizer(), self.data.parent / "cache")
         return [found[index] for index in range(len(found))]
+
+
+def write_script(site: Site, *, bf16: bool = False, setup: str = "") -> str:
+    """A script that runs the site's recipe, with the same numbers on every machine."""
+    return (
+        f"from {site.kind.__module__} import {site.kind.__name__} as Kind\n"
+        "from fedtrain.recipes.training import script\n"
+        f"script.has_fast_bf16 = lambda: {bf16}\n{setup}\nscript.run_recipe(Kind)\n"
+    )
 
 
 def limit_memory(patch: pytest.MonkeyPatch, is_too_much: Callable[[torch.Tensor], Any]) -> None:
@@ -113,7 +125,7 @@ def limit_memory(patch: pytest.MonkeyPatch, is_too_much: Callable[[torch.Tensor]
             scores.register_hook(warn)  # type: ignore[no-untyped-call]
         return scores, targets
 
-    patch.setattr(trainer, "compute_logits", compute)
+    patch.setattr(recipe, "compute_logits", compute)
 
 
 def distance(one: np.ndarray, other: np.ndarray) -> float:

@@ -1,15 +1,26 @@
 """Turns a participant's files into tokens and labels, without torch or Transformers.
 
-`files` finds the files and picks a reader, `examples` turns records into conversations or texts,
-`tokens` applies the chat template, and `cache` stores the result. No message or log line of this
-package contains anything that was read from a file, because logs leave the hospital.
+`files` finds the files and picks a reader, a recipe's `Encoder` turns each record into tokens, and
+`cache` stores the result. No message or log line of this package contains anything that was read
+from a file, because logs leave the hospital.
 
 With `DataOptions.private`, each record is read on its own: no record fails a file, or decides how
 another is read. docs/reference/data.md lists where a format makes that impossible.
 """
 
 from fedtrain.recipes.data.cache import TokenDataset
+from fedtrain.recipes.data.encoding import IGNORED, Encoded, Encoder, Row
 from fedtrain.recipes.data.options import DataOptions
 from fedtrain.recipes.data.preparation import Split, prepare, prepare_splits
 
-__all__ = ["DataOptions", "Split", "TokenDataset", "prepare", "prepare_splits"]
+__all__ = [
+    "IGNORED",
+    "DataOptions",
+    "Encoded",
+    "Encoder",
+    "Row",
+    "Split",
+    "TokenDataset",
+    "prepare",
+    "prepare_splits",
+]

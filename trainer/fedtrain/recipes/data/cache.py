@@ -1,8 +1,8 @@
 """Stores tokens in flat files, which are mapped into memory.
 
-For each split, `NAME.ids` has the tokens of all records (int32), `NAME.learned` a byte for each
-token, and `NAME.ends` the position at which each record ends (int64). `NAME.patients` has the
-number of each record's person (int64), which says nothing about the person's id.
+For each split, `NAME.values` has the `FIELDS` of one record after another (int32), and `NAME.ends`
+the position at which each field ends (int64). `NAME.patients` has the number of each record's
+person (int64), which says nothing about the person's id.
 """
 
 import contextlib
@@ -18,22 +18,25 @@ from numpy.typing import NDArray
 
 from fedtrain.files.publication import make_folder
 from fedtrain.log import log
-from fedtrain.recipes.data.tokens import Tokens
+from fedtrain.recipes.data.encoding import Encoded
 
-IGNORED = -100  # the label for which PyTorch's cross entropy computes no loss
-PARTS = (".ids", ".learned", ".ends", ".patients")
+FIELDS = ("input_ids", "labels", "lengths", "extra")
+PARTS = (".values", ".ends", ".patients")
 
-Append = Callable[[Tokens, int], None]
-"""Takes a record's tokens and the number of its person."""
+Append = Callable[[Encoded, int], None]
+"""Takes a record and the number of its person."""
 
 
 class TokenDataset:
-    """A map-style data set of `{"input_ids": [...], "labels": [...]}`."""
+    """A map-style data set of `{"input_ids": [...], "labels": [...]}`.
+
+    A record of several rows has them one after another, and their `lengths`. `extra` is there if
+    the recipe stored any.
+    """
 
     def __init__(self, stem: Path) -> None:
-        self._stem = stem
-        self._ids = _map(stem.with_suffix(".ids"), np.int32)
-        self._learned = _map(stem.with_suffix(".learned"), np.bool_)
+        self.stem = stem
+        self._values = _map(stem.with_suffix(".values"), np.int32)
         self._ends = _map(stem.with_suffix(".ends"), np.int64)
         self._patients = _map(stem.with_suffix(".patients"), np.int64)
 
@@ -42,22 +45,25 @@ class TokenDataset:
         return self._patients
 
     def __len__(self) -> int:
-        return len(self._ends)
+        return len(self._patients)
 
     def __getitem__(self, index: int) -> dict[str, list[int]]:
-        index = range(len(self))[index]
-        span = slice(self._ends[index - 1] if index else 0, self._ends[index])
-        ids = self._ids[span]
-        labels = np.where(self._learned[span], ids, IGNORED)
-        return {"input_ids": ids.tolist(), "labels": labels.tolist()}
+        first = range(len(self))[index] * len(FIELDS)
+        start, record = self._ends[first - 1] if first else 0, {}
+        for name, end in zip(FIELDS, self._ends[first : first + len(FIELDS)], strict=True):
+            if end > start:
+                record[name] = self._values[start:end].tolist()
+            start = end
+        return record
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Give a data loader's workers the path, not a copy of the tokens."""
-        return TokenDataset, (self._stem,)
+        return TokenDataset, (self.stem,)
 
 
 def _map(path: Path, dtype: type[np.generic]) -> NDArray[Any]:
-    return np.memmap(path, dtype, "r") if path.stat().st_size else np.empty(0, dtype)
+    # Slicing a plain array is several times faster than slicing a memmap.
+    return np.asarray(np.memmap(path, dtype, "r")) if path.stat().st_size else np.empty(0, dtype)
 
 
 @contextlib.contextmanager
@@ -65,12 +71,14 @@ def write_tokens(stem: Path) -> Iterator[Append]:
     """Yield a function that appends a record to the files of `TokenDataset(stem)`."""
     with contextlib.ExitStack() as stack:
         files = [stack.enter_context(stem.with_suffix(part).open("wb")) for part in PARTS]
-        ids, learned, ends, patients = files
+        values, ends, patients = files
 
-        def append(tokens: Tokens, person: int) -> None:
-            ids.write(tokens.ids.tobytes())
-            learned.write(tokens.learned.tobytes())
-            ends.write(np.int64(learned.tell()).tobytes())
+        def append(record: Encoded, person: int) -> None:
+            ids, labels = [row.ids for row in record.rows], [row.labels for row in record.rows]
+            lengths = list(map(len, ids)) if len(ids) > 1 else []
+            for parts in (ids, labels, [lengths], [record.extra]):
+                values.writelines(np.asarray(part, np.int32).tobytes() for part in parts)
+                ends.write(np.int64(values.tell() // 4).tobytes())
             patients.write(np.int64(person).tobytes())
 
         yield append

@@ -7,15 +7,8 @@ from fedtrain.errors import DataError
 from fedtrain.recipes.data.decoding import decode_value
 from fedtrain.recipes.data.record_types import Location
 
-# The required and the optional columns of each shape. The first that fits wins, because published
-# data sets often have a column `text` or `prompt` beside the ones that matter.
-SHAPES = (
-    (("messages",), ("system", "tools")),
-    (("conversations",), ("system", "tools")),
-    (("prompt", "completion"), ("system", "tools")),
-    (("instruction", "output"), ("input", "system", "history")),
-    (("text",), ()),
-)
+Shape = tuple[Sequence[str], Sequence[str]]
+"""The roles of the columns that a record needs, and of those that it may have."""
 
 
 def normalize_name(name: str) -> str:
@@ -32,10 +25,10 @@ def fold_text(text: str) -> str:
 class Columns:
     """Finds the columns that `recipe.data.columns` names, or else those of a known shape."""
 
-    def __init__(self, mapping: Mapping[str, str]) -> None:
+    def __init__(self, mapping: Mapping[str, str], shapes: Sequence[Shape]) -> None:
         self._mapping = mapping
         named = set(mapping) - {"patient"}
-        self._shapes = [shape for shape in SHAPES if named <= set(shape[0])]
+        self._shapes = [shape for shape in shapes if named <= set(shape[0])]
 
     def name(self, role: str) -> str:
         return self._mapping.get(role, role)
@@ -54,6 +47,11 @@ class Columns:
                     extra.append("patient")
                 return {role: role for role in extra if role not in found.values()} | found
         return None
+
+    def count_required(self, names: Sequence[str]) -> int:
+        """Return how many columns the shape needs that `names` have, or 0 if they have none."""
+        roles = set(self.match(names) or ())
+        return next((len(needed) for needed, _ in self._shapes if roles.issuperset(needed)), 0)
 
     def locate(self, names: Sequence[str], location: Location) -> dict[str, int]:
         """Return the position in the header `names` for each role.

@@ -39,7 +39,7 @@ def find_dialect(
 
     def rank(dialect: tuple[str, tables.Header]) -> tuple[int, int]:
         line, names = dialect[1]
-        named = tables.count_named(names, columns)
+        named = columns.count_required(names)
         return (line, -named) if private else (-named, line)
 
     return min(found, key=rank, default=None)

@@ -31,10 +31,13 @@ EXTENSIONS = (*JSON, *DELIMITED, ".parquet", ".xlsx", *TEXT)
 IGNORED_NAMES = {"thumbs.db", "desktop.ini", "_success", "__macosx", "lost+found"}
 
 
-def find_files(folder: Path, patterns: Iterable[str], field: str) -> list[str]:
+def find_files(
+    folder: Path, patterns: Iterable[str], field: str, extensions: Iterable[str] = ()
+) -> list[str]:
     """Return the sorted names, relative to `folder`, of the files that `patterns` match.
 
-    A folder stands for all files below it. `field` names the patterns in errors.
+    A folder stands for all files below it. `field` names the patterns in errors, and
+    `extensions` are allowed besides `EXTENSIONS`.
     """
     names: set[str] = set()
     for pattern in patterns:
@@ -58,9 +61,10 @@ def find_files(folder: Path, patterns: Iterable[str], field: str) -> list[str]:
             cause = f"{field}: no file in {folder} matches {pattern}"
             raise DataError("NoDataFiles", f"{cause} ({remedy})")
         names |= found
+    known = [*EXTENSIONS, *extensions]
     for name in sorted(names):
-        if PurePosixPath(name).suffix.lower() not in EXTENSIONS:
-            formats = ", ".join(EXTENSIONS)
+        if PurePosixPath(name).suffix.lower() not in known:
+            formats = ", ".join(known)
             raise unreadable_error(
                 Location(name), f"the format is not one of {formats}; narrow {field}"
             )

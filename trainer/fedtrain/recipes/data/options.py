@@ -5,8 +5,6 @@ from dataclasses import dataclass, field
 
 from fedtrain.errors import ContractError
 
-ROLES = ("messages", "prompt", "completion", "text", "patient")
-
 
 @dataclass(frozen=True, kw_only=True)
 class DataOptions:
@@ -17,8 +15,7 @@ class DataOptions:
             only the test files.
         test_files: Patterns of the test files, which are never trained on.
         hold_out: The share of people, or else of records, that is set aside for testing.
-        columns: The name of the column for some of `ROLES`.
-        system_prompt: The system message of conversations that have none.
+        columns: The name of the column for some of the recipe's roles.
         max_length: The number of tokens after which a record is cut.
         vocabulary_size: How many tokens the model knows; a record with another is unusable.
         one_record_per_patient: The owner's statement that nobody has two records.
@@ -30,7 +27,6 @@ class DataOptions:
     test_files: tuple[str, ...] = ()
     hold_out: float = 0.0
     columns: Mapping[str, str] = field(default_factory=dict)
-    system_prompt: str | None = None
     max_length: int = 1024
     vocabulary_size: int | None = None
     one_record_per_patient: bool = False
@@ -41,18 +37,13 @@ class DataOptions:
             raise ContractError("BadRecipe", problem)
 
     def _find_problem(self) -> str | None:
-        roles = set(self.columns)
-        if unknown := roles - set(ROLES):
-            return f"recipe.data.columns: {min(unknown)} is not one of {', '.join(ROLES)}"
-        if sum(bool(roles & s) for s in ({"messages"}, {"prompt", "completion"}, {"text"})) > 1:
-            return "recipe.data.columns: name either messages, or prompt and completion, or text"
         if not 0 <= self.hold_out < 1:
             return f"recipe.data.holdOut: {self.hold_out} must be a fraction below 1, e.g. 0.05"
         if self.hold_out and self.test_files:
             return "recipe.data.holdOut: set either holdOut or testFiles"
         if self.max_length < 2:
             return f"recipe.maxLength: {self.max_length} is too short; use e.g. 1024"
-        if self.private and "patient" not in roles and not self.one_record_per_patient:
+        if self.private and "patient" not in self.columns and not self.one_record_per_patient:
             return (
                 "a privacy budget protects people; name the column with their ids in "
                 "recipe.data.columns.patient, or set recipe.data.oneRecordPerPatient"

@@ -9,7 +9,6 @@ from pathlib import PurePosixPath
 from blake3 import blake3
 
 from fedtrain.recipes.data.columns import fold_text
-from fedtrain.recipes.data.examples import Example
 
 UNKNOWN = -1
 """The number for a record whose person is not known, which only a task without a budget uses."""
@@ -46,7 +45,7 @@ class People:
     def number_by_id(self, text: str) -> int:
         return self._number(_hash(normalize_id(text)))
 
-    def number_by_content(self, example: Example, file: str, table: str) -> int:
+    def number_by_content(self, parts: Sequence[str], file: str, table: str) -> int:
         """The person of a record without an id, if nobody has two records in a table.
 
         Two tables may be copies, so the n-th record with some content is the same person in each.
@@ -55,9 +54,8 @@ class People:
         """
         if table != self._table:
             self._table, self._repeats = table, Counter()
-        parts = [example] if isinstance(example, str) else [turn.content for turn in example]
         is_export = self._stems[PurePosixPath(file).stem] > 1
-        content = _hash([normalize_id(part) for part in parts] if is_export else [repr(example)])
+        content = _hash([normalize_id(part) for part in parts] if is_export else parts)
         self._repeats[content] += 1
         return self._number(content + self._repeats[content].to_bytes(8))
 

@@ -14,12 +14,12 @@ from fedtrain.errors import DataError, FedtrainError, from_exit_code
 from fedtrain.log import log
 from fedtrain.recipes.data.cache import TokenDataset, open_entry
 from fedtrain.recipes.data.decoding import BLOCK
+from fedtrain.recipes.data.encoding import Encoder
 from fedtrain.recipes.data.files import find_files
 from fedtrain.recipes.data.options import DataOptions
 from fedtrain.recipes.data.people import UNKNOWN
 from fedtrain.recipes.data.record_types import Location, unreadable_error
 from fedtrain.recipes.data.tokenizing import TokenizePass
-from fedtrain.recipes.data.tokens import Tokenizer
 
 FILES, TEST_FILES = "recipe.data.files", "recipe.data.testFiles"
 
@@ -40,19 +40,19 @@ class Split:
 
 
 def prepare(
-    folder: Path, options: DataOptions, tokenizer: Tokenizer, cache: Path, *, log: Log = log
+    folder: Path, options: DataOptions, encoder: Encoder, cache: Path, *, log: Log = log
 ) -> tuple[TokenDataset, TokenDataset | None]:
     """Return the training records and the test records, or None if there are no test records.
 
     See `prepare_splits`; `options` must have files to train on.
     """
-    training, tests = prepare_splits(folder, options, tokenizer, cache, log=log)
+    training, tests = prepare_splits(folder, options, encoder, cache, log=log)
     assert training is not None, "the options have files"
     return training.records, (tests.records or None) if tests else None
 
 
 def prepare_splits(
-    folder: Path, options: DataOptions, tokenizer: Tokenizer, cache: Path, *, log: Log = log
+    folder: Path, options: DataOptions, encoder: Encoder, cache: Path, *, log: Log = log
 ) -> tuple[Split | None, Split | None]:
     """Return the splits for training and for testing, each None if `options` do not ask for it.
 
@@ -61,8 +61,8 @@ def prepare_splits(
     Args:
         folder: The participant's data folder.
         options: Which files are read, and how.
-        tokenizer: The model's tokenizer, from Transformers.
-        cache: A folder for the tokens, which are reused while files, options and tokenizer stay
+        encoder: The recipe's, which turns a record into tokens.
+        cache: A folder for the tokens, which are reused while files, options and encoder stay
             the same, and replaced otherwise.
         log: Gets the lines that say how many records were read, skipped and cut.
 
@@ -71,7 +71,7 @@ def prepare_splits(
         DataError: A file cannot be read, or without a budget, more than a few records are unusable.
     """
     try:
-        return _prepare(folder, options, TokenizePass(folder, options, tokenizer), cache, log)
+        return _prepare(folder, options, encoder, cache, log)
     except FedtrainError as error:
         # A parser's exception holds the text that it failed on, and `from None` only hides it.
         # Raised outside of this block, the copy has no context.
@@ -80,14 +80,15 @@ def prepare_splits(
 
 
 def _prepare(
-    folder: Path, options: DataOptions, tokenizing: TokenizePass, cache: Path, log: Log
+    folder: Path, options: DataOptions, encoder: Encoder, cache: Path, log: Log
 ) -> tuple[Split | None, Split | None]:
     if options.private:
-        tokenizing.rehearse()
+        encoder.rehearse()
+    tokenizing = TokenizePass(folder, options, encoder)
     with _reading(folder):
-        test_files = find_files(folder, options.test_files, TEST_FILES)
+        test_files = find_files(folder, options.test_files, TEST_FILES, encoder.extensions)
         tested = {(folder / name).resolve() for name in test_files}
-        files = find_files(folder, options.files, FILES)
+        files = find_files(folder, options.files, FILES, encoder.extensions)
         files = [name for name in files if (folder / name).resolve() not in tested]
     if options.files and not files:
         raise DataError("NoDataFiles", f"{FILES}: all of its files are in testFiles too")

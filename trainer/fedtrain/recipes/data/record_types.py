@@ -41,7 +41,7 @@ class DamagedRecord(UnusableRecord):
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """The values of one record by their role (see `columns.SHAPES`), or why there are none."""
+    """The values of one record by their role (see `Encoder.shapes`), or why there are none."""
 
     location: Location
     values: Mapping[str, object] | UnusableRecord

@@ -22,11 +22,7 @@ def find_header(rows: Iterable[Row], columns: Columns, *, private: bool) -> Head
     if private:
         return next(headers, None)
     # A title can be the one word "Text", so a later row wins if it names more columns.
-    return max(headers, key=lambda row: count_named(row[1], columns), default=None)
-
-
-def count_named(header: Sequence[str], columns: Columns) -> int:
-    return len((columns.match(header) or {}).keys() & {"prompt", "instruction"})
+    return max(headers, key=lambda row: columns.count_required(row[1]), default=None)
 
 
 def measure_width(cells: Sequence[str]) -> int:

@@ -1,73 +1,48 @@
 """One pass over a group of files, which writes the tokens and the person of each usable record."""
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from fedtrain.contract import VERSION
-from fedtrain.errors import ContractError, DataError
+from fedtrain.errors import DataError
 from fedtrain.recipes.data import people
 from fedtrain.recipes.data.cache import write_tokens
 from fedtrain.recipes.data.columns import Columns
 from fedtrain.recipes.data.counts import Counts
-from fedtrain.recipes.data.examples import (
-    Example,
-    Turn,
-    add_system_prompt,
-    build_example,
-    read_text,
-)
+from fedtrain.recipes.data.encoding import Encoded, Encoder
 from fedtrain.recipes.data.files import read_file
 from fedtrain.recipes.data.holdout import is_held_out
 from fedtrain.recipes.data.options import DataOptions
 from fedtrain.recipes.data.record_types import (
-    MAX_RECORD_CHARACTERS,
     DamagedRecord,
+    Location,
     Record,
     UnusableRecord,
     try_record,
 )
-from fedtrain.recipes.data.tokens import Encoder, Tokenizer, Tokens
+from fedtrain.recipes.data.values import read_text
 
 MAX_NOTES = 10
 
 
 @dataclass(frozen=True, slots=True)
 class _Encoded:
-    example: Example
-    tokens: Tokens
+    record: Encoded
     person: str | None
     is_held_out: bool
 
 
 class TokenizePass:
-    def __init__(self, folder: Path, options: DataOptions, tokenizer: Tokenizer) -> None:
-        self._folder, self._options = folder, options
-        self._encoder = Encoder(
-            tokenizer, options.max_length, options.vocabulary_size, private=options.private
-        )
-        self._columns = Columns(options.columns)
+    def __init__(self, folder: Path, options: DataOptions, encoder: Encoder) -> None:
+        self._folder, self._options, self._encoder = folder, options, encoder
+        self._columns = Columns(options.columns, encoder.shapes)
 
     def describe(self) -> str:
         """Return everything besides the files that decides the result."""
         chosen = vars(self._options) | {"columns": dict(self._options.columns), "files": None}
         return json.dumps([VERSION, chosen, self._encoder.describe()], sort_keys=True)
-
-    def rehearse(self) -> None:
-        """Tokenize a made-up record of the greatest length. Raises ContractError (BadTokenizer)."""
-        options = self._options
-        text = ("word " * options.max_length)[:MAX_RECORD_CHARACTERS]
-        chat = (Turn("user", "word"), Turn("assistant", text, learned=True))
-        example = add_system_prompt(
-            text if "text" in options.columns else chat, options.system_prompt
-        )
-        problem = try_record(self._encoder.encode, example)
-        if isinstance(problem, UnusableRecord):
-            message = f"model.base cannot tokenize a made-up record: {problem}"
-            if not options.columns.keys() - {"patient"}:
-                message += " (for plain texts, name recipe.data.columns.text)"
-            raise ContractError("BadTokenizer", message)
 
     def write(self, entry: Path, source: str, names: Sequence[str]) -> tuple[int, list[str]]:
         """Write the splits `kept` and `held` into `entry`.
@@ -79,10 +54,7 @@ class TokenizePass:
         known = people.People(names)
         with write_tokens(entry / "kept") as keep, write_tokens(entry / "held") as hold_out:
             for name in names:
-                records = read_file(
-                    self._folder, name, self._columns, notes, private=options.private
-                )
-                for record in records:
+                for record in self._read(name, notes):
                     found = self._try_to_encode(record)
                     if isinstance(found, UnusableRecord):
                         counts.skip(record.location, found)
@@ -91,10 +63,12 @@ class TokenizePass:
                     if found.person is not None:
                         person = known.number_by_id(found.person)
                     elif options.one_record_per_patient:
-                        person = known.number_by_content(found.example, name, record.location.file)
-                    (hold_out if found.is_held_out else keep)(found.tokens, person)
+                        person = known.number_by_content(
+                            found.record.content, name, record.location.file
+                        )
+                    (hold_out if found.is_held_out else keep)(found.record, person)
                     counts.used += 1
-                    counts.cut += found.tokens.was_cut
+                    counts.cut += found.record.was_cut
                     counts.held_out += found.is_held_out
         if not options.private:  # With a budget, one record would decide whether the task fails.
             counts.check()
@@ -104,6 +78,11 @@ class TokenizePass:
         if options.hold_out and not counts.held_out:
             lines.append("recipe.data.holdOut: no record was held out; raise it to evaluate")
         return counts.skipped.total(), lines
+
+    def _read(self, name: str, notes: list[str]) -> Iterator[Record]:
+        folder, columns = self._folder, self._columns
+        own = self._encoder.read_file(folder / name, columns, Location(name), notes)
+        return own or read_file(folder, name, columns, notes, private=self._options.private)
 
     def _try_to_encode(self, record: Record) -> _Encoded | UnusableRecord:
         values = record.values
@@ -119,12 +98,9 @@ class TokenizePass:
             return problem
 
     def _encode(self, values: Mapping[str, object]) -> _Encoded:
-        example = build_example(values, self._columns)
-        tokens = self._encoder.encode(add_system_prompt(example, self._options.system_prompt))
+        record = self._encoder.encode(values, self._columns)
         person, share = self._read_person(values), self._options.hold_out
-        return _Encoded(
-            example, tokens, person, bool(share) and is_held_out(example, person, share)
-        )
+        return _Encoded(record, person, bool(share) and is_held_out(record.key, person, share))
 
     def _read_person(self, values: Mapping[str, object]) -> str | None:
         """Return the id in the named column or else in `patient`, or None without such a column."""

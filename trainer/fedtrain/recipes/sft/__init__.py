@@ -1,4 +1,4 @@
-"""Supervised fine-tuning (SFT) of a causal language model: `python -m fedtrain.recipes.sft`.
+"""Supervised fine-tuning (SFT) of a causal language model.
 
-`__main__` is an ordinary training script on top of `fedtrain.hf` and `fedtrain.recipes.data`.
+`examples` turns records into conversations or texts, and `tokens` applies the chat template.
 """

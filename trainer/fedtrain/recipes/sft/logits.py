@@ -10,7 +10,8 @@ from typing import Any
 import torch
 
 from fedtrain.log import log
-from fedtrain.recipes.sft.batches import IGNORED, Batch, pad_records
+from fedtrain.recipes.data import IGNORED
+from fedtrain.recipes.training.batches import Batch, pad_records
 
 _INPUTS = {"input_ids", "attention_mask", "position_ids"}
 

@@ -1,13 +1,12 @@
 """Makes a conversation or a text of a record's values."""
 
-import unicodedata
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
 from fedtrain.recipes.data.columns import Columns
-from fedtrain.recipes.data.decoding import UNDECODED
 from fedtrain.recipes.data.json_files import parse_json
 from fedtrain.recipes.data.record_types import UnusableRecord
+from fedtrain.recipes.data.values import read_text
 
 SPEAKERS = {
     "system": "system",
@@ -70,23 +69,6 @@ def add_system_prompt(example: Example, prompt: str | None) -> Example:
     if isinstance(example, str) or not prompt or example[0].role == "system":
         return example
     return (Turn("system", prompt), *example)
-
-
-def read_text(value: object, what: str, *, required: bool = True) -> str:
-    """Return a value with Unix line ends and composed accents; `what` names it in errors."""
-    if isinstance(value, UnusableRecord):
-        raise UnusableRecord(f"{what} {value}")
-    if isinstance(value, bool):
-        return str(value).lower()
-    if value is not None and not isinstance(value, str):
-        raise UnusableRecord(f"{what} is not text")
-    if not value or value.isspace():
-        if required:
-            raise UnusableRecord(f"{what} is empty")
-        return ""
-    if "\0" in value or UNDECODED.search(value):
-        raise UnusableRecord(f"{what} has bytes that are not text in the file's encoding")
-    return unicodedata.normalize("NFC", value.replace("\r\n", "\n").replace("\r", "\n"))
 
 
 def _read_turns(value: object, what: str) -> list[Turn]:

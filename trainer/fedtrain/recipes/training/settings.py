@@ -1,11 +1,13 @@
 """The recipe's settings: its command line says what is read, the task's parameters how to train."""
 
 import argparse
+import json
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from fedtrain.contract import RECIPE_OPTIONS, RECIPES
 from fedtrain.errors import ContractError
 
 SCHEDULES = ("Constant", "Linear", "Cosine")
@@ -13,10 +15,12 @@ _MAX_STEPS = 1_000_000_000
 """The Trainer needs a number of steps, even if the clock ends the round."""
 
 
-def parse_arguments(argv: Sequence[str] | None = None) -> argparse.Namespace:
+def parse_arguments(recipe: str, argv: Sequence[str] | None = None) -> argparse.Namespace:
+    """Read the command line of a recipe, which refuses the options of any other."""
+    info = RECIPES[recipe]
     parser = argparse.ArgumentParser(
-        prog="python -m fedtrain.recipes.sft",
-        description="Fine-tune the base model on this participant's records.",
+        prog=f"python -m {info.module}",
+        description=f"This recipe {info.purpose}.",
         allow_abbrev=False,
     )
     add = parser.add_argument
@@ -32,10 +36,29 @@ def parse_arguments(argv: Sequence[str] | None = None) -> argparse.Namespace:
         help="the column that has a role, such as prompt=diagnosis",
     )
     add("--one-record-per-patient", action="store_true", help="no person has two records")
-    add("--system-prompt", metavar="TEXT", help="the system message of every conversation")
-    add("--micro-batch-size", type=_parse_size, metavar="N", help="records in one forward pass")
     add("--lora", action="store_true", help="train a LoRA adapter instead of all weights")
-    return parser.parse_args(argv)
+    for setting, option in RECIPE_OPTIONS.items():
+        if setting in info.settings:
+            kinds: dict[str, Any] = {
+                "flag": {"action": "store_true"},
+                "text": {"type": _parse_size if setting == "microBatchSize" else str},
+                "json": {"type": json.loads},
+            }
+            add(option.name, help=f"the value of recipe.{setting}", **kinds[option.kind])
+    args = parser.parse_args(argv)
+    _check_columns(recipe, {role for role, _ in args.column})
+    return args
+
+
+def _check_columns(recipe: str, roles: set[str]) -> None:
+    info = RECIPES[recipe]
+    if unknown := roles - set(info.roles):
+        problem = f"{min(unknown)} is not one of {', '.join(info.roles)}"
+    elif not any(roles - {"patient"} <= set(group) for group in info.columns):
+        problem = "name either " + ", or ".join(" and ".join(group) for group in info.columns)
+    else:
+        return
+    raise ContractError("BadRecipe", f"recipe.data.columns: {problem}")
 
 
 def _parse_column(text: str) -> tuple[str, str]:
@@ -95,14 +118,21 @@ class Tuning:
         return 1.0
 
 
-def read_tuning(parameters: Mapping[str, Any], *, lora: bool) -> Tuning:
-    """Read a task's parameters; the defaults are those of `spec.recipe`.
+def read_tuning(recipe: str, parameters: Mapping[str, Any], *, lora: bool) -> Tuning:
+    """Read a task's parameters; the defaults are those of the recipe's row.
 
-    Raises ContractError (BadParameter) for a value that the recipe cannot train with.
+    Raises ContractError (BadParameter) for a name that the recipe does not know, or a value that it
+    cannot train with.
     """
+    info = RECIPES[recipe]
+    known = {*info.settings, "seconds", "rounds"} - {*RECIPE_OPTIONS, "duration"}
+    if unknown := parameters.keys() - known:
+        message = f"{min(unknown)}: the recipe {recipe} has no such setting; remove it"
+        raise ContractError("BadParameter", f"{message}, or use a newer image")
+    defaults = {**info.settings, "rounds": 1, "learningRate": info.choose_learning_rate(lora=lora)}
 
-    def read(name: str, default: Any, *, whole: bool = False) -> Any:
-        value = parameters.get(name, default)
+    def read(name: str, *, whole: bool = False) -> Any:
+        value = parameters.get(name, defaults.get(name))
         if value is None:
             return None
         if type(value) not in (int, float) or not 0 < value < math.inf or (whole and value % 1):
@@ -110,7 +140,7 @@ def read_tuning(parameters: Mapping[str, Any], *, lora: bool) -> Tuning:
         return int(value) if whole else value
 
     def read_flag(name: str) -> bool:
-        value = parameters.get(name, False)
+        value = parameters.get(name, defaults.get(name, False))
         if not isinstance(value, bool):
             raise _bad_parameter(name, value, "use true or false")
         return value
@@ -120,7 +150,7 @@ def read_tuning(parameters: Mapping[str, Any], *, lora: bool) -> Tuning:
         raise _bad_parameter(
             lengths[0], parameters[lengths[0]], f"set only one of {', '.join(lengths)}"
         )
-    warmup, schedule = parameters.get("warmup", 0.0), parameters.get("schedule", "Constant")
+    warmup, schedule = (parameters.get(name, defaults[name]) for name in ("warmup", "schedule"))
     if type(warmup) not in (int, float) or not 0 <= warmup <= 1:
         raise _bad_parameter("warmup", warmup, "use a fraction of all steps, from 0 to 1")
     if schedule not in SCHEDULES:
@@ -134,20 +164,20 @@ def read_tuning(parameters: Mapping[str, Any], *, lora: bool) -> Tuning:
             "targetModules", modules, "use a list of names, such as [q_proj, v_proj]"
         )
     return Tuning(
-        steps=read("steps", None, whole=True),
-        seconds=read("seconds", None),
-        epochs=read("epochs", 1.0),
-        rounds=read("rounds", 1, whole=True),
-        batch_size=read("batchSize", 8, whole=True),
-        learning_rate=read("learningRate", 2e-4 if lora else 2e-5),
-        max_length=read("maxLength", 1024, whole=True),
+        steps=read("steps", whole=True),
+        seconds=read("seconds"),
+        epochs=read("epochs"),
+        rounds=read("rounds", whole=True),
+        batch_size=read("batchSize", whole=True),
+        learning_rate=read("learningRate"),
+        max_length=read("maxLength", whole=True),
         warmup=warmup,
         schedule=schedule,
         gradient_checkpointing=read_flag("gradientCheckpointing"),
         packing=read_flag("packing"),
         fsdp=read_flag("fsdp"),
         quantization=quantization,
-        lora_alpha=read("loraAlpha", None),
+        lora_alpha=read("loraAlpha"),
         target_modules=tuple(modules),
     )
 

@@ -1,18 +1,18 @@
-"""Loads the base model in the dtype that suits the hardware, and adds LoRA."""
+"""Loads the base model in the dtype that suits the hardware."""
 
+import contextlib
 import os
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import torch
-from peft import LoraConfig, get_peft_model
-from transformers import AutoModelForCausalLM, AutoTokenizer, BitsAndBytesConfig
-from transformers.models.auto.modeling_auto import MODEL_FOR_MASKED_LM_MAPPING_NAMES
+from transformers import AutoTokenizer, BitsAndBytesConfig
 
 from fedtrain.errors import ContractError
-from fedtrain.recipes.sft.settings import Tuning
+from fedtrain.recipes.training.settings import Tuning
 
-_NO_CODE: dict[str, Any] = {"trust_remote_code": False, "local_files_only": True}
+NO_CODE: dict[str, Any] = {"trust_remote_code": False, "local_files_only": True}
 
 
 def has_fast_bf16() -> bool:
@@ -23,41 +23,45 @@ def has_fast_bf16() -> bool:
     return uses_avx512 and torch.cpu._is_avx512_bf16_supported()
 
 
-def load_model(folder: Path, tuning: Tuning, *, rank: int | None, bf16: bool) -> tuple[Any, Any]:
-    """Load the model and its tokenizer, without running code or unpickling files from `folder`.
+def load_pretrained(
+    auto_class: Any, folder: Path, tuning: Tuning, kind: str, *, bf16: bool, **options: Any
+) -> tuple[Any, Any, set[str]]:
+    """Load a model and its tokenizer, without running code or unpickling files from `folder`.
+
+    Also returns the names of the weights that `folder` lacks, which are random.
 
     Args:
-        rank: The rank of LoRA, or None to train all weights.
-        bf16: Whether to keep frozen weights in bfloat16. Trained weights are always float32,
-            because bfloat16 would round small steps away.
+        kind: What the recipe needs, for errors; such as "a causal language model".
+        bf16: Whether to load the weights in bfloat16. Only frozen weights should be, because
+            bfloat16 would round small steps away.
+        options: Further arguments of `from_pretrained`.
 
     Raises:
-        ContractError: The folder holds no complete causal language model (ModelUnsupported), or
-            the model does not fit `tuning` (BadParameter).
+        ContractError: The folder holds no such model (ModelUnsupported), or the model does not fit
+            `tuning` (BadParameter).
     """
-    dtype = torch.bfloat16 if bf16 and rank is not None else torch.float32
-    options = _NO_CODE | (_build_4bit_options(dtype) if tuning.quantization else {})
-    try:
-        loaded: Any = AutoModelForCausalLM.from_pretrained(
+    dtype = torch.bfloat16 if bf16 else torch.float32
+    options |= NO_CODE | (_build_4bit_options(dtype) if tuning.quantization else {})
+    with explain_failure(kind):
+        model, report = auto_class.from_pretrained(
             folder, dtype=dtype, use_safetensors=True, output_loading_info=True, **options
         )
-        tokenizer = AutoTokenizer.from_pretrained(folder, **_NO_CODE)
-    except (OSError, ValueError) as error:
-        raise _unsupported(f"cannot be loaded ({str(error).partition(chr(10))[0]})") from error
-    model, report = loaded
-    config = model.config
-    if config.model_type in MODEL_FOR_MASKED_LM_MAPPING_NAMES and not getattr(
-        config, "is_decoder", False
-    ):
-        raise _unsupported(
-            f"is a {config.model_type} encoder, which sees the tokens it should predict"
-        )
-    if report["missing_keys"]:
-        raise _unsupported(f"has no weights for {min(report['missing_keys'])}")
+        tokenizer = AutoTokenizer.from_pretrained(folder, **NO_CODE)
     _keep_4bit_layout(model)
     if tuning.gradient_checkpointing:
         _enable_checkpointing(model)
-    return (model if rank is None else _add_lora(model, tuning, rank)), tokenizer
+    mismatched = (name for name, *_ in report["mismatched_keys"])
+    return model, tokenizer, {*report["missing_keys"], *mismatched}
+
+
+@contextlib.contextmanager
+def explain_failure(kind: str) -> Iterator[None]:
+    """Turn Transformers' failure to load the base model into ModelUnsupported."""
+    try:
+        yield
+    except (OSError, ValueError) as error:
+        problem = f"cannot be loaded ({str(error).partition(chr(10))[0]})"
+        raise unsupported_error(problem, kind) from error
 
 
 def limit_length(model: Any, max_length: int) -> int:
@@ -103,25 +107,9 @@ def _enable_checkpointing(model: Any) -> None:
     (enable or model.gradient_checkpointing_enable)({"use_reentrant": False})
 
 
-def _add_lora(model: Any, tuning: Tuning, rank: int) -> Any:
-    names = [f".{name}" for name, _ in model.named_modules()]
-    targets: Any = list(tuning.target_modules)
-    if targets in ([], ["all-linear"]):
-        targets = "all-linear"
-    else:
-        # PEFT ignores a misspelled name as long as another one matches.
-        for target in targets:
-            if not any(name.endswith(f".{target}") for name in names):
-                message = f"targetModules: the base model has no module {target!r}; remove it"
-                raise ContractError("BadParameter", message)
-    alpha: Any = tuning.lora_alpha or 2 * rank
-    config = LoraConfig(r=rank, lora_alpha=alpha, target_modules=targets, task_type="CAUSAL_LM")
-    return get_peft_model(model, config)
-
-
-def _unsupported(problem: str) -> ContractError:
+def unsupported_error(problem: str, kind: str) -> ContractError:
     return ContractError(
         "ModelUnsupported",
-        f"model.base {problem}; the recipe needs a causal language model in safetensors files, "
+        f"model.base {problem}; the recipe needs {kind} in safetensors files, "
         "with a tokenizer, that Transformers can load without the model's own code",
     )

@@ -15,15 +15,14 @@ from fedtrain.distributed.collective import get_rank
 from fedtrain.errors import DataError
 from fedtrain.files.publication import make_folder
 from fedtrain.log import log
-from fedtrain.recipes.data import DataOptions, Split, prepare_splits
-from fedtrain.recipes.data.tokens import Tokenizer
+from fedtrain.recipes.data import DataOptions, Encoder, Split, prepare_splits
 from fedtrain.supervisor import trial_notes
 
 DATA_LOG = "data.log"
 
 
 def prepare_privately(
-    task: ParticipantTask, folder: Path, options: DataOptions, tokenizer: Tokenizer, cache: Path
+    task: ParticipantTask, folder: Path, options: DataOptions, encoder: Encoder, cache: Path
 ) -> tuple[Split | None, Split | None]:
     """Like `prepare_splits`, but counts, file names and line numbers go to `DATA_LOG` only."""
 
@@ -33,7 +32,7 @@ def prepare_privately(
     file = round_state.participant_folder(task) / DATA_LOG
     try:
         with discard_output():
-            splits = prepare_splits(folder, options, tokenizer, cache, log=write_log)
+            splits = prepare_splits(folder, options, encoder, cache, log=write_log)
     except DataError as error:
         write_log(f"{error.reason}: {error}")
         reason = error.reason

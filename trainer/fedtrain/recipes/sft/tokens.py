@@ -1,6 +1,5 @@
 """Applies a model's chat template, and finds the tokens of the answers."""
 
-import json
 import random
 import re
 from collections.abc import Sequence
@@ -12,14 +11,14 @@ import numpy as np
 from numpy.typing import NDArray
 
 from fedtrain.errors import ContractError
-from fedtrain.recipes.data.examples import Example, Turn
+from fedtrain.recipes.data.encoding import Tokenizer, describe_tokenizer
 from fedtrain.recipes.data.record_types import UnusableRecord
+from fedtrain.recipes.sft.examples import Example, Turn
 
-Tokenizer = Any  # one of Transformers, which this package does not import
 Span = tuple[int, int]
 
 GENERATION_MARK = re.compile(r"\{%-?\s*generation\s*-?%\}")
-PLACEHOLDER = "\0"  # No record contains it (see `examples.read_text`).
+PLACEHOLDER = "\0"  # No record contains it (see `values.read_text`).
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,7 +28,7 @@ class Tokens:
     was_cut: bool
 
 
-class Encoder:
+class ChatTokenizer:
     """Turns examples into at most `max_length` tokens.
 
     With `private`, the template's random numbers are the same for every example. Otherwise it
@@ -55,10 +54,7 @@ class Encoder:
 
     def describe(self) -> str:
         """Return everything about the tokenizer that the tokens depend on."""
-        backend = json.loads(self._tokenizer.backend_tokenizer.to_str())
-        backend |= {"truncation": None, "padding": None}  # Each call of a tokenizer sets these.
-        special = self._tokenizer.special_tokens_map
-        return json.dumps([backend, self._template, special], sort_keys=True, default=str)
+        return describe_tokenizer(self._tokenizer) + self._template
 
     def encode(self, example: Example) -> Tokens:
         """Return the tokens of an example.

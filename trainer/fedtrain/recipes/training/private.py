@@ -1,5 +1,6 @@
-"""The recipe with a privacy budget: `fedtrain.hf` takes the steps, and no record can fail one."""
+"""A recipe with a privacy budget: `fedtrain.hf` takes the steps, and no record can fail one."""
 
+from collections.abc import Sequence
 from typing import Any
 
 import torch
@@ -11,16 +12,15 @@ from fedtrain.contract import ParticipantTask
 from fedtrain.errors import ContractError
 from fedtrain.participant.round import Round
 from fedtrain.recipes.data import Split
-from fedtrain.recipes.sft.batches import IGNORED, Batch, Records, pad_records, split_batch
-from fedtrain.recipes.sft.logits import shift_labels
-from fedtrain.recipes.sft.model import count_vocabulary, limit_length
-from fedtrain.recipes.sft.private_data import log_locally, publish_counts
-from fedtrain.recipes.sft.settings import Tuning
-from fedtrain.recipes.sft.trainer import RecipeTrainer
+from fedtrain.recipes.training.batches import Batch, Record, Records, pad_records
+from fedtrain.recipes.training.private_data import log_locally, publish_counts
+from fedtrain.recipes.training.recipe import Sums
+from fedtrain.recipes.training.settings import Tuning
+from fedtrain.recipes.training.trainer import RecipeTrainer
 
 
 class PrivateRecipeTrainer(RecipeTrainer):
-    """Gives `fedtrain.hf` the mean loss of one record's learned tokens, and the round's plan."""
+    """Gives `fedtrain.hf` the mean loss of one record's targets, and the round's plan."""
 
     # The recipe's own versions spread a step over the ranks, which `rnd.private` does here.
     training_step = Trainer.training_step
@@ -44,7 +44,7 @@ class PrivateRecipeTrainer(RecipeTrainer):
 
         Raises ContractError (OutOfMemory).
         """
-        length = limit_length(self.model, tuning.max_length)
+        length = self.recipe.limit_length(tuning.max_length)
         if length <= self._rehearsed:
             return
         model: Any = self.model
@@ -76,8 +76,7 @@ class PrivateRecipeTrainer(RecipeTrainer):
             if weight.requires_grad
             for _ in range(1 if self.optimizer.state.get(weight) else 3)
         ]
-        ids = (torch.arange(length) % count_vocabulary(model)).tolist()
-        batch = self._prepare_inputs(pad_records([{"input_ids": ids, "labels": ids}]))
+        batch = self._prepare_inputs(pad_records([self.recipe.make_up(length)]))
         model.train()
         with self.accelerator.autocast(), self.compute_loss_context_manager():
             loss = self.compute_loss(model, batch)
@@ -112,8 +111,8 @@ class PrivateRecipeTrainer(RecipeTrainer):
     def compute_loss(
         self, model: Any, inputs: Batch, return_outputs: bool = False, num_items_in_batch: Any = 1
     ) -> Any:
-        learned = (shift_labels(inputs["labels"]) != IGNORED).sum()
-        return super().compute_loss(model, inputs, num_items_in_batch=learned)
+        targets = self.recipe.count_targets(inputs)
+        return super().compute_loss(model, inputs, num_items_in_batch=targets)
 
     def skip_record(self, error: Exception) -> None:
         """Count a pass that has failed. The error's text may tell the record's length."""
@@ -125,7 +124,7 @@ class PrivateRecipeTrainer(RecipeTrainer):
             self._report_failures()
         super().log(logs, start_time)
 
-    def measure(self, records: Records) -> dict[str, float]:
+    def measure(self, records: Records) -> dict[str, Any]:
         if not len(records):
             return {"samples": 0}
         with discard_output():
@@ -133,16 +132,21 @@ class PrivateRecipeTrainer(RecipeTrainer):
         self._report_failures()
         return metrics
 
-    def _score(self, batch: Batch) -> torch.Tensor:
+    def _add_records(self, sums: Sums, records: Sequence[Record]) -> None:
         """Leave out the records that fail, so that this rank still meets the others."""
+        found = self.recipe.create_sums()
         try:
-            return super()._score(batch)
+            super()._add_records(found, records)
         except Exception as error:
-            if len(batch["input_ids"]) == 1:
+            if len(records) == 1:
                 self.skip_record(error)
-                return torch.zeros(3, dtype=torch.float64, device=self.args.device)
-        singles = split_batch(batch, size=1, tokens=0)
-        return torch.stack([self._score(single) for single in singles]).sum(dim=0)
+                return
+        else:
+            sums += found
+            return
+        middle = len(records) // 2
+        for half in filter(None, (records[:middle], records[middle:])):
+            self._add_records(sums, half)
 
     def _report_failures(self) -> None:
         """Tell the data's owner how many passes have failed on all ranks; collective."""

@@ -9,7 +9,8 @@ from typing import Any
 import torch
 
 from fedtrain.errors import ContractError
-from fedtrain.recipes.sft.batches import IGNORED, Batch, pad_records
+from fedtrain.recipes.data import IGNORED
+from fedtrain.recipes.training.batches import Batch, pad_records
 
 
 def pack_batch(batch: Batch, *, size: int | None, tokens: int) -> list[Batch]:

@@ -1,42 +1,44 @@
-"""The recipe's `Trainer`, whose steps do not depend on the number of ranks or micro-batches."""
+"""The recipes' `Trainer`, whose steps do not depend on the number of ranks or micro-batches."""
 
 import contextlib
 import functools
+import itertools
 import math
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 import torch
-from torch.nn import functional
 from torch.optim.lr_scheduler import LambdaLR
 from transformers import PrinterCallback, Trainer, TrainerCallback, TrainingArguments
 
 from fedtrain.log import log
 from fedtrain.participant.round import Round
-from fedtrain.recipes.sft.batches import (
-    IGNORED,
+from fedtrain.recipes.data import IGNORED
+from fedtrain.recipes.training.batches import (
     Batch,
+    Record,
     Records,
     RoundBatches,
+    count_tokens,
     pad_records,
     split_batch,
+    split_record,
 )
-from fedtrain.recipes.sft.logits import compute_logits, find_head, shift_labels
-from fedtrain.recipes.sft.model import limit_length
-from fedtrain.recipes.sft.packing import check_packing, pack_batch
-from fedtrain.recipes.sft.settings import Tuning
-from fedtrain.recipes.sft.sharding import shard_model
-from fedtrain.recipes.sft.time_limit import TimeLimit
+from fedtrain.recipes.training.packing import check_packing, pack_batch
+from fedtrain.recipes.training.recipe import Recipe, Sums
+from fedtrain.recipes.training.settings import Tuning
+from fedtrain.recipes.training.sharding import shard_model
+from fedtrain.recipes.training.time_limit import TimeLimit
 
 _MICRO_BATCH_TOKENS = {"cpu": 1024, "cuda": 4096}
 """Enough tokens to keep the device busy, so that a larger micro-batch would only take memory."""
 _SORTED_TOGETHER = 256
 """How many test records are in memory at once; sorting them by length saves padding."""
-_NOTHING_TO_LEARN = {"input_ids": [0, 0], "labels": [IGNORED, IGNORED]}
 
 
 class RecipeTrainer(Trainer):
-    """Minimizes the mean loss of all learned tokens of a step, over all ranks and micro-batches.
+    """Minimizes the mean loss of all targets of a step, over all ranks and micro-batches.
 
     Args:
         folder: A temporary folder, which the Trainer requires although it saves nothing.
@@ -48,8 +50,7 @@ class RecipeTrainer(Trainer):
 
     def __init__(
         self,
-        model: Any,
-        tokenizer: Any,
+        recipe: Recipe,
         folder: Path,
         *,
         micro_batch_size: int | None,
@@ -57,6 +58,7 @@ class RecipeTrainer(Trainer):
         packing: bool = False,
         fsdp: bool = False,
     ) -> None:
+        self.recipe, model = recipe, recipe.model
         args = TrainingArguments(
             output_dir=str(folder),
             save_strategy="no",
@@ -74,14 +76,17 @@ class RecipeTrainer(Trainer):
         self._packing, self._sharded = packing, fsdp and args.world_size > 1
         if not self._sharded:  # otherwise the whole model may not fit on the device
             model.to(args.device)
-        self._head = find_head(model)
+        recipe.inspect_model()
+        self._filler = {**recipe.make_up(2), "labels": [IGNORED, IGNORED]}
         if packing:
             check_packing(model)
         if self._sharded:
             shard_model(model, args.device)
         self._time_limit = TimeLimit()
         callbacks = [self._time_limit, _LogCallback(self._time_limit)]
-        super().__init__(model=model, args=args, processing_class=tokenizer, callbacks=callbacks)
+        super().__init__(
+            model=model, args=args, processing_class=recipe.tokenizer, callbacks=callbacks
+        )
         if self._sharded:  # in this mode, Accelerate adds autocast but not DDP
             prepare = functools.partial(self.accelerator.prepare_model, evaluation_mode=True)
             self.accelerator.prepare_model = prepare
@@ -132,73 +137,61 @@ class RecipeTrainer(Trainer):
 
     def training_step(self, model: Any, inputs: Batch, num_items_in_batch: Any = None) -> Any:
         """Accumulate the gradients of this rank's share of a step."""
-        learned = (shift_labels(inputs["labels"]) != IGNORED).sum().to(self.args.device)
-        # The ranks' gradients are averaged, so each rank divides by the mean number of tokens.
-        tokens = self.accelerator.reduce(learned, "sum").clamp(min=1) / self.args.world_size
+        own = self.recipe.count_targets(inputs).to(self.args.device)
+        # The ranks' gradients are averaged, so each rank divides by the mean number of targets.
+        targets = self.accelerator.reduce(own, "sum").clamp(min=1) / self.args.world_size
         # A rank without records must still take part in the reduction of the gradients.
-        parts = self._split(inputs, pack=self._packing) or [pad_records([_NOTHING_TO_LEARN])]
+        parts = self._split(inputs, pack=self._packing) or [pad_records([self._filler])]
         loss = torch.zeros((), device=self.args.device)
         for part in parts:
             with contextlib.nullcontext() if part is parts[-1] else self.accelerator.no_sync(model):
-                loss += super().training_step(model, part, tokens)
+                loss += super().training_step(model, part, targets)
         return self.accelerator.reduce(loss, "mean")
 
     def compute_loss(
         self, model: Any, inputs: Batch, return_outputs: bool = False, num_items_in_batch: Any = 1
     ) -> Any:
-        logits, targets = compute_logits(model, inputs, self._head)
-        return functional.cross_entropy(logits, targets, reduction="sum") / num_items_in_batch
+        return self.recipe.sum_losses(model, inputs) / num_items_in_batch
 
     def floating_point_ops(self, inputs: Batch) -> int:
         return 0  # the Trainer would count the model's parameters in every step
 
     @torch.no_grad()
-    def measure(self, records: Records) -> dict[str, float]:
-        """Evaluate the model on `records`, which the ranks share out; collective.
-
-        `loss` is the mean over all learned tokens. `accuracy` is the share of records in which
-        every learned token is the most likely one, so that greedy decoding gives the answer.
-        """
-        assert self.model is not None
-        self.model.eval()
+    def measure(self, records: Records) -> dict[str, Any]:
+        """Evaluate the model on `records`, which the ranks share out; collective."""
+        self.recipe.model.eval()
         mine = range(self.args.process_index, len(records), self.args.world_size)
-        sums = torch.zeros(3, dtype=torch.float64, device=self.args.device)
+        sums = self.recipe.create_sums()
         # All ranks make as many turns as the one with the most records.
         for start in range(0, math.ceil(len(records) / self.args.world_size), _SORTED_TOGETHER):
-            batch = pad_records(records[index] for index in mine[start : start + _SORTED_TOGETHER])
-            for part in self._split(batch):
-                sums += self._score(part)
-        losses, tokens, right = self.accelerator.reduce(sums, "sum")
-        loss = losses / tokens
-        return {
-            "loss": loss.item(),
-            "perplexity": loss.exp().item(),
-            "accuracy": right.item() / len(records),
-            "samples": len(records),
-        }
+            self._add_records(sums, [records[at] for at in mine[start : start + _SORTED_TOGETHER]])
+        total = self.accelerator.reduce(torch.from_numpy(sums).to(self.args.device), "sum")
+        return self.recipe.summarize(total.cpu().numpy(), len(records)) | {"samples": len(records)}
 
-    def _score(self, batch: Batch) -> torch.Tensor:
-        """The sum of the losses, the number of learned tokens, and the number of right answers."""
-        batch = self._prepare_inputs(batch)
-        with self.accelerator.autocast():
-            logits, targets = compute_logits(self.model, batch, self._head)
-        losses = functional.cross_entropy(logits, targets, reduction="none")
-        learned = shift_labels(batch["labels"]) != IGNORED
-        wrong = torch.zeros_like(learned)
-        wrong[learned] = logits.argmax(dim=1) != targets
-        right = learned.any(dim=1) & ~wrong.any(dim=1)
-        return torch.stack([part.double().sum() for part in (losses, learned, right)])
+    def _add_records(self, sums: Sums, records: Sequence[Record]) -> None:
+        by_record = [split_record(record) for record in records]
+        rows = [row for own in by_record for row in own]
+        order = sorted(range(len(rows)), key=lambda at: count_tokens(rows[at]), reverse=True)
+        outputs: list[Any] = []
+        for part in self._split(pad_records(rows[at] for at in order)):
+            with self.accelerator.autocast():
+                outputs += self.recipe.predict(self._prepare_inputs(part))
+        # The outputs of fillers come last, and have no row.
+        predictions = dict(zip(order, outputs, strict=False))
+        positions = itertools.count()
+        for record, own in zip(records, by_record, strict=True):
+            self.recipe.count(sums, record, [predictions[next(positions)] for _ in own])
 
     def _split(self, batch: Batch, *, pack: bool = False) -> list[Batch]:
         """This rank's micro-batches; collective if the model is sharded."""
         size, tokens = self._micro_batch_size, _MICRO_BATCH_TOKENS[self.args.device.type]
         if pack:
-            parts = pack_batch(batch, size=size, tokens=limit_length(self.model, tokens))
+            parts = pack_batch(batch, size=size, tokens=self.recipe.limit_length(tokens))
         else:
             parts = split_batch(batch, size=size, tokens=tokens)
         if self._sharded:  # every pass gathers the weights, so all ranks must make equally many
             counts = self.accelerator.gather(torch.tensor([len(parts)], device=self.args.device))
-            parts += [pad_records([_NOTHING_TO_LEARN]) for _ in range(len(parts), counts.max())]
+            parts += [pad_records([self._filler]) for _ in range(len(parts), counts.max())]
         return parts
 
 

@@ -1,0 +1,84 @@
+"""What a recipe tells this package: which columns it reads, and the tokens of a record."""
+
+import json
+from abc import ABC, abstractmethod
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from numpy.typing import NDArray
+
+from fedtrain.recipes.data.columns import Columns, Shape
+from fedtrain.recipes.data.record_types import Location, Record
+
+IGNORED = -100
+"""The label for which PyTorch's cross entropy computes no loss."""
+
+Tokenizer = Any  # one of Transformers, which this package does not import
+Integers = Sequence[int] | NDArray[Any]
+
+
+@dataclass(frozen=True, slots=True)
+class Row:
+    """A sequence that the model reads in one piece, and what it should predict."""
+
+    ids: Integers
+    labels: Integers
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Encoded:
+    """One record of one person.
+
+    Args:
+        rows: One sequence, or several that each have a label for every token.
+        key: The text whose hash decides whether a record without a person is held out.
+        content: All values that decide the rows, by which copies of the record are recognized.
+        was_cut: Whether the end of the record is missing.
+        extra: Numbers for the recipe's own evaluation, which the model does not get.
+    """
+
+    rows: Sequence[Row]
+    key: str
+    content: Sequence[str]
+    was_cut: bool = False
+    extra: Integers = ()
+
+
+class Encoder(ABC):
+    """Turns the values of a record into tokens and labels."""
+
+    shapes: Sequence[Shape]
+    """The sets of columns that a file may have; the first that fits wins."""
+
+    extensions: Sequence[str] = ()
+    """File extensions that only `read_file` knows."""
+
+    @abstractmethod
+    def describe(self) -> object:
+        """Everything besides the record and `DataOptions` that decides the result, for JSON."""
+
+    @abstractmethod
+    def rehearse(self) -> None:
+        """Encode a made-up record of the greatest length. Raises ContractError (BadTokenizer).
+
+        With a privacy budget this comes first, because no real record may fail the task.
+        """
+
+    @abstractmethod
+    def encode(self, values: Mapping[str, object], columns: Columns) -> Encoded:
+        """Encode the values that `columns` picked. Raises UnusableRecord."""
+
+    def read_file(
+        self, path: Path, columns: Columns, location: Location, notes: list[str]
+    ) -> Iterator[Record] | None:
+        """The records of a file in a format of the recipe's own, or None for any other file."""
+        return None
+
+
+def describe_tokenizer(tokenizer: Tokenizer) -> str:
+    """Return everything about a tokenizer that its tokens depend on."""
+    backend = json.loads(tokenizer.backend_tokenizer.to_str())
+    backend |= {"truncation": None, "padding": None}  # Each call of a tokenizer sets these.
+    return json.dumps([backend, tokenizer.special_tokens_map], sort_keys=True, default=str)

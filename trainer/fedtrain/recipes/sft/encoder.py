@@ -1,0 +1,63 @@
+"""Reads a record as a conversation or a text, and returns its tokens."""
+
+import json
+from collections.abc import Mapping
+
+import numpy as np
+
+from fedtrain.errors import ContractError
+from fedtrain.recipes.data import IGNORED, DataOptions, Encoded, Encoder, Row
+from fedtrain.recipes.data.columns import Columns
+from fedtrain.recipes.data.encoding import Tokenizer
+from fedtrain.recipes.data.record_types import MAX_RECORD_CHARACTERS, UnusableRecord, try_record
+from fedtrain.recipes.sft.examples import Turn, add_system_prompt, build_example
+from fedtrain.recipes.sft.tokens import ChatTokenizer
+
+
+class ExampleEncoder(Encoder):
+    """`system_prompt` is the system message of conversations that have none."""
+
+    # Published data sets often have a column `text` or `prompt` beside the ones that matter.
+    shapes = (
+        (("messages",), ("system", "tools")),
+        (("conversations",), ("system", "tools")),
+        (("prompt", "completion"), ("system", "tools")),
+        (("instruction", "output"), ("input", "system", "history")),
+        (("text",), ()),
+    )
+
+    def __init__(
+        self, tokenizer: Tokenizer, options: DataOptions, system_prompt: str | None = None
+    ) -> None:
+        self._options, self._system_prompt = options, system_prompt
+        self._chat = ChatTokenizer(
+            tokenizer, options.max_length, options.vocabulary_size, private=options.private
+        )
+
+    def describe(self) -> object:
+        return ["SFT", self._system_prompt, self._chat.describe()]
+
+    def rehearse(self) -> None:
+        options = self._options
+        text = ("word " * options.max_length)[:MAX_RECORD_CHARACTERS]
+        chat = (Turn("user", "word"), Turn("assistant", text, learned=True))
+        example = add_system_prompt(
+            text if "text" in options.columns else chat, self._system_prompt
+        )
+        problem = try_record(self._chat.encode, example)
+        if isinstance(problem, UnusableRecord):
+            message = f"model.base cannot tokenize a made-up record: {problem}"
+            if not options.columns.keys() - {"patient"}:
+                message += " (for plain texts, name recipe.data.columns.text)"
+            raise ContractError("BadTokenizer", message)
+
+    def encode(self, values: Mapping[str, object], columns: Columns) -> Encoded:
+        example = build_example(values, columns)
+        tokens = self._chat.encode(add_system_prompt(example, self._system_prompt))
+        if isinstance(example, str):
+            key, content = example, [example]
+        else:
+            key = json.dumps([turn.content for turn in example if turn.role != "system"])
+            content = [str(part) for t in example for part in (t.role, t.content, t.learned)]
+        row = Row(tokens.ids, np.where(tokens.learned, tokens.ids, IGNORED))
+        return Encoded(rows=[row], key=key, content=content, was_cut=tokens.was_cut)

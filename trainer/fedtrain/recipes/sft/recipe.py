@@ -1,0 +1,92 @@
+"""The recipe SFT, which learns the next token of answers or of plain text."""
+
+import itertools
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import torch
+from torch.nn import functional
+from transformers import AutoModelForCausalLM
+from transformers.models.auto.modeling_auto import MODEL_FOR_MASKED_LM_MAPPING_NAMES
+
+from fedtrain.recipes.data import IGNORED, DataOptions
+from fedtrain.recipes.sft.encoder import ExampleEncoder
+from fedtrain.recipes.sft.logits import compute_logits, find_head, shift_labels
+from fedtrain.recipes.training.batches import Batch, Record, split_record
+from fedtrain.recipes.training.loading import load_pretrained, unsupported_error
+from fedtrain.recipes.training.lora import add_lora
+from fedtrain.recipes.training.recipe import Recipe, Sums
+from fedtrain.recipes.training.settings import Tuning
+
+_KIND = "a causal language model"
+
+
+class SFT(Recipe):
+    """`loss` is the mean over all learned tokens. `accuracy` is the share of records in which every
+    learned token is the most likely one, so that greedy decoding gives the answer."""
+
+    name = "SFT"
+    _head: Any = None
+
+    def load_model(
+        self, folder: Path, tuning: Tuning, *, rank: int | None, bf16: bool
+    ) -> tuple[Any, Any]:
+        model, tokenizer, missing = load_pretrained(
+            AutoModelForCausalLM, folder, tuning, _KIND, bf16=bf16 and rank is not None
+        )
+        kind = model.config.model_type
+        if kind in MODEL_FOR_MASKED_LM_MAPPING_NAMES and not getattr(
+            model.config, "is_decoder", False
+        ):
+            problem = f"is a {kind} encoder, which sees the tokens it should predict"
+            raise unsupported_error(problem, _KIND)
+        if missing:
+            raise unsupported_error(f"has no weights for {min(missing)}", _KIND)
+        return (model if rank is None else add_lora(model, tuning, rank, "CAUSAL_LM")), tokenizer
+
+    def inspect_model(self) -> None:
+        self._head = find_head(self.model)
+
+    def create_encoder(self, options: DataOptions) -> ExampleEncoder:
+        return ExampleEncoder(self.tokenizer, options, self.args.system_prompt)
+
+    def count_targets(self, batch: Batch) -> torch.Tensor:
+        return (shift_labels(batch["labels"]) != IGNORED).sum()
+
+    def sum_losses(self, model: Any, batch: Batch) -> torch.Tensor:
+        return functional.cross_entropy(*compute_logits(model, batch, self._head), reduction="sum")
+
+    def predict(self, batch: Batch) -> Sequence[Any]:
+        """For each row, the sum of the losses, and the numbers of learned and of wrong tokens."""
+        logits, targets = compute_logits(self.model, batch, self._head)
+        losses = functional.cross_entropy(logits, targets, reduction="none").double()
+        values = torch.stack([losses, torch.ones_like(losses), logits.argmax(dim=1) != targets], 1)
+        rows = (shift_labels(batch["labels"]) != IGNORED).nonzero()[:, 0]
+        return values.new_zeros(len(batch["labels"]), 3).index_add_(0, rows, values).tolist()
+
+    def create_sums(self) -> Sums:
+        return np.zeros(3)
+
+    def count(self, sums: Sums, record: Record, predictions: Sequence[Any]) -> None:
+        losses, learned, wrong = np.sum(predictions, axis=0)
+        sums += losses, learned, learned > 0 and not wrong
+
+    def summarize(self, sums: Sums, samples: int) -> dict[str, Any]:
+        losses, tokens, right = torch.from_numpy(sums)
+        loss = losses / tokens
+        return {
+            "loss": loss.item(),
+            "perplexity": loss.exp().item(),
+            "accuracy": right.item() / samples,
+        }
+
+    def preview(self, record: Record) -> Iterator[str]:
+        yield "The first record as the model sees it, which learns [[this part]]:"
+        for row in split_record(record):
+            tokens, text = zip(row["input_ids"], row["labels"], strict=True), ""
+            for is_learned, run in itertools.groupby(tokens, key=lambda pair: pair[1] != IGNORED):
+                part = self.tokenizer.decode([token for token, _ in run])
+                text += f"[[{part}]]" if is_learned else part
+            yield text

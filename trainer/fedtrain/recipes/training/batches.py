@@ -1,0 +1,106 @@
+"""Chooses the records of each step, pads them, and splits them into micro-batches."""
+
+import itertools
+import math
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Protocol
+
+import numpy as np
+import torch
+
+from fedtrain.recipes.data import IGNORED
+
+Record = Mapping[str, Sequence[int]]
+Batch = dict[str, torch.Tensor]
+"""`input_ids`, `attention_mask` and `labels`, each of shape (rows, tokens).
+
+A record has one row or several. Labels that belong to the whole row come first in it.
+"""
+
+
+class Records(Protocol):
+    def __len__(self) -> int: ...
+
+    def __getitem__(self, index: int, /) -> Record: ...
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RoundBatches:
+    """One rank's share of each step of a round.
+
+    The round draws `count` records from shuffled passes over `records`. Which records make a step
+    depends only on the seed, so any number of ranks takes the same steps. A resumed round leaves
+    out the first `done` steps.
+    """
+
+    records: Records
+    count: int
+    batch_size: int
+    seed: int
+    rank: int = 0
+    world: int = 1
+    done: int = 0
+
+    def __len__(self) -> int:
+        return math.ceil(self.count / self.batch_size)
+
+    def __iter__(self) -> Iterator[Batch]:
+        order = itertools.islice(self._shuffle(), self.done * self.batch_size, self.count)
+        while step := list(itertools.islice(order, self.batch_size)):
+            # Dealing the records out by length gives the ranks about the same work.
+            records = sorted((self.records[index] for index in step), key=count_tokens)
+            yield pad_records(records[self.rank :: self.world])
+
+    def _shuffle(self) -> Iterator[int]:
+        generator = torch.Generator().manual_seed(self.seed)
+        while True:
+            yield from map(int, torch.randperm(len(self.records), generator=generator).numpy())
+
+
+def split_record(record: Record) -> list[Record]:
+    """The rows of a record, which are sequences that the model reads independently."""
+    if "lengths" not in record:
+        return [record]
+    spans = itertools.pairwise([0, *itertools.accumulate(record["lengths"])])
+    return [{name: record[name][a:b] for name in ("input_ids", "labels")} for a, b in spans]
+
+
+def pad_records(records: Iterable[Record]) -> Batch:
+    """Make a batch, padded on the right, with the longest row first and otherwise in order."""
+    rows = [row for record in records for row in split_record(record)]
+    rows.sort(key=count_tokens, reverse=True)
+    lengths = np.array([count_tokens(row) for row in rows], np.int64)
+    width = int(lengths.max(initial=0))
+    ids = np.zeros((len(rows), width), np.int64)
+    labels = np.full((len(rows), max([width, *(len(row["labels"]) for row in rows)])), IGNORED)
+    for at, row in enumerate(rows):
+        ids[at, : lengths[at]] = row["input_ids"]
+        labels[at, : len(row["labels"])] = row["labels"]
+    mask = (np.arange(width) < lengths[:, None]).astype(np.int64)
+    arrays = {"input_ids": ids, "attention_mask": mask, "labels": labels}
+    return {name: torch.from_numpy(array) for name, array in arrays.items()}
+
+
+def split_batch(batch: Batch, *, size: int | None, tokens: int) -> list[Batch]:
+    """Split a batch of `pad_records` into micro-batches, each only as wide as its longest row.
+
+    A micro-batch has `size` rows or, if that is None, as many as fit into `tokens` tokens.
+    """
+    lengths = batch["attention_mask"].sum(dim=1).tolist()
+    parts, start = [], 0
+    while start < len(lengths):
+        width = lengths[start]
+        end = start + (size or max(1, tokens // width))
+        part = {name: rows[start:end] for name, rows in batch.items()}
+        for name in ("input_ids", "attention_mask"):
+            part[name] = part[name][:, :width].contiguous()
+        if (part["labels"][:, width:] == IGNORED).all():
+            part["labels"] = part["labels"][:, :width].contiguous()
+        parts.append(part)
+        start = end
+    return parts
+
+
+def count_tokens(record: Record) -> int:
+    return len(record["input_ids"])

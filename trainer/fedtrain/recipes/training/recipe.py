@@ -1,0 +1,107 @@
+"""What a recipe supplies: how to load the model, encode a record, compute the loss, and count."""
+
+import argparse
+from abc import ABC, abstractmethod
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import Any, ClassVar
+
+import numpy as np
+import torch
+from numpy.typing import NDArray
+
+from fedtrain.recipes.data import DataOptions, Encoder, TokenDataset
+from fedtrain.recipes.training.batches import Batch, Record, Records
+from fedtrain.recipes.training.loading import count_vocabulary, limit_length
+from fedtrain.recipes.training.settings import Tuning
+
+Sums = NDArray[np.float64]
+"""Numbers that add up over records and ranks, from which the metrics follow."""
+
+
+class Recipe(ABC):
+    """A task for a pretrained model. The constructor loads the model and sets these attributes.
+
+    Args:
+        folder: The base model's files.
+        args: The command line, with an attribute for each setting that travels as an argument.
+        rank: The rank of LoRA, or None for no adapter.
+        bf16: Whether frozen weights may be kept in bfloat16.
+    """
+
+    name: ClassVar[str]
+    """The recipe's row in `fedtrain.contract.RECIPES`."""
+
+    model: Any
+    tokenizer: Any
+
+    def __init__(
+        self,
+        folder: Path,
+        args: argparse.Namespace,
+        tuning: Tuning,
+        *,
+        rank: int | None,
+        bf16: bool,
+    ) -> None:
+        self.args = args
+        self.model, self.tokenizer = self.load_model(folder, tuning, rank=rank, bf16=bf16)
+
+    @abstractmethod
+    def load_model(
+        self, folder: Path, tuning: Tuning, *, rank: int | None, bf16: bool
+    ) -> tuple[Any, Any]:
+        """Return the model to train and its tokenizer. Raises ContractError (ModelUnsupported)."""
+
+    @abstractmethod
+    def create_encoder(self, options: DataOptions) -> Encoder: ...
+
+    @abstractmethod
+    def count_targets(self, batch: Batch) -> torch.Tensor:
+        """The number of things to predict in `batch`, over which a step's loss is the mean."""
+
+    @abstractmethod
+    def sum_losses(self, model: Any, batch: Batch) -> torch.Tensor:
+        """The sum of the losses of all targets. `model` is `self.model`, perhaps wrapped in DDP.
+
+        A row in which every label is `IGNORED` adds zero, and must still reach the weights.
+        """
+
+    @abstractmethod
+    def predict(self, batch: Batch) -> Sequence[Any]:
+        """For each row of `batch`, whatever `count` needs to know of the model's output."""
+
+    @abstractmethod
+    def create_sums(self) -> Sums:
+        """The sums of no records."""
+
+    @abstractmethod
+    def count(self, sums: Sums, record: Record, predictions: Sequence[Any]) -> None:
+        """Add a record to `sums`, given the result of `predict` for each of its sequences."""
+
+    @abstractmethod
+    def summarize(self, sums: Sums, samples: int) -> dict[str, Any]:
+        """The metrics of `samples` records, as an `evaluate` function returns them."""
+
+    @abstractmethod
+    def preview(self, record: Record) -> Iterable[str]:
+        """A title, and lines that show the data's owner what the model learns of a record."""
+
+    def inspect_model(self) -> None:  # noqa: B027
+        """Probe the model once it is on its device, and before it is sharded."""
+
+    def prepare_records(self, records: TokenDataset, *, private: bool) -> Records:
+        """What the model gets of the cached records; by default, their tokens."""
+        return records
+
+    def limit_length(self, max_length: int) -> int:
+        """`max_length`, or the most tokens that the model can read if that is less."""
+        return limit_length(self.model, max_length)
+
+    def count_vocabulary(self) -> int:
+        return count_vocabulary(self.model)
+
+    def make_up(self, length: int) -> Record:
+        """A record of `length` tokens that takes as much memory as any real one."""
+        ids = (torch.arange(length) % self.count_vocabulary()).tolist()
+        return {"input_ids": ids, "labels": [0] * length}

@@ -1,0 +1,149 @@
+"""Trains the base model on a participant's records; `spec.recipe` runs this script.
+
+The model is `fedtrain.base_model()`, the files are under `fedtrain.data_dir()`, and the number of
+steps, the learning rate and the other tuning values are the task's parameters.
+"""
+
+import argparse
+import functools
+import os
+import tempfile
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any
+
+import torch
+from transformers.utils import logging
+
+import fedtrain
+from fedtrain import hf
+from fedtrain.contract import SCRATCH_ENV, ParticipantTask, training_folder
+from fedtrain.distributed.collective import get_rank
+from fedtrain.errors import ContractError, FedtrainError
+from fedtrain.recipes.data import DataOptions, Split, prepare_splits
+from fedtrain.recipes.data.cache import remove_shared_caches
+from fedtrain.recipes.training.batches import Records
+from fedtrain.recipes.training.loading import has_fast_bf16
+from fedtrain.recipes.training.private import PrivateRecipeTrainer
+from fedtrain.recipes.training.private_data import prepare_privately
+from fedtrain.recipes.training.recipe import Recipe
+from fedtrain.recipes.training.settings import parse_arguments, read_tuning
+from fedtrain.recipes.training.trainer import RecipeTrainer
+from fedtrain.supervisor import outcome, trial_notes
+from fedtrain.supervisor.task_reader import read_task
+
+_PREVIEW_LENGTH = 4000
+
+
+def run_recipe(kind: type[Recipe], argv: Sequence[str] | None = None) -> None:
+    logging.disable_progress_bar()  # type: ignore[no-untyped-call]
+    try:
+        args = parse_arguments(kind.name, argv)
+        with tempfile.TemporaryDirectory(prefix="fedtrain-recipe-") as temporary:
+            train(kind, args, Path(temporary))
+    except FedtrainError as error:
+        # `rounds` reports errors with their reason, but loading the model comes before it.
+        outcome.from_exception(error, get_rank()).write()
+        raise
+
+
+def train(kind: type[Recipe], args: argparse.Namespace, temporary: Path) -> None:
+    task = read_task()
+    read_parameters = functools.partial(read_tuning, kind.name, lora=args.lora)
+    tuning = read_parameters({} if task is None else task.parameters)
+    torch.manual_seed(0 if task is None else task.seed)  # for the untrained adapter or head
+    bf16 = has_fast_bf16()
+    rank = fedtrain.adapter_rank(8) if args.lora else None
+    recipe = kind(fedtrain.base_model(), args, tuning, rank=rank, bf16=bf16)
+    read: Callable[..., tuple[Split | None, Split | None]] = prepare_splits
+    create: Callable[..., RecipeTrainer] = RecipeTrainer
+    if task is not None and task.budget is not None:
+        read = functools.partial(prepare_privately, task)
+        create = functools.partial(PrivateRecipeTrainer, task)
+    elif trial_notes.is_trial():
+        read = functools.partial(prepare_splits, log=trial_notes.describe_data)
+    trainer = create(
+        recipe,
+        temporary,
+        micro_batch_size=args.micro_batch_size,
+        bf16=bf16,
+        packing=tuning.packing,
+        fsdp=tuning.fsdp,
+    )
+    private = trainer if isinstance(trainer, PrivateRecipeTrainer) else None
+
+    # The records are read on first use, because the task that makes the initial model has none.
+    @functools.cache
+    def read_records(*, training: bool) -> tuple[Split | None, Split | None]:
+        options = DataOptions(
+            files=tuple(args.files) if training else (),
+            test_files=tuple(args.test_files),
+            hold_out=args.hold_out,
+            columns=dict(args.column),
+            max_length=recipe.limit_length(tuning.max_length),
+            vocabulary_size=recipe.count_vocabulary() if private else None,
+            one_record_per_patient=args.one_record_per_patient,
+            private=private is not None,
+        )
+        encoder = recipe.create_encoder(options)
+        splits = read(fedtrain.data_dir(), options, encoder, _open_cache(task, temporary))
+        if shown := splits[0 if training else 1]:
+            _show_first(recipe, shown.records)
+        return splits
+
+    @functools.cache
+    def prepare_records(split: Split) -> Records:
+        return recipe.prepare_records(split.records, private=private is not None)
+
+    def plan_round(rnd: fedtrain.Round) -> None:
+        if private:
+            private.rehearse(tuning)
+        split = read_records(training=True)[0]
+        assert split is not None, "--files is required"
+        if private:
+            private.begin_counting(split, f"round {rnd.number}")
+        # A resident pod outlives a change of spec.rounds, so each round brings its own values.
+        trainer.plan_round(rnd, prepare_records(split), read_parameters(rnd.parameters))
+
+    def evaluate(_: Any) -> dict[str, Any]:
+        # An evaluator has test files only.
+        tests = read_records(training=not args.test_files)[1]
+        if tests is None:
+            message = "an evaluation needs records; set recipe.data.testFiles or holdOut"
+            raise ContractError("NoEvaluate", message)
+        if private:
+            private.begin_counting(tests, "evaluation")
+        elif not tests.records:
+            message = "recipe.data.holdOut selects no record; raise it, or set testFiles instead"
+            raise ContractError("NoEvaluate", message)
+        return trainer.measure(prepare_records(tests))
+
+    # Outside a federation, `rounds` evaluates whenever it can.
+    evaluates = task is not None or args.test_files or args.hold_out
+    hf.train_each_round(
+        trainer,
+        evaluate=evaluate if evaluates else None,
+        before_round=plan_round,
+        patients=lambda records: records.list_patients(),
+    )
+
+
+def _show_first(recipe: Recipe, records: Records) -> None:
+    """Show the owner of the data what the recipe makes of it, for `fedtrain site check`."""
+    if not trial_notes.is_trial() or not len(records):
+        return
+    title, *parts = recipe.preview(records[0])
+    text = "\n".join(parts)
+    if len(text) > _PREVIEW_LENGTH:
+        text = f"{text[: _PREVIEW_LENGTH // 2]} ... {text[-_PREVIEW_LENGTH // 2 :]}"
+    for line in [title, *(f"  {line}" for line in text.splitlines())]:
+        trial_notes.describe_data(line)
+
+
+def _open_cache(task: ParticipantTask | None, temporary: Path) -> Path:
+    """The folder for the tokens, which is beside the training's checkpoints if there are any."""
+    scratch = os.environ.get(SCRATCH_ENV)
+    if task is None or not scratch:
+        return temporary / "tokens"
+    remove_shared_caches(Path(scratch))
+    return Path(scratch) / training_folder(task.training, task.uid) / task.participant / "tokens"
