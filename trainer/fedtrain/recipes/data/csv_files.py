@@ -1,4 +1,8 @@
-"""Reads CSV and TSV files, whose separator is the one with which the header can be found."""
+"""Reads CSV and TSV files, whose separator is the one with which the header can be found.
+
+Spreadsheets and pandas quote the cells of a TSV file as in CSV, whereas databases and many public
+data sets quote nothing. Without a budget, the whole file tells which it is, and with one, each row.
+"""
 
 import csv
 import io
@@ -21,6 +25,7 @@ from fedtrain.recipes.data.record_types import (
 # The first, ASCII's unit separator, wins for a table of one column, whose commas are then text.
 SEPARATORS = "\x1f,;\t|"
 STRAY_QUOTE = 'a quoted cell does not end at a separator; close it, and write a quote in it as ""'
+MAY_JOIN_ROWS = "a quotation runs over lines that may be one record or several; use CSV or JSON"
 
 
 def find_dialect(
@@ -46,7 +51,13 @@ def find_dialect(
 
 
 def read_csv(
-    path: Path, encoding: str, columns: Columns, location: Location, *, private: bool
+    path: Path,
+    encoding: str,
+    columns: Columns,
+    location: Location,
+    notes: list[str],
+    *,
+    private: bool,
 ) -> Iterator[Record]:
     dialect = find_dialect(path, encoding, columns, private=private)
     if dialect is None:
@@ -57,44 +68,89 @@ def read_csv(
         spaced = f"{separator} " in last
         if spaced:  # The reader has dropped these spaces, by which `read_rows` knows padding.
             names = [f" {name}" for name in names]
-        rows = _Rows(file, (end, names), separator, spaced=spaced, private=private).read()
+        # Text is full of commas and semicolons, so a file that they separate needs its quoting.
+        is_tsv = separator in "\t|" or (len(names) == 1 and path.suffix.lower() == ".tsv")
+        may_lack_quoting = is_tsv and not last.startswith('"')
+        reader = _Rows(file, (end, names), separator, spaced=spaced, private=private)
+        if may_lack_quoting and not private and reader.lacks_quoting():
+            notes.append(f"{location} has no CSV quoting, so its quotation marks are read as text")
+            rows = reader.read_unquoted()
+        else:
+            rows = reader.read(tries_unquoted=may_lack_quoting and private)
         yield from tables.read_rows(
             rows, (end, names), columns, location, delimited=True, private=private
         )
 
 
 class _Rows:
-    """The rows of a file whose header has been read."""
+    """The rows of a file whose header has been read, each with the number of its first line."""
 
     def __init__(
         self, file: TextIO, header: tables.Header, separator: str, *, spaced: bool, private: bool
     ) -> None:
+        csv.field_size_limit(2**31 - 1)  # `_size` is the limit
         self._file, self._separator, self._spaced, self._private = file, separator, spaced, private
         self._line, self._width = header[0], tables.measure_width(header[1])
         self._size = 0
         self._second_line: int | None = None  # where it starts in the file, if the row has one
+        self._last_line = ""  # of a row that has several
 
-    def read(self) -> Iterator[tables.Row]:
-        """Yield each row with the number of the line on which it starts."""
-        csv.field_size_limit(2**31 - 1)  # `_size` is the limit
-        while (line := read_line(self._file, private=self._private)) is not None:
-            number = self._line = self._line + 1
+    def read(self, *, tries_unquoted: bool) -> Iterator[tables.Row]:
+        """Read CSV; with `tries_unquoted`, a line that is a row only without quoting is one."""
+        for number, line in self._read_first_lines():
             cells = self._parse(line)
+            is_broken = not self._is_row(cells)
             # A file either quotes its cells or doesn't, so with a line break in quotes, a row of
             # the wrong width has run from one stray quote to another.
-            is_broken = cells is None or not tables.has_width(cells, self._width)
             if self._private and is_broken and self._second_line is not None:
-                self._file.seek(self._second_line)  # the other lines are other people's rows
-                self._line = number
-                yield number, DamagedRecord(STRAY_QUOTE)
-            elif self._size > MAX_RECORD_CHARACTERS + 1:
+                self._return_to_second_line(number, line)  # the others are other people's rows
+                cells = None
+            if self._size > MAX_RECORD_CHARACTERS + 1:
                 yield number, too_large_error("split it, or close its quotes")
+            elif tries_unquoted and is_broken and self._is_row(self._split(line)):
+                yield number, self._split(line)
+            elif tries_unquoted and self._may_join_rows(line):
+                yield number, DamagedRecord(MAY_JOIN_ROWS)
             else:
                 yield number, DamagedRecord(STRAY_QUOTE) if cells is None else cells
 
+    def read_unquoted(self) -> Iterator[tables.Row]:
+        for number, line in self._read_first_lines():
+            is_large = len(line) > MAX_RECORD_CHARACTERS + 1
+            yield number, too_large_error() if is_large else self._split(line)
+
+    def lacks_quoting(self) -> bool:
+        """Look ahead for whether some rows make sense only without quoting, and none needs it."""
+        start, header, found = self._file.tell(), self._line, False
+        for number, line in self._read_first_lines():
+            if '"' not in line:
+                continue
+            cells, plain = self._parse(line), self._split(line)
+            if not self._is_row(cells) or self._may_join_rows(line):
+                found = found or self._is_row(plain)
+                self._return_to_second_line(number, line)
+            elif cells != plain and ('""' in line or self._second_line or not self._is_row(plain)):
+                found = False
+                break
+        self._file.seek(start)
+        self._line = header
+        return found
+
+    def _is_row(self, cells: list[str] | None) -> bool:
+        return cells is not None and tables.has_width(cells, self._width)
+
+    def _may_join_rows(self, line: str) -> bool:
+        """Whether the row that was parsed last begins and ends with lines that are rows too."""
+        if self._second_line is None or self._width == 1:
+            return False
+        return self._is_row(self._split(line)) and self._is_row(self._split(self._last_line))
+
+    def _split(self, line: str) -> list[str]:
+        return line.removesuffix("\n").split(self._separator)
+
     def _parse(self, line: str) -> list[str] | None:
         """Return the cells of the row that starts with `line`, or None if it has a stray quote."""
-        self._size, self._second_line = len(line), None
+        self._size, self._second_line, self._last_line = len(line), None, ""
         lines = itertools.chain([line], self._read_further_lines())
         reader = csv.reader(
             lines, delimiter=self._separator, skipinitialspace=self._spaced, strict=True
@@ -104,12 +160,24 @@ class _Rows:
         except (csv.Error, MemoryError):
             return None
 
+    def _read_first_lines(self) -> Iterator[tuple[int, str]]:
+        while (line := read_line(self._file, private=self._private)) is not None:
+            self._line += 1
+            yield self._line, line
+
     def _read_further_lines(self) -> Iterator[str]:
         """Yield the lines that the parser asks for, because it is inside quotes."""
         self._second_line = self._file.tell()
         while (line := read_line(self._file, private=self._private)) is not None:
             self._line += 1
             self._size += len(line)
+            self._last_line = line
             # Of a row that is too large, only the end is of interest.
             if self._size <= MAX_RECORD_CHARACTERS + 1 or '"' in line:
                 yield line
+
+    def _return_to_second_line(self, number: int, line: str) -> None:
+        """Make `line`, which has that number, the only one of the row that was parsed last."""
+        if self._second_line is not None:
+            self._file.seek(self._second_line)
+        self._line, self._size, self._second_line = number, len(line), None

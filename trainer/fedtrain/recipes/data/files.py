@@ -106,7 +106,7 @@ def read_file(
         return
     if encoding == WINDOWS:
         notes.append(f"{name} is not Unicode, and is read as Windows-1252")
-    records = _read_text_file(path, encoding, columns, location, private=private)
+    records = _read_text_file(path, encoding, columns, location, notes, private=private)
     try:
         yield from _decode_values(records, notes) if encoding == BY_VALUE else records
     except UnicodeError:
@@ -116,13 +116,19 @@ def read_file(
 
 
 def _read_text_file(
-    path: Path, encoding: str, columns: Columns, location: Location, *, private: bool
+    path: Path,
+    encoding: str,
+    columns: Columns,
+    location: Location,
+    notes: list[str],
+    *,
+    private: bool,
 ) -> Iterator[Record]:
     extension = path.suffix.lower()
     if extension in JSON:
         yield from json_files.read_json(path, encoding, columns, location, private=private)
     elif extension in DELIMITED or _is_table(path, encoding, columns, private=private):
-        yield from csv_files.read_csv(path, encoding, columns, location, private=private)
+        yield from csv_files.read_csv(path, encoding, columns, location, notes, private=private)
     elif columns.match(["text"]) is None:
         raise columns.missing_error(location)
     else:
