@@ -3,10 +3,12 @@
 import itertools
 import json
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import TextIO
 
+from fedtrain.errors import DataError
+from fedtrain.recipes.data import json_layout
 from fedtrain.recipes.data.columns import Columns, normalize_name
 from fedtrain.recipes.data.decoding import BLOCK, open_text, read_line
 from fedtrain.recipes.data.record_types import (
@@ -20,10 +22,12 @@ from fedtrain.recipes.data.record_types import (
 )
 
 SPACE = re.compile(r"[\s\ufeff]*")
-WRAPPER = re.compile(r'\{\s*"(data|records|rows|items|examples)"\s*:\s*(?=\[)', re.IGNORECASE)
+WRAPPER = re.compile(r"\{\s*" + json_layout.WRAPPER.pattern, re.IGNORECASE)
+AFTER_LIST = re.compile(r"\]\s*,\s*" + json_layout.KEY.pattern)
 # A file whose first line ends inside an object or a list is JSON, whatever its extension says.
 DOCUMENT = re.compile(r"\s*(\[|\{[ \t]*\n)")
 PUNCTUATION = ("[", "]", ",", "}")
+SPLIT_OR_LIST = "split it, or if it holds many records, save those as one JSON list"
 AMBIGUOUS = UnusableRecord("appears twice in the record")
 
 
@@ -60,11 +64,14 @@ def parse_json(text: str) -> object:
 def read_json(
     path: Path, encoding: str, columns: Columns, location: Location, *, private: bool
 ) -> Iterator[Record]:
+    def has_columns(value: object) -> bool:
+        return isinstance(value, dict) and columns.match(list(value)) is not None
+
     with open_text(path, encoding, private=private) as file:
         is_document = path.suffix.lower() == ".json" or DOCUMENT.match(file.read(BLOCK))
     with open_text(path, encoding, private=private) as file:
         if is_document:
-            document = _Document(file, location)
+            document = _Document(file, location, has_columns)
             values = document.read_leniently() if private else document.read()
         else:
             values = _read_lines(file, private=private)
@@ -108,32 +115,39 @@ def _pick_columns(
 
 
 class _Document:
-    """A window on a JSON file that has a list of records, or one record after another."""
+    """A window on a JSON file, which has its records in one of the ways of `json_layout`."""
 
-    def __init__(self, file: TextIO, location: Location) -> None:
-        self._file, self._place = file, location
-        self._text, self._at, self._line = "", 0, 1
+    def __init__(
+        self, file: TextIO, location: Location, has_columns: Callable[[object], bool]
+    ) -> None:
+        self._file, self._place, self._has_columns = file, location, has_columns
+        self._text, self._at, self._line = file.read(MAX_RECORD_CHARACTERS + 16), 0, 1
+        self._layout = json_layout.find_layout(self._text, DECODER, has_columns)
+        self._advance(self._layout.offset)
 
     def read(self) -> Iterator[tuple[int, object]]:
+        if self._layout.has_stray_records:
+            raise self._stray_records_error()
+        if self._layout.kind == "wrapped":
+            yield from self._read_wrapped_list()
+        elif self._layout.kind == "keyed":
+            yield from self._read_keyed_records()
         while self._peek():
-            if len(self._text) - self._at < 1024:
-                self._extend()
-            if wrapper := WRAPPER.match(self._text, self._at):
-                self._advance(wrapper.end())
-                yield from self._read_list()
-                self._expect("}")
+            if self._skip(WRAPPER):
+                yield from self._read_wrapped_list()
             elif self._peek() == "[":
                 yield from self._read_list()
             else:
-                yield self._read_value()
+                yield self._read_value(SPLIT_OR_LIST)
 
     def read_leniently(self) -> Iterator[tuple[int, object]]:
         """Like `read`, but ignore what is between records, and continue after a damaged record."""
+        kind = self._layout.kind
         while character := self._peek():
-            if len(self._text) - self._at < 1024:
-                self._extend()
-            if wrapper := WRAPPER.match(self._text, self._at):
-                self._advance(wrapper.end())
+            if self._skip(WRAPPER) or (kind == "keyed" and self._skip(json_layout.KEY)):
+                continue
+            if kind == "wrapped" and AFTER_LIST.match(self._text, self._at):
+                self._skip_to_object()
             elif character in PUNCTUATION:
                 self._advance(self._at + 1)
             elif character != "{":  # Read as a text, a stray quote would end in the next record.
@@ -144,6 +158,51 @@ class _Document:
                 yield line, value
                 if isinstance(value, DamagedRecord):
                     self._skip_to_object()
+
+    def _read_wrapped_list(self) -> Iterator[tuple[int, object]]:
+        yield from self._read_list()
+        while self._peek() == ",":
+            self._expect(",")
+            self._skip_key()
+            is_list = self._peek() == "["
+            for line, value in self._read_list() if is_list else [self._read_value()]:
+                if isinstance(value, DamagedRecord):
+                    yield line, value
+                elif is_list and self._has_columns(value):
+                    raise self._stray_records_error()
+        self._expect("}")
+
+    def _read_keyed_records(self) -> Iterator[tuple[int, object]]:
+        while self._peek() != "}":
+            self._skip_key()
+            line, value = self._read_value(SPLIT_OR_LIST)
+            if isinstance(value, list) and any(map(self._has_columns, value)):
+                raise self._stray_records_error()
+            yield line, value
+            if self._peek() != "}":
+                self._expect(",")
+        self._expect("}")
+
+    def _stray_records_error(self) -> DataError:
+        cause = (
+            "the file has records in a place where none are read; save them as one JSON list, at "
+            f"the top or under one of the keys {', '.join(json_layout.WRAPPER_KEYS)}"
+        )
+        return unreadable_error(self._place, cause)
+
+    def _skip_key(self) -> None:
+        if self._peek() != '"' or isinstance(self._read_value()[1], DamagedRecord):
+            raise unreadable_error(self._place.at(self._line), "the file is not valid JSON")
+        self._expect(":")
+        self._peek()
+
+    def _skip(self, pattern: re.Pattern[str]) -> bool:
+        """Advance past `pattern` if it comes next."""
+        if len(self._text) - self._at < 1024:
+            self._extend()
+        if found := pattern.match(self._text, self._at):
+            self._advance(found.end())
+        return found is not None
 
     def _skip_to_object(self) -> None:
         self._advance(self._at + 1)
@@ -161,25 +220,27 @@ class _Document:
                 self._expect(",")
         self._expect("]")
 
-    def _read_value(self) -> tuple[int, object]:
+    def _read_value(self, hint: str = "split it") -> tuple[int, object]:
         """Return a line's number and the next value, or a `DamagedRecord` without advancing."""
         line = self._line
         while True:
             try:
                 value, end = DECODER.raw_decode(self._text, self._at)
-                break
+                is_near_end = isinstance(value, str) and end > len(self._text) - 16
+                if not (is_near_end and self._extend()):  # A number may continue beyond the window.
+                    break
             except (RecursionError, MemoryError):
                 return line, DamagedRecord("the record is nested too deeply")
             except json.JSONDecodeError as error:
                 # The window may end inside the record: in a string, or in its last few characters.
                 is_cut = error.msg.startswith("Unterminated") or error.pos > len(self._text) - 16
                 if is_cut and len(self._text) - self._at > MAX_RECORD_CHARACTERS + 16:
-                    return line, too_large_error()
+                    return line, too_large_error(hint)
                 if not (is_cut and self._extend()):
                     line += self._text.count("\n", self._at, error.pos)
                     return line, DamagedRecord("the file is not valid JSON")
         if end - self._at > MAX_RECORD_CHARACTERS:
-            return line, too_large_error()
+            return line, too_large_error(hint)
         self._advance(end)
         return line, value
 
