@@ -1,7 +1,7 @@
 """Recognises the shape of a file's records by the names of its columns."""
 
 import unicodedata
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from fedtrain.errors import DataError
 from fedtrain.recipes.data.decoding import decode_value
@@ -25,7 +25,13 @@ def fold_text(text: str) -> str:
 class Columns:
     """Finds the columns that `recipe.data.columns` names, or else those of a known shape."""
 
-    def __init__(self, mapping: Mapping[str, str], shapes: Sequence[Shape]) -> None:
+    def __init__(
+        self,
+        mapping: Mapping[str, str],
+        shapes: Sequence[Shape],
+        flatten: Callable[[dict[str, object]], dict[str, object]] = dict,
+    ) -> None:
+        self.flatten = flatten  # see `Encoder.flatten`
         self._mapping = mapping
         named = set(mapping) - {"patient"}
         self._shapes = [shape for shape in shapes if named <= set(shape[0])]

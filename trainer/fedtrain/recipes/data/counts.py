@@ -2,6 +2,7 @@
 
 import re
 from collections import Counter
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from fedtrain.errors import DataError
@@ -25,6 +26,7 @@ class Counts:
     cut: int = 0
     held_out: int = 0
     skipped: Counter[str] = field(default_factory=Counter)
+    remarks: Counter[str] = field(default_factory=Counter)
     first: dict[str, str] = field(default_factory=dict)
 
     @property
@@ -36,13 +38,18 @@ class Counts:
         self.skipped[kind] += 1
         self.first.setdefault(kind, f"{location}: {problem}")
 
+    def remark(self, location: Location, remarks: Iterable[str]) -> None:
+        for remark in remarks:
+            self.remarks[remark] += 1
+            self.first.setdefault(remark, f"{location}: the record {remark}")
+
     def check(self) -> None:
         """Raise a `DataError` if there are no records, or more than a few are unusable."""
         if self.skipped.total() > count_tolerated(self.read):
             raise DataError(
                 "UnusableRecords",
                 f"{self.source}: {self.skipped.total()} of {self.read} records are unusable: "
-                + "; ".join(self._list_causes()[:3]),
+                + "; ".join(self._list_causes(self.skipped)[:3]),
             )
         if not self.used:
             raise DataError("NoSamples", f"{self.source}: the files have no records")
@@ -57,10 +64,11 @@ class Counts:
         )
         if self.held_out:
             summary += f", held out {self.held_out}"
-        return [summary, *(f"skipped {cause}" for cause in self._list_causes())]
+        skipped = (f"skipped {cause}" for cause in self._list_causes(self.skipped))
+        return [summary, *skipped, *self._list_causes(self.remarks)]
 
-    def _list_causes(self) -> list[str]:
+    def _list_causes(self, kinds: Counter[str]) -> list[str]:
         return [
             self.first[kind] + (f" (and {count - 1} more like it)" if count > 1 else "")
-            for kind, count in self.skipped.most_common()
+            for kind, count in kinds.most_common()
         ]

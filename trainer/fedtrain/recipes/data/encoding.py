@@ -37,6 +37,7 @@ class Encoded:
         content: All values that decide the rows, by which copies of the record are recognized.
         was_cut: Whether the end of the record is missing.
         extra: Numbers for the recipe's own evaluation, which the model does not get.
+        remarks: What the log should count, each completing "the record ..." without quoting it.
     """
 
     rows: Sequence[Row]
@@ -44,6 +45,7 @@ class Encoded:
     content: Sequence[str]
     was_cut: bool = False
     extra: Integers = ()
+    remarks: Sequence[str] = ()
 
 
 class Encoder(ABC):
@@ -69,6 +71,10 @@ class Encoder(ABC):
     @abstractmethod
     def encode(self, values: Mapping[str, object], columns: Columns) -> Encoded:
         """Encode the values that `columns` picked. Raises UnusableRecord."""
+
+    def flatten(self, record: dict[str, object]) -> dict[str, object]:
+        """A JSON record with its columns at the top level, if some tool nests them."""
+        return record
 
     def read_file(
         self, path: Path, columns: Columns, location: Location, notes: list[str]

@@ -65,7 +65,7 @@ def read_json(
     path: Path, encoding: str, columns: Columns, location: Location, *, private: bool
 ) -> Iterator[Record]:
     def has_columns(value: object) -> bool:
-        return isinstance(value, dict) and columns.match(list(value)) is not None
+        return isinstance(value, dict) and columns.match(list(columns.flatten(value))) is not None
 
     with open_text(path, encoding, private=private) as file:
         is_document = path.suffix.lower() == ".json" or DOCUMENT.match(file.read(BLOCK))
@@ -97,6 +97,7 @@ def _pick_columns(
     roles, first = None, None
     for number, value in values:
         here = location.at(number)
+        value = columns.flatten(value) if isinstance(value, dict) else value
         if isinstance(value, UnusableRecord):
             yield Record(here, value)
         elif not isinstance(value, dict):

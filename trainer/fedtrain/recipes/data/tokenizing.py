@@ -37,7 +37,7 @@ class _Encoded:
 class TokenizePass:
     def __init__(self, folder: Path, options: DataOptions, encoder: Encoder) -> None:
         self._folder, self._options, self._encoder = folder, options, encoder
-        self._columns = Columns(options.columns, encoder.shapes)
+        self._columns = Columns(options.columns, encoder.shapes, encoder.flatten)
 
     def describe(self) -> str:
         """Return everything besides the files that decides the result."""
@@ -68,6 +68,7 @@ class TokenizePass:
                         )
                     (hold_out if found.is_held_out else keep)(found.record, person)
                     counts.used += 1
+                    counts.remark(record.location, found.record.remarks)
                     counts.cut += found.record.was_cut
                     counts.held_out += found.is_held_out
         if not options.private:  # With a budget, one record would decide whether the task fails.
