@@ -2898,9 +2898,10 @@ spec:
             description: Desired state of the training.
             properties:
               rounds:
-                description: Maximum number of rounds.
+                description: 'Maximum number of rounds. With 0, nothing is trained, and the initial
+                  model is evaluated: by all participants, unless `evaluation` says otherwise.'
                 maximum: 10000
-                minimum: 1
+                minimum: 0
                 type: integer
               trainer:
                 description: The trainer of every participant, except for fields that the participant
@@ -3362,8 +3363,6 @@ spec:
                     description: The files that each participant trains and evaluates on.
                     properties:
                       files:
-                        description: Patterns for the training files in each participant's data folder,
-                          such as train.*.
                         items:
                           maxLength: 256
                           minLength: 1
@@ -3373,6 +3372,8 @@ spec:
                         maxItems: 32
                         minItems: 1
                         type: array
+                        description: Patterns for the training files in each participant's data folder,
+                          such as train.*. They are required unless spec.rounds is 0.
                         x-kubernetes-list-type: atomic
                       testFiles:
                         items:
@@ -3497,8 +3498,6 @@ spec:
                           privacy.budget needs no columns.patient. A person with several records is
                           then protected less than epsilon says, unless the data has a column named
                           patient or a site's owner names one.
-                    required:
-                    - files
                     type: object
                     x-kubernetes-validations:
                     - message: testFiles and holdOut are mutually exclusive; remove one
@@ -6437,6 +6436,43 @@ spec:
               message: needs a metric to find the best models; add keep.metric or spec.stop, or use
                 0
               fieldPath: .keep.best
+            - rule: self.rounds != 0 || (!has(self.stop))
+              message: 'ends training, but rounds: 0 only evaluates; remove it, or set spec.rounds
+                to 1 or more'
+              fieldPath: .stop
+            - rule: self.rounds != 0 || (self.keep.best == 0)
+              message: 'ranks trained models, but rounds: 0 only evaluates; remove it, or set spec.rounds
+                to 1 or more'
+              fieldPath: .keep.best
+            - rule: self.rounds != 0 || (!has(self.evaluation) || !has(self.evaluation.baselines)
+                || size(self.evaluation.baselines) == 0)
+              message: 'is for comparing with a trained model, but rounds: 0 only evaluates; remove
+                it, or set spec.rounds to 1 or more'
+              fieldPath: .evaluation.baselines
+            - rule: self.rounds != 0 || (!has(self.personalization))
+              message: 'trains a model at each participant, but rounds: 0 only evaluates; remove it,
+                or set spec.rounds to 1 or more'
+              fieldPath: .personalization
+            - rule: self.rounds != 0 || (!has(self.exchange.include) && !has(self.exchange.exclude))
+              message: 'include and exclude leave layers to each participant, which rounds: 0 would
+                score untrained; remove them'
+              fieldPath: .exchange
+            - rule: self.rounds != 0 || (!has(self.adapters) || has(self.model.claimName))
+              message: 'adds an adapter, but rounds: 0 would score an untrained one; remove it to
+                evaluate model.base, or name a trained adapter in model.claimName and model.path'
+              fieldPath: .adapters
+            - rule: self.rounds != 0 || (!has(self.recipe) || !has(self.recipe.freezeBase) || !self.recipe.freezeBase
+                || has(self.model.claimName))
+              message: 'adds a head, but rounds: 0 would score an untrained one; remove it to evaluate
+                model.base, or name a trained model in model.claimName and model.path'
+              fieldPath: .recipe.freezeBase
+            - rule: self.rounds != 0 || (!has(self.recipe) || has(self.recipe.data.testFiles) || (has(self.recipe.data.files)
+                && has(self.recipe.data.holdOut)))
+              message: 'has no records to evaluate on, which is all that rounds: 0 does; add testFiles'
+              fieldPath: .recipe.data
+            - rule: self.rounds == 0 || !has(self.recipe) || has(self.recipe.data.files)
+              message: is missing; name the files to train on, or set spec.rounds to 0 to only evaluate
+              fieldPath: .recipe.data.files
             - rule: '!(has(self.exchange.include) || has(self.exchange.exclude)) || self.participants.all(p,
                 has(p.scratch) || has(p.site))'
               message: include and exclude keep layers at each participant between rounds; add a scratch
@@ -7260,6 +7296,12 @@ spec:
           message: cannot be changed once the training has started; undo the change, or create a new
             training
           fieldPath: .spec.network
+        - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || (self.spec.rounds == 0) ==
+            (oldSelf.spec.rounds == 0)'
+          message: cannot be changed from or to 0 once the training has started, because participants
+            agree to an evaluation and to a training separately; undo the change, or create a new
+            training
+          fieldPath: .spec.rounds
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || !(has(self.spec.privacy) &&
             has(self.spec.privacy.budget)) || self.spec.rounds == oldSelf.spec.rounds'
           message: cannot be changed once the training has started, because the noise for privacy.budget

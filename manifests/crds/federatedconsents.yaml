@@ -1342,7 +1342,8 @@ spec:
                     description: Address of the coordinator's gateway.
                   rounds:
                     type: integer
-                    description: Number of rounds that the coordinator plans.
+                    description: Number of rounds that the coordinator plans; 0 if it only evaluates
+                      a model.
                   keyHolders:
                     items:
                       maxLength: 253

@@ -14,6 +14,7 @@ from tests.support.api.mistakes.base import (
 )
 from tests.support.api.mistakes.baselines import OF_BASELINES
 from tests.support.api.mistakes.catalog import MISTAKES
+from tests.support.api.mistakes.evaluation_only import OF_EVALUATION_ONLY
 from tests.support.api.mistakes.personalization import OF_WHAT_STAYS_AT_HOME
 from tests.support.api.mistakes.privacy import OF_PRIVACY
 from tests.support.api.mistakes.recipes import OF_RECIPES
@@ -25,6 +26,7 @@ ALL = (
     *(*MISTAKES, *OF_THE_AGGREGATION, *OF_ADAPTERS),
     *(*OF_WHAT_STAYS_AT_HOME, *OF_SITES, *OF_PRIVACY, *OF_SEALING, *OF_RECIPES),
     *OF_BASELINES,
+    *OF_EVALUATION_ONLY,
 )
 EACH = pytest.mark.parametrize("mistake", ALL, ids=[mistake.says for mistake in ALL])
 

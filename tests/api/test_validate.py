@@ -38,10 +38,10 @@ def test_a_valid_training_is_called_valid(judge, the_design_example) -> None:
 
 
 def test_every_problem_is_one_line(judge, a_training) -> None:
-    code, lines = judge(a_training(rounds=0, retries="many", parameters={"a": "\n"}))
+    code, lines = judge(a_training(rounds=-1, retries="many", parameters={"a": "\n"}))
     assert code == 1
     assert lines == [
-        "spec.rounds: 0 is too small; use 1 or more",
+        "spec.rounds: -1 is too small; use 0 or more",
         'spec.retries: "many" is not a whole number; use 0 to 100, or leave it out for 2',
     ]
 
@@ -53,11 +53,11 @@ def test_other_kinds_in_the_file_are_ignored(judge, a_training) -> None:
 
 
 def test_with_several_trainings_each_line_names_its_training(judge, a_training) -> None:
-    code, lines = judge(a_training(), a_training(name="letters", rounds=0))
+    code, lines = judge(a_training(), a_training(name="letters", rounds=-1))
     assert code == 1
     assert lines == [
         "digits is valid: 3 rounds with 2 participants",
-        "letters: spec.rounds: 0 is too small; use 1 or more",
+        "letters: spec.rounds: -1 is too small; use 0 or more",
     ]
 
 

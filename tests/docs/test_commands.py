@@ -102,8 +102,8 @@ def test_the_readme_the_tutorial_and_make_run_do_what_they_say(folder: Path) -> 
 @pytest.mark.processes
 def test_the_tutorials_mistake_is_told_in_a_message(folder: Path) -> None:
     text = (ROOT / "examples" / "00-first" / "federation.yaml").read_text()
-    (folder / "federation.yaml").write_text(text.replace("rounds: 3", "rounds: 0"))
-    with pytest.raises(AssertionError, match=r"spec\.rounds: 0 is too small; use 1 or more"):
+    (folder / "federation.yaml").write_text(text.replace("rounds: 3", "rounds: -1"))
+    with pytest.raises(AssertionError, match=r"spec\.rounds: -1 is too small; use 0 or more"):
         run("fedtrain validate federation.yaml", folder)
 
 

@@ -101,7 +101,7 @@ def test_a_suspended_training_waits_for_the_file_to_change(federation: Any) -> N
 def test_a_file_that_a_cluster_would_refuse_is_refused_without_a_folder(
     federation: Any, three: Three
 ) -> None:
-    result = federation.of(three(), rounds=0, retrys=2).run()
+    result = federation.of(three(), rounds=-1, retrys=2).run()
     assert result.returncode == 1
     assert "spec.rounds" in result.stderr
     assert "did you mean retries?" in result.stderr

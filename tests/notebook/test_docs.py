@@ -29,7 +29,7 @@ def test_the_page_runs_from_top_to_bottom(folder: Path, capsys) -> None:
         elif beside == "":
             exec(compile(code, str(PAGE), "exec"), session)
     said = capsys.readouterr().out
-    assert "spec.rounds: 0 is too small" in said
+    assert "spec.rounds: -1 is too small" in said
     assert "\n3 ('north', 'south') {'mean': " in said
     assert np.allclose(session["state"]["w"], 7 / 8, atol=0.2)
     assert (folder / "history.png").stat().st_size > 1000

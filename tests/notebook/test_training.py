@@ -177,8 +177,8 @@ def test_replace_makes_another_one() -> None:
     more = training.replace(rounds=9, quorum={"on_miss": "Retry"})
     assert (training.spec.rounds, more.spec.rounds) == (3, 9)
     assert more.spec.quorum.on_miss == "Retry"
-    with pytest.raises(Invalid, match=r"spec\.rounds: 0 is too small"):
-        training.replace(rounds=0)
+    with pytest.raises(Invalid, match=r"spec\.rounds: -1 is too small"):
+        training.replace(rounds=-1)
 
 
 def test_help_shows_every_field_of_the_spec() -> None:

@@ -33,6 +33,7 @@ class RandomFaults:
         private: bool = False,
         seals: bool = False,
         abandons: bool = False,
+        only_evaluates: bool = False,
     ) -> None:
         self.rng = random.Random(seed)
         self.minimum = 3 if seals else 2
@@ -44,13 +45,16 @@ class RandomFaults:
             changes["evaluation"] = {"baselines": ["Initial", "Alone"]}
         if private:
             changes = {"evaluation": {"evaluator": {"name": "registry"}, "every": 2}}
+        if only_evaluates:
+            who = [None, {"by": "north"}, {"evaluator": {"name": "registry"}}, {"every": 2}]
+            changes = {"evaluation": self.rng.choice(who)}
         count = self.rng.randint(self.minimum, 4)
         holders = self.rng.choice([2, 3]) if abandons else 3
         changes |= sealed(count, holders, allowAbandonedUntil=1000) if seals else {}
         parties = changes.pop("participants", count)
         self.cluster = make(
             parties,
-            rounds=self.rng.randint(1, 3),
+            rounds=0 if only_evaluates else self.rng.randint(1, 3),
             retries=self.rng.randint(0, 2),
             quarantine={"after": self.rng.randint(0, 2), "rounds": self.rng.randint(1, 3)},
             **{
@@ -199,6 +203,17 @@ def assert_ended_well(cluster: SimulatedCluster, seed: str) -> None:
     if spec.rounds in abandoned:
         assert (status.phase, status.reason) == ("Failed", "LastRoundAbandoned"), seed
         return
+    accepted = {
+        p.name
+        for r in cluster.rounds.values()
+        for p in r.status.participants
+        if p.state == "Accepted"
+    }
+    assert status.contributions.accepted == sorted(accepted), seed
+    if status.phase == "Succeeded":
+        assert status.message.startswith("Succeeded without") == (accepted != set(spec.by_name)), (
+            seed
+        )
     if status.reason != BUDGET_SPENT:
         assert (status.phase, status.global_model.round) == ("Succeeded", spec.rounds), seed
         return
@@ -223,6 +238,27 @@ def test_a_training_finishes_under_any_sequence_of_faults(
             error.add_note(f"seed {seed}")
             raise
         assert_ended_well(cluster, seed)
+
+
+@pytest.mark.parametrize("make", [a_cluster, a_resident_cluster])
+def test_without_rounds_nothing_is_trained_and_success_needs_one_evaluation(
+    make: Callable[..., SimulatedCluster],
+) -> None:
+    phases = set()
+    for number in range(6 * PLAYS):
+        seed, kind = f"evaluates-{number}", {0: {"private": True}, 1: {"seals": True}}
+        cluster = RandomFaults(make, seed, only_evaluates=True, **kind.get(number % 4, {})).run()
+        status, record = cluster.training.status, cluster.round(0).status
+        assert (len(cluster.rounds), status.round, status.global_model.round) == (1, 0, 0), seed
+        roles = {key.role for key in cluster.created}
+        assert roles <= {Role.PREPARE, Role.INIT, Role.EVALUATE}, seed
+        reported = [task.state == "Reported" for task in record.evaluation]
+        assert status.phase == ("Succeeded" if any(reported) else "Failed"), seed
+        is_partial = any(reported) and not all(reported)
+        assert status.message.startswith("Succeeded without") == is_partial, seed
+        assert status.metrics == record.metrics, seed
+        phases.add(status.phase)
+    assert phases == {"Succeeded", "Failed"}
 
 
 @pytest.mark.parametrize("make", [a_cluster, a_resident_cluster])

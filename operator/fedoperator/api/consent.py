@@ -189,6 +189,11 @@ class Permissions(Model):
     until: Timestamp | None = None
     """When the consent expires. By default, it lasts until the FederatedConsent is deleted."""
 
+    @property
+    def only_evaluates(self) -> bool:
+        """Whether no role trains on the site's data."""
+        return "Evaluate" in self.roles and set(self.roles) <= {"Init", "Evaluate"}
+
 
 _VARIABLE = "^[A-Za-z_][A-Za-z0-9_.-]*$"
 
@@ -370,7 +375,7 @@ class RequestContext(StatusModel):
     """Address of the coordinator's gateway."""
 
     rounds: int | None = None
-    """Number of rounds that the coordinator plans."""
+    """Number of rounds that the coordinator plans; 0 if it only evaluates a model."""
 
     key_holders: Annotated[list[ShortText], Field(max_length=3)] | None = None
     """Key holders of a training with a roster. If the list is empty, updates are only signed."""

@@ -41,8 +41,9 @@ class RecipeData(Model):
         ),
     )
 
-    files: Globs
-    """Patterns for the training files in each participant's data folder, such as train.*."""
+    files: Globs | None = None
+    """Patterns for the training files in each participant's data folder, such as train.*. They are
+    required unless spec.rounds is 0."""
 
     test_files: Globs | None = None
     """Patterns for the files on which global models are evaluated."""
@@ -251,7 +252,7 @@ class Recipe(Model):
         override = override or RecipeOverride()
         columns = self.find_columns(override)
         data: list[tuple[str, object]] = [
-            *(("files", pattern) for pattern in self.data.files),
+            *(("files", pattern) for pattern in self.data.files or ()),
             *(("test-files", pattern) for pattern in self.data.test_files or ()),
             ("hold-out", self.data.hold_out),
             *(("column", f"{role}={name}") for role, name in columns.list_pairs()),

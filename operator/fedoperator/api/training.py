@@ -42,7 +42,7 @@ from fedoperator.api.status import TrainingStatus
 from fedoperator.api.strategy import StrategySpec
 from fedoperator.api.tracking import Tracking
 from fedoperator.api.trainer import Trainer, TrainerFields, TrainerOverride, merge_trainers
-from fedtrain.contract import CodecSettings
+from fedtrain.contract import EVALUATE_ONLY, CodecSettings
 
 KIND = "FederatedTraining"
 PLURAL = "federatedtrainings"
@@ -384,8 +384,9 @@ class Security(Model):
 class TrainingSpec(Model):
     """Federated training of one model over data that never leaves its owners."""
 
-    rounds: Annotated[int, Field(ge=1, le=10000)]
-    """Maximum number of rounds."""
+    rounds: Annotated[int, Field(ge=0, le=10000)]
+    """Maximum number of rounds. With 0, nothing is trained, and the initial model is evaluated: by
+    all participants, unless `evaluation` says otherwise."""
 
     trainer: Trainer
     recipe: Recipe | None = None
@@ -474,6 +475,15 @@ class TrainingSpec(Model):
     def base_for(self, participant: Participant) -> BaseCopy | None:
         """The claim and folder from which the participant reads the base model, if any."""
         return participant.base or (self.model.base.claim if self.model.base else None)
+
+    @property
+    def only_evaluates(self) -> bool:
+        return self.rounds == 0
+
+    @property
+    def task_rounds(self) -> int:
+        """spec.rounds as tasks carry it, because images and agents of 0.2.0 refuse 0."""
+        return max(1, self.rounds)
 
     @property
     def all_have_scratch(self) -> bool:
@@ -571,6 +581,8 @@ class TrainingSpec(Model):
         if self.recipe is None:
             return trainer
         args = self.recipe.build_arguments(participant.recipe, lora=self.adapters is not None)
+        if self.only_evaluates and self.recipe.labels:
+            args.append(EVALUATE_ONLY)
         return trainer.replace(command=build_command(self.recipe.name), args=args)
 
     @property
@@ -578,7 +590,7 @@ class TrainingSpec(Model):
         """What the script reads as rnd.parameters."""
         if self.recipe is None:
             return self.parameters
-        return self.recipe.build_parameters(self.rounds, lora=self.adapters is not None)
+        return self.recipe.build_parameters(self.task_rounds, lora=self.adapters is not None)
 
 
 class Training(StatusModel):

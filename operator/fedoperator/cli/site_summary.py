@@ -71,7 +71,7 @@ def _describe_consent(site: Site, consent: Consent) -> _Fields:
     if ended is not None and phase:
         yield "Status", f"{phase} (round {ended.round})"
     rounds = status.context.rounds if status.context else None
-    yield "Rounds", "" if rounds is None or phase else f"{rounds} planned"
+    yield "Rounds", "" if rounds is None or phase else f"{rounds or 'none'} planned"
     answer, is_allowed = _describe_answer(consent)
     yield "Consent", answer
     if is_allowed:

@@ -112,6 +112,8 @@ def _extrapolate_pods(run: DryRun, spec: TrainingSpec, counted: Counter[Role]) -
 
 
 def _add_sizes(result: Forecast, spec: TrainingSpec, run: DryRun, model: ModelSize) -> Forecast:
+    if spec.only_evaluates:
+        return _add_evaluation_sizes(result, spec, run, model)
     moved = {number: estimate_traffic(spec, run, model, number) for number in run.invited}
     number = max(moved, key=lambda number: moved[number].total)
     peak, end = estimate_disk_usage(spec, run, model)
@@ -131,6 +133,25 @@ def _add_sizes(result: Forecast, spec: TrainingSpec, run: DryRun, model: ModelSi
         end=end,
         memory=_AGGREGATOR_MEMORY + (_SORTING_MEMORY if spec.strategy.info.coordinatewise else 0),
         folded=moved[number].read[Role.AGGREGATE] - _base_bytes(model, spec, number),
+    )
+
+
+def _add_evaluation_sizes(
+    result: Forecast, spec: TrainingSpec, run: DryRun, model: ModelSize
+) -> Forecast:
+    """The sizes for `rounds: 0`, which has neither updates nor an aggregator."""
+    whole, initial = (
+        file_sizes.file_bytes(model.tensors),
+        file_sizes.global_bytes(model, spec, 0, 0),
+    )
+    parties = [p for name in run.evaluated[0] if (p := spec.party(name)) is not None]
+    moved = Traffic(
+        read={Role.EVALUATE: whole * sum(spec.trainer_for(p).nodes or 1 for p in parties)},
+        written={Role.INIT: initial, Role.EVALUATE: file_sizes.RECEIPT_BYTES * len(parties)},
+    )
+    stored = sum(moved.written.values())
+    return replace(
+        result, model_bytes=whole, moved=moved, moved_in_all=moved.total, peak=stored, end=stored
     )
 
 

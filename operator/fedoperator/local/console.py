@@ -11,7 +11,7 @@ from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training
 from fedoperator.common import escape
 from fedoperator.common.formatting import align_columns, format_metrics, join_first, seconds_between
-from fedoperator.report import baselines_table
+from fedoperator.report import baselines_table, scores_table
 from fedoperator.rounds import contributions, evaluation, quarantine, training_status
 from fedoperator.rounds.plan import Event
 
@@ -98,10 +98,11 @@ class LiveConsole(Console):
         done = published if published >= status.round else published + part * 0.9
         details = [f"{status.reported} reported" if counts.invited else "", status.score]
         details.append(f"epsilon {status.epsilon}" if status.epsilon else "")
+        position = f"round {status.round}/{spec.rounds}"
         self._bar.update(
             self._task,
-            description=f"round {status.round}/{spec.rounds} {status.phase}",
-            total=spec.rounds,
+            description=status.phase if spec.only_evaluates else f"{position} {status.phase}",
+            total=spec.rounds or None,
             completed=done,
             details=_join(*details),
         )
@@ -160,15 +161,17 @@ def format_success(status: TrainingStatus) -> str:
     return _join(": ".join(contributions.split_success(status)), metrics)
 
 
-def format_result(training: Training, exchange: Path) -> str:
-    """The closing lines of a successful run: metrics, duration, model and baselines."""
+def format_result(training: Training, exchange: Path, last: FederatedRound | None = None) -> str:
+    """The closing lines of a successful run: metrics, duration, model and baselines. With
+    `rounds: 0`, they end with the participants' scores in the round `last`."""
     status, model = training.status, training.status.global_model
     summary = _join(format_success(status), _format_elapsed(status.started_at, status.finished_at))
     location = [f"model: {exchange / model.path}", f"digest: {model.digest}"] if model else []
     if training.spec.budget is not None:
         files = "metrics.jsonl and evaluations.jsonl on each participant's scratch volume"
         location.append(f"metrics and errors stay private; read them in {files}")
-    return "\n".join([summary, *location, *_format_baselines(training)])
+    scores = scores_table.format_lines(scores_table.tabulate(training, [last]))
+    return "\n".join([summary, *location, *_format_baselines(training), *scores])
 
 
 def _join(*parts: str) -> str:

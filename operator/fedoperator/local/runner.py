@@ -261,7 +261,8 @@ class Runner:
             self._executor.drain(_DRAIN_SECONDS)
         if status.phase == "Succeeded":
             self._console.close()
-            result = console.format_result(self._training, self._run_dir.exchange)
+            last = self._get_round(status.round)
+            result = console.format_result(self._training, self._run_dir.exchange, last)
             self._console.print_result(result)
             return 0
         if status.phase == "Failed":

@@ -50,7 +50,7 @@ button.addEventListener("click", () => {
   wear(next);
 });
 
-if (found.rounds.length) {
+if (chooser) {
   for (const { round } of found.rounds) chooser.add(new Option(round, round));
   chooser.value = found.rounds[found.rounds.length - 1].round;
   chooser.addEventListener("change", () => choose(chosen()));

@@ -63,6 +63,8 @@ generation {training.generation}. fedtrain {contract.VERSION}.</footer>
 def _body(found: page_data.ReportData) -> str:
     if not found.records:
         return markup.note("No round has started yet.")
+    if found.training.spec.only_evaluates:
+        return _section("good", "Metrics", sections.render_scores(found))
     baselines, updates = sections.render_baselines(found), sections.render_updates(found)
     parts = [
         _section("good", "Metrics", sections.render_metrics(found)),
@@ -114,7 +116,7 @@ def _section(key: str, title: str, inside: str) -> str:
 
 
 def _navigation(found: page_data.ReportData) -> str:
-    if not found.records:
+    if not found.records or found.training.spec.only_evaluates:
         return ""
     parts = {
         "good": "metrics",

@@ -5,7 +5,7 @@ from html import escape
 
 from fedoperator.api.round import FederatedRound
 from fedoperator.common.formatting import format_bytes, format_ranges
-from fedoperator.report import baselines_table, curves, dropouts, markup, timing
+from fedoperator.report import baselines_table, curves, dropouts, markup, scores_table, timing
 from fedoperator.report.curves import Curve, ParticipantValue
 from fedoperator.report.markup import Cell, Code, Exact, Raw
 from fedoperator.report.page_data import MAX_ROUNDS, ReportData
@@ -32,6 +32,16 @@ def render_baselines(figures: ReportData) -> str:
     headers = [*found.headers[:2], *(f"{head}#" for head in found.headers[2:])]
     table = markup.table("table-baselines", found.title, headers, found.rows) if found.rows else ""
     return table + "".join(map(markup.note, found.notes))
+
+
+def render_scores(figures: ReportData) -> str:
+    """Each participant's scores in a training that only evaluates, as HTML."""
+    found = scores_table.tabulate(figures.training, figures.records)
+    if found is None or not (found.rows or found.notes):
+        return markup.note("No metrics have been reported yet.")
+    headers = [found.headers[0], *(f"{head}#" for head in found.headers[1:])]
+    table = markup.table("table-scores", scores_table.TITLE, headers, found.rows)
+    return (table if found.rows else "") + "".join(map(markup.note, found.notes))
 
 
 def render_updates(figures: ReportData) -> str:

@@ -9,7 +9,7 @@ from fedoperator.common.formatting import format_bytes, format_duration, plurali
 from fedoperator.report import markup
 from fedoperator.report.markup import Code, Exact
 from fedoperator.report.page_data import ReportData
-from fedoperator.rounds import round_warnings
+from fedoperator.rounds import evaluation_only, round_warnings
 
 _MAX_PARAMETERS = 12
 """Maximum number of entries of spec.parameters that the report's page shows."""
@@ -33,10 +33,12 @@ def render(figures: ReportData) -> str:
 def _headline(training: Training) -> str:
     """The line below the heading: `10 of 10 rounds, accuracy 0.9333, 5 participants, FedAvg`."""
     status, spec = training.status, training.spec
-    words = [f"{status.published_rounds} of {spec.rounds} rounds"]
+    rounds = f"{status.published_rounds} of {spec.rounds} rounds"
+    words = ["evaluation only" if spec.only_evaluates else rounds]
     words += [f"{len(status.abandoned_rounds)} abandoned"] if status.abandoned_rounds else []
     words += [status.score.replace("=", " ") + status.metrics_note] if status.score else []
-    words += [pluralize(len(spec.participants), "participant"), spec.strategy.name]
+    words += [pluralize(len(spec.participants), "participant")]
+    words += [] if spec.only_evaluates else [spec.strategy.name]
     if status.started_at and status.finished_at:
         words.append(format_duration((status.finished_at - status.started_at).total_seconds()))
     return ", ".join(words)
@@ -57,8 +59,9 @@ def _terms(figures: ReportData) -> Iterator[tuple[str, str, str]]:
     if training.spec.budget is not None:
         yield "privacy", "Privacy budget", _privacy(training, training.spec.budget)
     yield "model", "Model", _model(training)
-    yield "who-took-part", "Participants", _participants(figures)
-    yield "how", "Settings", _settings(training)
+    if not training.spec.only_evaluates:
+        yield "who-took-part", "Participants", _participants(figures)
+        yield "how", "Settings", _settings(training)
     yield "when", "Time", _timing(figures)
 
 
@@ -74,8 +77,10 @@ def _list_remarks(figures: ReportData) -> Iterator[str]:
 def _progress(training: Training) -> str:
     status = training.status
     words = f"{status.phase}, round {status.round} of at most {training.spec.rounds}"
+    if training.spec.only_evaluates:
+        words = f"{status.phase}; it only evaluates {evaluation_only.describe_model(training.spec)}"
     if status.phase == "Succeeded" and status.message:
-        words += f"; {status.message}"
+        words = status.message if training.spec.only_evaluates else f"{words}; {status.message}"
     return escape(words)
 
 

@@ -10,11 +10,11 @@ def is_last_round(training: Training, current: FederatedRound) -> bool:
     """Whether a published round is the last round of the training."""
     number, criterion = current.spec.round, training.spec.stopping
     # A round is not the last one if the next round had begun before the user lowered spec.rounds.
-    if number == 0 or number < training.status.round:
+    if number < training.status.round:
         return False
     if number >= training.spec.rounds:
         return True
-    if criterion is None:
+    if criterion is None or number == 0:
         return False
     _, since_best = track_best(training, {number: current})
     return should_stop(training.spec, since_best, metric_value(criterion, current.status))

@@ -12,10 +12,13 @@ BY_ALL = "Participants"
 def is_due(training: Training, round_number: int, *, is_result: bool = False) -> bool:
     """Whether a round's model is evaluated: every `evaluation.every` rounds, and after the last.
 
-    The initial model is evaluated only as a baseline. `is_result` forces an evaluation of a model
-    that is or may be the training's result, because the next round was given up or abandoned.
+    The initial model is evaluated only as a baseline, or with `rounds: 0`. `is_result` forces an
+    evaluation of a model that is or may be the training's result, because the next round was given
+    up or abandoned.
     """
     spec = training.spec
+    if spec.only_evaluates:
+        return True
     if spec.evaluation is None:
         return False
     if round_number == 0:
@@ -45,11 +48,11 @@ def begin(training: Training, rnd: FederatedRound, *, is_result: bool = False) -
 
 def list_evaluators(spec: TrainingSpec) -> list[str]:
     """The names of the participants that evaluate, or the name of the separate evaluator."""
-    if spec.evaluation is None:
+    if spec.evaluation is None and not spec.only_evaluates:
         return []
     if spec.evaluator is not None:
         return [spec.evaluator.name]
-    if spec.evaluation.by == BY_ALL:
+    if spec.evaluation is None or spec.evaluation.by == BY_ALL:
         return sorted(p.name for p in spec.participants)
     return [spec.evaluation.by]
 

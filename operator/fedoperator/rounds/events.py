@@ -34,7 +34,7 @@ def build_events(
         previous = rounds_after.get(number - 1)
         earlier = previous.status if previous else RoundStatus()
         found.extend(initial_model.list_events(spec, old_status, rnd.status))
-        found.extend(_round_events(number, old_status, rnd.status, earlier))
+        found.extend(_round_events(spec, number, old_status, rnd.status, earlier))
         if _is_evaluated(rnd.status) and not _is_evaluated(old_status):
             found.extend(_missing_metric_events(spec, number, rnd.status))
         found.extend(_quarantine_events(rnd, old, previous))
@@ -76,7 +76,7 @@ def _quarantine_events(
 
 
 def _round_events(
-    number: int, before: RoundStatus, after: RoundStatus, previous: RoundStatus
+    spec: TrainingSpec, number: int, before: RoundStatus, after: RoundStatus, previous: RoundStatus
 ) -> Iterator[Event]:
     """The events of a round whose status changes; `previous` is that of the round before it."""
     names = {p.name: p for p in before.participants}
@@ -114,7 +114,7 @@ def _round_events(
                 yield Event(reason=reason, message=f"round {number}: {message}", warning=True)
     if after.metrics and not before.metrics:
         shown = ", ".join(f"{name}={value:.4g}" for name, value in sorted(after.metrics.items()))
-        if number:
+        if number or spec.only_evaluates:
             yield Event(reason="Evaluated", message=f"global model of round {number}: {shown}")
         else:
             yield Event(reason="BaselineEvaluated", message=f"initial model: {shown}")

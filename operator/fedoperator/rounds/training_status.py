@@ -17,6 +17,7 @@ from fedoperator.rounds import (
     deadline,
     early_stopping,
     evaluation,
+    evaluation_only,
     exchange_setup,
     initial_model,
     model_fetch,
@@ -86,7 +87,7 @@ def build(context: Context, rounds: Rounds) -> TrainingStatus:
     update |= _model_fields(training, rounds)
     new = old.replace(**update)
     phase, problem = _determine_phase(context, rounds)
-    if phase == "Succeeded":
+    if phase == "Succeeded" and not spec.only_evaluates:
         absent = contributions.describe_absent(spec, new.contributions)
         problem = replace(problem, message=contributions.qualify(problem.message, absent))
     settled = sum(p.state in ("Reported", "Accepted") for p in current.status.participants)
@@ -144,7 +145,8 @@ def _metric_fields(training: Training, rounds: Rounds) -> dict[str, object]:
     kept = early_stopping.rank_best(training, rounds)
     found: dict[str, object] = {"best": best, "since_best": since_best, "kept": kept}
     found["baselines"] = baselines.compare(training, rounds)
-    evaluated = [r for r in _published_rounds(rounds) if r.status.metrics and r.spec.round > 0]
+    first = 0 if training.spec.only_evaluates else 1  # otherwise round 0 is only a baseline
+    evaluated = [r for r in _published_rounds(rounds) if r.status.metrics and r.spec.round >= first]
     # A round that was deleted and recreated has no metrics, so keep those in the status.
     if evaluated and evaluated[-1].spec.round >= (training.status.evaluated_round or 0):
         found["evaluated_round"] = evaluated[-1].spec.round
@@ -212,6 +214,8 @@ def _determine_phase(context: Context, rounds: Rounds) -> tuple[Phase, Problem]:
     personalizing = personalization.is_pending(training, current)
     evaluating = evaluating or baseline_alone.is_pending(training, current)
     if last and not evaluating and not personalizing:
+        if spec.only_evaluates:
+            return evaluation_only.describe_end(spec, current.status.evaluation)
         return "Succeeded", _describe_success(training, rounds)
     aggregating = current.status.aggregation
     is_aggregating = current.status.phase == "Aggregating" and aggregating and aggregating.is_live

@@ -245,7 +245,7 @@ def budget_settings(spec: TrainingSpec) -> contract.BudgetSettings | None:
     """The privacy budget as a task carries it."""
     if spec.budget is None:
         return None
-    return {"epsilon": spec.budget.epsilon, "delta": spec.budget.delta, "rounds": spec.rounds}
+    return {"epsilon": spec.budget.epsilon, "delta": spec.budget.delta, "rounds": spec.task_rounds}
 
 
 def _adapter_rank(spec: TrainingSpec, name: str) -> int | None:

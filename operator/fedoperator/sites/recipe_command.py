@@ -11,7 +11,7 @@ from typing import Self
 
 from fedoperator.api.consent import ConsentSpec, Permissions, Person, SiteSettings
 from fedoperator.api.trainer import TrainerFields
-from fedtrain.contract import RECIPES, RecipeInfo
+from fedtrain.contract import EVALUATE_ONLY, RECIPES, RecipeInfo
 
 _LAUNCHERS: dict[tuple[str, ...], RecipeInfo] = {
     (program, "-m", info.module): info
@@ -20,7 +20,7 @@ _LAUNCHERS: dict[tuple[str, ...], RecipeInfo] = {
 }
 _ONE_RECORD = "--one-record-per-patient"
 _OPTIONS = ("--files", "--test-files", "--hold-out", "--column")
-_FLAGS = (_ONE_RECORD, "--lora")
+_FLAGS = (_ONE_RECORD, EVALUATE_ONLY, "--lora")
 _PERSON = "patient="
 
 NOT_A_RECIPE = (

@@ -12,6 +12,7 @@ from typing import Any, Literal
 
 __all__ = [
     "COLUMN_ROLES",
+    "EVALUATE_ONLY",
     "RECIPES",
     "RECIPE_OPTIONS",
     "RecipeInfo",
@@ -19,6 +20,10 @@ __all__ = [
     "merge_label_maps",
     "normalize_label",
 ]
+
+EVALUATE_ONLY = "--evaluate-only"
+"""The flag for a recipe with `labels` in a training with `rounds: 0`, whose head must be trained
+already. Other recipes do not need to know, so images of 0.2.0 can evaluate with them."""
 
 _ARGUMENT_LIMIT = 4096
 """Characters in one argument of a trainer or a consent."""

@@ -23,7 +23,7 @@ from fedoperator.api.field_types import ALL_HAVE_SCRATCH
 from fedoperator.api.strategy import COORDINATEWISE, COUNTING, cel_lacks_trait
 from fedoperator.api.trainer import TrainerFields
 from fedoperator.api.training import TrainingSpec
-from fedoperator.api.validation import evaluation
+from fedoperator.api.validation import evaluation, evaluation_only
 from fedtrain.contract import STRATEGIES
 
 
@@ -187,6 +187,7 @@ SPEC_RULES = (
         "self.compression.codec",
     ),
     *evaluation.RULES,
+    *evaluation_only.RULES,
     *personalization.RULES,
     *privacy.RULES,
     *secagg_rules.RULES,

@@ -52,6 +52,10 @@ _ROUNDS_WITH_ALONE = (
     "cannot be changed with a recipe and the baseline Alone, which has to repeat the same "
     "learning rates; undo the change, or remove Alone from spec.evaluation.baselines"
 )
+_ROUNDS_ACROSS_ZERO = (
+    "cannot be changed from or to 0 once the training has started, because participants agree to "
+    "an evaluation and to a training separately; undo the change, or create a new training"
+)
 _BASELINE_ADDED = (
     "cannot be added once the training has started, because they need the initial model; undo the "
     "change, or create a new training"
@@ -87,6 +91,8 @@ def transition_rules() -> Iterator[tuple[str, str, str]]:
         if name in _OPTIONAL:
             same = _cel_unchanged(field)
         yield field, f"{before} || {same}", IMMUTABLE
+    same = "(self.spec.rounds == 0) == (oldSelf.spec.rounds == 0)"
+    yield "spec.rounds", f"{before} || {same}", _ROUNDS_ACROSS_ZERO
     private = "(has(self.spec.privacy) && has(self.spec.privacy.budget))"
     same = "self.spec.rounds == oldSelf.spec.rounds"
     yield "spec.rounds", f"{before} || !{private} || {same}", _ROUNDS_WITH_BUDGET
@@ -139,6 +145,8 @@ def find_forbidden_changes(old: TrainingSpec, new: TrainingSpec) -> Iterator[tup
         field = operator.attrgetter(name)
         if not is_equal(field(old), field(new)):
             yield _api_path(name), IMMUTABLE
+    if old.only_evaluates != new.only_evaluates:
+        yield "spec.rounds", _ROUNDS_ACROSS_ZERO
     if new.budget is not None and old.rounds != new.rounds:
         yield "spec.rounds", _ROUNDS_WITH_BUDGET
     if new.recipe is not None and "Alone" in new.baselines and old.rounds != new.rounds:

@@ -20,11 +20,12 @@ from fedoperator.common.formatting import (
     join_first,
     seconds_between,
 )
-from fedoperator.report import baselines_table
+from fedoperator.report import baselines_table, scores_table
 from fedoperator.report.sites_table import SiteView
 from fedoperator.rounds import (
     abandonment,
     contributions,
+    evaluation_only,
     privacy_budget,
     quarantine,
     round_warnings,
@@ -81,6 +82,9 @@ def run(options: argparse.Namespace) -> int:
     shown = [r for r in records if r.spec.round > 0][0 if options.all else -_MAX_ROUNDS :]
     _print_section(_ROUND_HEADERS, [_round_row(record) for record in shown])
     _print_baselines(training)
+    limit = len(training.spec.participants) if options.all else _MAX_SITES
+    for line in scores_table.format_lines(scores_table.tabulate(training, records), limit):
+        print(line)
     _print_sites(sites, len(sites) if options.all else _MAX_SITES)
     lost = [*list_dropouts(shown), *list_failed_evaluations(shown)]
     _print_section(("round", "missing", "reason", "message"), lost)
@@ -160,6 +164,9 @@ def _describe_progress(
     phase += "" if seconds is None else f" after {timedelta(seconds=round(seconds))}"
     is_cut_short = interrupted and status.phase != "Suspended"
     yield "Status", f"Interrupted (was {phase})" if is_cut_short else phase
+    if spec.only_evaluates:
+        yield "Rounds", f"none; it only evaluates {evaluation_only.describe_model(spec)}"
+        return
     abandoned = ", ".join(map(str, status.abandoned_rounds or ()))
     done = f"{status.published_rounds} of {spec.rounds} completed"
     yield "Rounds", f"{done}; abandoned: {abandoned}" if abandoned else done
@@ -229,6 +236,10 @@ def _next_step(training: Training, name: str, interrupted: bool) -> str:
     if any(participant.site is not None for participant in spec.participants):
         rerun += " with the same --listen"  # without it, the sites' participants would train here
     match training.status.phase:
+        case "Succeeded" if spec.only_evaluates:
+            return f"fedtrain report {name}"
+        case "Failed" if spec.only_evaluates:
+            return f"check `fedtrain logs {name}`, then start a new evaluation"
         case "Succeeded" if spec.adapters is not None or spec.recipe is not None:
             merge = "" if spec.adapters is None else " --merge"
             return f"fedtrain {'export' if is_local else 'models push'} {name} OUT{merge}"

@@ -63,7 +63,7 @@ MISTAKES = (
     Mistake(
         "a text for a number",
         {"rounds": "ten"},
-        ('spec.rounds: "ten" is not a whole number; use 1 to 10000',),
+        ('spec.rounds: "ten" is not a whole number; use 0 to 10000',),
         theirs='spec.rounds: Invalid value: "string"',
     ),
     Mistake(
@@ -75,7 +75,7 @@ MISTAKES = (
     Mistake(
         "no rounds",
         {"rounds": None},
-        ("spec.rounds: is missing; give a whole number from 1 to 10000",),
+        ("spec.rounds: is missing; give a whole number from 0 to 10000",),
         theirs="spec.rounds: Required value",
     ),
     Mistake(

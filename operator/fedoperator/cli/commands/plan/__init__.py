@@ -102,9 +102,13 @@ def run(options: argparse.Namespace) -> int:
     spec = TrainingSpec.model_validate(given["spec"])
     name = document["metadata"].get("name") or "training"
     model = model_size.resolve(spec, options.model, options.parameters, dict(options.claim))
+    if spec.only_evaluates and (options.patients is not None or options.line is not None):
+        raise UsageError("--patients and --line are about training, but rounds: 0 only evaluates")
     private = _plan_noise(spec, options)
     over_line = _plan_line(spec, model, options.line)
-    remainders = None if model is None else transfers.estimate_remainders(spec, model)
+    remainders = None
+    if model is not None and not spec.only_evaluates:
+        remainders = transfers.estimate_remainders(spec, model)
     needs = estimate.build_forecast(spec, name, model)
     namespace = options.namespace or document["metadata"].get("namespace")
     training = Training(
@@ -140,6 +144,10 @@ def format_plan(training: Training, needs: Forecast, rate: float) -> Iterator[st
     """The lines that `fedtrain plan` prints. rate: bytes that one core hashes in a second."""
     spec = training.spec
     participants = pluralize(len(spec.participants), "participant")
+    if spec.only_evaluates:
+        yield f"{training.name}: evaluation only, {participants}"
+        yield from _format_evaluation(needs)
+        return
     yield f"{training.name}: {pluralize(spec.rounds, 'round')}, {participants}"
     about = "" if needs.exact else "about "
     yield f"pods        {about}{needs.total}: {_format_by_role(needs.pods)}"
@@ -150,6 +158,16 @@ def format_plan(training: Training, needs: Forecast, rate: float) -> Iterator[st
     if spec.stop is not None:
         yield "            spec.stop may end the training early"
     yield from _format_sizes(training, needs, rate)
+
+
+def _format_evaluation(needs: Forecast) -> Iterator[str]:
+    yield f"pods        {needs.total}: {_format_by_role(needs.pods)}; {needs.at_most} at once"
+    yield f"resources   {_format_resources(needs.held)} at once"
+    if needs.model_bytes is None or needs.peak is None:
+        yield f"model       size unknown; {model_size.UNKNOWN}"
+        return
+    yield f"model       {format_bytes(needs.model_bytes)}, which each evaluator reads once"
+    yield f"exchange    {format_bytes(needs.peak)}"
 
 
 def _plan_line(
@@ -177,6 +195,9 @@ def _plan_noise(spec: TrainingSpec, options: argparse.Namespace) -> accounting.N
 
 def _format_privacy(spec: TrainingSpec, private: accounting.NoisePlan | None) -> Iterator[str]:
     if spec.budget is None:
+        return
+    if spec.only_evaluates:
+        yield "privacy     no budget is spent, and participants keep their scores to themselves"
         return
     noise = "pass --patients to compute the noise"
     if private is not None:

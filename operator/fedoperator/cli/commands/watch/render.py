@@ -8,6 +8,7 @@ from fedoperator.api.training import Training
 from fedoperator.common import escape
 from fedoperator.local import console
 from fedoperator.local.console import Console
+from fedoperator.report import scores_table
 
 _MAX_EARLIER_ROUNDS = 10
 """Maximum number of earlier rounds that `fedtrain watch` prints when it starts."""
@@ -68,6 +69,10 @@ class ProgressPrinter:
             if (model := status.global_model) is not None:
                 for line in (f"model: {model.path} on the exchange", f"digest: {model.digest}"):
                     self._console.print_result(escape.line(line))
+            if training.spec.only_evaluates:
+                scores = scores_table.tabulate(training, [self._get_round(training, 0)])
+                for line in scores_table.format_lines(scores):
+                    self._console.print_result(line)
         elif status.phase == "Suspended":
             self._console.info(f"Suspended: {status.message}")
         elif not first:

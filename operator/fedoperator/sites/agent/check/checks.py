@@ -124,7 +124,8 @@ class Checks:
         confirmed = Consent(name=name, spec=ConsentSpec(allow=request.allow))
         if find_violations(confirmed, offer, datetime.now(UTC)):
             return None
-        role = Role.TRAIN if self._trains.get(name) == offer.task.uid else Role.EVALUATE
+        trains = self._trains.get(name) == offer.task.uid and not request.allow.only_evaluates
+        role = Role.TRAIN if trains else Role.EVALUATE
         return Candidate(task=task, offer=offer, role=role, live=name in self._tasks)
 
 

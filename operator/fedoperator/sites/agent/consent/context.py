@@ -25,9 +25,13 @@ class Coordinator:
         is_same = asked is not None and asked.training == task.uid
         known = old.status.context if is_same and old.status.context else RequestContext()
         rounds, holders = task.budget["rounds"] if task.budget else None, known.key_holders
+        if known.rounds == 0:  # this never changes, but notices may be missing for a while
+            rounds = 0
         notices = self.list_notices()
         if notices is not None and (notice := notices.get(task.uid)) is not None:
-            rounds, holders = notice.rounds or rounds, list(notice.key_holders)
+            rounds, holders = notice.rounds, list(notice.key_holders)
+        if rounds == 0 and task.role not in (Role.INIT, Role.EVALUATE):
+            rounds = None  # the offer contradicts the notice
         if task.role is Role.TRAIN:
             named = (task.sealing or {}).get("holders")
             first = named[:3] if isinstance(named, list) else []
@@ -41,4 +45,8 @@ class Coordinator:
 
 
 def with_context(consent: Consent, context: RequestContext) -> Consent:
-    return replace(consent, status=consent.status.replace(context=context))
+    """Record the context of a request. An evaluation without rounds asks for no right to train."""
+    status = consent.status.replace(context=context)
+    if context.rounds == 0 and status.asked is not None:
+        status = status.replace(asked=status.asked.replace(roles=["Init", "Evaluate"]))
+    return replace(consent, status=status)

@@ -20,6 +20,8 @@ def format_phase(notice: TrainingNotice) -> str:
         return f"{name} is suspended by the coordinator in round {number}"
     if notice.phase == "Failed":
         return f"{name} has failed in round {number}: {notice.reason or 'ask the coordinator why'}"
+    if notice.rounds == 0:
+        return f"{name} has succeeded; it only evaluated a model, so there is no new one"
     # A training that runs out of privacy budget gives up its last round, so only a model tells how
     # many were completed.
     if notice.result is not None:

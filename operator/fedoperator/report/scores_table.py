@@ -1,0 +1,59 @@
+"""Lays out each participant's scores in a training with `rounds: 0`, for `fedtrain run`, `watch`,
+`describe` and the report."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from fedoperator.api.round import FederatedRound
+from fedoperator.api.training import Training
+from fedoperator.common import escape
+from fedoperator.common.formatting import align_columns
+
+TITLE = "Scores by participant"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ScoresTable:
+    """A row for each participant that has reported. notes: what is missing, and why."""
+
+    headers: tuple[str, ...]
+    rows: list[tuple[str, ...]]
+    notes: list[str]
+
+
+def tabulate(training: Training, records: Sequence[FederatedRound | None]) -> ScoresTable | None:
+    """The table, or None if the training has rounds or its evaluation has not begun."""
+    spec = training.spec
+    tasks = [task for record in records if record for task in record.status.evaluation]
+    if not spec.only_evaluates or not tasks:
+        return None
+    names = sorted({name for task in tasks for name in task.metrics})
+    rows = [
+        (task.name, str(task.samples or "-"), *(_format(task.metrics.get(n)) for n in names))
+        for task in tasks
+        if task.metrics
+    ]
+    notes = [
+        f"{task.name} has no result: {task.reason or task.state}: {task.message}"
+        for task in tasks
+        if task.is_lost
+    ]
+    if spec.budget is not None and spec.evaluator is None:
+        notes.append("With a privacy budget, the scores stay on each participant's scratch volume.")
+    return ScoresTable(headers=("participant", "samples", *names), rows=rows, notes=notes)
+
+
+def format_lines(table: ScoresTable | None, limit: int = 20) -> list[str]:
+    """The table for a terminal, with up to `limit` rows and as many notes."""
+    if table is None or not (table.rows or table.notes):
+        return []
+    headers = [escape.line(header) for header in table.headers]
+    lines = align_columns(headers, table.rows[:limit]) if table.rows else []
+    lines += map(escape.line, table.notes[:limit])
+    if more := len(table.rows[limit:]) + len(table.notes[limit:]):
+        lines.append(f"and {more} more participants, which `fedtrain describe --all` shows")
+    return ["", f"{TITLE}:", *lines]
+
+
+def _format(value: float | None) -> str:
+    return "-" if value is None else f"{value:.4g}"
