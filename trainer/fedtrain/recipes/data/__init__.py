@@ -2,7 +2,7 @@
 
 `files` finds the files and picks a reader, a recipe's `Encoder` turns each record into tokens, and
 `cache` stores the result. No message or log line of this package contains anything that was read
-from a file, because logs leave the hospital.
+from a file, because logs leave the hospital, unless `DataOptions.for_owner` says that it does not.
 
 With `DataOptions.private`, each record is read on its own: no record fails a file, or decides how
 another is read. docs/reference/data.md lists where a format makes that impossible.

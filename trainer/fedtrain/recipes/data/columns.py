@@ -1,5 +1,6 @@
 """Recognises the shape of a file's records by the names of its columns."""
 
+import functools
 import unicodedata
 from collections.abc import Callable, Mapping, Sequence
 
@@ -10,10 +11,21 @@ from fedtrain.recipes.data.record_types import Location
 Shape = tuple[Sequence[str], Sequence[str]]
 """The roles of the columns that a record needs, and of those that it may have."""
 
+CONTEXT_FOLLOWS = ("prompt", "instruction", "text")
+"""The roles to whose value the context columns are added."""
+
 
 def normalize_name(name: str) -> str:
     """Return a column's name without the differences of case, spacing and Unicode form."""
+    return _normalize_short_name(name) if len(name) < 100 else _normalize_name(name)
+
+
+def _normalize_name(name: str) -> str:
     return " ".join(fold_text(decode_value(name)).replace("_", " ").replace("-", " ").split())
+
+
+# Each JSON record repeats its keys.
+_normalize_short_name = functools.lru_cache(maxsize=1024)(_normalize_name)
 
 
 def fold_text(text: str) -> str:
@@ -23,27 +35,62 @@ def fold_text(text: str) -> str:
 
 
 class Columns:
-    """Finds the columns that `recipe.data.columns` names, or else those of a known shape."""
+    """Finds the columns that `recipe.data.columns` names, or else those of a known shape.
+
+    Args:
+        flatten: See `Encoder.flatten`.
+        context: The names of the columns that get the roles `context 1`, `context 2` and so on.
+    """
 
     def __init__(
         self,
         mapping: Mapping[str, str],
         shapes: Sequence[Shape],
         flatten: Callable[[dict[str, object]], dict[str, object]] = dict,
+        context: Sequence[str] = (),
     ) -> None:
-        self.flatten = flatten  # see `Encoder.flatten`
-        self._mapping = mapping
+        self._flatten = flatten
+        self.context_roles = [f"context {number}" for number, _ in enumerate(context, 1)]
+        self._mapping = {**mapping, **dict(zip(self.context_roles, context, strict=True))}
+        self._further = [*self.context_roles, *({"patient"} & set(mapping))]
+        self._paths = [normalize_name(name) for name in self._mapping.values() if "." in name]
         named = set(mapping) - {"patient"}
         self._shapes = [shape for shape in shapes if named <= set(shape[0])]
+        if context:
+            self._shapes = [s for s in self._shapes if set(s[0]) & set(CONTEXT_FOLLOWS)]
 
     def name(self, role: str) -> str:
         return self._mapping.get(role, role)
+
+    def describe_role(self, role: str) -> str:
+        """Return `ROLE=NAME`, or only the role for a column that has its name."""
+        if role in self.context_roles:
+            return f"context={self.name(role)}"
+        return role if self.name(role) == role else f"{role}={self.name(role)}"
+
+    def flatten(self, record: dict[str, object]) -> dict[str, object]:
+        """Return a JSON record's columns, in which a name such as `data.text` is a nested one."""
+        return self._flatten(self._unnest(record, "") if self._paths else record)
+
+    def _unnest(self, record: dict[str, object], prefix: str) -> dict[str, object]:
+        flat: dict[str, object] = {}
+        for key, value in record.items():
+            name = prefix + key
+            if isinstance(value, dict) and any(p.startswith(f"{name}.") for p in self._paths):
+                flat |= self._unnest(value, f"{name}.")
+            else:
+                flat[name] = value
+        return flat
+
+    def match_keys(self, record: Mapping[str, object]) -> dict[str, str] | None:
+        """Like `match`, for a JSON record, which may leave out a context that is empty."""
+        return self.match([*record, *map(self.name, self.context_roles)])
 
     def match(self, names: Sequence[str]) -> dict[str, str] | None:
         """Return the folded name for each role of the shape that `names` have, or None."""
         present = {normalize_name(name) for name in names}
         for required, optional in self._shapes:
-            needed = (*required, "patient") if "patient" in self._mapping else required
+            needed = (*required, *self._further)
             found = {role: normalize_name(self.name(role)) for role in needed}
             if present.issuperset(found.values()):
                 # Whoever names the columns gets only those, since a column `system` in a
@@ -51,7 +98,8 @@ class Columns:
                 extra = [] if set(required) & set(self._mapping) else list(optional)
                 if "patient" in present:
                     extra.append("patient")
-                return {role: role for role in extra if role not in found.values()} | found
+                taken = {*found, *found.values()}
+                return found | {role: role for role in extra if role not in taken}
         return None
 
     def count_required(self, names: Sequence[str]) -> int:
@@ -80,16 +128,13 @@ class Columns:
     def describe(self) -> str:
         """Return the names of the columns that a record needs."""
         wanted = ", or ".join(" and ".join(map(self.name, shape[0])) for shape in self._shapes)
-        if "patient" in self._mapping:
-            wanted += f", together with {self.name('patient')}"
+        if self._further:
+            wanted += f", together with {' and '.join(map(self.name, self._further))}"
         return f"columns named {wanted}"
 
     def missing_error(self, location: Location) -> DataError:
         # The names that the file does have stay out, because without a header they are values.
-        remedy = "map yours in recipe.data.columns"
+        remedy = "map yours in recipe.data.columns, or at a site with --column ROLE=NAME"
         if "patient" in self._mapping:
-            remedy = (
-                "at a site, the owner names the last one with --person-column; otherwise, map "
-                "yours in recipe.data.columns"
-            )
+            remedy += ", and the last one with --person-column"
         return DataError("ColumnMissing", f"{location}: expected {self.describe()}; {remedy}")

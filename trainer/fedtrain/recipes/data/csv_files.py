@@ -78,7 +78,7 @@ def read_csv(
         else:
             rows = reader.read(tries_unquoted=may_lack_quoting and private)
         yield from tables.read_rows(
-            rows, (end, names), columns, location, delimited=True, private=private
+            rows, (end, names), columns, location, notes, delimited=True, private=private
         )
 
 

@@ -72,6 +72,10 @@ class Encoder(ABC):
     def encode(self, values: Mapping[str, object], columns: Columns) -> Encoded:
         """Encode the values that `columns` picked. Raises UnusableRecord."""
 
+    def advise(self, used: Sequence[str], unused: Sequence[str]) -> Iterator[str]:
+        """Lines for the log about records with the roles `used` and well-known `unused` columns."""
+        return iter(())
+
     def flatten(self, record: dict[str, object]) -> dict[str, object]:
         """A JSON record with its columns at the top level, if some tool nests them."""
         return record

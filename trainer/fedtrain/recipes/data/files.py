@@ -147,7 +147,7 @@ def _decode_values(records: Iterable[Record], notes: list[str]) -> Iterator[Reco
         if not is_noted and isinstance(values, dict) and values != record.values:
             notes.append(f"{record.location} and other values like it are read as Windows-1252")
             is_noted = True
-        yield Record(record.location, values)
+        yield Record(record.location, values, record.names)
 
 
 def _is_table(path: Path, encoding: str, columns: Columns, *, private: bool) -> bool:

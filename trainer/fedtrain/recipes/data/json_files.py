@@ -65,7 +65,7 @@ def read_json(
     path: Path, encoding: str, columns: Columns, location: Location, *, private: bool
 ) -> Iterator[Record]:
     def has_columns(value: object) -> bool:
-        return isinstance(value, dict) and columns.match(list(columns.flatten(value))) is not None
+        return isinstance(value, dict) and bool(columns.match_keys(columns.flatten(value)))
 
     with open_text(path, encoding, private=private) as file:
         is_document = path.suffix.lower() == ".json" or DOCUMENT.match(file.read(BLOCK))
@@ -95,23 +95,27 @@ def _pick_columns(
 ) -> Iterator[Record]:
     """Read all records in the shape of the first that has one, or with `private` in their own."""
     roles, first = None, None
+    unseen = {normalize_name(columns.name(role)) for role in columns.context_roles}
     for number, value in values:
         here = location.at(number)
-        value = columns.flatten(value) if isinstance(value, dict) else value
+        if isinstance(value, dict):
+            first, value = first or here, columns.flatten(value)
+            unseen.difference_update(value)
         if isinstance(value, UnusableRecord):
             yield Record(here, value)
         elif not isinstance(value, dict):
             yield Record(here, UnusableRecord("the record is not a JSON object"))
-        elif roles := (None if private else roles) or columns.match(list(value)):
+        elif roles := (None if private else roles) or columns.match_keys(value):
             # An export may leave out empty values, so the first record need not have this column.
             if "patient" in value and "patient" not in roles.values():
                 roles.setdefault("patient", "patient")
-            yield Record(here, {role: value.get(name) for role, name in roles.items()})
+            yield Record(
+                here, {role: value.get(name) for role, name in roles.items()}, tuple(value)
+            )
         else:
-            first = first or here
             cause = f"the record is missing a column; expected {columns.describe()}"
             yield Record(here, UnusableRecord(cause))
-    if first and not roles and not private:
+    if first and (unseen or not roles) and not private:
         raise columns.missing_error(first)
 
 

@@ -16,21 +16,25 @@ class DataOptions:
         test_files: Patterns of the test files, which are never trained on.
         hold_out: The share of people, or else of records, that is set aside for testing.
         columns: The name of the column for some of the recipe's roles.
+        context: The columns whose values follow the prompt or the text.
         max_length: The number of tokens after which a record is cut.
         vocabulary_size: How many tokens the model knows; a record with another is unusable.
         one_record_per_patient: The owner's statement that nobody has two records.
         private: Whether the task has a privacy budget. Each record is then read on its own, needs a
             person, and is skipped whatever is wrong with it.
+        for_owner: Whether only the owner of the data sees the log, which may then quote the files.
     """
 
     files: tuple[str, ...]
     test_files: tuple[str, ...] = ()
     hold_out: float = 0.0
     columns: Mapping[str, str] = field(default_factory=dict)
+    context: tuple[str, ...] = ()
     max_length: int = 1024
     vocabulary_size: int | None = None
     one_record_per_patient: bool = False
     private: bool = False
+    for_owner: bool = False
 
     def __post_init__(self) -> None:
         if problem := self._find_problem():

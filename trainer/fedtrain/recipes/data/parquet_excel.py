@@ -70,7 +70,7 @@ def read_parquet(path: Path, columns: Columns, location: Location) -> Iterator[R
             for number, row in enumerate(itertools.chain.from_iterable(map(_split, batches)), 1):
                 values = row if isinstance(row, UnusableRecord) else try_record(_pick, row, names)
                 if isinstance(values, UnusableRecord) or any(values.values()):
-                    yield Record(rows.at(number), values)
+                    yield Record(rows.at(number), values, header)
     except (arrow.ArrowException, OSError, ValueError, OverflowError) as error:
         raise unreadable_error(
             location, f"the file is not valid Parquet ({type(error).__name__})"
@@ -119,7 +119,7 @@ def read_workbook(
             found = True
             rest = itertools.chain(top, rows)
             for record in tables.read_rows(
-                rest, header, columns, here, delimited=False, private=private
+                rest, header, columns, here, notes, delimited=False, private=private
             ):
                 yield _refuse_error_cells(record, columns)
     if not found:

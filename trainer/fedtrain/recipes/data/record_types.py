@@ -1,7 +1,7 @@
 """What the readers yield, and how they say where a problem is."""
 
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from typing import TypeVar
 
 from fedtrain.errors import DataError
@@ -21,7 +21,7 @@ class Location:
     unit: str = "line"
 
     def at(self, number: int) -> "Location":
-        return replace(self, number=number)
+        return Location(self.file, number, self.unit)
 
     def __str__(self) -> str:
         return self.file if self.number is None else f"{self.file}, {self.unit} {self.number}"
@@ -41,10 +41,14 @@ class DamagedRecord(UnusableRecord):
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """The values of one record by their role (see `Encoder.shapes`), or why there are none."""
+    """The values of one record by their role (see `Encoder.shapes`), or why there are none.
+
+    `names` are those of all its columns, used or not, if its format has any.
+    """
 
     location: Location
     values: Mapping[str, object] | UnusableRecord
+    names: Sequence[str] = ()
 
 
 def unreadable_error(location: Location, cause: str) -> DataError:

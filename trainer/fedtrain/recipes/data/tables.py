@@ -40,6 +40,7 @@ def read_rows(
     header: Header,
     columns: Columns,
     location: Location,
+    notes: list[str],
     *,
     delimited: bool,
     private: bool,
@@ -53,10 +54,13 @@ def read_rows(
     """
     start, names = header
     positions = columns.locate(names, location.at(start))
+    if start > 1:
+        notes.append(f"{location.at(start)} is the header, and what is above it is not read")
     width = measure_width(names)
     # Spaces around the header's names show that the file is aligned, and are no part of the values.
     padded = delimited and any(name != name.strip() for name in names[:width])
-    shortest, titles = sys.maxsize, _fold(names[:width])
+    named = names[:width]
+    shortest, titles = sys.maxsize, _fold(named)
     for number, cells in rows:
         if number <= start:
             continue
@@ -78,9 +82,9 @@ def read_rows(
             continue
         shortest = min(shortest, len(cells))
         values = {role: cells[at] if at < len(cells) else "" for role, at in positions.items()}
-        yield Record(
-            location.at(number), {r: v.strip() for r, v in values.items()} if padded else values
-        )
+        if padded:
+            values = {role: value.strip() for role, value in values.items()}
+        yield Record(location.at(number), values, named)
 
 
 def _fold(cells: Sequence[str]) -> list[str]:

@@ -9,6 +9,7 @@ from fedtrain.contract import VERSION
 from fedtrain.errors import DataError
 from fedtrain.recipes.data import people
 from fedtrain.recipes.data.cache import write_tokens
+from fedtrain.recipes.data.column_report import ColumnReport
 from fedtrain.recipes.data.columns import Columns
 from fedtrain.recipes.data.counts import Counts
 from fedtrain.recipes.data.encoding import Encoded, Encoder
@@ -22,7 +23,7 @@ from fedtrain.recipes.data.record_types import (
     UnusableRecord,
     try_record,
 )
-from fedtrain.recipes.data.values import read_text
+from fedtrain.recipes.data.values import join_context, read_text
 
 MAX_NOTES = 10
 
@@ -37,7 +38,7 @@ class _Encoded:
 class TokenizePass:
     def __init__(self, folder: Path, options: DataOptions, encoder: Encoder) -> None:
         self._folder, self._options, self._encoder = folder, options, encoder
-        self._columns = Columns(options.columns, encoder.shapes, encoder.flatten)
+        self._columns = Columns(options.columns, encoder.shapes, encoder.flatten, options.context)
 
     def describe(self) -> str:
         """Return everything besides the files that decides the result."""
@@ -52,9 +53,11 @@ class TokenizePass:
         """
         options, counts, notes = self._options, Counts(source, len(names)), list[str]()
         known = people.People(names)
+        report = ColumnReport(self._columns, self._encoder, for_owner=options.for_owner)
         with write_tokens(entry / "kept") as keep, write_tokens(entry / "held") as hold_out:
             for name in names:
                 for record in self._read(name, notes):
+                    report.add(record)
                     found = self._try_to_encode(record)
                     if isinstance(found, UnusableRecord):
                         counts.skip(record.location, found)
@@ -73,7 +76,7 @@ class TokenizePass:
                     counts.held_out += found.is_held_out
         if not options.private:  # With a budget, one record would decide whether the task fails.
             counts.check()
-        lines = counts.describe(options.max_length) + notes[:MAX_NOTES]
+        lines = [*counts.describe(options.max_length), *report.describe(), *notes[:MAX_NOTES]]
         if len(notes) > MAX_NOTES:
             lines.append(f"and {len(notes) - MAX_NOTES} more notes like these")
         if options.hold_out and not counts.held_out:
@@ -99,7 +102,7 @@ class TokenizePass:
             return problem
 
     def _encode(self, values: Mapping[str, object]) -> _Encoded:
-        record = self._encoder.encode(values, self._columns)
+        record = self._encoder.encode(join_context(values, self._columns), self._columns)
         person, share = self._read_person(values), self._options.hold_out
         return _Encoded(record, person, bool(share) and is_held_out(record.key, person, share))
 

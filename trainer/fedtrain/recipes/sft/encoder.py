@@ -1,12 +1,13 @@
 """Reads a record as a conversation or a text, and returns its tokens."""
 
 import json
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Sequence
 
 import numpy as np
 
 from fedtrain.errors import ContractError
 from fedtrain.recipes.data import IGNORED, DataOptions, Encoded, Encoder, Row
+from fedtrain.recipes.data.column_report import LABEL_NAMES, advise_context
 from fedtrain.recipes.data.columns import Columns
 from fedtrain.recipes.data.encoding import Tokenizer
 from fedtrain.recipes.data.record_types import MAX_RECORD_CHARACTERS, UnusableRecord, try_record
@@ -36,6 +37,23 @@ class ExampleEncoder(Encoder):
 
     def describe(self) -> object:
         return ["SFT", self._system_prompt, self._chat.describe()]
+
+    def advise(self, used: Sequence[str], unused: Sequence[str]) -> Iterator[str]:
+        if "system" in used:
+            yield (
+                "column system is the system prompt of its record; it is ignored if you name the "
+                "others in recipe.data.columns"
+            )
+        # This is no error, because a training that began with an earlier version must resume.
+        labels = [name for name in unused if name in LABEL_NAMES]
+        if labels and "text" in used and "text" not in self._options.columns:
+            yield (
+                f"warning: the model learns plain text and never sees column {labels[0]}; to "
+                "predict that column, use the recipe TextClassification, or set "
+                f"recipe.data.columns to {{prompt: text, completion: {labels[0]}}}"
+            )
+        if not {"messages", "conversations"} & set(used):
+            yield from advise_context(unused)
 
     def rehearse(self) -> None:
         options = self._options

@@ -79,11 +79,13 @@ def train(kind: type[Recipe], args: argparse.Namespace, temporary: Path) -> None
             files=tuple(args.files) if training else (),
             test_files=tuple(args.test_files),
             hold_out=args.hold_out,
-            columns=dict(args.column),
+            columns={role: name for role, name in args.column if role != "context"},
+            context=tuple(name for role, name in args.column if role == "context"),
             max_length=recipe.limit_length(tuning.max_length),
             vocabulary_size=recipe.count_vocabulary() if private else None,
             one_record_per_patient=args.one_record_per_patient,
             private=private is not None,
+            for_owner=private is not None or trial_notes.is_trial(),
         )
         encoder = recipe.create_encoder(options)
         splits = read(fedtrain.data_dir(), options, encoder, _open_cache(task, temporary))

@@ -54,7 +54,7 @@ def _check_columns(recipe: str, roles: set[str]) -> None:
     info = RECIPES[recipe]
     if unknown := roles - set(info.roles):
         problem = f"{min(unknown)} is not one of {', '.join(info.roles)}"
-    elif not any(roles - {"patient"} <= set(group) for group in info.columns):
+    elif not any(roles - {"patient"} <= set(group) for group in info.role_groups):
         problem = "name either " + ", or ".join(" and ".join(group) for group in info.columns)
     else:
         return

@@ -1,0 +1,109 @@
+"""Says which columns of the files are used, and which are not.
+
+A log leaves the participant, and in a file without a header, a row of values can pass for one. So
+the log names only the columns that the training or this module names, and counts the others. The
+owner of the data gets all names.
+"""
+
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass, field
+
+from fedtrain.recipes.data.columns import Columns, normalize_name
+from fedtrain.recipes.data.encoding import Encoder
+from fedtrain.recipes.data.record_types import Record, UnusableRecord
+
+LABEL_NAMES = (
+    *("label", "labels", "category", "categories", "class", "target", "intent", "sentiment"),
+    *("topic", "specialty", "diagnosis", "answer", "response", "completion", "output", "summary"),
+)
+"""What a column is usually called if it has what a model should say about a text."""
+PASSAGE_NAMES = ("context", "contexts", "input", "passage")
+WELL_KNOWN_NAMES = (
+    *LABEL_NAMES,
+    *PASSAGE_NAMES,
+    "messages",
+    "prompt",
+    "question",
+    "system",
+    "text",
+)
+MAX_NAMES = 100  # JSON records can have ever new keys
+MAX_SHOWN, MAX_NAME_LENGTH = 20, 60
+
+
+@dataclass
+class _Shape:
+    """What the records had that were read in one shape."""
+
+    used: set[str] = field(default_factory=set)  # roles
+    unused: dict[str, str] = field(default_factory=dict)  # each name by its normal form
+
+
+class ColumnReport:
+    """Collects the columns of records; `for_owner` says that only their owner sees the result."""
+
+    def __init__(self, columns: Columns, encoder: Encoder, *, for_owner: bool) -> None:
+        self._columns, self._encoder, self._for_owner = columns, encoder, for_owner
+        self._shapes: dict[tuple[str, ...], _Shape] = {}
+        self._last: object = None
+
+    def add(self, record: Record) -> None:
+        if isinstance(record.values, UnusableRecord):
+            return
+        roles = tuple(record.values)
+        if (roles, record.names) == self._last:
+            return
+        self._last = roles, record.names
+        shape = self._shapes.setdefault(roles, _Shape())
+        wanted = {role: normalize_name(self._columns.name(role)) for role in roles}
+        present = {normalize_name(name): name for name in record.names}
+        shape.used.update(role for role, name in wanted.items() if name in present)
+        for folded, name in present.items():
+            if folded not in wanted.values() and (
+                len(shape.unused) < MAX_NAMES or folded in WELL_KNOWN_NAMES
+            ):
+                shape.unused.setdefault(folded[:MAX_NAME_LENGTH], name.strip()[:MAX_NAME_LENGTH])
+
+    def describe(self) -> Iterator[str]:
+        """Yield a line for each shape, followed by the recipe's advice on it."""
+        for roles, shape in self._shapes.items():
+            used = [role for role in roles if role in shape.used]
+            if not used:
+                yield f"records without columns are read as {' and '.join(roles)}"
+                continue
+            line = f"columns used: {', '.join(map(self._columns.describe_role, used))}"
+            yield f"{line}; not used: {self._list_unused(shape)}" if shape.unused else line
+            for role in self._columns.context_roles:
+                if role not in used:
+                    yield f"warning: no record has the column {self._columns.name(role)}"
+            yield from self._encoder.advise(used, _list_well_known(shape.unused))
+
+    def _list_unused(self, shape: _Shape) -> str:
+        if self._for_owner:
+            shown = [_quote(name) for name in list(shape.unused.values())[:MAX_SHOWN]]
+        else:
+            shown = _list_well_known(shape.unused)
+        rest = len(shape.unused) - len(shown)
+        count = f"at least {rest}" if len(shape.unused) >= MAX_NAMES else str(rest)
+        if not shown:
+            return "1 column" if rest == 1 else f"{count} columns"
+        return ", ".join(shown) + (f" and {count} more" if rest else "")
+
+
+def advise_context(unused: Collection[str]) -> Iterator[str]:
+    """For `Encoder.advise`: point to the columns that look like a part of the prompt or text."""
+    for name in PASSAGE_NAMES:
+        if name in unused:
+            yield (
+                f"warning: the model does not see column {name}; to include it, set "
+                f"recipe.data.columns.context to [{name}]"
+            )
+
+
+def _list_well_known(names: Collection[str]) -> Sequence[str]:
+    return [name for name in WELL_KNOWN_NAMES if name in names]
+
+
+def _quote(name: str) -> str:
+    """Quote a name, and escape what a terminal would take for a command."""
+    return '"' + "".join(c if c.isprintable() else ascii(c)[1:-1] for c in name) + '"'
