@@ -42,6 +42,14 @@ LAYOUTS = {
     "a.jsonl": (b"", encode(JSON), b"\n", b"\n"),
     "a.json": (b"[", encode(JSON), b", ", b"]"),
     "wrapped.json": (b'{"data": [\n  ', encode(JSON), b",\n  ", b"\n]}"),
+    "versioned.json": (b'{"about": {"n": 1}, "rows": [', encode(JSON), b",", b'], "version": 2}'),
+    "keyed.json": (b'{"17": ', encode(JSON), b',\n "18": ', b"}"),
+    "a.tsv": (
+        b"prompt\tcompletion\n",
+        encode("\t".join(r.rsplit(",", 1)) for r in CSV),
+        b"\n",
+        b"",
+    ),
 }
 BROKEN_JSON = {
     "cut in a text": b'{"prompt": "x',
@@ -64,12 +72,15 @@ ODD = {
     ("a.csv", "large"): f"{LARGE},y".encode(),
     ("a.csv", "large, in lines"): ('"' + f"{'z' * 999},z\n" * 1100 + '",y').encode(),
     ("a.csv", "more cells"): b"x,y,z",
+    ("a.tsv", "a quotation"): b'"x" z\ty',
+    ("a.tsv", "open quote"): b'"x\ty',
+    ("a.tsv", "open quote at the end"): b'x\t"y',
     ("windows.csv", "UTF-8"): "Übel ä,y".encode(),
     ("spare.csv", "no spare comma"): b"x,y",
     ("wide.csv", "half a character"): b"x\0\0\xd8,\0y\0",
     **{
         (name, kind): record
-        for name in ("a.jsonl", "a.json", "wrapped.json")
+        for name in ("a.jsonl", "a.json", "wrapped.json", "versioned.json", "keyed.json")
         for kind, record in BROKEN_JSON.items()
     },
 }

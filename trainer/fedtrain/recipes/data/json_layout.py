@@ -54,16 +54,18 @@ def find_layout(
         is_by_column = all(isinstance(value, dict) for value in whole.values())
         if not is_by_column:  # which is how pandas writes a table
             return Layout()
-    keys, has_stray_records = list[str](), False
+    keys, is_object, has_stray_records = list[str](), list[bool](), False
     while key := KEY.match(start, at):
         if WRAPPER.match(start, at):
             return Layout("wrapped", key.end(), has_stray_records)
         keys.append(key[1])
+        is_object.append(start.startswith("{", key.end()))
         if bracket := LIST.match(start, key.end()):
             has_stray_records |= has_columns(decode(bracket.end())[0])
         if not (comma := COMMA.match(start, decode(key.end())[1])):
             break
         at = comma.end()
-    if (key := KEY.match(start, first)) and start.startswith("{", key.end()):
+    # Under a key that looks like an id, the first record may be null or otherwise unusable.
+    if any(is_object) and (is_object[0] or any(map(str.isdigit, keys[0]))):
         return Layout("keyed", first, has_stray_records or has_columns(dict.fromkeys(keys)))
     return Layout("plain", 0, has_stray_records)
