@@ -1,13 +1,17 @@
 """The log says which columns are used, and a prompt or text may consist of several."""
 
 import json
+from dataclasses import replace
 
 import pyarrow
 import pyarrow.parquet
 import pytest
 
+from fedtrain.contract import TRIAL_DATA_FILE, TRIAL_ENV
 from fedtrain.errors import DataError
+from tests.support.privacy.hospital import BUDGET
 from tests.support.recipes.records import decode, load
+from tests.support.recipes.sft import Site
 
 pytestmark = pytest.mark.thorough
 
@@ -103,6 +107,32 @@ def test_only_the_owner_sees_names_that_come_from_the_file(tmp_path, capsys):
     log = capsys.readouterr().err
     assert "not used: 1 column" in log
     assert "erika" not in log.lower()
+
+
+@pytest.mark.parametrize("task_kind", ["ordinary", "check", "budget"])
+def test_a_task_reads_its_context_and_logs_no_name_from_the_file(
+    tmp_path, monkeypatch, capfd, task_kind
+):
+    site = Site(tmp_path, monkeypatch)
+    site.begin("--lora", "--column=context=b", "--column=context=a", "--one-record-per-patient")
+    row = {"prompt": "w5", "a": "w6", "b": "w7", "Erika": "", "completion": "w8"}
+    (site.data / "test.jsonl").write_text(json.dumps(row))
+    task = site.exchange.evaluate()
+    if task_kind == "check":
+        monkeypatch.setenv(TRIAL_ENV, "1")
+        (site.exchange.root / task.output).parent.mkdir(parents=True, exist_ok=True)
+    site.run(replace(task, budget=BUDGET) if task_kind == "budget" else task)
+    log = "".join(capfd.readouterr())
+    assert "erika" not in log.lower()
+    assert ("context=b, context=a; not used: 1 column" in log) == (task_kind == "ordinary")
+    if task_kind == "check":
+        details = (site.exchange.root / task.output).with_name(TRIAL_DATA_FILE).read_text()
+        assert 'not used: "erika"' in details
+        assert "w5 w7 w6" in details
+    elif task_kind == "budget":
+        assert "columns used" not in log
+        (local,) = site.federation.scratch.rglob("data.log")
+        assert 'not used: "erika"' in local.read_text()
 
 
 def test_rows_above_the_header_are_mentioned(tmp_path, capsys):
