@@ -7,6 +7,7 @@ from typing import Any
 
 from fedoperator.api import allowlist, base, consent, openapi, round, site, status, training
 from fedoperator.api.validation import cross_field, immutability
+from fedtrain.contract import RECIPES
 from generate.text import FRONT_MATTER, cell, code, flowing, plain, table
 
 Schema = dict[str, Any]
@@ -82,10 +83,33 @@ def training_page() -> str:
         [
             TRAINING,
             *sections(training.TrainingSpec, "spec"),
+            f"## Recipes\n\n{_recipes()}",
             f"## Rules between fields\n\n{own}",
             f"## What may change\n\n{_transitions()}",
             *sections(status.TrainingStatus, "status"),
         ]
+    )
+
+
+def _recipes() -> str:
+    """A table of what each recipe reads, and of the settings that not all of them have."""
+    infos = RECIPES.values()
+    shared = [name for name in RECIPES["SFT"].settings if all(name in i.settings for i in infos)]
+    trained = {"all": "all weights", "lora": "adapters", "head": "`freezeBase`"}
+    rows = [
+        [
+            code(name),
+            "; or ".join(", ".join(map(code, group)) for group in info.role_groups),
+            ", ".join(code(setting) for setting in info.settings if setting not in shared),
+            ", ".join(f"{rate:g} with {trained[k]}" for k, rate in info.learning_rates.items()),
+        ]
+        for name, info in RECIPES.items()
+    ]
+    head = ["Name", "Columns", "Further settings", "Default `learningRate`"]
+    return (
+        f"Every [recipe](#recipe) has the column `patient` and the settings "
+        f"{', '.join(map(code, shared))}. It refuses the columns and settings of another.\n\n"
+        f"{table(head, rows)}"
     )
 
 

@@ -3487,7 +3487,8 @@ spec:
                         type: object
                         x-kubernetes-map-type: atomic
                         description: 'Maps words that the data uses in place of a label to that label,
-                          such as {cardio: cardiology}. At a site, the owner of the data may add entries.'
+                          such as {cardio: cardiology}. Quote words like "yes" and "01", which YAML
+                          would change. At a site, the owner of the data may add entries.'
                         additionalProperties:
                           maxLength: 256
                           minLength: 1
@@ -3572,7 +3573,7 @@ spec:
                     maximum: 1
                     type: number
                     description: Peak learning rate of AdamW. The default depends on the recipe and
-                      on what it trains; for SFT, it is 0.0002 with adapters, and 0.00002 without.
+                      on what it trains, such as 0.0002 for SFT with adapters, and 0.00002 without.
                     minimum: 0
                   schedule:
                     default: Constant

@@ -389,6 +389,96 @@ spec:
                     x-kubernetes-validations:
                     - message: 'set either column or oneRecordEach: true'
                       rule: has(self.column) != (has(self.oneRecordEach) && self.oneRecordEach)
+                  columns:
+                    description: Names of your columns for a recipe. They replace the training's names
+                      for the same roles, and those that cannot be combined with them. While this
+                      is set, no other command starts.
+                    properties:
+                      messages:
+                        maxLength: 256
+                        minLength: 1
+                        pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                        title: text without $( and $$
+                        type: string
+                        description: Column with a conversation. The model learns the assistant's
+                          turns.
+                      prompt:
+                        maxLength: 256
+                        minLength: 1
+                        pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                        title: text without $( and $$
+                        type: string
+                        description: Column with the user's question.
+                      completion:
+                        maxLength: 256
+                        minLength: 1
+                        pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                        title: text without $( and $$
+                        type: string
+                        description: Column with the answer that the model learns.
+                      text:
+                        maxLength: 256
+                        minLength: 1
+                        pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                        title: text without $( and $$
+                        type: string
+                        description: Column with the text. SFT learns all of it, and the other recipes
+                          label it.
+                      label:
+                        maxLength: 256
+                        minLength: 1
+                        pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                        title: text without $( and $$
+                        type: string
+                        description: Column with the record's label, or with its labels if multiLabel
+                          is set.
+                      tokens:
+                        maxLength: 256
+                        minLength: 1
+                        pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                        title: text without $( and $$
+                        type: string
+                        description: Column with the list of a text's words.
+                      tags:
+                        maxLength: 256
+                        minLength: 1
+                        pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                        title: text without $( and $$
+                        type: string
+                        description: Column with a tag for each of the tokens, such as B-Disease or
+                          O.
+                      spans:
+                        maxLength: 256
+                        minLength: 1
+                        pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                        title: text without $( and $$
+                        type: string
+                        description: Column with the start, end and label of each entity in the text.
+                      context:
+                        items:
+                          maxLength: 256
+                          minLength: 1
+                          pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                          title: text without $( and $$
+                          type: string
+                        maxItems: 16
+                        minItems: 1
+                        type: array
+                        description: Further columns that the model reads together with the prompt
+                          or the text.
+                        x-kubernetes-list-type: atomic
+                    type: object
+                  labelMap:
+                    maxProperties: 2000
+                    type: object
+                    x-kubernetes-map-type: atomic
+                    description: Maps words in your data to the labels of a recipe, in addition to
+                      the training's labelMap, over which it takes precedence. While this is set,
+                      no other command starts.
+                    additionalProperties:
+                      maxLength: 256
+                      minLength: 1
+                      type: string
                   base:
                     description: PersistentVolumeClaim with the site's own copy of the base model.
                       A training that has a base model needs it, unless the model is in `allow.base`.
@@ -914,6 +1004,97 @@ spec:
                         x-kubernetes-validations:
                         - message: 'set either column or oneRecordEach: true'
                           rule: has(self.column) != (has(self.oneRecordEach) && self.oneRecordEach)
+                      columns:
+                        description: Names of your columns for a recipe. They replace the training's
+                          names for the same roles, and those that cannot be combined with them. While
+                          this is set, no other command starts.
+                        properties:
+                          messages:
+                            maxLength: 256
+                            minLength: 1
+                            pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                            title: text without $( and $$
+                            type: string
+                            description: Column with a conversation. The model learns the assistant's
+                              turns.
+                          prompt:
+                            maxLength: 256
+                            minLength: 1
+                            pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                            title: text without $( and $$
+                            type: string
+                            description: Column with the user's question.
+                          completion:
+                            maxLength: 256
+                            minLength: 1
+                            pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                            title: text without $( and $$
+                            type: string
+                            description: Column with the answer that the model learns.
+                          text:
+                            maxLength: 256
+                            minLength: 1
+                            pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                            title: text without $( and $$
+                            type: string
+                            description: Column with the text. SFT learns all of it, and the other
+                              recipes label it.
+                          label:
+                            maxLength: 256
+                            minLength: 1
+                            pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                            title: text without $( and $$
+                            type: string
+                            description: Column with the record's label, or with its labels if multiLabel
+                              is set.
+                          tokens:
+                            maxLength: 256
+                            minLength: 1
+                            pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                            title: text without $( and $$
+                            type: string
+                            description: Column with the list of a text's words.
+                          tags:
+                            maxLength: 256
+                            minLength: 1
+                            pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                            title: text without $( and $$
+                            type: string
+                            description: Column with a tag for each of the tokens, such as B-Disease
+                              or O.
+                          spans:
+                            maxLength: 256
+                            minLength: 1
+                            pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                            title: text without $( and $$
+                            type: string
+                            description: Column with the start, end and label of each entity in the
+                              text.
+                          context:
+                            items:
+                              maxLength: 256
+                              minLength: 1
+                              pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                              title: text without $( and $$
+                              type: string
+                            maxItems: 16
+                            minItems: 1
+                            type: array
+                            description: Further columns that the model reads together with the prompt
+                              or the text.
+                            x-kubernetes-list-type: atomic
+                        type: object
+                      labelMap:
+                        maxProperties: 2000
+                        type: object
+                        x-kubernetes-map-type: atomic
+                        description: Maps words in your data to the labels of a recipe, in addition
+                          to the training's labelMap, over which it takes precedence. While this is
+                          set, no other command starts.
+                        additionalProperties:
+                          maxLength: 256
+                          minLength: 1
+                          type: string
                       base:
                         description: PersistentVolumeClaim with the site's own copy of the base model.
                           A training that has a base model needs it, unless the model is in `allow.base`.
@@ -1380,8 +1561,8 @@ spec:
                       inherits by default.'
                   canSetPerson:
                     type: boolean
-                    description: Whether the agent follows spec.give.person, which agents before 0.3.0
-                      reject.
+                    description: Whether the agent follows person, columns and labelMap in spec.give,
+                      which agents before 0.3.0 reject.
                 type: object
               state:
                 description: 'Asked: the site does not start the requested work yet, and `refusals`
@@ -2309,7 +2490,8 @@ spec:
                         type: object
                         x-kubernetes-map-type: atomic
                         description: 'Maps words that the data uses in place of a label to that label,
-                          such as {cardio: cardiology}. At a site, the owner of the data may add entries.'
+                          such as {cardio: cardiology}. Quote words like "yes" and "01", which YAML
+                          would change. At a site, the owner of the data may add entries.'
                         additionalProperties:
                           maxLength: 256
                           minLength: 1
@@ -2394,7 +2576,7 @@ spec:
                     maximum: 1
                     type: number
                     description: Peak learning rate of AdamW. The default depends on the recipe and
-                      on what it trains; for SFT, it is 0.0002 with adapters, and 0.00002 without.
+                      on what it trains, such as 0.0002 for SFT with adapters, and 0.00002 without.
                     minimum: 0
                   schedule:
                     default: Constant

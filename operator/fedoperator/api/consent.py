@@ -31,7 +31,9 @@ from fedoperator.api.field_types import (
     is_reserved_env,
 )
 from fedoperator.api.privacy import Budget
+from fedoperator.api.recipe_columns import ColumnRoles
 from fedoperator.api.recipe_columns import Text as ColumnName
+from fedoperator.api.recipe_labels import LabelMap
 from fedoperator.api.secagg_rules import Fingerprint, PartyIdentity
 from fedoperator.api.site import IMAGE_PATTERN
 from fedoperator.api.trainer import Labels, PullSecret, Toleration
@@ -275,6 +277,14 @@ class SiteSettings(Model):
 
     person: Person | None = None
 
+    columns: ColumnRoles | None = None
+    """Names of your columns for a recipe. They replace the training's names for the same roles, and
+    those that cannot be combined with them. While this is set, no other command starts."""
+
+    label_map: LabelMap | None = None
+    """Maps words in your data to the labels of a recipe, in addition to the training's labelMap,
+    over which it takes precedence. While this is set, no other command starts."""
+
     base: BaseCopy | None = None
     """PersistentVolumeClaim with the site's own copy of the base model. A training that has a base
     model needs it, unless the model is in `allow.base`."""
@@ -394,7 +404,8 @@ class RequestContext(StatusModel):
     """Without Kubernetes: the agent's own variable DATA, which the script inherits by default."""
 
     can_set_person: bool | None = None
-    """Whether the agent follows spec.give.person, which agents before 0.3.0 reject."""
+    """Whether the agent follows person, columns and labelMap in spec.give, which agents before
+    0.3.0 reject."""
 
 
 class CheckReport(StatusModel):

@@ -55,7 +55,8 @@ class RecipeData(Model):
     columns: Columns | None = None
     label_map: LabelMap | None = None
     """Maps words that the data uses in place of a label to that label, such as
-    {cardio: cardiology}. At a site, the owner of the data may add entries."""
+    {cardio: cardiology}. Quote words like "yes" and "01", which YAML would change. At a site, the
+    owner of the data may add entries."""
 
     one_record_per_patient: bool | None = None
     """States that each record belongs to a different person, so that privacy.budget needs no
@@ -202,8 +203,8 @@ class Recipe(Model):
     gradients. Default: as many as fit into 4,096 tokens on a GPU, or 1,024 on a CPU."""
 
     learning_rate: Annotated[float, Field(gt=0, le=1)] | None = None
-    """Peak learning rate of AdamW. The default depends on the recipe and on what it trains; for
-    SFT, it is 0.0002 with adapters, and 0.00002 without."""
+    """Peak learning rate of AdamW. The default depends on the recipe and on what it trains, such
+    as 0.0002 for SFT with adapters, and 0.00002 without."""
 
     schedule: Literal["Constant", "Linear", "Cosine"] = "Constant"
     """How the learning rate falls after the warm-up, over all of spec.rounds. If you change

@@ -52,7 +52,8 @@ class Columns(ColumnRoles):
     and holdOut never splits them. At a site, the owner of the data may name another column."""
 
 
-def _describe_groups(info: RecipeInfo) -> str:
+def describe_groups(info: RecipeInfo) -> str:
+    """The remedy for columns that the recipe cannot combine."""
     message = f"name only one of {info.describe_columns()}"
     return f"{message}; context goes with {' or '.join(info.context)}" if info.context else message
 
@@ -91,5 +92,5 @@ def _refuse_mixture(name: str, columns: str, recipe: str) -> Rule:
     return Rule(
         cel=" || ".join([f"{name} != '{recipe}'", *(f"({group})" for group in groups)]),
         check=lambda pair: pair[0] != recipe or info.can_combine(pair[1].to_dict().keys() & own),
-        message=_describe_groups(info),
+        message=describe_groups(info),
     )

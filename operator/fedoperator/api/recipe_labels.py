@@ -4,10 +4,10 @@ import json
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Annotated
 
-from pydantic import Field
+from pydantic import Field, TypeAdapter
 
 from fedoperator.api.base import ATOMIC
-from fedtrain.contract import RECIPE_OPTIONS, normalize_label
+from fedtrain.contract import RECIPE_OPTIONS, merge_label_maps, normalize_label
 
 LABELS_LIMIT = 2000
 """Largest number of labels, and of entries in a map."""
@@ -22,6 +22,14 @@ Label = Annotated[str, Field(min_length=1, max_length=LABEL_LENGTH, title="text"
 # Not a set, because the API server ignores the order of a set, and a label's position is its id.
 Labels = Annotated[list[Label], Field(min_length=1, max_length=LABELS_LIMIT)]
 LabelMap = Annotated[dict[str, Label], Field(max_length=LABELS_LIMIT, json_schema_extra=ATOMIC)]
+
+
+_LABELS: TypeAdapter[list[str]] = TypeAdapter(Labels)
+
+
+def validate_labels(labels: list[str]) -> None:
+    """Raise ValueError unless the schema of spec.recipe would accept the labels."""
+    _LABELS.validate_python(labels)
 
 
 def _quote(text: str) -> str:
@@ -51,6 +59,16 @@ def check_label_map(label_map: Mapping[str, str], targets: Sequence[str]) -> Ite
         if normalize_label(label) not in known:
             remedy = "map each word in the data to one of the recipe's labels"
             yield f"{_quote(word)} is mapped to {_quote(label)}, which is not a label; {remedy}"
+
+
+def keep_usable(label_map: Mapping[str, str], targets: Sequence[str]) -> dict[str, str]:
+    """The entries of a map to which `check_label_map` would not object."""
+    known = set(map(normalize_label, targets))
+    return {
+        word: label
+        for word, label in merge_label_maps(label_map).items()
+        if normalize_label(label) in known and not any(check_words([word]))
+    }
 
 
 def check_size(labels: Sequence[str], label_map: Mapping[str, str]) -> Iterator[str]:

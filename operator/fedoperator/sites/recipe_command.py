@@ -1,17 +1,22 @@
-"""Reads a command that starts fedtrain's recipe, and puts the owner's choice of a person into it.
+"""Reads a command that starts one of fedtrain's recipes, and puts the owner's answers into it: who
+counts as one person, and what their columns and labels are called.
 
-The owner's answer travels in arguments that every version of the recipe knows. A command counts as
-the recipe only if each of its words is understood here, because only then is it certain that no
-other word undoes the answer.
+The answers travel in arguments that every version of the recipe knows. A command counts as a recipe
+only if each of its words is understood here, because only then is it certain that no other word
+undoes an answer.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Self
 
+import pydantic
+
+from fedoperator.api import recipe_labels
 from fedoperator.api.consent import ConsentSpec, Permissions, Person, SiteSettings
+from fedoperator.api.recipe_columns import ColumnRoles
 from fedoperator.api.trainer import TrainerFields
-from fedtrain.contract import EVALUATE_ONLY, RECIPES, RecipeInfo
+from fedtrain.contract import EVALUATE_ONLY, RECIPE_OPTIONS, RECIPES, RecipeInfo
 
 _LAUNCHERS: dict[tuple[str, ...], RecipeInfo] = {
     (program, "-m", info.module): info
@@ -23,10 +28,18 @@ _OPTIONS = ("--files", "--test-files", "--hold-out", "--column")
 _FLAGS = (_ONE_RECORD, EVALUATE_ONLY, "--lora")
 _PERSON = "patient="
 
+_LABELS, _LABEL_MAP = RECIPE_OPTIONS["labels"], RECIPE_OPTIONS["labelMap"]
+
+# The coordinator gets these messages, so they quote nothing from spec.give.
 NOT_A_RECIPE = (
-    "the command does not start fedtrain's recipe in the usual way, so the site cannot set who "
-    "counts as one person; use spec.recipe, or the owner must run `fedtrain consent` again"
+    "the command does not start fedtrain's recipe in the usual way, so the site cannot set its "
+    "person, columns or labels; use spec.recipe, or the owner must run `fedtrain consent` again"
 )
+MAPPING_UNFIT = (
+    "the site's columns or labels do not fit this recipe; the owner must run `fedtrain consent` "
+    "again"
+)
+TOO_LONG = "the arguments leave no room for the site's own; use fewer or shorter ones"
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +69,15 @@ class RecipeCommand:
                 options.append((name, value))
             else:
                 return None
-        return cls(launcher, tuple(options))
+        command = cls(launcher, tuple(options))
+        try:
+            labels = command.read_labels()
+            command.read_label_map()
+            if labels:  # the owner's map will name them
+                recipe_labels.validate_labels(labels)
+        except ValueError:
+            return None
+        return command
 
     @property
     def info(self) -> RecipeInfo:
@@ -71,6 +92,22 @@ class RecipeCommand:
 
     def list_values(self, option: str) -> list[str]:
         return [value for name, value in self.options if name == option and value is not None]
+
+    def read_labels(self) -> list[str]:
+        return list(_LABELS.read(self.list_values(_LABELS.name)))
+
+    def read_label_map(self) -> dict[str, str]:
+        return dict(_LABEL_MAP.read(self.list_values(_LABEL_MAP.name)))
+
+    def list_columns(self) -> list[tuple[str, str]]:
+        """(role, name) for each column but the person's."""
+        pairs = (value.partition("=")[::2] for value in self.list_values("--column"))
+        return [(role, name) for role, name in pairs if role != "patient"]
+
+    def list_map_targets(self) -> list[str]:
+        """What the owner may map their words to, which is nothing for a recipe without labels."""
+        labels = self.read_labels()
+        return self.info.list_map_targets(labels) if labels else []
 
     @property
     def person(self) -> Person | None:
@@ -90,6 +127,31 @@ class RecipeCommand:
         own = ("--column", _PERSON + person.column) if person.column else (_ONE_RECORD, None)
         return replace(self, options=(*kept, own))
 
+    def with_columns(self, columns: ColumnRoles) -> Self:
+        """The command with `columns` in place of those of the same role, or of another shape."""
+        own = columns.list_pairs()
+        roles = {role for role, _ in own}
+
+        def stays(column: str) -> bool:
+            role = column.partition("=")[0]
+            return role == "patient" or (
+                role not in roles and self.info.can_combine({*roles, role})
+            )
+
+        kept = [one for one in self.options if one[0] != "--column" or stays(str(one[1]))]
+        added = (("--column", f"{role}={name}") for role, name in own)
+        return replace(self, options=(*kept, *added))
+
+    def with_label_map(self, label_map: Mapping[str, str]) -> Self:
+        """The command with further entries in its map, which win because they come last."""
+        added = (word.partition("=")[::2] for word in _LABEL_MAP.write(label_map))
+        return replace(self, options=(*self.options, *added))
+
+    def with_answers(self, give: SiteSettings) -> Self:
+        command = self.with_label_map(give.label_map or {})
+        command = command if give.columns is None else command.with_columns(give.columns)
+        return command if give.person is None else command.with_person(give.person)
+
 
 def find_person(spec: ConsentSpec) -> Person | None:
     """Who counts as one person under a consent to a recipe: the owner's answer, or else what the
@@ -98,24 +160,54 @@ def find_person(spec: ConsentSpec) -> Person | None:
     return None if command is None else spec.give.person or command.person
 
 
-def apply_person(trainer: TrainerFields, give: SiteSettings) -> TrainerFields:
-    """The trainer with the owner's answer in its arguments. A task for which that is impossible
-    does not start; see `check_person`."""
-    if give.person is None or (command := RecipeCommand.parse(trainer)) is None:
+def has_answers(give: SiteSettings) -> bool:
+    """Whether the owner has said anything that only a recipe can follow."""
+    return bool(give.person or give.label_map or (give.columns and give.columns.list_pairs()))
+
+
+def apply_answers(trainer: TrainerFields, give: SiteSettings) -> TrainerFields:
+    """The trainer with the owner's answers in its arguments. A task for which that is impossible
+    does not start; see `check_answers`."""
+    if not has_answers(give) or (command := RecipeCommand.parse(trainer)) is None:
         return trainer
-    command = command.with_person(give.person)
+    command = command.with_answers(give)
     return trainer.replace(command=list(command.launcher), args=command.arguments)
 
 
 def list_words(request: Permissions | TrainerFields, give: SiteSettings) -> list[str]:
     """The command and its arguments as the site runs them."""
-    trainer = apply_person(
+    trainer = apply_answers(
         TrainerFields().replace(command=request.command, args=request.args), give
     )
     return [*(trainer.command or ()), *(trainer.args or ())]
 
 
-def check_person(request: Permissions | TrainerFields, give: SiteSettings) -> Iterator[str]:
-    """Hold back a command that would not get the owner's answer."""
-    if give.person is not None and RecipeCommand.parse(request) is None:
+def keep_fitting(request: Permissions | TrainerFields, give: SiteSettings) -> SiteSettings:
+    """`give` without the answers that the request's command could not follow."""
+    command = RecipeCommand.parse(request)
+    if command is None:
+        return give.replace(person=None, columns=None, label_map=None)
+    columns = {} if give.columns is None else give.columns.to_dict()
+    known = {role: name for role, name in columns.items() if role in command.info.roles}
+    if known != columns or not command.info.can_combine(known):
+        fits = known and command.info.can_combine(known)
+        give = give.replace(columns=ColumnRoles.model_validate(known) if fits else None)
+    entries = give.label_map or {}
+    if (usable := recipe_labels.keep_usable(entries, command.list_map_targets())) != entries:
+        give = give.replace(label_map=usable or None)
+    return give
+
+
+def check_answers(request: Permissions | TrainerFields, give: SiteSettings) -> Iterator[str]:
+    """Hold back a command that would not get all of the owner's answers."""
+    if not has_answers(give):
+        return
+    if (command := RecipeCommand.parse(request)) is None:
         yield NOT_A_RECIPE
+    elif keep_fitting(request, give) != give:
+        yield MAPPING_UNFIT
+    else:
+        try:
+            TrainerFields(args=command.with_answers(give).arguments)
+        except pydantic.ValidationError:
+            yield TOO_LONG

@@ -69,6 +69,7 @@ def test_it_shows_the_records_and_a_missing_column_and_spends_no_budget(agent, t
     assert code == 1
     assert "has failed: ColumnMissing" in said
     assert "expected columns named diagnosis and specialty" in said
+    assert "Name your columns with --column ROLE=NAME" in said
     assert "Not tried signing and sealing" in said
     assert list_leftovers(agent) == []
 
@@ -86,8 +87,10 @@ def test_it_shows_the_records_and_a_missing_column_and_spends_no_budget(agent, t
     offer_recipe(agent, model, roster=roster, sealing=sealing)
     agent.start(f"--identity={tmp_path / 'identity'}")
 
-    code, said = run_check(agent, write_data(tmp_path / "right", "diagnosis,specialty"))
+    own = "--column=completion=Fach gebiet"
+    code, said = run_check(agent, write_data(tmp_path / "right", "diagnosis,Fach gebiet"), own)
     assert code == 0
+    assert said.endswith("--column='completion=Fach gebiet'")
     assert "read 302 records from 1 file, skipped 1, cut 1" in said
     assert "People 301 records of 301 people Warning Every record counts as a different" in said
     assert "Skipped 1 record that" in said

@@ -1,4 +1,4 @@
-"""On a cluster too, a recipe's Jobs get the owner's person. The test acts as their pods."""
+"""On a cluster too, a recipe's Jobs get the owner's answers. The test acts as their pods."""
 
 import asyncio
 import json
@@ -64,6 +64,10 @@ async def test_the_owner_tries_one_column_and_consents_with_another(agent):
     assert said.endswith("--person-column=ward")
     assert "Ada" not in json.dumps(await agent.consent())
 
-    await finish(await confirm(agent, "consent", "--person-column=mrn"))
+    await finish(await confirm(agent, "consent", "--person-column=mrn", "--column=text=Befund"))
     job = await until(lambda: agent.job(TRAIN), 60)
-    assert container_of(job)["args"] == ["--files=train.csv", "--column=patient=mrn"]
+    assert container_of(job)["args"] == [
+        "--files=train.csv",
+        "--column=text=Befund",
+        "--column=patient=mrn",
+    ]

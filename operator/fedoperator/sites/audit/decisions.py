@@ -5,7 +5,8 @@ import json
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
-from fedoperator.api.consent import ConsentSpec
+from fedoperator.api.consent import ConsentSpec, SiteSettings
+from fedoperator.common.formatting import pluralize
 from fedoperator.sites.audit import log
 from fedoperator.sites.audit.log import Entry
 from fedoperator.sites.recipe_command import find_person
@@ -55,7 +56,7 @@ def list_changes(name: str, spec: ConsentSpec | None, latest: Entry | None) -> l
         )
         digest = log.hash_line(json.dumps(terms, sort_keys=True).encode())
         given = {"uid": allow.training, "digest": digest, **_hide_variables(terms)}
-        given |= _describe_person(spec)
+        given |= _describe_person(spec) | _describe_mapping(spec.give)
         if allow.training != allowed:
             changes.append({"event": GIVEN, **given, **replaced})
         elif digest != latest.get("digest"):
@@ -70,6 +71,14 @@ def _describe_person(spec: ConsentSpec) -> Entry:
         return {}
     what = "one record each" if person.column is None else f"column {person.column}"
     return {"person": f"{what}, from the {'owner' if spec.give.person else 'training'}"}
+
+
+def _describe_mapping(give: SiteSettings) -> Entry:
+    """A summary of the owner's columns and labels for the log's table; `give` has all of them."""
+    parts = [f"{role}={name}" for role, name in give.columns.list_pairs()] if give.columns else []
+    if give.label_map:
+        parts.append(f"{pluralize(len(give.label_map), 'word')} to labels")
+    return {"mapping": "; ".join(parts)} if parts else {}
 
 
 def _hide_variables(terms: Mapping[str, Any]) -> dict[str, Any]:

@@ -1,7 +1,6 @@
 """The recipe's settings: its command line says what is read, the task's parameters how to train."""
 
 import argparse
-import json
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -37,15 +36,21 @@ def parse_arguments(recipe: str, argv: Sequence[str] | None = None) -> argparse.
     )
     add("--one-record-per-patient", action="store_true", help="no person has two records")
     add("--lora", action="store_true", help="train a LoRA adapter instead of all weights")
-    for setting, option in RECIPE_OPTIONS.items():
-        if setting in info.settings:
-            kinds: dict[str, Any] = {
-                "flag": {"action": "store_true"},
-                "text": {"type": _parse_size if setting == "microBatchSize" else str},
-                "json": {"type": json.loads},
-            }
-            add(option.name, help=f"the value of recipe.{setting}", **kinds[option.kind])
+    for setting, option in info.options.items():
+        kinds: dict[str, Any] = {
+            "flag": {"action": "store_true"},
+            "text": {"type": _parse_size if setting == "microBatchSize" else str},
+        }
+        how = kinds.get(option.kind, {"action": "append", "default": [], "metavar": "JSON"})
+        add(option.name, help=f"the value of recipe.{setting}", **how)
     args = parser.parse_args(argv)
+    for option in info.options.values():
+        if option.kind in ("list", "map"):
+            name = option.name.removeprefix("--").replace("-", "_")
+            try:
+                setattr(args, name, option.read(getattr(args, name)))
+            except ValueError as error:
+                parser.error(str(error))
     _check_columns(recipe, {role for role, _ in args.column})
     return args
 
@@ -54,8 +59,8 @@ def _check_columns(recipe: str, roles: set[str]) -> None:
     info = RECIPES[recipe]
     if unknown := roles - set(info.roles):
         problem = f"{min(unknown)} is not one of {', '.join(info.roles)}"
-    elif not any(roles - {"patient"} <= set(group) for group in info.role_groups):
-        problem = "name either " + ", or ".join(" and ".join(group) for group in info.columns)
+    elif not info.can_combine(roles):
+        problem = f"name either {info.describe_columns()}"
     else:
         return
     raise ContractError("BadRecipe", f"recipe.data.columns: {problem}")

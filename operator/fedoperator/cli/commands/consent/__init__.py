@@ -33,7 +33,8 @@ directory of `fedtrain site run` as --out, and the answer is stored in DIR/conse
 You can also edit the object or the file directly; the agent picks up changes immediately.
 
 For a recipe with a privacy budget, you are also asked which column identifies a person, unless an
-option says so. A piped answer accepts what the request shows in its row Person.
+option says so. A piped answer accepts what the request shows in its row Person. If your data has
+other names than the recipe expects, map them with --column and --map-label.
 
 If the request changes, or without Kubernetes one of your scripts, you have to approve it again.
 To withdraw consent, use --refuse or delete the FederatedConsent or the file. Running work then
@@ -109,6 +110,25 @@ def add_resource_flags(parser: argparse.ArgumentParser) -> None:
         "--one-record-per-person",
         action="store_true",
         help="for a recipe, state that nobody has two records; overrides the training's choice",
+    )
+    parser.add_argument(
+        "--column",
+        metavar="ROLE=NAME",
+        action="append",
+        default=[],
+        help="for a recipe, the name of one of your columns, such as text=note; may be repeated",
+    )
+    parser.add_argument(
+        "--map-label",
+        metavar="WORD=LABEL",
+        action="append",
+        default=[],
+        help="for a recipe, a word that your data uses for one of its labels; may be repeated",
+    )
+    parser.add_argument(
+        "--reset-mapping",
+        action="store_true",
+        help="forget what you said earlier with --column and --map-label, which otherwise stays",
     )
     parsing.add_cluster_flags(parser)
     parser.add_argument(
@@ -191,13 +211,17 @@ def apply_flags(
 ) -> "ConsentSpec":
     """`spec` with the data and everything else that the flags give to the script."""
     from fedoperator.api.consent import Person
-    from fedoperator.sites.agent.consent import person, prompt
+    from fedoperator.sites.agent.consent import mapping, person, prompt
 
     spec = _with_resources(spec, options)
     if options.person_column is not None:
         spec = person.with_answer(consent, spec, person.name_column(options.person_column))
     elif options.one_record_per_person:
         spec = person.with_answer(consent, spec, Person(one_record_each=True))
+    if options.reset_mapping:
+        spec = mapping.without_mapping(spec)
+    if options.column or options.map_label:
+        spec = mapping.with_mapping(consent, spec, options.column, options.map_label)
     if options.data is None or options.out is None:
         return spec
     return prompt.with_data_folder(consent, spec, _resolve_directory("--data", options.data))

@@ -62,7 +62,7 @@ def run(options: argparse.Namespace) -> int:
         for number, handler in handlers.items():
             signal.signal(number, handler)
         _replace_request(consents, name, None, only=request.id)
-    print("\n".join(map(escape.line, _format_report(report, consents, options))))
+    print("\n".join(map(escape.line, _format_report(report, request, consents, options))))
     return 0 if report.state == "Passed" else 1
 
 
@@ -145,12 +145,16 @@ def _wait_for_report(
         time.sleep(_POLL_INTERVAL)
 
 
-def _format_report(report: CheckReport, consents: Store, options: argparse.Namespace) -> list[str]:
+def _format_report(
+    report: CheckReport, request: CheckRequest, consents: Store, options: argparse.Namespace
+) -> list[str]:
     rows = [text.partition(": ")[::2] for text in report.findings]
     people = [row for row in rows if row[0] in findings.RECORD_TOPICS]
     lines = ["", *layout.format_rows(row for row in rows if row not in people), ""]
-    if report.details is not None:
-        lines += [*_read_details(report.details, options), ""]
+    details = [] if report.details is None else _read_details(report.details, options)
+    if details:
+        lines += [*details, ""]
+    people += findings.suggest_mapping(request.allow, report, details)
     if people:  # next to the outcome, where a long example cannot push them off the screen
         lines += [*layout.format_rows(people), ""]
     if report.state != "Passed":
@@ -165,6 +169,9 @@ def _format_report(report: CheckReport, consents: Store, options: argparse.Names
         flags += f" --person-column={shlex.quote(options.person_column)}"
     elif options.one_record_per_person:
         flags += " --one-record-per-person"
+    flags += " --reset-mapping" if options.reset_mapping else ""
+    for flag, texts in (("column", options.column), ("map-label", options.map_label)):
+        flags += "".join(f" --{flag}={shlex.quote(text)}" for text in texts)
     return [
         *lines,
         f"The check of {options.name} has passed. To allow the training, run:",

@@ -4,13 +4,14 @@ import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from fedoperator.api.consent import Person
+from fedoperator.api.consent import CheckReport, Permissions, Person
 from fedoperator.common.formatting import format_bytes, format_duration, pluralize
 from fedoperator.resources.task_result import SITE_DISK_FAILED
 from fedoperator.rounds.observed import Problem
 from fedoperator.sites.agent.check.files import Notes
 from fedoperator.sites.agent.check.line import LineSpeed
-from fedoperator.sites.agent.consent.layout import quote
+from fedoperator.sites.agent.consent.layout import Row, quote
+from fedoperator.sites.recipe_command import RecipeCommand
 
 RECORD_TOPICS = ("People", "Skipped", "Warning")
 """The topics of `describe_records`."""
@@ -21,6 +22,7 @@ MIN_PEOPLE = 100
 # A recipe indents what it quotes from a record.
 _PEOPLE = re.compile(r"(?!\s).*?\b(\d{1,15}) records? of (\d{1,15}) (?:people|person)\b")
 _SKIPPED = re.compile(r"(?!\s).*?\bskipped (\d{1,15})\b")
+_UNKNOWN_LABELS = re.compile(r"(?!\s).*?\bunknown (?:label|tag)", re.IGNORECASE)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -105,6 +107,19 @@ def describe_records(notes: Sequence[str], person: Person | None, *, private: bo
     if skipped:
         lines.append(f"Skipped: {pluralize(skipped, 'record')} that the recipe cannot use")
     return lines
+
+
+def suggest_mapping(allow: Permissions, report: CheckReport, details: Sequence[str]) -> list[Row]:
+    """The options that help if a recipe has missed a column, or has found labels that it lacks."""
+    if (command := RecipeCommand.parse(allow)) is None:
+        return []
+    if report.reason == "ColumnMissing":
+        roles = command.info.describe_columns()
+        return [("To do", f"Name your columns with --column ROLE=NAME. The roles are {roles}.")]
+    if command.read_labels() and any(map(_UNKNOWN_LABELS.match, [*details, report.message or ""])):
+        advice = "If an unknown label is your word for one of the recipe's, add"
+        return [("To do", f"{advice} --map-label WORD=LABEL.")]
+    return []
 
 
 def describe_line(speed: LineSpeed, update: int) -> str:

@@ -140,7 +140,7 @@ class Trial:
         files.details_file(folder, self._name).unlink(missing_ok=True)
         found = yield from self._wait_for_task()
         offer, has_copy = found.offer, give.base is not None or give.base_folder is not None
-        if message := next(recipe_command.check_person(offer.trainer, give), None):
+        if message := next(recipe_command.check_answers(offer.trainer, give), None):
             raise TrialFailed("NotARecipe", message)
         if not has_copy and any(check_base_copy(offer)):
             message = "the training has a base model; name the site's copy with --base"

@@ -24,7 +24,7 @@ from fedoperator.sites.agent.consent.base import ConsentDecision, check_base_cop
 from fedoperator.sites.agent.consent.context import Coordinator, with_context
 from fedoperator.sites.agent.namespace_cache import NamespaceCache
 from fedoperator.sites.consent_check import Consent, consent_name, find_violations, parse_consent
-from fedoperator.sites.recipe_command import check_person
+from fedoperator.sites.recipe_command import check_answers
 from fedtrain.contract import ParticipantTask, Role, strategy_info
 
 
@@ -133,7 +133,7 @@ def _check_image(image: str | None) -> list[str]:
 def _unmet_requirements(offer: Offer, spec: ConsentSpec) -> Iterator[str]:
     """What the owner must still add to a consent that covers the request."""
     task = offer.task
-    yield from check_person(offer.trainer, spec.give)
+    yield from check_answers(offer.trainer, spec.give)
     if task.roster is not None and spec.give.identity is None:
         yield (
             "the training needs signed updates; name the site's Secret with "

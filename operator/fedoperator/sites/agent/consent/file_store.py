@@ -31,7 +31,7 @@ from fedoperator.sites.agent.consent.context import Coordinator, with_context
 from fedoperator.sites.agent.consent.scripts import SiteScripts
 from fedoperator.sites.agent.consent.yaml_file import ConsentFile
 from fedoperator.sites.consent_check import NO_REQUESTS, Consent, consent_name, find_violations
-from fedoperator.sites.recipe_command import check_person, find_person
+from fedoperator.sites.recipe_command import check_answers, find_person
 from fedtrain.contract import DATA_ENV, is_disk_full
 
 EDIT_GRACE = 2.0
@@ -192,7 +192,7 @@ class FileConsentStore:
         """Change the consent for the offer, so that it allows the coordinator's last request."""
         name, until = consent_name(offer), datetime.now(UTC) + prompt.DEFAULT_VALIDITY
         consent = self.read(name)
-        # Only the owner may give up their answer about the person, so `give` stays whole.
+        # Only the owner may give up their answers for a recipe, so `give` stays whole.
         spec = prompt.allow_spec(consent, until).replace(give=consent.spec.give)
         if self.scripts is not None and spec.allow is not None:
             # The status may be older than a change, and a running task would then be stopped.
@@ -217,7 +217,7 @@ class FileConsentStore:
     def list_unmet(self, offer: Offer, give: SiteSettings) -> Sequence[str]:
         site = RunDir(self.folder.parent)
         return [
-            *check_person(offer.trainer, give),
+            *check_answers(offer.trainer, give),
             *self._check_roster(offer),
             *(check_base_copy(offer) if give.base_folder is None else ()),
             *privacy_ledgers.check_start(site, offer, give),

@@ -15,7 +15,7 @@ from fedoperator.common.errors import UsageError
 from fedoperator.sites import script_digests
 from fedoperator.sites.agent.consent import layout, person, request_text
 from fedoperator.sites.consent_check import Consent
-from fedoperator.sites.recipe_command import RecipeCommand
+from fedoperator.sites.recipe_command import keep_fitting
 from fedtrain.contract import DATA_ENV
 
 T = TypeVar("T")
@@ -196,12 +196,10 @@ def format_request(
 
 def allow_spec(consent: Consent, until: datetime) -> ConsentSpec:
     """A spec that allows exactly the last request, and keeps the site's own fields like `give`.
-    It drops an answer about the person that the command would not get, as the question says."""
+    It drops the answers that the command could not follow, as the question says."""
     allow = _last_request(consent).model_copy(update={"until": until.replace(microsecond=0)})
-    spec = consent.spec.replace(allow=allow, refuse=None)
-    if spec.give.person is not None and RecipeCommand.parse(allow) is None:
-        return spec.replace(give=spec.give.replace(person=None))
-    return spec
+    give = keep_fitting(allow, consent.spec.give)
+    return consent.spec.replace(allow=allow, refuse=None, give=give)
 
 
 def refuse_spec(consent: Consent) -> ConsentSpec:

@@ -4,7 +4,7 @@ The coordinator's text comes first and the site's own facts last, next to the pr
 command cannot push them off the screen.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 
 from fedoperator.api.consent import (
     DEFAULT_LEDGER,
@@ -17,7 +17,7 @@ from fedoperator.api.consent import (
 from fedoperator.common.formatting import format_bytes, join_first, pluralize
 from fedoperator.runtime.local_commands import NO_IMAGE
 from fedoperator.sites import script_digests
-from fedoperator.sites.agent.consent import person
+from fedoperator.sites.agent.consent import person, recipe_text
 from fedoperator.sites.agent.consent.layout import Row, format_rows, quote, quote_all
 from fedoperator.sites.consent_check import Consent
 from fedoperator.sites.recipe_command import RecipeCommand
@@ -40,15 +40,16 @@ def describe_request(consent: Consent, spec: ConsentSpec, *, on_cluster: bool = 
     assert allow is not None
     rows = [
         *_describe_command(allow, spec.give, on_cluster),
-        *_describe_recipe(allow, on_cluster),
+        *recipe_text.describe_rows(consent, spec, on_cluster=on_cluster),
         *_describe_scripts(allow, context),
         *_describe_base_model(allow, spec.give),
         ("Tasks", ", ".join(_TASKS[role] for role in allow.roles)),
         ("Resources", _describe_limits(allow.most)),
         ("Sends", _describe_outputs(allow, spec)),
+        *_describe_counts(allow, spec),
         ("Coordinator", quote(context.coordinator) if context.coordinator else "not recorded"),
         ("Training", allow.training),
-        ("Rounds", _describe_rounds(context)),
+        ("Rounds", _describe_rounds(allow, context)),
         ("Data", describe_data(consent, spec, on_cluster=on_cluster)),
         *person.describe_rows(consent, spec),
         *_describe_cluster_settings(spec.give),
@@ -65,7 +66,7 @@ def describe_trial(consent: Consent, spec: ConsentSpec, *, on_cluster: bool = Fa
     assert allow is not None
     rows = [
         *_describe_command(allow, spec.give, on_cluster),
-        *_describe_recipe(allow, on_cluster),
+        *recipe_text.describe_rows(consent, spec, on_cluster=on_cluster),
         *_describe_scripts(allow, context),
         *_describe_base_model(allow, spec.give),
         ("Resources", _describe_limits(allow.most)),
@@ -110,7 +111,7 @@ def _describe_command(allow: Permissions, give: SiteSettings, on_cluster: bool) 
         yield "Image", quote(allow.image)
     elif allow.image != NO_IMAGE:
         yield "Image", f"{quote(allow.image)} (unused, because this site runs no containers)"
-    words = quote_all([*allow.command, *allow.args], " ")
+    words = quote_all(recipe_text.abridge_command(allow), " ")
     own = "the image's entry point " if on_cluster else "(empty) "
     yield "Command", words if allow.command else own + words
     variables = [
@@ -125,41 +126,6 @@ def _describe_command(allow: Permissions, give: SiteSettings, on_cluster: bool) 
         yield "" if index else "Variables", variable
     if allow.parameters:
         yield "Parameters", f"{quote_all(allow.parameters)} (the coordinator sets their values)"
-
-
-def _describe_recipe(allow: Permissions, on_cluster: bool) -> Iterator[Row]:
-    """What fedtrain's own recipe reads, unless its arguments could mean something else."""
-    command = RecipeCommand.parse(allow)
-    if command is None:
-        if any("fedtrain.recipes" in word for word in (*allow.command, *allow.args)):
-            unusual = "it is started in an unusual way, so only the command says what it reads"
-            yield "Recipe", f"{unusual} and who counts as one person"
-        return
-    what = "a LoRA adapter" if command.has_flag("--lora") else "all weights"
-    # Any image can have a module of that name.
-    proviso = " if this image is genuine" if on_cluster else ""
-    yield "Recipe", f"fedtrain's own script{proviso}; it fine-tunes {what}"
-    files = f"{quote_all(command.list_values('--files')) or 'none'} to train"
-    if tests := command.list_values("--test-files"):
-        files += f"; {quote_all(tests)} to evaluate"
-    if shares := command.list_values("--hold-out"):
-        files += f"; a share of {quote(shares[-1])} is held out to evaluate"
-    yield "Files", files
-    yield "Columns", _describe_columns(command.list_values("--column"))
-
-
-def _describe_columns(arguments: Sequence[str]) -> str:
-    pairs = [one.partition("=")[::2] for one in arguments if not one.startswith("patient=")]
-    roles = {role for role, _ in pairs}
-    if roles and roles <= {"prompt", "completion"}:
-        pairs += [(role, role) for role in ("prompt", "completion") if role not in roles]
-    parts = [f"{quote(name)} as {quote(role)}" for role, name in pairs]
-    if not roles:
-        parts.append(
-            "those that exist of messages, conversations, prompt, completion, instruction, input, "
-            "output, history, system, tools and text"
-        )
-    return ", ".join(parts)
 
 
 def _describe_scripts(allow: Permissions, context: RequestContext) -> Iterator[Row]:
@@ -217,10 +183,29 @@ def _describe_outputs(allow: Permissions, spec: ConsentSpec) -> str:
     if spec.leaves is not None:
         names = quote_all(spec.leaves.metrics)
         metrics = f"the metrics {names}" if names else "no metrics"
+    if allow.only_evaluates:
+        return f"the initial model, if your site creates it; the number of samples; {metrics}"
     return f"updates of {tensors}; the numbers of samples and steps; {metrics}"
 
 
-def _describe_rounds(context: RequestContext) -> str:
+def _describe_counts(allow: Permissions, spec: ConsentSpec) -> Iterator[Row]:
+    """Counts by label, which a recipe with labels always reports, and a script may."""
+    command = RecipeCommand.parse(allow)
+    if command is not None and not command.read_labels():
+        return
+    if allow.budget is not None or (spec.leaves and "counts" not in spec.leaves.metrics):
+        if command is not None:
+            yield "", "Counts by label stay at the site."
+    elif command is None:
+        yield "", "The script may also send counts by label, which tell more than a score."
+    else:
+        counts = "counts by label: how often the model found, missed or wrongly chose each"
+        yield "", f"Each evaluation sends {counts}. They show how often each label is in your data."
+
+
+def _describe_rounds(allow: Permissions, context: RequestContext) -> str:
+    if allow.only_evaluates:
+        return "none that train on your data; the consent covers repeated evaluations"
     planned = "not stated" if context.rounds is None else f"{context.rounds} planned"
     return f"{planned}; the consent also covers further rounds"
 

@@ -138,5 +138,5 @@ def _merge_trainer(offer: Offer, given: SiteSettings) -> TrainerFields:
     own = {name: getattr(given.trainer, name) for name in given.trainer.model_fields_set}
     requested = [one for one in offer.trainer.env or [] if one.name not in given.env]
     env = [EnvVar(name=name, value=value) for name, value in given.env.items()]
-    trainer = recipe_command.apply_person(offer.trainer, given)
+    trainer = recipe_command.apply_answers(offer.trainer, given)
     return trainer.model_copy(update={**own, "env": [*requested, *env]})

@@ -1,0 +1,128 @@
+"""Says in a request what a recipe does, and which files, columns and labels it reads."""
+
+from collections.abc import Iterator, Mapping, Sequence
+
+from fedoperator.api.consent import ConsentSpec, Permissions, SiteSettings
+from fedoperator.common.formatting import join_first, pluralize, truncate
+from fedoperator.sites.agent.consent.layout import Row, quote, quote_all
+from fedoperator.sites.consent_check import Consent
+from fedoperator.sites.recipe_command import RecipeCommand, keep_fitting
+from fedtrain.contract import RECIPE_OPTIONS
+
+_MAX_LABELS = 12
+_MAX_LABEL_LENGTH = 60
+
+
+def list_labels(labels: Sequence[str]) -> str:
+    """The first labels, quoted."""
+    return join_first([_quote_label(label) for label in labels], _MAX_LABELS)
+
+
+def _quote_label(label: str) -> str:
+    return quote(truncate(label, _MAX_LABEL_LENGTH))
+
+
+def _list_entries(label_map: Mapping[str, str]) -> str:
+    entries = [f"{_quote_label(word)} as {_quote_label(to)}" for word, to in label_map.items()]
+    return join_first(entries, _MAX_LABELS)
+
+
+def abridge_command(allow: Permissions) -> list[str]:
+    """The command's words, without a recipe's labels, which can fill many screens."""
+    command = RecipeCommand.parse(allow)
+    if command is None or not command.read_labels():
+        return [*allow.command, *allow.args]
+    long = (RECIPE_OPTIONS["labels"].name, RECIPE_OPTIONS["labelMap"].name)
+    options = zip(command.options, command.arguments, strict=True)
+    words = [word for (name, _), word in options if name not in long]
+    return [*command.launcher, *words, *(f"{one}=..." for one in long if command.list_values(one))]
+
+
+def describe_rows(consent: Consent, spec: ConsentSpec, *, on_cluster: bool) -> Iterator[Row]:
+    """What the recipe does under `spec`, unless its arguments could mean something else."""
+    allow = spec.allow
+    assert allow is not None
+    if (command := RecipeCommand.parse(allow)) is not None:
+        yield from _describe_task(command, allow, on_cluster)
+        yield "Columns", _describe_columns(command, spec.give)
+        yield from _describe_labels(command, spec.give)
+        yield from _describe_changed_labels(command, consent.spec.allow)
+    elif any("fedtrain.recipes" in word for word in (*allow.command, *allow.args)):
+        unusual = "it is started in an unusual way, so only the command says what it reads"
+        yield "Recipe", f"{unusual} and who counts as one person"
+    yield from _describe_lost_mapping(consent.spec.give, keep_fitting(allow, consent.spec.give))
+
+
+def _describe_task(command: RecipeCommand, allow: Permissions, on_cluster: bool) -> Iterator[Row]:
+    what = "a LoRA adapter" if command.has_flag("--lora") else "all weights"
+    if command.has_flag(RECIPE_OPTIONS["freezeBase"].name):
+        what = "only a head on the base model"
+    # Any image can have a module of that name.
+    proviso = " if this image is genuine" if on_cluster else ""
+    if allow.only_evaluates:
+        yield "Recipe", f"fedtrain's own script{proviso}; it only measures a model on your files"
+    else:
+        yield "Recipe", f"fedtrain's own script{proviso}; it fine-tunes {what}"
+        yield "", f"It {command.info.purpose}."
+    use = "to read" if allow.only_evaluates and command.list_values("--files") else "to train"
+    files = f"{quote_all(command.list_values('--files')) or 'none'} {use}"
+    if tests := command.list_values("--test-files"):
+        files += f"; {quote_all(tests)} to evaluate"
+    if shares := command.list_values("--hold-out"):
+        files += f"; a share of {quote(shares[-1])} is held out to evaluate"
+    yield "Files", files
+
+
+def _describe_columns(command: RecipeCommand, give: SiteSettings) -> str:
+    info, pairs = command.info, command.with_answers(give).list_columns()
+    own = [] if give.columns is None else give.columns.list_pairs()
+    roles = {role for role, _ in pairs} - {"context"}
+    groups = [group for group in info.columns if roles <= set(group)]
+    if len(groups) == 1:
+        pairs += [(role, role) for role in groups[0] if role not in roles]
+    parts = [
+        f"{quote(name)} as {quote(role)}{' (yours)' if (role, name) in own else ''}"
+        for role, name in pairs
+    ]
+    if len(groups) > 1:
+        *others, last = info.usual_columns or dict.fromkeys(r for g in groups for r in g)
+        parts.append(f"those that exist of {', '.join(others)} and {last}")
+    return ", ".join(parts)
+
+
+def _describe_labels(command: RecipeCommand, give: SiteSettings) -> Iterator[Row]:
+    if not (labels := command.read_labels()):
+        return
+    has_several = command.has_flag(RECIPE_OPTIONS["multiLabel"].name)
+    each = ", of which a record may have several" if has_several else ""
+    yield "Labels", f"{pluralize(len(labels), 'label')}{each}: {list_labels(labels)}"
+    if theirs := command.read_label_map():
+        yield "", f"The coordinator reads {_list_entries(theirs)}."
+    if give.label_map:
+        yield "", f"You read {_list_entries(give.label_map)}."
+    texts = (*labels, *theirs, *theirs.values())
+    if max(len(labels), len(theirs)) > _MAX_LABELS or max(map(len, texts)) > _MAX_LABEL_LENGTH:
+        yield "", "The full text is in the consent's status.asked.args."
+
+
+def _describe_changed_labels(command: RecipeCommand, allowed: Permissions | None) -> Iterator[Row]:
+    """What has changed since the last consent, which a shortened list may not show."""
+    before = None if allowed is None else RecipeCommand.parse(allowed)
+    if before is None or not (old := before.read_labels()):
+        return
+    new, old_map, new_map = command.read_labels(), before.read_label_map(), command.read_label_map()
+    for verb, labels, others in (("added", new, set(old)), ("removed", old, set(new))):
+        if changed := [label for label in labels if label not in others]:
+            yield "", f"Labels {verb} since your last consent: {list_labels(changed)}"
+    if words := [word for word in old_map | new_map if old_map.get(word) != new_map.get(word)]:
+        yield "", f"Words that the coordinator now reads differently: {list_labels(words)}"
+
+
+def _describe_lost_mapping(old: SiteSettings, new: SiteSettings) -> Iterator[Row]:
+    before, after = ([] if one.columns is None else one.columns.list_pairs() for one in (old, new))
+    lost = [f"{quote(name)} as {role}" for role, name in before if (role, name) not in after]
+    kept = new.label_map or {}
+    if entries := {word: to for word, to in (old.label_map or {}).items() if word not in kept}:
+        lost.append(_list_entries(entries))
+    if lost:
+        yield "Mapping", f"This request cannot use your {', '.join(lost)}, which would be removed."

@@ -1,0 +1,305 @@
+"""The owner of the data maps their own columns and labels to a recipe's, in the consent."""
+
+import json
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from fedoperator.api import recipe
+from fedoperator.api.consent import CheckReport, ConsentSpec, SiteSettings
+from fedoperator.api.training import Security
+from fedoperator.cli import main
+from fedoperator.resources import jobs
+from fedoperator.resources.site_protocol import Offer
+from fedoperator.sites import recipe_command
+from fedoperator.sites.agent import audit_recorder
+from fedoperator.sites.agent.check import findings
+from fedoperator.sites.agent.consent import prompt, yaml_file
+from fedoperator.sites.agent.consent.file_store import FileConsentStore
+from fedoperator.sites.agent.runner import workloads
+from fedoperator.sites.audit import decisions, formats
+from fedoperator.sites.consent_check import build_request
+from fedoperator.sites.recipe_command import RecipeCommand
+from fedtrain.contract import RECIPES
+from fedtrain.recipes.training.settings import parse_arguments
+from tests.support.sites.consent_answers import NAME, answers
+from tests.support.sites.offers import NOW, an_offer
+
+CLASSIFIER = "TextClassification"
+BUDGET = {"budget": {"epsilon": 3, "delta": 1e-5, "rounds": 5}}
+FLAGS = ("--column=text=Befund", "--map-label=Kardio=CARDIOLOGY", "--map-label=Haut=skin")
+
+
+def a_recipe(name=CLASSIFIER, *more: str, task=None, data=None, **fields) -> Offer:
+    if "labels" in RECIPES[name].settings:
+        fields.setdefault("labels", ["cardiology", "skin", "a=b", "b"])
+    spec = recipe.Recipe(name=name, data={"files": ["a"], **(data or {})}, **fields)
+    args = [*spec.build_arguments(None, lora=False), *more]
+    return an_offer(task or {}, command=recipe.build_command(name), args=args)
+
+
+@pytest.fixture
+def consents(tmp_path: Path, monkeypatch) -> FileConsentStore:
+    answers(monkeypatch, "y\n" * 5)
+    store = FileConsentStore(tmp_path / "consents")
+    store.check(a_recipe(), NOW)
+    return store
+
+
+def consent(consents: FileConsentStore, *flags: str) -> int:
+    return main.main(["consent", NAME, f"--out={consents.folder.parent}", *flags])
+
+
+def read_give(consents: FileConsentStore) -> dict:
+    give = consents.read(NAME).spec.give.to_dict()
+    return {name: give[name] for name in ("columns", "labelMap") if name in give}
+
+
+def run_as_process(offer: Offer, give: SiteSettings) -> list[str]:
+    return workloads.build_process_workload(offer, give).trainer.args
+
+
+def run_as_job(offer: Offer, give: SiteSettings) -> list[str]:
+    job = jobs.build_job(workloads.build_pod_workload(offer, give, "site", Security()), "")
+    return job["spec"]["template"]["spec"]["containers"][0]["args"]
+
+
+def show_request(consents: FileConsentStore, offer: Offer, **changes) -> str:
+    found = consents.check(offer, NOW).consent
+    spec = prompt.allow_spec(found, NOW)
+    spec = ConsentSpec.model_validate(spec.to_dict() | changes)
+    return " ".join(" ".join(prompt.format_request(found, spec, "a")).split())
+
+
+@pytest.mark.parametrize("run", [run_as_process, run_as_job])
+@pytest.mark.parametrize("trial_seconds", [None, 60])
+def test_the_recipe_reads_the_owners_columns_and_labels(consents, run, trial_seconds) -> None:
+    columns = {"text": "note", "label": "specialty", "patient": "id"}
+    data = {"columns": columns, "labelMap": {"KARDIO": "skin", "heart": "cardiology"}}
+    consents.check(offer := a_recipe(data=data), NOW)
+    assert consent(consents, *FLAGS, "--map-label=$(HOME) $$=skin") == 0
+    decision = consents.check(offer, NOW)
+    assert not [*decision.violations, *decision.unmet]
+    words = run(replace(offer, trial_seconds=trial_seconds), decision.consent.spec.give)
+    read = parse_arguments(CLASSIFIER, words)
+    assert sorted(read.column) == sorted((columns | {"text": "Befund"}).items())
+    own = {"Kardio": "cardiology", "Haut": "skin", "$(HOME) $$": "skin"}
+    assert read.label_map == {"heart": "cardiology", **own}
+    assert "$" not in "".join(words)
+
+
+@pytest.mark.parametrize(
+    ("own", "expected"),
+    [
+        (["prompt=Frage"], ["completion=a", "context=c", "patient=id", "prompt=Frage"]),
+        (["text=Befund"], ["context=c", "patient=id", "text=Befund"]),
+        (["messages=Chat"], ["patient=id", "messages=Chat"]),
+        (
+            ["context=x", "context=y"],
+            ["prompt=q", "completion=a", "patient=id", "context=x", "context=y"],
+        ),
+    ],
+)
+def test_own_columns_replace_those_of_their_role_or_of_another_shape(consents, own, expected):
+    columns = {"prompt": "q", "completion": "a", "context": ["c"], "patient": "id"}
+    consents.check(offer := a_recipe("SFT", data={"columns": columns}), NOW)
+    assert consent(consents, *(f"--column={one}" for one in own)) == 0
+    read = parse_arguments("SFT", run_as_process(offer, consents.read(NAME).spec.give))
+    assert ["=".join(pair) for pair in read.column] == expected
+
+
+def test_the_mapping_outlasts_a_changed_request_and_grows_until_it_is_reset(consents) -> None:
+    assert consent(consents, *FLAGS) == 0
+    consents.check(a_recipe(multi_label=True), NOW)
+    assert consent(consents, "--column=label=Fach", "--map-label=haut=b", "--map-label=x=y=b") == 0
+    assert read_give(consents) == {
+        "columns": {"text": "Befund", "label": "Fach"},
+        "labelMap": {"Kardio": "cardiology", "haut": "b", "x=y": "b"},
+    }
+    assert consent(consents, "--reset-mapping", "--column=label=Fach") == 0
+    assert read_give(consents) == {"columns": {"label": "Fach"}}
+
+
+@pytest.mark.parametrize(
+    ("offer", "unmet", "left"),
+    [
+        (
+            a_recipe(labels=["cardiology", "lung"]),
+            recipe_command.MAPPING_UNFIT,
+            {"columns": {"text": "Befund"}, "labelMap": {"Kardio": "cardiology"}},
+        ),
+        (a_recipe("SFT"), recipe_command.MAPPING_UNFIT, {"columns": {"text": "Befund"}}),
+        (an_offer(), recipe_command.NOT_A_RECIPE, {}),
+    ],
+)
+def test_only_the_owner_gives_up_what_no_longer_fits(consents, capsys, offer, unmet, left) -> None:
+    assert consent(consents, *FLAGS) == 0
+    consents.allow_all = True
+    assert list(consents.check(offer, NOW).unmet) == [unmet]
+    capsys.readouterr()
+    assert consent(consents) == 0
+    assert "Haut as skin, which would be removed" in " ".join(capsys.readouterr().out.split())
+    assert read_give(consents) == left
+    assert not consents.check(offer, NOW).unmet
+
+
+def test_a_command_without_room_for_the_mapping_waits(consents) -> None:
+    assert consent(consents, *FLAGS) == 0
+    consents.allow_all = True
+    full = a_recipe(CLASSIFIER, *["--files=a"] * 254)
+    assert list(consents.check(full, NOW).unmet) == [recipe_command.TOO_LONG]
+
+
+@pytest.mark.parametrize(
+    ("flags", "said"),
+    [
+        (["--column=Befund"], "is not ROLE=NAME with a role of text, label, context"),
+        (["--column=prompt=a"], "is not ROLE=NAME"),
+        (["--column=patient=a"], "--person-column"),
+        (["--column=text=a", "--column=text=b"], "two columns as text"),
+        (["--column=text=$(A)"], "without $( and $$"),
+        (["--map-label=Kardio=cardiologie"], "did you mean cardiology?"),
+        (["--map-label=Kardio"], "use one of cardiology, skin"),
+        (["--map-label= =skin"], "is blank"),
+        (["--map-label=x=skin", "--map-label=X=b"], '"X" repeats "x"'),
+        (["--map-label=x=a=b"], "can be read in two ways"),
+        (["--map-label=gr\udcf6sse=skin"], "UTF-8"),
+    ],
+)
+def test_a_mistake_is_explained_and_saves_nothing(consents, capsys, flags, said) -> None:
+    assert consent(consents, *flags) == 1
+    assert said in capsys.readouterr().err
+    assert consents.read(NAME).spec.allow is None
+
+
+@pytest.mark.parametrize(
+    ("offer", "flags", "said"),
+    [
+        (an_offer(), FLAGS, "its script decides"),
+        (a_recipe("SFT"), FLAGS, "this recipe has no labels"),
+        (a_recipe("SFT"), ["--column=text=a", "--column=prompt=b"], "name only one of"),
+    ],
+)
+def test_options_that_the_command_could_not_follow_are_refused(
+    consents, capsys, offer, flags, said
+):
+    consents.check(offer, NOW)
+    assert consent(consents, *flags) == 1
+    assert said in capsys.readouterr().err
+
+
+def test_a_released_agent_never_gets_a_mapping(consents, capsys) -> None:
+    status = consents.read(NAME).status
+    old = status.replace(context=status.context.replace(can_set_person=None))
+    yaml_file.update(consents.folder / f"{NAME}.yaml", status=old)
+    assert consent(consents, *FLAGS) == 1
+    assert "upgrade the site" in capsys.readouterr().err
+    assert consent(consents, "--reset-mapping") == 0
+    assert (
+        not {"columns", "labelMap"} & consents.read(NAME).to_object()["spec"].get("give", {}).keys()
+    )
+
+
+def test_the_audit_log_has_the_mapping_and_the_command_that_ran(consents) -> None:
+    consent(consents)
+    (given,) = decisions.list_changes(NAME, consents.read(NAME).spec, None)
+    consent(consents, *FLAGS)
+    (changed,) = decisions.list_changes(NAME, consents.read(NAME).spec, given)
+    assert {"give.columns", "give.labelMap"} <= set(changed["changed"])
+    assert changed["give"]["labelMap"] == {"Kardio": "cardiology", "Haut": "skin"}
+    row = formats.build_row({"number": 2, "time": NOW.isoformat(), **changed})
+    assert "mapping text=Befund; 2 words to labels" in row[-1]
+    words = audit_recorder.describe_task(a_recipe(), consents.read(NAME))["command"]
+    assert parse_arguments(CLASSIFIER, words[3:]).label_map == changed["give"]["labelMap"]
+
+
+@pytest.mark.parametrize("name", RECIPES)
+def test_every_recipe_is_recognized_and_described(consents, name) -> None:
+    assert RECIPES[name].purpose in show_request(consents, a_recipe(name))
+    assert consent(consents, "--person-column=mrn") == 0
+
+
+@pytest.mark.parametrize(
+    "offer",
+    [
+        a_recipe("SFT", '--labels=["a"]'),
+        a_recipe("SFT", "--freeze-base"),
+        a_recipe(CLASSIFIER, "--system-prompt=a"),
+        a_recipe(CLASSIFIER, "--multi-label=no"),
+        a_recipe(CLASSIFIER, "--labels=a,b"),
+        a_recipe(CLASSIFIER, "--labels=[1]"),
+        a_recipe(CLASSIFIER, '--labels=["\\ud800"]'),
+        a_recipe(CLASSIFIER, '--labels=[""]'),
+        a_recipe(CLASSIFIER, "--labels=" + "[" * 4000),
+        a_recipe(CLASSIFIER, '--label-map=["a"]'),
+        a_recipe(CLASSIFIER, '--labels=["$(SPLIT)"]'),
+    ],
+)
+def test_a_word_that_is_not_understood_means_that_it_is_not_the_recipe(consents, offer) -> None:
+    assert RecipeCommand.parse(offer.trainer) is None
+    said = show_request(consents, offer)
+    assert "started in an unusual way" in said
+    assert "=..." not in said
+
+
+def test_the_request_shows_the_labels_and_whose_mapping_it_is(consents) -> None:
+    consent(consents, *FLAGS)
+    offer = a_recipe(freeze_base=True, multi_label=True, data={"labelMap": {"heart": "b"}})
+    said = show_request(consents, offer)
+    assert "it fine-tunes only a head" in said
+    assert "Columns Befund as text (yours), label as label" in said
+    assert "4 labels, of which a record may have several: cardiology, skin, a=b, b" in said
+    assert "The coordinator reads heart as b. You read Kardio as cardiology, Haut as skin." in said
+
+
+def test_a_consent_only_to_evaluate_does_not_speak_of_training(consents) -> None:
+    allow = build_request(a_recipe()).to_dict() | {"roles": ["Init", "Evaluate"]}
+    said = show_request(consents, a_recipe(), allow=allow)
+    assert "it only measures a model" in said
+    assert not [text for text in ("fine-tunes", "updates of", "further rounds") if text in said]
+
+
+def test_a_long_list_of_labels_is_shortened_and_stays_text(consents) -> None:
+    odd = "x\n  Privacy     \x1b[2Jnone"
+    labels = [odd, "y" * 256, *(f"intent_{number}" for number in range(998))]
+    found = consents.check(a_recipe(labels=labels), NOW).consent
+    lines = prompt.format_request(found, prompt.allow_spec(found, NOW), "a")
+    assert len(lines) < 45
+    assert sum(line.startswith("  Privacy") for line in lines) == 1
+    assert json.dumps(odd) in "\n".join(lines)
+    assert "and 988 more" in " ".join(" ".join(lines).split())
+    consent(consents)
+    said = show_request(consents, a_recipe(labels=[*labels[:-1], "hiv"]))
+    assert "added since your last consent: hiv" in said
+    assert "removed since your last consent: intent_997" in said
+
+
+def test_the_request_says_whether_counts_by_label_leave(consents) -> None:
+    leave, stay = "Each evaluation sends counts by label", "Counts by label stay at the site"
+    assert leave in show_request(consents, a_recipe())
+    assert leave in show_request(consents, a_recipe(), leaves={"metrics": ["counts"]})
+    for said in (
+        show_request(consents, a_recipe(task=BUDGET)),
+        show_request(consents, a_recipe(), leaves={"metrics": ["accuracy"]}),
+    ):
+        assert (leave in said, stay in said) == (False, True)
+    assert "may also send counts by label" in show_request(consents, an_offer())
+    assert "by label" not in show_request(consents, a_recipe("SFT"))
+
+
+@pytest.mark.parametrize(
+    ("offer", "reason", "details", "option"),
+    [
+        (a_recipe("SFT"), "ColumnMissing", [], "--column"),
+        (a_recipe(), None, ["Unknown labels:", "  Kardio"], "--map-label"),
+        (a_recipe(), None, ["The first record:", "  an unknown label"], None),
+        (an_offer(), "ColumnMissing", [], None),
+    ],
+)
+def test_a_check_names_the_option_that_helps(offer, reason, details, option) -> None:
+    report = CheckReport(id="a", reason=reason)
+    rows = findings.suggest_mapping(build_request(offer), report, details)
+    assert [word for _, text in rows for word in text.split() if "--" in word] == [option] * bool(
+        option
+    )
