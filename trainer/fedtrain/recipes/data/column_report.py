@@ -5,7 +5,7 @@ the log names only the columns that the training or this module names, and count
 owner of the data gets all names.
 """
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 
 from fedtrain.recipes.data.columns import Columns, normalize_name
@@ -100,7 +100,7 @@ def advise_context(unused: Collection[str]) -> Iterator[str]:
             )
 
 
-def _list_well_known(names: Collection[str]) -> Sequence[str]:
+def _list_well_known(names: Collection[str]) -> list[str]:
     return [name for name in WELL_KNOWN_NAMES if name in names]
 
 
