@@ -179,36 +179,6 @@ def test_tokens_and_labels_are_those_of_trl(tmp_path, shape):
     assert list(train) == oracle.train_dataset.select_columns(["input_ids", "labels"]).to_list()
 
 
-TURN = "{% for m in messages %}[{{ m.role }}]BODY{% endfor %}"
-PROMPT = "{% if add_generation_prompt %}[assistant]{% endif %}"
-TEMPLATES = {
-    "plain": ("{{ m.content }}<eos>", "b<eos>d<eos>"),
-    "marked": (
-        "{% if m.role == 'assistant' %}{% generation %}{{ m.content }}{% endgeneration %}"
-        "{% else %}{{ m.content }}{% endif %}<eos>",
-        "bd",
-    ),
-    "last turn differs": (
-        "{% if loop.last and m.role == 'assistant' %}<think>{% endif %}{{ m.content }}<eos>",
-        "b<eos><think>d<eos>",
-    ),
-}
-
-
-@pytest.mark.parametrize("kind", TEMPLATES)
-def test_only_the_answers_of_a_chat_are_learned(tmp_path, kind):
-    body, learned = TEMPLATES[kind]
-    tokenizer = make_tokenizer()
-    tokenizer.chat_template = TURN.replace("BODY", body) + PROMPT
-    turns = zip(["user", "assistant"] * 2, "abcd", strict=True)
-    messages = [{"role": role, "content": content} for role, content in turns]
-    (tmp_path / "a.jsonl").write_text(json.dumps({"messages": messages}))
-    options = DataOptions(files=("a.jsonl",))
-    ((text, labels),) = decode(prepare(tmp_path, options, tokenizer, tmp_path, "Be brief.")[0])
-    assert text.startswith("[system]Be brief.<eos>[user]a")
-    assert labels == learned
-
-
 def test_test_files_are_not_trained_on(tmp_path):
     (tmp_path / "train.jsonl").write_text(GOOD * 3)
     (tmp_path / "test.jsonl").write_text(GOOD)

@@ -3,20 +3,23 @@
 import json
 from collections.abc import Iterator, Mapping, Sequence
 
-import numpy as np
-
 from fedtrain.errors import ContractError
-from fedtrain.recipes.data import IGNORED, DataOptions, Encoded, Encoder, Row
+from fedtrain.recipes.data import DataOptions, Encoded, Encoder
 from fedtrain.recipes.data.column_report import LABEL_NAMES, advise_context
 from fedtrain.recipes.data.columns import Columns
 from fedtrain.recipes.data.encoding import Tokenizer
 from fedtrain.recipes.data.record_types import MAX_RECORD_CHARACTERS, UnusableRecord, try_record
-from fedtrain.recipes.sft.examples import Turn, add_system_prompt, build_example
+from fedtrain.recipes.sft.examples import Example, Turn, add_system_prompt, build_example
 from fedtrain.recipes.sft.tokens import ChatTokenizer
 
 
 class ExampleEncoder(Encoder):
-    """`system_prompt` is the system message of conversations that have none."""
+    """Encodes the records of the SFT recipe. One that was cut has `extra`, and others have none.
+
+    Args:
+        system_prompt: The system message of conversations that have none.
+        stops: The tokens that may end an answer, as for `ChatTokenizer`.
+    """
 
     # Published data sets often have a column `text` or `prompt` beside the ones that matter.
     shapes = (
@@ -28,12 +31,14 @@ class ExampleEncoder(Encoder):
     )
 
     def __init__(
-        self, tokenizer: Tokenizer, options: DataOptions, system_prompt: str | None = None
+        self,
+        tokenizer: Tokenizer,
+        options: DataOptions,
+        system_prompt: str | None = None,
+        stops: Sequence[int] = (),
     ) -> None:
         self._options, self._system_prompt = options, system_prompt
-        self._chat = ChatTokenizer(
-            tokenizer, options.max_length, options.vocabulary_size, private=options.private
-        )
+        self._chat = ChatTokenizer(tokenizer, options, stops)
 
     def describe(self) -> object:
         return ["SFT", self._system_prompt, self._chat.describe()]
@@ -62,20 +67,28 @@ class ExampleEncoder(Encoder):
         example = add_system_prompt(
             text if "text" in options.columns else chat, self._system_prompt
         )
-        problem = try_record(self._chat.encode, example)
-        if isinstance(problem, UnusableRecord):
-            message = f"model.base cannot tokenize a made-up record: {problem}"
+        message = try_record(self._find_problem, example)
+        if isinstance(message, UnusableRecord):
+            message = f"model.base cannot tokenize a made-up record: {message}"
+        if message:
             if not options.columns.keys() - {"patient"}:
                 message += " (for plain texts, name recipe.data.columns.text)"
             raise ContractError("BadTokenizer", message)
 
+    def _find_problem(self, example: Example) -> str:
+        try:
+            self._chat.encode(example)
+        except ContractError as error:
+            return str(error)
+        return ""
+
     def encode(self, values: Mapping[str, object], columns: Columns) -> Encoded:
         example = build_example(values, columns)
-        tokens = self._chat.encode(add_system_prompt(example, self._system_prompt))
+        rows, was_cut = self._chat.encode(add_system_prompt(example, self._system_prompt))
         if isinstance(example, str):
             key, content = example, [example]
         else:
             key = json.dumps([turn.content for turn in example if turn.role != "system"])
             content = [str(part) for t in example for part in (t.role, t.content, t.learned)]
-        row = Row(tokens.ids, np.where(tokens.learned, tokens.ids, IGNORED))
-        return Encoded(rows=[row], key=key, content=content, was_cut=tokens.was_cut)
+        extra = [1] if was_cut else []
+        return Encoded(rows=rows, key=key, content=content, was_cut=was_cut, extra=extra)

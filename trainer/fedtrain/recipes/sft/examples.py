@@ -18,7 +18,7 @@ SPEAKERS = {
     "model": "assistant",
 }
 # Training on a conversation without these parts would teach something else than its author meant.
-UNSUPPORTED = ("tool calls", "function call", "reasoning content", "thinking")
+UNSUPPORTED = ("tool calls", "function call", "reasoning", "reasoning content", "thinking")
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,6 +95,7 @@ def _read_turn(message: Mapping[str, object], what: str) -> Turn:
     if isinstance(content, list):
         if not all(isinstance(part, dict) and part.get("type") == "text" for part in content):
             raise UnusableRecord(f"{what} has parts that are not text")
-        content = "".join(read_text(part.get("text"), what) for part in content)
-    learned = role == "assistant" and message.get("weight") not in ("0", "0.0")
+        content = "".join(read_text(p.get("text") or p.get("value"), what) for p in content)
+    weight = message.get("weight") or message.get("loss weight")
+    learned = role == "assistant" and weight not in ("0", "0.0")
     return Turn(role, read_text(content, what, required=role != "system"), learned)

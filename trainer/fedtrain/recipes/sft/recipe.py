@@ -14,6 +14,8 @@ from transformers.models.auto.modeling_auto import MODEL_FOR_MASKED_LM_MAPPING_N
 from fedtrain.recipes.data import IGNORED, DataOptions
 from fedtrain.recipes.sft.encoder import ExampleEncoder
 from fedtrain.recipes.sft.logits import compute_logits, find_head, shift_labels
+from fedtrain.recipes.sft.stop_tokens import choose_trained_rows, export_eos, find_stops
+from fedtrain.recipes.sft.tokens import check_tokenizer
 from fedtrain.recipes.training.batches import Batch, Record, split_record
 from fedtrain.recipes.training.loading import load_pretrained, unsupported_error
 from fedtrain.recipes.training.lora import add_lora
@@ -25,10 +27,12 @@ _KIND = "a causal language model"
 
 class SFT(Recipe):
     """`loss` is the mean over all learned tokens. `accuracy` is the share of records in which every
-    learned token is the most likely one, so that greedy decoding gives the answer."""
+    learned token is the most likely one, so that greedy decoding gives the answer and stops. A
+    record that was cut is never right, because its end is not tested."""
 
     name = "SFT"
     _head: Any = None
+    _stops: Sequence[int] = ()
 
     def load_model(
         self, folder: Path, tuning: Tuning, *, rank: int | None, bf16: bool
@@ -41,16 +45,23 @@ class SFT(Recipe):
             model.config, "is_decoder", False
         ):
             problem = f"is a {kind} encoder, which sees the tokens it should predict"
+            problem += " (try the recipes TextClassification and TokenClassification)"
             raise unsupported_error(problem, _KIND)
         if missing:
             raise unsupported_error(f"has no weights for {min(missing)}", _KIND)
-        return (model if rank is None else add_lora(model, tuning, rank, "CAUSAL_LM")), tokenizer
+        check_tokenizer(tokenizer)
+        self._stops = find_stops(model, tokenizer)
+        export_eos(model, tokenizer)
+        if rank is None:
+            return model, tokenizer
+        rows = None if self._stops else choose_trained_rows(model, tokenizer, tuning)
+        return add_lora(model, tuning, rank, "CAUSAL_LM", trainable_token_indices=rows), tokenizer
 
     def inspect_model(self) -> None:
         self._head = find_head(self.model)
 
     def create_encoder(self, options: DataOptions) -> ExampleEncoder:
-        return ExampleEncoder(self.tokenizer, options, self.args.system_prompt)
+        return ExampleEncoder(self.tokenizer, options, self.args.system_prompt, self._stops)
 
     def count_targets(self, batch: Batch) -> torch.Tensor:
         return (shift_labels(batch["labels"]) != IGNORED).sum()
@@ -71,7 +82,7 @@ class SFT(Recipe):
 
     def count(self, sums: Sums, record: Record, predictions: Sequence[Any]) -> None:
         losses, learned, wrong = np.sum(predictions, axis=0)
-        sums += losses, learned, learned > 0 and not wrong
+        sums += losses, learned, learned > 0 and not wrong and "extra" not in record
 
     def summarize(self, sums: Sums, samples: int) -> dict[str, Any]:
         losses, tokens, right = torch.from_numpy(sums)
@@ -87,6 +98,6 @@ class SFT(Recipe):
         for row in split_record(record):
             tokens, text = zip(row["input_ids"], row["labels"], strict=True), ""
             for is_learned, run in itertools.groupby(tokens, key=lambda pair: pair[1] != IGNORED):
-                part = self.tokenizer.decode([token for token, _ in run])
+                part = self.tokenizer.decode([label if is_learned else n for n, label in run])
                 text += f"[[{part}]]" if is_learned else part
             yield text

@@ -1,172 +1,154 @@
-"""Applies a model's chat template, and finds the tokens of the answers."""
+"""Makes the tokens of an example: each answer follows its prompt, and ends with a stop token."""
 
-import random
-import re
+import functools
+import itertools
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
-from typing import Any
-
-import jinja2
-import numpy as np
-from numpy.typing import NDArray
 
 from fedtrain.errors import ContractError
+from fedtrain.recipes.data import IGNORED, DataOptions, Row
 from fedtrain.recipes.data.encoding import Tokenizer, describe_tokenizer
 from fedtrain.recipes.data.record_types import UnusableRecord
 from fedtrain.recipes.sft.examples import Example, Turn
+from fedtrain.recipes.sft.template import ChatTemplate
 
-Span = tuple[int, int]
-
-GENERATION_MARK = re.compile(r"\{%-?\s*generation\s*-?%\}")
-PLACEHOLDER = "\0"  # No record contains it (see `values.read_text`).
+Tokens = tuple[list[int], list[int]]  # the ids of a sequence, and their labels
 
 
-@dataclass(frozen=True, slots=True)
-class Tokens:
-    ids: NDArray[np.int32]
-    learned: NDArray[np.bool_]
-    was_cut: bool
+def check_tokenizer(tokenizer: Tokenizer) -> None:
+    if not tokenizer.is_fast or not tokenizer.eos_token:
+        raise ContractError(
+            "BadTokenizer", "model.base: the recipe needs a tokenizer.json with an EOS token"
+        )
 
 
 class ChatTokenizer:
-    """Turns examples into at most `max_length` tokens.
+    """Turns examples into sequences of at most `options.max_length` tokens.
 
-    With `private`, the template's random numbers are the same for every example. Otherwise it
-    could tell from them that a certain record came earlier, and change all later ones.
+    An answer continues the sequence of the one before it if its prompt begins with that sequence.
+    Otherwise the template has rewritten an earlier turn, and the answer starts a new sequence. The
+    template renders one prompt for each answer, but the tokenizer sees each sequence only once.
+
+    Args:
+        stops: The tokens that may end an answer; by default, the tokenizer's EOS token. The first
+            one is used unless the template writes another of them.
     """
 
-    def __init__(
-        self,
-        tokenizer: Tokenizer,
-        max_length: int,
-        vocabulary_size: int | None = None,
-        *,
-        private: bool = False,
-    ) -> None:
-        if not tokenizer.is_fast or not tokenizer.eos_token:
-            raise ContractError(
-                "BadTokenizer", "model.base: the recipe needs a tokenizer.json with an EOS token"
-            )
-        self._tokenizer, self._max_length = tokenizer, max_length
-        self._vocabulary_size, self._private = vocabulary_size, private
-        self._template: str = tokenizer.get_chat_template() if tokenizer.chat_template else ""
-        self._has_marks = bool(GENERATION_MARK.search(self._template))
+    def __init__(self, tokenizer: Tokenizer, options: DataOptions, stops: Sequence[int] = ()):
+        check_tokenizer(tokenizer)
+        self.template = ChatTemplate(tokenizer, private=options.private)
+        self._tokenizer, self._options = tokenizer, options
+        self._added = {n: token for token, n in tokenizer.get_added_vocab().items()}
+        numbers = stops or [tokenizer.eos_token_id]
+        self._stops: dict[int, str] = {n: tokenizer.convert_ids_to_tokens(n) for n in numbers}
+        sample = tokenizer("a", return_special_tokens_mask=True)
+        count = len(list(itertools.takewhile(bool, sample["special_tokens_mask"])))
+        self._bos: list[int] = sample["input_ids"][:count]
 
-    def describe(self) -> str:
-        """Return everything about the tokenizer that the tokens depend on."""
-        return describe_tokenizer(self._tokenizer) + self._template
+    def describe(self) -> object:
+        """Return everything about the model that the tokens depend on."""
+        return [describe_tokenizer(self._tokenizer), self.template.source, list(self._stops)]
 
-    def encode(self, example: Example) -> Tokens:
-        """Return the tokens of an example.
+    def encode(self, example: Example) -> tuple[list[Row], bool]:
+        """Return the sequences of an example, and whether something to learn was cut off.
 
         Raises:
+            ContractError: The template cannot serve for any conversation (BadTokenizer).
             UnusableRecord: The template refuses the example, or no token is left to learn.
         """
+        limit, size = self._options.max_length, self._options.vocabulary_size
         if isinstance(example, str):
-            end = self._tokenizer.eos_token
-            text = example if example.endswith(end) else example + end
-            ids = self._tokenizer(text, verbose=False)["input_ids"]
-            learned = np.ones(len(ids), bool)
+            whole = self._encode_text(example)
+            sequences, was_cut = [(whole, whole)], False
         else:
-            ids, learned = self._encode_conversation(example)
-        limit = self._max_length
+            sequences, was_cut = self._encode_conversation(example)
+        if not sequences and was_cut:
+            raise UnusableRecord(f"the answer starts after {limit} tokens; raise recipe.maxLength")
         # The first token is never predicted, so it does not count.
-        if not learned[1:limit].any():
-            if learned[limit:].any():
-                raise UnusableRecord(
-                    f"the answer starts after {limit} tokens; raise recipe.maxLength"
-                )
+        if not any(len(ids[:limit]) > 1 for ids, _ in sequences):
             raise UnusableRecord("the record has no token to learn")
         # On a GPU, looking up such a token is an error from which the process cannot recover.
-        if self._vocabulary_size is not None and max(ids[:limit]) >= self._vocabulary_size:
+        if size is not None and any(max(p[:limit]) >= size for pair in sequences for p in pair):
             raise UnusableRecord("the record has a token that the model does not know")
-        return Tokens(np.array(ids[:limit], np.int32), learned[:limit], len(ids) > limit)
+        rows = [Row(ids[:limit], labels[:limit]) for ids, labels in sequences]
+        return rows, was_cut or any(len(ids) > limit for ids, _ in sequences)
 
-    def _encode_conversation(self, turns: Sequence[Turn]) -> tuple[list[int], NDArray[np.bool_]]:
-        if self._has_marks and all(t.learned == (t.role == "assistant") for t in turns):
-            marked = self._apply(
-                turns,
-                return_dict=True,
-                return_assistant_tokens_mask=True,
-                tokenizer_kwargs={"verbose": False},
-            )
-            return marked["input_ids"], np.array(marked["assistant_masks"], bool)
-        text, spans = self._render_chat(turns) if self._template else self._render_plain(turns)
-        encoded = self._tokenizer(
-            text,
-            add_special_tokens=not self._template,  # A template writes its own.
-            return_offsets_mapping=True,
-            verbose=False,
-        )
-        ends = np.array([end for _, end in encoded["offset_mapping"]])
-        learned = np.zeros(len(ends), bool)
-        for start, end in spans:
-            learned |= (start < ends) & (ends <= end)
-        return encoded["input_ids"], learned
+    def _encode_text(self, text: str) -> list[int]:
+        """A text that was formatted for the model may have its BOS and its stop token already."""
+        if text.rstrip().endswith(tuple(self._stops.values())):
+            return self._add_bos(self._tokenize(text.rstrip()))
+        return [*self._add_bos(self._tokenize(text)), next(iter(self._stops))]
 
-    def _render_plain(self, turns: Sequence[Turn]) -> tuple[str, list[Span]]:
-        """Without a template, an answer ends with the EOS token and other turns with a new line."""
-        text, spans = "", []
-        for turn in turns:
-            start = len(text)
-            ending = self._tokenizer.eos_token if turn.role == "assistant" else "\n"
-            text += turn.content.removesuffix(ending) + ending
-            if turn.learned:
-                spans.append((start, len(text)))
-        return text, spans
-
-    def _render_chat(self, turns: Sequence[Turn]) -> tuple[str, list[Span]]:
-        """An answer reaches from the prompt that the model would get to the end of its turn."""
-        text, spans = self._render(turns), []
-        # Every turn has a token, so later turns are cut off anyway.
-        for index, turn in enumerate(turns[: self._max_length + 1]):
-            if not turn.learned:
+    def _encode_conversation(self, turns: Sequence[Turn]) -> tuple[list[Tokens], bool]:
+        """Also returns whether answers are missing because they start after `max_length`."""
+        (ending, stop), limit = self._ending, self._options.max_length
+        sequences: list[Tokens] = []
+        written: str | None = None  # the last sequence without its stop token, if it can go on
+        for index, turn in enumerate(turns):
+            # A greeting answers nothing, and a template cannot render its prompt.
+            if not turn.learned or (index == 0 and self.template.source):
                 continue
-            if index == 0:  # A greeting answers nothing, and a template cannot render its prompt.
-                continue
-            prompt = self._render(turns[:index], add_generation_prompt=True)
-            spans.append((_count_shared(prompt, text), self._find_end(turns, index, text)))
-        return text, spans
+            if index > limit:  # Every turn has a token.
+                return sequences, True
+            prompt = self.template.render_prompt(turns[:index])
+            more = self._tokenize_next_turns(written, prompt)
+            asked = more or self._tokenize(prompt)
+            if not more and not self.template.source:  # A template writes its own BOS token.
+                asked = self._add_bos(asked)
+            if len(asked) + (len(sequences[-1][0]) - 1 if more else 0) >= limit:
+                return sequences, True
+            if more:
+                # The label stays the stop token, even if the template ends earlier turns otherwise.
+                ids, labels = sequences[-1]
+                ids[-1:] = asked
+            else:
+                ids, labels = asked, []
+                sequences.append((ids, labels))
+            content = turn.content.removesuffix(self._stops[stop])
+            text = self.template.frame.begin_answer(content) + ending
+            answer, is_seamless = self._tokenize_answer(text)
+            labels += [IGNORED] * (len(ids) - len(labels)) + [*answer, stop]
+            ids += [*answer, stop]
+            written = prompt + text if is_seamless else None
+        return sequences, False
 
-    def _find_end(self, turns: Sequence[Turn], index: int, text: str) -> int:
-        if index == len(turns) - 1:
-            return len(text)
-        so_far = self._render(turns[: index + 1])
-        if text.startswith(so_far):
-            return len(so_far)
-        # Some templates write the last turn differently: Qwen3 adds an empty thought, and Phi-3 an
-        # EOS token. A placeholder shows what follows the answer here, and what ends a turn.
-        probe = [*turns[:index], replace(turns[index], content=PLACEHOLDER)]
-        ending = self._render(probe).partition(PLACEHOLDER)[2]
-        _, found, rest = self._render([*probe, *turns[index + 1 :]]).partition(PLACEHOLDER)
-        if not found or not text.endswith(rest):
-            raise UnusableRecord("the model's chat template hides where an answer ends")
-        return len(text) - len(rest) + _count_shared(ending, rest)
+    @functools.cached_property
+    def _ending(self) -> tuple[str, int]:
+        """The text between an answer and its stop token, and that token."""
+        ending = self.template.frame.ending
+        found = [(ending.index(token), n) for n, token in self._stops.items() if token in ending]
+        position, stop = min(found, default=(0, next(iter(self._stops))))
+        return ending[:position], stop
 
-    def _render(self, turns: Sequence[Turn], **options: object) -> str:
-        text: str = self._apply(turns, tokenize=False, **options)
-        return text
+    def _tokenize_next_turns(self, written: str | None, prompt: str) -> list[int]:
+        """The tokens that `prompt` adds to `written`, or none if it needs a sequence of its own."""
+        if written is None or not prompt.startswith(written):
+            return []
+        rest = prompt[len(written) :]
+        ids = self._tokenize(rest)
+        # Tokenizers split a text at added tokens first, so only there do the parts make the whole.
+        first = self._added.get(ids[0]) if ids else None
+        return ids if first and rest.startswith(first) else []
 
-    def _apply(self, turns: Sequence[Turn], **options: object) -> Any:
-        messages = [{"role": turn.role, "content": turn.content} for turn in turns]
-        if self._private:
-            random.seed(0)  # Jinja's `random` and `lipsum` use the global generator.
-        try:
-            return self._tokenizer.apply_chat_template(messages, **options)
-        except jinja2.TemplateSyntaxError as error:
-            raise ContractError(
-                "BadTokenizer", f"model.base: line {error.lineno} of the chat template is invalid"
-            ) from None
-        except jinja2.TemplateError:
-            # The template's own message may quote the conversation.
-            raise UnusableRecord(
-                "the model's chat template rejects the conversation; it may not allow a system "
-                "prompt, or need turns that alternate"
-            ) from None
+    def _tokenize_answer(self, text: str) -> tuple[list[int], bool]:
+        """The tokens after a prompt's, and whether prompt and answer together have the same ones.
 
+        Alone, the text could get a leading space, and together with the prompt, it could merge with
+        the prompt's last token, which the model gets whole in use.
+        """
+        for attempt, (context, known) in enumerate(self._contexts):
+            ids = self._tokenize(context + text)
+            if ids[: len(known)] == known:
+                return ids[len(known) :], attempt == 0
+        return self._tokenize(text), False
 
-def _count_shared(one: str, other: str) -> int:
-    """Return the length of the common prefix."""
-    if other.startswith(one):
-        return len(one)
-    return next((n for n, (a, b) in enumerate(zip(one, other, strict=False)) if a != b), len(other))
+    @functools.cached_property
+    def _contexts(self) -> list[tuple[str, list[int]]]:
+        texts = self.template.frame.cue, self._tokenizer.eos_token
+        return [(text, self._tokenize(text)) for text in texts]
+
+    def _add_bos(self, ids: list[int]) -> list[int]:
+        return ids if ids[: len(self._bos)] == self._bos else self._bos + ids
+
+    def _tokenize(self, text: str) -> list[int]:
+        ids: list[int] = self._tokenizer.encode(text, add_special_tokens=False, verbose=False)
+        return ids

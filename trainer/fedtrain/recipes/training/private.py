@@ -1,10 +1,12 @@
 """A recipe with a privacy budget: `fedtrain.hf` takes the steps, and no record can fail one."""
 
+import functools
 from collections.abc import Sequence
 from typing import Any
 
 import torch
 from torch.optim.lr_scheduler import LambdaLR
+from torch.utils.checkpoint import checkpoint
 from transformers import Trainer
 
 from fedtrain.common.silence import discard_output
@@ -12,7 +14,7 @@ from fedtrain.contract import ParticipantTask
 from fedtrain.errors import ContractError
 from fedtrain.participant.round import Round
 from fedtrain.recipes.data import Split
-from fedtrain.recipes.training.batches import Batch, Record, Records, pad_records
+from fedtrain.recipes.training.batches import Batch, Record, Records, pad_records, split_batch
 from fedtrain.recipes.training.private_data import log_locally, publish_counts
 from fedtrain.recipes.training.recipe import Sums
 from fedtrain.recipes.training.settings import Tuning
@@ -112,7 +114,15 @@ class PrivateRecipeTrainer(RecipeTrainer):
         self, model: Any, inputs: Batch, return_outputs: bool = False, num_items_in_batch: Any = 1
     ) -> Any:
         targets = self.recipe.count_targets(inputs)
-        return super().compute_loss(model, inputs, num_items_in_batch=targets)
+        compute = functools.partial(super().compute_loss, model, num_items_in_batch=targets)
+        if len(inputs["labels"]) == 1:
+            return compute(inputs)
+        # A record with many rows must not need more memory than the rehearsal has tried, so the
+        # backward pass computes the activations of each part again.
+        parts = split_batch(inputs, size=None, tokens=self._rehearsed)
+        if len(parts) == 1:
+            return compute(inputs)
+        return sum(checkpoint(compute, part, use_reentrant=False) for part in parts)
 
     def skip_record(self, error: Exception) -> None:
         """Count a pass that has failed. The error's text may tell the record's length."""
