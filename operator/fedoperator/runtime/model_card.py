@@ -18,6 +18,7 @@ from pydantic import Field
 from fedoperator.api.base import StatusModel
 from fedoperator.api.training import Training
 from fedoperator.common import escape
+from fedoperator.runtime import card_code
 from fedtrain.contract import (
     HISTORY_FILE,
     MANIFEST_FILE,
@@ -44,6 +45,11 @@ _UNKNOWN_START = (
 _KNOWN_START = (
     "see the earlier trainings below. Whatever else went into the initial weights or a base model "
     "is not covered"
+)
+_ADAPTER_NOTE = (
+    "\nThis is an adapter, so `adapter_config.json` must name its base model, which `fedtrain "
+    "export --base` sets. `fedtrain export --merge` writes a whole model instead, which "
+    "`pipeline(task, folder)` and inference servers open as it is."
 )
 _HUB_NAME = re.compile(r"\w[\w.-]*(/\w[\w.-]*)?")
 _CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f-\x9f\ud800-\udfff]")
@@ -98,7 +104,12 @@ def write_card(folder: Path, out: Path, source: Training | Origin | None, base: 
         return
     is_adapter = (out / "adapter_model.safetensors").exists()
     card = render_card(
-        manifest, source, _find_base(folder, source, base), is_adapter=is_adapter, history=history
+        manifest,
+        source,
+        _find_base(folder, source, base),
+        is_adapter=is_adapter,
+        history=history,
+        code=card_code.choose_code(out),
     )
     (out / FILE).write_text(card, encoding="utf-8")
 
@@ -110,9 +121,11 @@ def render_card(
     *,
     is_adapter: bool,
     history: Sequence[TrainingRecord] = (),
+    code: str | None = None,
 ) -> str:
     """The card's text. `base` is the base model's name on the Hub and its revision, if known.
-    `history` ends with the model's own training, and defaults to what the manifest says."""
+    `history` ends with the model's own training, and defaults to what the manifest says.
+    `code` opens the model."""
     name, revision = base
     *earlier, own = history or read_global_history(manifest, "")
     if origin is not None:
@@ -143,6 +156,10 @@ def render_card(
         *(format_row((key, value)) for key, value in rows.items() if value is not None),
         *_render_history([*earlier, own]),
     ]
+    if code is not None:
+        lines.append(f"\nOpen it with:\n\n```python\n{code}\n```")
+    if code is not None and is_adapter:
+        lines.append(_ADAPTER_NOTE)
     if origin is not None and origin.system_prompt:
         # In an indented block, Markdown and HTML in the prompt stay text.
         prompt = [_CONTROL.sub("\ufffd", line) for line in origin.system_prompt.splitlines()]

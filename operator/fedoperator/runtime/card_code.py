@@ -1,0 +1,137 @@
+"""Chooses the lines of Python with which a model card shows how to open its export.
+
+At a site the export's files come from the coordinator, so they only select among fixed lines, and
+none of their text becomes code. To add a kind of model, add a case to `choose_code`.
+"""
+
+import json
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+_FOLDER = 'folder = "."  # the folder of this card'
+_STRATEGIES = ("simple", "first", "average", "max")
+_TENSOR_FILES = ("model.safetensors", "adapter_model.safetensors")
+
+_TENSORS = """\
+from safetensors.numpy import load_file
+
+{folder}
+tensors = load_file(f"{{folder}}/{file}")"""
+
+_SENTENCES = f"""\
+from sentence_transformers import SentenceTransformer
+
+{_FOLDER}
+model = SentenceTransformer(folder)
+print(model.encode(["Your text"]))"""
+
+_BASE = """\
+adapter = peft.PeftConfig.from_pretrained(folder)
+{config}base = {auto}.from_pretrained(
+    adapter.base_model_name_or_path, revision=adapter.revision{options}
+)
+model = peft.PeftModel.from_pretrained(base, folder)"""
+
+_CHAT = """\
+messages = [{"role": "user", "content": "Your question"}]
+print(generate(messages, max_new_tokens=50)[0]["generated_text"][-1]["content"])"""
+
+
+def choose_code(export: Path) -> str | None:
+    """The code that opens the export in the folder `export`, or None if it has no known files."""
+    adapter = _read(export / "adapter_config.json")
+    config = _read(export / ("base_config.json" if adapter else "config.json"))
+    names = config.get("architectures")
+    architecture = str(names[0]) if isinstance(names, list) and names else ""
+    task = adapter.get("task_type")
+    if (export / "modules.json").exists():
+        return _SENTENCES
+    if not (architecture or task == "CAUSAL_LM"):
+        files = (name for name in _TENSOR_FILES if (export / name).exists())
+        return next((_TENSORS.format(folder=_FOLDER, file=name) for name in files), None)
+    if task == "CAUSAL_LM" or architecture.endswith(("ForCausalLM", "LMHeadModel")):
+        auto, use = "AutoModelForCausalLM", _generate(export, is_adapter=bool(adapter))
+        config = {}  # A language model needs no other config than that of its base model.
+    elif architecture.endswith("ForSequenceClassification"):
+        auto, use = "AutoModelForSequenceClassification", _classify(config)
+    elif architecture.endswith("ForTokenClassification"):
+        auto, use = "AutoModelForTokenClassification", _tag(config)
+    else:
+        auto, use = None, []
+    has_tokenizer = (export / "tokenizer_config.json").exists()
+    imports = ["import peft", "import transformers"] if adapter else ["import transformers"]
+    load = _load_adapter(auto, config) if adapter else _load_model(auto)
+    return "\n".join([*imports, "", _FOLDER, *load, *(use if has_tokenizer else [])])
+
+
+def _load_model(auto: str | None) -> list[str]:
+    config = [] if auto else ["config = transformers.AutoConfig.from_pretrained(folder)"]
+    return [*config, f"model = {_name_class(auto)}.from_pretrained(folder)"]
+
+
+def _load_adapter(auto: str | None, config: Mapping[str, Any]) -> list[str]:
+    """AutoPeftModel and `pipeline` would take the base model's config, which lacks the labels."""
+    lines, options = "", ""
+    if config:
+        lines = 'config = transformers.AutoConfig.from_pretrained(f"{folder}/base_config.json")\n'
+        options = ",\n    config=config, ignore_mismatched_sizes=True,  # the adapter has the head"
+    if "quantization_config" in config:
+        lines += "del config.quantization_config  # the training quantized the base model\n"
+    return [_BASE.format(config=lines, auto=_name_class(auto), options=options)]
+
+
+def _name_class(auto: str | None) -> str:
+    return f"transformers.{auto}" if auto else "getattr(transformers, config.architectures[0])"
+
+
+def _generate(export: Path, *, is_adapter: bool) -> list[str]:
+    lines = []
+    if is_adapter and (export / "generation_config.json").exists():
+        # It has the token that ends an answer, and PEFT does not load it.
+        lines = ["base.generation_config = transformers.GenerationConfig.from_pretrained(folder)"]
+    lines.append('generate = transformers.pipeline("text-generation", model, tokenizer=folder)')
+    tokenizer = _read(export / "tokenizer_config.json")
+    if (export / "chat_template.jinja").exists() or tokenizer.get("chat_template"):
+        return [*lines, _CHAT]
+    return [*lines, 'print(generate("Your text", max_new_tokens=50)[0]["generated_text"])']
+
+
+def _classify(config: Mapping[str, Any]) -> list[str]:
+    create = 'classify = transformers.pipeline("text-classification", model, tokenizer=folder)'
+    if config.get("problem_type") != "multi_label_classification":
+        return [create, 'print(classify("Your text", truncation=True))']
+    return [
+        create,
+        'scores = classify("Your text", truncation=True, top_k=None)',
+        'print([one["label"] for one in scores if one["score"] > 0.5])',
+    ]
+
+
+def _tag(config: Mapping[str, Any]) -> list[str]:
+    """The recipe stores how it read long texts, so that the pipeline finds the same entities."""
+    stored = _as_dict(_as_dict(config.get("task_specific_params")).get("token-classification"))
+    strategy = next((s for s in _STRATEGIES if s == stored.get("aggregation_strategy")), "simple")
+    length, stride = (
+        f", {name}={stored[name]}" if type(stored.get(name)) is int else ""
+        for name in ("model_max_length", "stride")
+    )
+    return [
+        f"tokenizer = transformers.AutoTokenizer.from_pretrained(folder{length})",
+        "tag = transformers.pipeline(",
+        '    "token-classification", model, tokenizer=tokenizer,',
+        f'    aggregation_strategy="{strategy}"{stride},',
+        ")",
+        'print(tag("Your text"))',
+    ]
+
+
+def _read(file: Path) -> dict[str, Any]:
+    try:
+        return _as_dict(json.loads(file.read_text(encoding="utf-8")))
+    except (FileNotFoundError, ValueError, RecursionError):  # A script may publish any text.
+        return {}
+
+
+def _as_dict(value: object) -> dict[str, Any]:
+    return value if isinstance(value, dict) else {}
