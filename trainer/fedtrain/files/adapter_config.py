@@ -10,6 +10,9 @@ from fedtrain.files.model_config import parse_object
 BASE_CONFIG_FILE = "base_config.json"
 """The base model's config.json beside an adapter, under a name that Transformers ignores."""
 
+MERGEABLE_QUANTIZATIONS = ("bitsandbytes", "fp8", "mxfp4")
+"""The methods with which a base model's files may be quantized for an adapter to be merged."""
+
 _KEY = "base_model_name_or_path"
 
 

@@ -64,9 +64,14 @@ class PeftWeights(ModuleWeights):
             for end in ("lora_B.weight", "lora_B.bias", "lora_embedding_B")
             if (name := f"{layer}.{end}") in self.names()
         }
-        self.rank = max((module.r[self._adapter] for _, module in layers), default=None)
-        joined = (layer for layer, module in layers if getattr(module, "num_experts", 1) > 1)
-        self.experts = next(joined, None)
+        joined = [layer for layer, module in layers if getattr(module, "num_experts", 1) > 1]
+        self.experts = next(iter(joined), None)
+        # PEFT doubles the rank of experts in which Transformers has fused two projections.
+        widths = (
+            model.peft_config[self._adapter].r if layer in joined else module.r[self._adapter]
+            for layer, module in layers
+        )
+        self.rank = max(widths, default=None)
 
     def freeze(self, names: Collection[str]) -> None:
         """Turn off the gradients of tensors `names`; optimizers skip tensors without a gradient."""

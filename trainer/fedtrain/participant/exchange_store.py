@@ -393,7 +393,9 @@ class Store:
 
         hashed: whether `GlobalModel.verify` will be called.
         """
-        rank = self.task.adapters.get("rank") if self.task.adapters else None
+        # Only Product lets ranks differ, and the factors of experts are wider than the rank.
+        adapters = self.task.adapters
+        rank = adapters.get("rank") if adapters and self.averages_products else None
         return GlobalModel(self.root, self._model, self.ranks, rank, hashed=hashed)
 
     def _prepare_files(self, files: Mapping[str, str]) -> dict[str, str]:

@@ -1,27 +1,136 @@
-"""Adds a LoRA adapter to the base model."""
+"""Adds a LoRA adapter to the base model, on layers that can be aggregated and merged."""
 
+import os
+from collections.abc import Sequence
+from pathlib import Path
 from typing import Any
 
 from peft import LoraConfig, get_peft_model
+from torch import nn
+from transformers.pytorch_utils import Conv1D
 
+from fedtrain.contract import MOUNT, ROOT_ENV, ParticipantTask
 from fedtrain.errors import ContractError
+from fedtrain.files.adapter_config import MERGEABLE_QUANTIZATIONS
+from fedtrain.files.lora_pairs import CONFIG_FILE
+from fedtrain.files.model_config import parse_object
+from fedtrain.files.tensorfile import read_text
+from fedtrain.participant.global_model import model_errors
 from fedtrain.recipes.training.settings import Tuning
+from fedtrain.supervisor.task_reader import read_task
+
+_TARGET_KEYS = ("target_modules", "target_parameters", "rank_pattern", "alpha_pattern")
+_TEXT_MODELS = ("language_model", "text_model")
 
 
 def add_lora(model: Any, tuning: Tuning, rank: int, task_type: str, **options: Any) -> Any:
-    """Wrap `model` for one of PEFT's task types. Raises ContractError (BadParameter)."""
-    names = [f".{name}" for name, _ in model.named_modules()]
-    targets: Any = list(tuning.target_modules)
-    if targets in ([], ["all-linear"]):
-        targets = "all-linear"
-    else:
-        # PEFT ignores a misspelled name as long as another one matches.
-        for target in targets:
-            if not any(name.endswith(f".{target}") for name in names):
-                message = f"targetModules: the base model has no module {target!r}; remove it"
-                raise ContractError("BadParameter", message)
+    """Wrap `model` for one of PEFT's task types. `options` are further arguments of LoraConfig.
+
+    Raises ContractError (BadParameter, ModelUnsupported).
+    """
+    task = read_task()
+    names = [] if tuning.target_modules == ("all-linear",) else list(tuning.target_modules)
+    is_plain = not _find_experts(model) and _find_text_model(model) is model
+    targets = None if is_plain else _read_initial_targets(task)
+    if targets is None:
+        _check_names(model, names)
+        targets = {"target_modules": names or "all-linear"} if is_plain else _choose(model, names)
+    if task is None or task.model is None:  # A training that has begun may continue.
+        _check_new_training(model, targets, task)
     alpha: Any = tuning.lora_alpha or 2 * rank
-    config = LoraConfig(
-        r=rank, lora_alpha=alpha, target_modules=targets, task_type=task_type, **options
-    )
-    return get_peft_model(model, config)
+    config = LoraConfig(r=rank, lora_alpha=alpha, task_type=task_type, **targets, **options)
+    try:
+        adapted = get_peft_model(model, config)
+    except (ValueError, TypeError) as error:
+        cause = " ".join(str(error).split())[:200]
+        message = f"targetModules: name linear layers, such as q_proj; PEFT says: {cause}"
+        raise ContractError("BadParameter", message) from error
+    if not is_plain:
+        # PEFT shortens the names to down_proj and so on, which mean the experts too once loaded.
+        adapted.active_peft_config.target_modules = set(targets["target_modules"])
+    return adapted
+
+
+def _read_initial_targets(task: ParticipantTask | None) -> dict[str, Any] | None:
+    """The targets of the training's adapter, which an earlier version may have chosen otherwise."""
+    if task is None or task.model is None:
+        return None
+    file = Path(os.environ.get(ROOT_ENV, MOUNT), task.model.path, CONFIG_FILE)
+    if not file.exists():
+        return None
+    with model_errors(task.model):
+        config = parse_object(read_text(file))
+    if not isinstance(config.get("target_modules"), list):
+        return None
+    return {key: config[key] for key in _TARGET_KEYS if config.get(key) is not None}
+
+
+def _find_text_model(model: Any) -> Any:
+    """The language model inside a multimodal `model`, or else `model` itself."""
+    inner = (one for name, one in model.named_modules() if name.endswith(_TEXT_MODELS))
+    return next(inner, model) if model.config.get_text_config() is not model.config else model
+
+
+def _find_experts(model: nn.Module) -> dict[str, list[str]]:
+    """The layers that stack the weights of many experts, each with the names of those weights."""
+    found = {
+        name: [f"{name}.{key}" for key, one in layer.named_parameters() if one.ndim == 3]
+        for name, layer in model.named_modules()
+        if "Experts" in type(layer).__name__
+    }
+    return {name: weights for name, weights in found.items() if weights}
+
+
+def _list_layers(model: Any) -> dict[str, nn.Module]:
+    """The layers that text passes through, by name; those of a vision tower would not learn."""
+    used = {*_find_text_model(model).modules(), model.get_output_embeddings()}
+    return {name: layer for name, layer in model.named_modules() if layer in used}
+
+
+def _is_named(layer: str, names: Sequence[str]) -> bool:
+    return any(f".{layer}".endswith(f".{name}") for name in names)
+
+
+def _check_names(model: Any, names: Sequence[str]) -> None:
+    """PEFT ignores a misspelled name as long as another one matches."""
+    layers, experts = _list_layers(model), _find_experts(model)
+    for name in names:
+        if not any(_is_named(layer, [name]) for layer in layers):
+            remedy = "remove it"
+            if experts:
+                remedy += f", or name {min(experts).rpartition('.')[2]} to adapt the experts"
+            message = f"targetModules: the base model has no module {name!r} for text; {remedy}"
+            raise ContractError("BadParameter", message)
+
+
+def _choose(model: Any, names: Sequence[str]) -> dict[str, Any]:
+    """The full names of the targets, because PEFT would widen or reinterpret shorter ones."""
+    layers, experts = _list_layers(model), _find_experts(model)
+    if names:
+        chosen = [name for name in layers if _is_named(name, names)]
+    else:
+        head = model.get_output_embeddings()
+        linear = (name for name, layer in layers.items() if isinstance(layer, nn.Linear | Conv1D))
+        chosen = [name for name in linear if layers[name] is not head]
+    return {
+        "target_modules": [name for name in chosen if name not in experts],
+        "target_parameters": [one for name in chosen for one in experts.get(name, ())] or None,
+    }
+
+
+def _check_new_training(model: Any, targets: dict[str, Any], task: ParticipantTask | None) -> None:
+    aggregation = task.adapters.get("aggregation") if task and task.adapters else None
+    if targets.get("target_parameters") and aggregation == "Product":
+        raise ContractError(
+            "BadParameter",
+            "targetModules: the adapter aggregation Product does not work with experts; leave "
+            "them out, or use Factors or FrozenA",
+        )
+    quantization = getattr(model.config, "quantization_config", None)
+    method = quantization and dict(quantization)["quant_method"]
+    if method and method not in MERGEABLE_QUANTIZATIONS:
+        raise ContractError(
+            "ModelUnsupported",
+            f"model.base is quantized with {getattr(method, 'value', method)}, so its adapter "
+            "could not be merged; use the unquantized model, with recipe.quantization if needed",
+        )
