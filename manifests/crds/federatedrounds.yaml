@@ -462,6 +462,10 @@ spec:
                     title: text
                     type: string
                     description: The commit that was fetched.
+                  hasLaterFiles:
+                    type: boolean
+                    description: Whether the model has files that fedtrain did not fetch before version
+                      0.3.0.
                 type: object
               init:
                 description: The task that makes or imports the initial model, in round 0.

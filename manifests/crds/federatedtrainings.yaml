@@ -3914,6 +3914,10 @@ spec:
                     maxLength: 253
                     title: text
                     type: string
+                  hasLaterFiles:
+                    type: boolean
+                    description: Whether these include files that fedtrain did not fetch before version
+                      0.3.0.
                 required:
                 - hub
                 - commit

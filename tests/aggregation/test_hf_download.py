@@ -11,7 +11,7 @@ import pytest
 from fedtrain import contract, launch
 from fedtrain.contract import Exit, Message, Role
 from fedtrain.files.base_model import compute_digest
-from tests.support.hf_mirror import MODEL, NEW, OLD, TOKEN, Mirror
+from tests.support.hf_mirror import EARLY_DIGEST, MODEL, NEW, OLD, SPEECH, TOKEN, VARIANT, Mirror
 from tests.support.resources.rendering import job_of, pod_of
 from tests.support.rounds.simulator import a_cluster
 from tests.support.tiers import for_release
@@ -60,6 +60,28 @@ def test_the_files_are_published_once_and_a_second_attempt_reports_the_same(hub,
     assert [path.name for path in folder.parent.iterdir()] == ["hub"]
     hub.refs["main"] = NEW
     assert run(tmp_path, hub, None) == (0, first)
+
+
+@pytest.mark.parametrize("pinned", [{}, {"digest": EARLY_DIGEST}])
+def test_a_digest_that_an_earlier_version_pinned_keeps_its_files(hub, tmp_path, pinned):
+    code, said = run(tmp_path, hub, None, name="org/speech", **pinned)
+    assert (code, said.result["digest"]) == (0, compute_digest(tmp_path / "base/hub"))
+    names = {path.name for path in (tmp_path / "base/hub").glob("[!.]*")}
+    assert names == {*MODEL, VARIANT if pinned else "normalizer.json"}
+    assert said.result.get("has_later_files", False) == (not pinned)
+
+
+@pytest.mark.parametrize("left_out", [VARIANT, "normalizer.json"])
+def test_an_own_copy_shows_the_files_that_the_trainings_digest_covers(tmp_path, left_out):
+    for name, body in SPEECH.items():
+        (tmp_path / name).write_bytes(body)
+    (tmp_path / left_out).unlink()
+    wanted = compute_digest(tmp_path)
+    (tmp_path / left_out).write_bytes(SPEECH[left_out])
+    environment = {contract.BASE_ENV: str(tmp_path), contract.BASE_HUB_ENV: "org/speech"}
+    launch.prepare_environment(environment, 1)
+    with launch.hide_other_files(environment, wanted):
+        assert compute_digest(Path(environment[contract.BASE_ENV])) == wanted
 
 
 def test_a_failure_names_cause_and_remedy_but_no_value_of_the_secret(hub, tmp_path):
@@ -111,10 +133,10 @@ def test_a_script_sees_only_those_files_of_an_own_copy_that_a_fetch_would_get(tm
     wanted = compute_digest(tmp_path)
     (tmp_path / "adapter_config.json").write_text("{}")
     environment = {contract.BASE_ENV: str(tmp_path)}
-    with launch.hide_other_files(environment):
+    with launch.hide_other_files(environment, wanted):
         assert compute_digest(Path(environment[contract.BASE_ENV])) != wanted, (
             "a claim counts as a whole"
         )
     environment[contract.BASE_NAME_ENV] = "org/tiny"
-    with launch.hide_other_files(environment):
+    with launch.hide_other_files(environment, wanted):
         assert compute_digest(Path(environment[contract.BASE_ENV])) == wanted

@@ -10,7 +10,7 @@ import torch
 
 from fedoperator.cli import main
 from fedtrain.contract import BASE_ENV
-from fedtrain.files.adapter_config import BASE_CONFIG_FILE
+from fedtrain.files.adapter_config import BASE_CONFIG_FILE, MERGEABLE_QUANTIZATIONS
 from tests.support.models.checkpoints import (
     a_checkpoint,
     a_tokenizer,
@@ -74,8 +74,11 @@ def test_a_merged_model_passes_its_history_to_an_adapter_on_top_of_it(tmp_path, 
         {},
         {"modules_to_save": ["lm_head"]},
         {"modules_to_save": ["embed_tokens"], "ensure_weight_tying": True},
+        {"target_modules": ["lm_head"]},
+        {"target_modules": ["lm_head", "embed_tokens"]},
+        {"trainable_token_indices": [2]},
     ],
-    ids=["lora", "an untied head", "tied embeddings"],
+    ids=["lora", "an untied head", "tied embeddings", "a tied head", "both tied layers", "a row"],
 )
 @pytest.mark.filterwarnings("ignore:.*tie:UserWarning")
 def test_a_merged_model_has_the_trained_logits_and_texts(a_training, tmp_path, mount, options):
@@ -121,6 +124,54 @@ def test_an_adapter_is_merged_into_the_quantized_weights_that_it_was_trained_on(
     # With 8 bits, the training also rounded the activations.
     tolerance = 1e-4 if bits == 4 else 5e-2
     assert found.logits.dist(expected.logits) < tolerance * expected.logits.norm()
+
+
+def a_quantized_checkpoint(folder, method):
+    """A checkpoint whose files hold quantized weights."""
+    from safetensors.torch import load_file, save_file
+    from transformers import AutoConfig, AutoModelForCausalLM, BitsAndBytesConfig
+
+    sizes = {"vocab_size": 11, "hidden_size": 64, "intermediate_size": 64, "num_hidden_layers": 1}
+    sizes |= {"num_attention_heads": 2, "num_key_value_heads": 2, "head_dim": 32}
+    experts = {"num_local_experts": 2, "num_experts_per_tok": 1} if method == "mxfp4" else {}
+    config = AutoConfig.for_model("gpt_oss" if experts else "llama", **sizes, **experts)
+    torch.manual_seed(0)
+    AutoModelForCausalLM.from_config(config).save_pretrained(folder)
+    if method == "bitsandbytes":
+        four_bits = BitsAndBytesConfig(load_in_4bit=True)
+        model = AutoModelForCausalLM.from_pretrained(folder, quantization_config=four_bits)
+        return model.save_pretrained(folder)
+    tensors = {n: one.clone() for n, one in load_file(folder / "model.safetensors").items()}
+    for name in list(tensors):
+        if experts and name.endswith(("gate_up_proj", "down_proj")):
+            count, _, width = tensors.pop(name).shape
+            tensors[f"{name}_blocks"] = torch.randint(256, (count, width, 2, 16), dtype=torch.uint8)
+            tensors[f"{name}_scales"] = torch.full((count, width, 2), 120, dtype=torch.uint8)
+        elif not experts and name.endswith("_proj.weight"):
+            tensors[name] = (tensors[name] * 64).to(torch.float8_e4m3fn)
+            tensors[f"{name}_scale_inv"] = torch.full((2, 2), 1 / 64)
+    save_file(tensors, folder / "model.safetensors", {"format": "pt"})
+    config = json.loads((folder / "config.json").read_text())
+    config["quantization_config"] = {"quant_method": method}
+    config["quantization_config"] |= {} if experts else {"weight_block_size": [32, 32]}
+    return (folder / "config.json").write_text(json.dumps(config))
+
+
+@pytest.mark.parametrize("method", MERGEABLE_QUANTIZATIONS)
+@pytest.mark.filterwarnings("ignore")  # bitsandbytes warns about its CPU kernels
+def test_an_adapter_is_merged_into_a_base_model_with_quantized_files(
+    a_training, tmp_path, mount, method
+):
+    from transformers import AutoModelForCausalLM
+
+    a_quantized_checkpoint(mount, method)
+    model = adapt(mount)
+    for layer in model.modules():
+        layer.support_avx512bf16_for_cpu = False
+    out = merge(train(a_training(), model, tmp_path), tmp_path / "out", mount)
+    assert "quantization_config" not in json.loads((out / "config.json").read_text())
+    found, expected = AutoModelForCausalLM.from_pretrained(out)(TOKENS), model(TOKENS)
+    assert found.logits.dist(expected.logits) < 1e-4 * expected.logits.norm()
 
 
 @pytest.mark.parametrize(("method", "said"), [("gptq", "gptq"), ("bitsandbytes", "install bits")])
@@ -177,14 +228,20 @@ def test_a_copy_of_a_fetched_base_model_may_have_other_files(a_training, tmp_pat
 
 @pytest.mark.filterwarnings("ignore::UserWarning")
 def test_a_merge_that_changes_the_outputs_is_refused(a_training, tmp_path, mount):
-    folder = train(a_training(), adapt(mount, target_modules=["lm_head"]), tmp_path)
-    with pytest.raises(ValueError, match="tied"):
-        merge(folder, tmp_path / "out", mount)
+    from peft import LoraConfig, get_peft_model
+    from transformers import T5Config, T5ForConditionalGeneration
+
+    config = T5Config(vocab_size=11, d_model=8, d_kv=4, d_ff=8, num_layers=1, num_heads=2)
+    T5ForConditionalGeneration(config).save_pretrained(mount)
+    lora = LoraConfig(r=2, target_modules=["decoder.embed_tokens"])  # which the encoder shares
+    model = get_peft_model(T5ForConditionalGeneration.from_pretrained(mount), lora).eval()
+    with pytest.raises(ValueError, match="shares its weight"):
+        merge(train(a_training(), model, tmp_path), tmp_path / "out", mount)
 
 
-def test_a_whole_model_cannot_be_merged(a_training, tmp_path, mount):
+def test_a_model_without_a_config_cannot_be_merged(a_training, tmp_path, mount):
     with pytest.raises(ValueError, match="--merge"):
-        merge(train(a_training(), a_language_model(), tmp_path), tmp_path / "out", mount)
+        merge(a_training().begin(a_language_model()), tmp_path / "out", mount)
 
 
 def test_a_merge_says_if_nothing_pins_its_base_model(a_training, tmp_path, capsys):

@@ -9,13 +9,22 @@ from typing import Any
 import pytest
 from huggingface_hub import constants
 
+from fedoperator.api.status import FetchedModel
 from fedoperator.api.training import Training
 from fedoperator.cli import main
 from fedoperator.common.errors import UsageError
 from fedoperator.local import base_model, validation
 from fedoperator.runtime.run_directory import RunDir
 from fedtrain.files.base_model import compute_digest
-from tests.support.hf_mirror import MODEL, NEW, OLD, REPOSITORIES, Mirror
+from tests.support.hf_mirror import (
+    EARLY_DIGEST,
+    MODEL,
+    NEW,
+    OLD,
+    REPOSITORIES,
+    SPEECH,
+    Mirror,
+)
 
 
 @pytest.fixture
@@ -109,6 +118,40 @@ def test_a_model_that_cannot_be_used_is_refused_with_the_cause(
 ) -> None:
     with pytest.raises(UsageError, match=f"^spec.model.base.{refusal}"):
         provide(a_training(None, **base), tmp_path)
+
+
+def test_a_new_training_gets_all_files_of_the_tokenizer_and_no_variant(
+    hub: Mirror, tmp_path: Path
+) -> None:
+    provide(a_training(hub="org/speech"), tmp_path)
+    assert {*files_in(tmp_path / "base/hub")} == {*hub.downloads} == {*MODEL, "normalizer.json"}
+
+
+def test_a_training_with_sites_gets_only_the_files_that_every_agent_accepts(
+    hub: Mirror, tmp_path: Path
+) -> None:
+    training = a_training(hub="org/speech")
+    north = training.spec.participants[0].replace(site="north")
+    training = training.model_copy(update={"spec": training.spec.replace(participants=[north])})
+    assert provide(training, tmp_path).status.base == FetchedModel(
+        hub="org/speech", commit=OLD, digest=EARLY_DIGEST
+    )
+
+
+def test_a_training_of_an_earlier_version_keeps_its_files_also_offline(
+    hub: Mirror, tmp_path: Path
+) -> None:
+    (copy := tmp_path / "copy").mkdir()
+    for name, body in SPEECH.items():
+        (copy / name).write_bytes(body)
+    training = a_training({"base": {"claimName": "own"}}, hub="org/speech", digest=EARLY_DIGEST)
+    status = provide(training, tmp_path, own=copy).status
+    started = a_training(hub="org/speech").model_copy(update={"status": status})
+    next(tmp_path.glob("home/hub/*/snapshots/*/normalizer.json")).unlink()
+    hub.stop()
+    assert provide(started, tmp_path).status == status
+    for folder in (RunDir(tmp_path).base(), RunDir(tmp_path).base("north")):
+        assert compute_digest(folder) == EARLY_DIGEST
 
 
 def test_a_missing_network_or_package_is_named(

@@ -1,5 +1,7 @@
 """Who gets the Secret, the network and the files of a base model from the hub."""
 
+from dataclasses import replace
+
 import pytest
 
 from fedoperator.resources import jobs
@@ -58,6 +60,24 @@ def test_the_fetch_sees_only_the_base_folder_and_scripts_mount_it_read_only():
         env = {one["name"]: one.get("value") for one in made[Role.TRAIN, name]["env"]}
         assert (env[contract.BASE_ENV], env[contract.BASE_NAME_ENV]) == (folder, "org/tiny")
         assert env[contract.BASE_REVISION_ENV] == cluster.training.status.base.commit
+
+
+def test_launchers_of_earlier_versions_are_kept_from_hiding_later_files():
+    workload = next(one for one in play() if one.key.role is Role.TRAIN)
+    status = workload.training.status
+    status = status.replace(base=status.base.replace(has_later_files=True))
+    workload = replace(workload, training=workload.training.model_copy(update={"status": status}))
+    env = {one["name"]: one.get("value") for one in container(workload)["env"]}
+    assert (env[contract.BASE_HUB_ENV], env.get(contract.BASE_NAME_ENV)) == ("org/tiny", None)
+
+
+@pytest.mark.parametrize(("site", "chosen"), [({}, "current"), ({"site": "north"}, None)])
+def test_a_training_with_sites_fetches_only_what_every_agent_accepts(site, chosen):
+    people, exchange = [{"name": "north", **site}], {"claimName": "fedtrain-sites"}
+    cluster = a_cluster(people, model=MODEL, exchange=exchange).settle().succeed_all()
+    (identity,) = cluster.active_tasks(Role.FETCH)
+    env = {one["name"]: one.get("value") for one in container(cluster.workloads[identity])["env"]}
+    assert env.get(contract.BASE_LIST_ENV) == chosen
 
 
 @pytest.mark.parametrize("address", ["203.0.113.7", "2001:db8::7"])

@@ -21,10 +21,15 @@ OTHERS = {
     "pytorch_model.bin": b"",
     "onnx/config.json": b"",
 }
+VARIANT = "model.fp32-00001-of-00001.safetensors"
+SPEECH = MODEL | {VARIANT: b"wide", "normalizer.json": b"spellings"}
+EARLY_DIGEST = "sha256:5f462f20f4e247aa8f762200c50138473498317d7a9e75ce9d6689d263061223"
+"""The digest that version 0.2.0 gave `SPEECH`, of which it fetched all but normalizer.json."""
 INDEX = json.dumps({"weight_map": {"w": "model-1-of-2.safetensors"}}).encode()
 REPOSITORIES = {
     "org/tiny": {OLD: MODEL | OTHERS, NEW: MODEL | {"model.safetensors": b"newer"}},
     "org/gated": {OLD: MODEL | {"1_Pooling/config.json": MODEL["config.json"]}},
+    "org/speech": {OLD: SPEECH},
     "org/pickled": {OLD: {"config.json": b"{}", "pytorch_model.bin": b""}},
     "org/sharded": {OLD: {"model.safetensors.index.json": INDEX, "model-1-of-2.safetensors": b"w"}},
     "org/disguised": {

@@ -18,7 +18,14 @@ from typing import Any
 import numpy as np
 
 from fedtrain.contract import MANIFEST_FILE, MODEL_FILE, SCHEMA_FILE, split_digest
-from fedtrain.files import adapter_config, model_config, model_history, sbert_layout
+from fedtrain.files import (
+    adapter_config,
+    companion_files,
+    model_config,
+    model_history,
+    older_readers,
+    sbert_layout,
+)
 from fedtrain.files.codecs import BFloat16
 from fedtrain.files.digest import algorithm_of
 from fedtrain.files.layout import FLOATING, numpy_dtype, plan
@@ -41,18 +48,19 @@ def export(folder: Path, out: Path, dtype: str = "fp32", base: str | None = None
         out: A folder without a model, which is created if it does not exist.
         dtype: "fp32" or "bf16".
         base: The base model for an adapter's config: NAME[@REVISION] on the Hub, or a folder.
+            A whole model takes only a folder, for the files that a global model cannot hold.
 
     Raises:
         ValueError: `folder` holds no global model, or one with another digest than its manifest's,
-            or `base` is given for a model that is not an adapter.
+            or `base` is a name, but the model is not an adapter.
         OSError: A file cannot be read or written.
     """
     manifest = Manifest.from_json(read_text(folder / MANIFEST_FILE))
     texts = model_config.read(folder, manifest.files)
     is_adapter, narrow = CONFIG_FILE in texts, dtype == "bf16"
-    if base is not None:
-        if not is_adapter:
-            raise ValueError(f"--base is for adapters, but this model has no {CONFIG_FILE}")
+    if base is not None and not is_adapter and not os.path.isdir(base):
+        raise ValueError(f"--base must be a folder, because this model has no {CONFIG_FILE}")
+    if base is not None and is_adapter:
         texts[CONFIG_FILE] = adapter_config.set_base(
             texts[CONFIG_FILE], *adapter_config.parse_base(base)
         )
@@ -68,12 +76,14 @@ def export(folder: Path, out: Path, dtype: str = "fp32", base: str | None = None
             files = {MODEL_FILE: names}
         for file, sources in files.items():
             _write_tensors(model, sources, out / file, narrow)
-    for name, text in texts.items():
+    for name, text in older_readers.rewrite_texts(texts).items():
         path = out / name
         if path.name == "config.json":
             text = _set_dtype(text, "bfloat16" if narrow else "float32")
         path.parent.mkdir(exist_ok=True)
         path.write_text(text, encoding="utf-8")
+    if base is not None and not is_adapter:
+        companion_files.copy_companions(Path(base), out)
     first = min(files, key=len)
     is_unchanged = not narrow and files[first] == names
     _, history = model_history.read_own_history(folder)

@@ -20,6 +20,7 @@ from pathlib import Path
 
 from fedtrain.contract import (
     BASE_ENV,
+    BASE_HUB_ENV,
     BASE_NAME_ENV,
     DATA_CLAIM_ENV,
     DATA_ENV,
@@ -31,6 +32,7 @@ from fedtrain.contract import (
     MOUNT,
     RECEIPT_FILE,
     ROOT_ENV,
+    SCRATCH_ENV,
     TASK_ENV,
     Exit,
     Message,
@@ -88,7 +90,7 @@ def _run(command: list[str], task: ParticipantTask, folder: Path) -> Verdict:
     if task.budget is not None:
         environment = _QUIET_LIBRARIES | environment
     command = skip_torchrun_agent(command, environment)
-    with hide_other_files(environment), ProcessGroup(environment) as process:
+    with hide_other_files(environment, task.base), ProcessGroup(environment) as process:
         master = environment.get("PET_MASTER_ADDR", "")
         if nodes > 1 and not wait_for_dns(master, process.linger):
             message = f"node 0's name {master!r} did not resolve within {RESOLVE_SECONDS:.0f} s"
@@ -149,6 +151,8 @@ def prepare_environment(environment: MutableMapping[str, str], nodes: int) -> No
     """
     environment.setdefault("OMP_NUM_THREADS", "1")
     environment.setdefault("PYTHONUNBUFFERED", "1")
+    if BASE_HUB_ENV in environment:
+        environment[BASE_NAME_ENV] = environment.pop(BASE_HUB_ENV)
     if environment.get(DATA_CLAIM_ENV):
         # Not in the pod's env, where it would override a DATA that the image sets.
         environment.setdefault(DATA_ENV, environment[DATA_CLAIM_ENV])
@@ -167,18 +171,24 @@ def prepare_environment(environment: MutableMapping[str, str], nodes: int) -> No
 
 
 @contextlib.contextmanager
-def hide_other_files(environment: MutableMapping[str, str]) -> Iterator[None]:
+def hide_other_files(environment: MutableMapping[str, str], digest: str | None) -> Iterator[None]:
     """Show the command only those files of its base model that a fetch from the hub would get.
 
     A participant's own copy may have more, such as a README or an adapter. The digest does not
     cover them, so the script must not load them: FEDTRAIN_BASE becomes a folder of links.
     """
-    copy = environment.get(BASE_ENV)
-    if not (copy and environment.get(BASE_NAME_ENV) and hub_download.has_other_files(Path(copy))):
+    copy, scratch = Path(environment.get(BASE_ENV, "")), environment.get(SCRATCH_ENV)
+    names: list[str] = []
+    if environment.get(BASE_ENV) and environment.get(BASE_NAME_ENV):
+        try:
+            names = hub_download.choose_files(copy, digest, Path(scratch) if scratch else None)
+        except OSError:  # The script's own check of the digest says which file is unreadable.
+            names = hub_download.list_files(copy)
+    if not hub_download.has_other_files(copy, names):
         yield
         return
     with tempfile.TemporaryDirectory(prefix="fedtrain-base-") as links:
-        hub_download.link_files(Path(copy).absolute(), Path(links))
+        hub_download.link_files(copy.absolute(), names, Path(links))
         environment[BASE_ENV] = links
         yield
 

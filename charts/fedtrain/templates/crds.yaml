@@ -5755,6 +5755,10 @@ spec:
                     maxLength: 253
                     title: text
                     type: string
+                  hasLaterFiles:
+                    type: boolean
+                    description: Whether these include files that fedtrain did not fetch before version
+                      0.3.0.
                 required:
                 - hub
                 - commit
@@ -6822,6 +6826,10 @@ spec:
                     title: text
                     type: string
                     description: The commit that was fetched.
+                  hasLaterFiles:
+                    type: boolean
+                    description: Whether the model has files that fedtrain did not fetch before version
+                      0.3.0.
                 type: object
               init:
                 description: The task that makes or imports the initial model, in round 0.

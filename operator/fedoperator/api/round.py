@@ -154,6 +154,9 @@ class FetchStatus(TaskStatus):
     commit: ShortText | None = None
     """The commit that was fetched."""
 
+    has_later_files: bool | None = None
+    """Whether the model has files that fedtrain did not fetch before version 0.3.0."""
+
 
 class FineTuneStatus(TaskStatus):
     """One participant's fine-tuning of the last global model; `metrics` are those afterwards."""

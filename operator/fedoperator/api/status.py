@@ -127,6 +127,9 @@ class FetchedModel(StatusModel):
     digest: ShortText
     """Digest of the fetched files."""
 
+    has_later_files: bool | None = None
+    """Whether these include files that fedtrain did not fetch before version 0.3.0."""
+
 
 Phase = Literal[
     "Pending",

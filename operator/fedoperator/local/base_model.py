@@ -5,9 +5,8 @@ downloaded, so scripts get `base/hub` in --out instead, which links to the fetch
 A participant's own copy is linked in the same way. Scripts thus see exactly what the digest covers.
 """
 
-import hashlib
 import shutil
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 from fedoperator.api.status import FetchedModel
@@ -29,8 +28,11 @@ def fetch_and_link(
     base, recorded = training.spec.model.base, training.status.base
     assert base is not None
     assert base.hub is not None
-    snapshot = _download(base.hub, recorded.commit if recorded else base.revision, quiet=quiet)
-    digest = _link_files(snapshot, folder.base())
+    pin = (recorded.commit, recorded.digest) if recorded else (base.revision, base.digest)
+    early = any(participant.site for participant in training.spec.parties)
+    snapshot, files = _download(base.hub, *pin, early=early, quiet=quiet)
+    digest = contract.base_digest(files)
+    _link_files(snapshot, files, folder.base())
     try:
         hub_download.check_digest(base.hub, snapshot.name, digest, base.digest)
     except hub_download.FetchError as error:
@@ -44,16 +46,20 @@ def fetch_and_link(
         if participant.base is None:
             continue
         copy = claims[participant.base.claim_name] / (participant.base.path or "")
-        if _link_files(copy, folder.base(participant.name)) != digest:
+        _link_files(copy, files, folder.base(participant.name))
+        if not _has_files(copy, files):
             raise UsageError(
                 f"spec.participants[{index}].base: {copy} does not have the files of commit "
                 f"{snapshot.name} of {base.hub}; copy them there, or remove base"
             )
-    return FetchedModel(hub=base.hub, commit=snapshot.name, digest=digest)
+    later = any(map(contract.is_later_base_file, files)) or None
+    return FetchedModel(hub=base.hub, commit=snapshot.name, digest=digest, has_later_files=later)
 
 
-def _download(name: str, revision: str | None, *, quiet: bool) -> Path:
-    """Return the model's snapshot in the cache. Raises UsageError."""
+def _download(
+    name: str, revision: str | None, digest: str | None, *, early: bool, quiet: bool
+) -> tuple[Path, dict[str, str]]:
+    """Like `hub_download.fetch`, but raises UsageError."""
     try:
         from huggingface_hub import constants
         from huggingface_hub.utils.tqdm import disable_progress_bars
@@ -63,7 +69,7 @@ def _download(name: str, revision: str | None, *, quiet: bool) -> Path:
     if quiet:
         disable_progress_bars()
     try:
-        return hub_download.download(name, revision)
+        return hub_download.fetch(name, revision, digest, early=early)
     except OSError as error:
         remedy = "set HF_HUB_CACHE to another folder"
         raise UsageError(f"{_FIELD}.hub: {name} cannot be cached ({error}); {remedy}") from error
@@ -81,15 +87,18 @@ def _download(name: str, revision: str | None, *, quiet: bool) -> Path:
         raise UsageError(f"{error}{remedies.get(error.reason, '')}") from error
 
 
-def _link_files(source: Path, target: Path) -> str:
-    """Make `target` a folder of links to the model's files in `source`, and return their digest."""
-    hashes = {}
+def _link_files(source: Path, names: Iterable[str], target: Path) -> None:
+    """Make `target` a folder of links to the files `names` in `source`."""
     try:
         if target.exists():
             shutil.rmtree(target)
-        for name in hub_download.link_files(source, target):
-            with (target / name).open("rb") as file:
-                hashes[name] = hashlib.file_digest(file, "sha256").hexdigest()
+        hub_download.link_files(source, names, target)
     except OSError as error:
         raise UsageError(f"{_FIELD}: cannot link {source} to {target}: {error}") from error
-    return contract.base_digest(hashes)
+
+
+def _has_files(copy: Path, files: Mapping[str, str]) -> bool:
+    try:
+        return hub_download.has_files(copy, files)
+    except OSError as error:
+        raise UsageError(f"{_FIELD}: cannot read {copy}: {error}") from error

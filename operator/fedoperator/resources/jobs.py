@@ -460,8 +460,11 @@ def environment(workload: Workload, root: str) -> dict[str, str]:
         variables[contract.DATA_CLAIM_ENV] = workload.data.mount_path
     if workload.fetched is not None:
         variables[contract.BASE_ENV] = contract.BASE_MOUNT
-        variables[contract.BASE_NAME_ENV] = workload.fetched.hub
+        name = contract.BASE_HUB_ENV if workload.fetched.has_later_files else contract.BASE_NAME_ENV
+        variables[name] = workload.fetched.hub
         variables[contract.BASE_REVISION_ENV] = workload.fetched.commit
+    if workload.key.role is Role.FETCH and not any(p.site for p in workload.training.spec.parties):
+        variables[contract.BASE_LIST_ENV] = "current"
     if workload.base is not None:
         variables[contract.BASE_ENV] = workload.base.folder
     if workload.secret is not None:

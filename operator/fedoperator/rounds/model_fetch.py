@@ -23,7 +23,12 @@ def find_base(training: Training, rounds: Iterable[FederatedRound]) -> FetchedMo
         return training.status.base
     for task in (rnd.status.fetch for rnd in rounds):
         if task is not None and task.commit is not None and task.digest is not None:
-            return FetchedModel(hub=name, commit=task.commit, digest=task.digest)
+            return FetchedModel(
+                hub=name,
+                commit=task.commit,
+                digest=task.digest,
+                has_later_files=task.has_later_files,
+            )
     return None
 
 
@@ -46,9 +51,10 @@ def record_commit(context: Context, rnd: FederatedRound) -> FederatedRound:
     if task is None or task.state != "Reported" or task.commit is not None:
         return rnd
     job = context.find_job(Role.FETCH, rnd.spec.round, task)
-    commit = (job.result or {}).get("commit") if job is not None else None
+    result = (job.result if job is not None else None) or {}
+    commit, later = result.get("commit"), result.get("has_later_files") is True or None
     if task.digest is not None and isinstance(commit, str) and re.fullmatch("[0-9a-f]{40}", commit):
-        return rnd.with_status(fetch=task.replace(commit=commit))
+        return rnd.with_status(fetch=task.replace(commit=commit, has_later_files=later))
     lost, retries = (job and job.problem) or RESULT_LOST, context.spec.retries
     again = retry.record_failure(task, Role.FETCH, Failure.FREE, lost, retries, context.now)
     return rnd.with_status(fetch=again)

@@ -13,7 +13,9 @@ def is_base_file(name: str) -> bool:
     """Whether `name` is a relative path that stays inside its folder, and names safetensors, a
     config or a tokenizer's file."""
     # The contract's patterns allow any depth, length and characters.
-    return _PATH.fullmatch(name) is not None and contract.is_base_file(name)
+    is_plain = _PATH.fullmatch(name) is not None
+    # The gateway cannot tell an agent's version, and those before 0.3.0 refuse any other file.
+    return is_plain and contract.is_base_file(name, contract.EARLY_BASE_FILES)
 
 
 def find_files(folder: Path) -> dict[str, Path]:

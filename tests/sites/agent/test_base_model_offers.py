@@ -1,6 +1,7 @@
 """An offer names its base model, the consent covers it, and the agent accepts only model files."""
 
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -10,6 +11,7 @@ from fedoperator.sites.agent import offer_list
 from fedoperator.sites.agent.consent import prompt
 from fedoperator.sites.agent.consent.base import check_base_copy
 from fedoperator.sites.consent_check import Consent, build_request, find_violations
+from fedoperator.sites.gateway.base_models import BaseModels
 from tests.support.sites.offers import BASE, NOW, a_consent, an_offer
 
 
@@ -103,3 +105,11 @@ def test_a_gateway_that_has_lost_the_files_is_told_so() -> None:
     unfit = read_work({}).invalid
     assert unfit is not None
     assert unfit.reason == "BaseModelMissing"
+
+
+def test_a_gateway_offers_no_file_that_released_agents_refuse(tmp_path: Path) -> None:
+    models = BaseModels(tmp_path, tmp_path)
+    (tmp_path / "model.fp32-1-of-1.safetensors").touch()
+    assert list(models.find_files(with_base())) == ["model.fp32-1-of-1.safetensors"]
+    (tmp_path / "normalizer.json").touch()
+    assert models.find_files(with_base()) == {}, "the other files would not have the digest"

@@ -3,10 +3,10 @@
 import fnmatch
 import hashlib
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
-BASE_FILES = (
-    *("model.safetensors", "model.safetensors.index.json", "model*-of-*.safetensors"),
+_COMMON_FILES = (
+    *("model.safetensors", "model.safetensors.index.json"),
     *("config.json", "generation_config.json", "preprocessor_config.json", "processor_config.json"),
     *("tokenizer.json", "tokenizer_config.json", "special_tokens_map.json", "added_tokens.json"),
     *("vocab.json", "vocab.txt", "merges.txt", "tekken.json", "source.spm", "target.spm"),
@@ -16,8 +16,22 @@ BASE_FILES = (
     *("modules.json", "config_sentence_transformers.json", "sentence_bert_config.json"),
     *("[0-9]_*/config.json", "[0-9]_*/model.safetensors"),
 )
-"""The weights, config and tokenizer of a model; no code and no pickles. Changing this list changes
-digests, so that runs of an earlier version could not continue."""
+
+BASE_FILES = (
+    *_COMMON_FILES,
+    # These leave out variants that are never loaded, like model.fp32-00001-of-00002.safetensors.
+    *("model-*of-*.safetensors", "model[!.-]*-of-*.safetensors"),
+    "model.safetensors-*-of-*.safetensors",
+    *("video_preprocessor_config.json", "audio_tokenizer_config.json", "normalizer.json"),
+    *("bpe.codes", "dict.txt", "entity_vocab.json", "target_vocab.json", "spm_char.model"),
+    *("vocab-src.json", "vocab-tgt.json", "word_shape.json", "word_pronunciation.json"),
+    *("byte_maps.json", "emoji.json", "prophetnet.tokenizer"),
+)
+"""The weights, config and tokenizer of a model; no code and no pickles."""
+
+EARLY_BASE_FILES = (*_COMMON_FILES, "model*-of-*.safetensors")
+"""`BASE_FILES` before 0.3.0. It must never change, because pinned digests cover these files, and
+agents of those versions refuse all others."""
 
 TILE_BYTES = 16 * 1024 * 1024
 """Bytes in a tile, the unit in which tensors are hashed; another value changes every digest."""
@@ -34,10 +48,15 @@ def split_digest(digest: str) -> tuple[str, str | None]:
     return model, state if plus else None
 
 
-def is_base_file(name: str) -> bool:
-    """Whether a path below a model's folder is one of `BASE_FILES`, and no part of it is hidden."""
+def is_base_file(name: str, patterns: Sequence[str] = BASE_FILES + EARLY_BASE_FILES) -> bool:
+    """Whether a path below a model's folder matches a pattern, and no part of it is hidden."""
     is_plain = all(part and not part.startswith(".") for part in name.split("/"))
-    return is_plain and any(fnmatch.fnmatchcase(name, pattern) for pattern in BASE_FILES)
+    return is_plain and any(fnmatch.fnmatchcase(name, pattern) for pattern in patterns)
+
+
+def is_later_base_file(name: str) -> bool:
+    """Whether a path is a file of a base model that versions before 0.3.0 do not know."""
+    return is_base_file(name) and not is_base_file(name, EARLY_BASE_FILES)
 
 
 def base_digest(files: Mapping[str, str]) -> str:

@@ -19,6 +19,13 @@ BASE_ENV = "FEDTRAIN_BASE"
 BASE_NAME_ENV = "FEDTRAIN_BASE_NAME"
 """Name of the base model on the Hugging Face Hub; set if `spec.model.base.hub` is set."""
 
+BASE_HUB_ENV = "FEDTRAIN_BASE_HUB"
+"""Replaces `FEDTRAIN_BASE_NAME` if the base model has files that launchers before 0.3.0 would hide
+when they see that variable. Later launchers restore it."""
+
+BASE_LIST_ENV = "FEDTRAIN_BASE_LIST"
+"""Set to `current` if the fetch may include files that agents before 0.3.0 refuse."""
+
 BASE_REVISION_ENV = "FEDTRAIN_BASE_REVISION"
 """Commit of the base model on the Hugging Face Hub; set if `spec.model.base.hub` is set."""
 

@@ -10,7 +10,7 @@ import contextlib
 import hashlib
 import json
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 
 from fedtrain.common import atomic
@@ -80,21 +80,27 @@ def compute_digest(folder: Path, scratch: Path | None = None) -> str:
     scratch: folder for the cache of the files' hashes, or None. Raises DataError (BaseModelMissing)
     if `folder` has no files, and OSError if a file cannot be read.
     """
+    hashes = hash_files(folder, sorted(walk_files(folder)), scratch)
+    if not hashes:
+        message = f"{folder} holds no files; set model.base.path to a folder of the claim"
+        raise DataError("BaseModelMissing", message)
+    return base_digest(hashes)
+
+
+def hash_files(folder: Path, names: Iterable[str], scratch: Path | None = None) -> dict[str, str]:
+    """The sha256 of each file of `names` below `folder`. `scratch` is as for `compute_digest`."""
     known = {} if scratch is None else _read_cache(scratch)
     hashes: dict[str, tuple[list[int], str]] = {}
-    for name in sorted(walk_files(folder)):
+    for name in names:
         path = folder / name
         status = path.stat()
         key = [status.st_size, status.st_mtime_ns, status.st_ino]
         before = known.get(name)
         sha256 = before[1] if before is not None and before[0] == key else _sha256(path)
         hashes[name] = key, sha256
-    if not hashes:
-        message = f"{folder} holds no files; set model.base.path to a folder of the claim"
-        raise DataError("BaseModelMissing", message)
-    if scratch is not None and hashes != known:
+    if scratch is not None and not all(known.get(name) == hashes[name] for name in hashes):
         _write_cache(scratch, hashes)
-    return base_digest({name: sha256 for name, (_, sha256) in hashes.items()})
+    return {name: sha256 for name, (_, sha256) in hashes.items()}
 
 
 def walk_files(folder: Path) -> Iterator[str]:

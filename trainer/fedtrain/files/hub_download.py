@@ -2,6 +2,9 @@
 
 Only `contract.BASE_FILES` are downloaded. They are hashed but never loaded, so no code of the model
 runs. This module needs only the standard library until `download` imports `huggingface_hub`.
+
+A digest covers the files of that list or of `contract.EARLY_BASE_FILES`, and so tells which of them
+a training uses. For most models both lists give the same files.
 """
 
 import json
@@ -9,12 +12,12 @@ import os
 import re
 import socket
 import ssl
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 from fedtrain import contract
-from fedtrain.files.base_model import walk_files
+from fedtrain.files.base_model import hash_files, walk_files
 
 GATED, NOT_FOUND, FAILED = "ModelGated", "ModelNotFound", "FetchFailed"
 """Reasons whose remedy depends on where the download runs, so the caller adds it."""
@@ -31,13 +34,51 @@ class FetchError(Exception):
         self.reason = reason
 
 
-def download(name: str, revision: str | None, cache: Path | None = None) -> Path:
+def fetch(
+    name: str, revision: str | None, digest: str | None, cache: Path | None = None, *, early: bool
+) -> tuple[Path, dict[str, str]]:
+    """`download` a model, and return its snapshot and the sha256 of each file that a training uses.
+
+    These are the files that have `digest`, if a list gives such files. Otherwise they are those of
+    the current list, or of the early one if `early` is set. Raises the errors of `download`.
+    """
+    lists = [contract.BASE_FILES, contract.EARLY_BASE_FILES][:: -1 if early else 1]
+    hashes: dict[str, str] = {}
+    outcomes: list[tuple[Path, dict[str, str]] | FetchError] = []
+    for patterns in lists:
+        try:
+            snapshot = download(name, revision, cache, patterns)
+        except FetchError as error:
+            # Offline, the cache may have only the files of the other list, and an index may name
+            # shards that only the other list has.
+            if error.reason != "NoSafetensors" and (digest is None or error.reason != FAILED):
+                raise
+            outcomes.append(error)
+            continue
+        revision, names = snapshot.name, list_files(snapshot, patterns)
+        hashes |= hash_files(snapshot, set(names) - hashes.keys())
+        files = {file: hashes[file] for file in names}
+        if digest in (None, contract.base_digest(files)):
+            return snapshot, files
+        outcomes.append((snapshot, files))
+    if isinstance(outcomes[0], FetchError):
+        raise outcomes[0]
+    return outcomes[0]
+
+
+def download(
+    name: str,
+    revision: str | None,
+    cache: Path | None = None,
+    patterns: Sequence[str] = contract.BASE_FILES,
+) -> Path:
     """Download a model unless it is cached, and return its snapshot, named after its commit.
 
     Args:
         name: The model's name on the Hub.
         revision: A branch, tag or commit, or None for main.
         cache: The folder of the cache, or None for the usual one.
+        patterns: The files to download.
 
     Raises FetchError, and OSError if the cache cannot be written.
     """
@@ -45,10 +86,9 @@ def download(name: str, revision: str | None, cache: Path | None = None) -> Path
 
     huggingface_hub.set_client_factory(_make_client)
     try:
-        patterns = list(contract.BASE_FILES)
         snapshot = Path(
             huggingface_hub.snapshot_download(
-                name, revision=revision, cache_dir=cache, allow_patterns=patterns
+                name, revision=revision, cache_dir=cache, allow_patterns=list(patterns)
             )
         )
     except Exception as error:  # the errors of its HTTP client differ between its versions
@@ -57,31 +97,45 @@ def download(name: str, revision: str | None, cache: Path | None = None) -> Path
         raise _explain(error, name, revision) from error
     if not re.fullmatch("[0-9a-f]{40}", snapshot.name):
         raise FetchError(FAILED, f"fetching {name} failed (the answer names no commit)")
-    _check_weights(snapshot, name)
+    _check_weights(snapshot, name, patterns)
     return snapshot
 
 
-def list_files(folder: Path) -> list[str]:
+def list_files(folder: Path, patterns: Sequence[str] = contract.BASE_FILES) -> list[str]:
     """The sorted paths below `folder` of a model's weights, config and tokenizer."""
-    return sorted(filter(contract.is_base_file, _walk(folder)))
+    return sorted(name for name in _walk(folder) if contract.is_base_file(name, patterns))
 
 
-def has_other_files(folder: Path) -> bool:
-    """Whether `folder` has a model's files, and others that are not hidden."""
-    return set(map(contract.is_base_file, _walk(folder))) == {True, False}
+def choose_files(copy: Path, digest: str | None, scratch: Path | None = None) -> list[str]:
+    """The files of a model's `copy` that `digest` covers, or else those of the current list.
+
+    scratch: folder for the cache of the files' hashes, or None.
+    """
+    current, early = list_files(copy), list_files(copy, contract.EARLY_BASE_FILES)
+    if current == early or digest is None:
+        return current
+    return early if contract.base_digest(hash_files(copy, early, scratch)) == digest else current
+
+
+def has_files(copy: Path, files: Mapping[str, str]) -> bool:
+    """Whether `copy` has these files, each with its sha256. Raises OSError."""
+    return files.keys() <= set(_walk(copy)) and hash_files(copy, files) == files
+
+
+def has_other_files(folder: Path, names: Sequence[str]) -> bool:
+    """Whether `folder` has a model's files `names`, and others that are not hidden."""
+    return bool(names) and set(_walk(folder)) != set(names)
 
 
 def _walk(folder: Path) -> Iterator[str]:
     return (name for name in walk_files(folder) if os.path.isfile(folder / name))
 
 
-def link_files(source: Path, target: Path) -> list[str]:
-    """Fill `target` with links to the `list_files` of `source`, and return their names."""
-    names = list_files(source)
+def link_files(source: Path, names: Iterable[str], target: Path) -> None:
+    """Fill `target` with links to the files `names` of `source`."""
     for name in names:
         (target / name).parent.mkdir(parents=True, exist_ok=True)
         (target / name).symlink_to(source / name)
-    return names
 
 
 def check_digest(name: str, commit: str, found: str, wanted: str | None) -> None:
@@ -148,7 +202,7 @@ def _list_causes(error: BaseException | None) -> Iterator[BaseException]:
         error = error.__cause__ or error.__context__
 
 
-def _check_weights(snapshot: Path, name: str) -> None:
+def _check_weights(snapshot: Path, name: str, patterns: Sequence[str]) -> None:
     """Raise FetchError unless the snapshot has model.safetensors, or an index and its shards."""
     index, wanted = snapshot / contract.MODEL_INDEX_FILE, {contract.MODEL_FILE}
     if index.is_file() and not (snapshot / contract.MODEL_FILE).is_file():
@@ -158,7 +212,7 @@ def _check_weights(snapshot: Path, name: str) -> None:
             cause = f"{index.name} of {name} is not an index; use another revision"
             raise FetchError("NoSafetensors", cause) from error
     # Transformers would unpickle a shard with another ending, such as vocab.txt.
-    shards = {file for file in list_files(snapshot) if file.endswith(".safetensors")}
+    shards = {file for file in list_files(snapshot, patterns) if file.endswith(".safetensors")}
     if missing := sorted(wanted - shards):
         raise FetchError(
             "NoSafetensors",

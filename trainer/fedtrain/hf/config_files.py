@@ -11,7 +11,7 @@ from typing import Any
 
 from transformers import PreTrainedModel, Trainer
 
-from fedtrain.files import model_config, sbert_layout
+from fedtrain.files import companion_files, model_config, sbert_layout
 from fedtrain.files.adapter_config import BASE_CONFIG_FILE
 from fedtrain.log import log
 from fedtrain.models.peft_adapter import find_peft_model
@@ -36,6 +36,8 @@ def collect_files(trainer: Trainer) -> dict[str, str]:
         )
     if trainer.processing_class is not None:
         texts |= _capture(trainer.processing_class.save_pretrained)
+    if folder := getattr(model, "name_or_path", None):
+        texts |= companion_files.read_processor(Path(folder), texts)
     return texts
 
 

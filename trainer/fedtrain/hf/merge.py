@@ -2,7 +2,10 @@
 
 The result is a whole model, which `from_pretrained` and inference servers open without PEFT. The
 merge runs on the CPU in fp32, so it needs four bytes of memory for each parameter. An adapter
-that was trained on weights quantized by bitsandbytes is merged into their dequantized values.
+that was trained on quantized weights is merged into their dequantized values.
+
+A model that is whole already is saved again by Transformers, which gives its tensors the names and
+shapes of the original checkpoints. For some architectures, these differ from those in memory.
 """
 
 import importlib.util
@@ -19,17 +22,28 @@ from typing import Any
 import peft
 import torch
 import transformers
+from peft.tuners.tuners_utils import BaseTunerLayer
 from peft.utils.integrations import dequantize_module_weight
+from transformers.utils.hub import cached_files
 
 from fedtrain import export
-from fedtrain.contract import MANIFEST_FILE, SCHEMA_FILE
+from fedtrain.contract import BASE_FILES, MANIFEST_FILE, MODEL_FILE, SCHEMA_FILE, base_digest
 from fedtrain.distributed.collective import SingleRank
-from fedtrain.files import base_fingerprint, base_model, git_lfs, hub_download, model_history
-from fedtrain.files.adapter_config import BASE_CONFIG_FILE
+from fedtrain.files import (
+    base_fingerprint,
+    base_model,
+    companion_files,
+    git_lfs,
+    hub_download,
+    model_history,
+    older_readers,
+)
+from fedtrain.files.adapter_config import BASE_CONFIG_FILE, MERGEABLE_QUANTIZATIONS
 from fedtrain.files.lora_pairs import CONFIG_FILE
 from fedtrain.files.manifest import Manifest
 from fedtrain.files.modelfiles import open_model
 from fedtrain.files.tensorfile import read_text
+from fedtrain.hf import base_tokenizer
 from fedtrain.models.frozen_parameters import find_base_parameters, take_fingerprint
 
 _PREFIX = "base_model.model."
@@ -44,25 +58,72 @@ def merge(folder: Path, out: Path, dtype: str = "fp32", base: str | None = None)
     be the trained model, and OSError if a file cannot be read or written.
     """
     manifest = Manifest.from_json(read_text(folder / MANIFEST_FILE))
-    if CONFIG_FILE not in manifest.files:
-        raise ValueError(f"--merge is for adapters, and this model has no {CONFIG_FILE}")
+    if manifest.files.keys().isdisjoint({CONFIG_FILE, "config.json"}):
+        raise ValueError(f"--merge needs a model with an {CONFIG_FILE} or a config.json")
     # save_pretrained would delete another model's shards, and an adapter would be loaded on top.
     if (taken := next(out.glob("*.safetensors"), None)) is not None:
         raise ValueError(f"{taken} exists already; remove it, or use another OUT")
     with tempfile.TemporaryDirectory(prefix="fedtrain-") as place:
-        adapter = Path(place)
-        export.export(folder, adapter, base=base)
-        adapted = _load(adapter, manifest, base)
-        _compare_frozen(adapted, folder)
-        merged = _merge_layers(adapted)
-        merged.to(torch.bfloat16 if dtype == "bf16" else torch.float32).save_pretrained(out)
-        for name in manifest.files.keys() - {CONFIG_FILE, BASE_CONFIG_FILE, "config.json"}:
-            shutil.copyfile(adapter / name, out / name)
-        used = Path(adapted.active_peft_config.base_model_name_or_path)
+        plain, name, revision = Path(place), base, None
+        export.export(folder, plain, base=base)
+        if CONFIG_FILE in manifest.files:
+            adapted = _load(plain, manifest, base)
+            _compare_frozen(adapted, folder)
+            _save(_merge_layers(adapted), out, dtype)
+            config = adapted.active_peft_config
+            name, revision = config.base_model_name_or_path, config.revision
+        else:
+            _save(_load_whole(plain), out, dtype)
+        for file in manifest.files.keys() - {CONFIG_FILE, BASE_CONFIG_FILE, "config.json"}:
+            shutil.copyfile(plain / file, out / file)
+    if name is not None:
+        files = _find_folder(name, revision)
+        base_tokenizer.restore_files(files, out)
+        companion_files.copy_companions(files, out)
     # An imported adapter's history lacks its base model, so look at the one that was merged.
-    earlier = model_history.find_history(used) if used.is_dir() else []
+    is_local = CONFIG_FILE in manifest.files and name is not None and os.path.isdir(name)
+    earlier = model_history.find_history(Path(str(name))) if is_local else []
     model_history.write_history(out, [*earlier, *model_history.read_own_history(folder)[1]], None)
     return out
+
+
+def _load_whole(plain: Path) -> Any:
+    settings = transformers.AutoConfig.from_pretrained(plain, trust_remote_code=False)
+    model, report = _find_class(settings).from_pretrained(plain, output_loading_info=True)
+    if odd := sorted({*report["missing_keys"], *report["unexpected_keys"]}):
+        raise ValueError(f"only one of the model and its config has {odd[0]!r}; omit --merge")
+    # Saving undoes the conversions of loading, or those of the architecture if none are recorded.
+    model._weight_conversions = None
+    return model
+
+
+def _find_class(settings: Any) -> Any:
+    kind = getattr(transformers, (settings.architectures or [""])[0], None)
+    if kind is None:
+        raise ValueError(f"Transformers has no class for the architecture {settings.architectures}")
+    return kind
+
+
+def _save(model: Any, out: Path, dtype: str) -> None:
+    model.to(torch.bfloat16 if dtype == "bf16" else torch.float32).save_pretrained(out)
+    config = out / "config.json"
+    texts = older_readers.rewrite_texts({config.name: config.read_text(encoding="utf-8")})
+    config.write_text(texts[config.name], encoding="utf-8")
+    # safetensors ignores the umask, so a server that runs as another user could not read them.
+    for weights in out.glob("*.safetensors"):
+        shutil.copymode(config, weights)
+
+
+def _find_folder(name: str, revision: str | None) -> Path:
+    """The folder with a base model's small files, which loading its weights has not fetched."""
+    if os.path.isdir(name):
+        return Path(name)
+    small = [pattern for pattern in BASE_FILES if "*" not in pattern and pattern != MODEL_FILE]
+    found = cached_files(
+        name, small, revision=revision, _raise_exceptions_for_missing_entries=False
+    )
+    assert found, "the model's config has been loaded"
+    return Path(found[0]).parent
 
 
 def _load(adapter: Path, manifest: Manifest, base: str | None) -> Any:
@@ -93,27 +154,36 @@ def _load_base(adapter: Path, config: Any) -> tuple[Any, set[str]]:
     """The base model as the script configured it, and the tensors that its files do not have."""
     name, options = config.base_model_name_or_path, {"revision": config.revision}
     settings = transformers.AutoConfig.from_pretrained(name, trust_remote_code=False, **options)
-    if getattr(settings, "quantization_config", None) is not None:
+    stored = getattr(settings, "quantization_config", None)
+    if stored is not None and stored.get("quant_method") not in MERGEABLE_QUANTIZATIONS:
         raise ValueError(f"{name} is quantized; name the unquantized model with --base")
     quantization = None
     if (adapter / BASE_CONFIG_FILE).exists():
         trained = json.loads((adapter / BASE_CONFIG_FILE).read_text(encoding="utf-8"))
-        quantization = _read_quantization(trained.pop("quantization_config", None))
+        recorded = trained.pop("quantization_config", None)
+        quantization = None if stored else _read_quantization(recorded)
         trained.pop("use_cache", None)  # Training turns it off, which makes generating slow.
         settings = transformers.CONFIG_MAPPING[trained["model_type"]].from_dict(trained)
-    kind = getattr(transformers, (settings.architectures or [""])[0], None)
-    if kind is None:
-        raise ValueError(f"Transformers has no class for the architecture {settings.architectures}")
+    kind = _find_class(settings)
     load = partial(
         kind.from_pretrained, name, config=settings, ignore_mismatched_sizes=True, **options
     )
     dtype = settings.dtype or torch.float32
+    if stored is not None:
+        settings.quantization_config = stored | {"dequantize": True}
     model, report = load(dtype=torch.float32, output_loading_info=True)
+    if stored is not None:
+        model = _dequantize(model)
     if quantization is not None:
         _copy_dequantized(
             load(dtype=dtype, quantization_config=quantization, device_map="cpu"), model
         )
     return model, {*report["missing_keys"], *(tensor for tensor, *_ in report["mismatched_keys"])}
+
+
+def _dequantize(model: Any) -> Any:
+    """A model from quantized files, in fp32. Other methods than bitsandbytes do it on loading."""
+    return (model.dequantize() if getattr(model, "is_quantized", False) else model).float()
 
 
 def _read_quantization(recorded: dict[str, Any] | None) -> Any:
@@ -144,18 +214,13 @@ def _check_base(name: str, manifest: Manifest) -> None:
     if manifest.base_model is None or not os.path.isdir(name):
         print(f"{name} was not compared with the base model of the training", file=sys.stderr)
         return
-    found = base_model.compute_digest(Path(name))
-    if found != manifest.base_model and _hash_fetched_files(Path(name)) != manifest.base_model:
-        raise ValueError(f"{name} has the digest {found}, not {manifest.base_model} as in training")
-
-
-def _hash_fetched_files(folder: Path) -> str | None:
-    """The digest that `folder` has as a copy of `model.base.hub`, if it has other files too."""
-    if not hub_download.has_other_files(folder):
-        return None
-    with tempfile.TemporaryDirectory(prefix="fedtrain-base-") as links:
-        hub_download.link_files(folder.absolute(), Path(links))
-        return base_model.compute_digest(Path(links))
+    folder, wanted = Path(name), manifest.base_model
+    if (found := base_model.compute_digest(folder)) == wanted:
+        return
+    # A copy of `model.base.hub` may have other files too.
+    fetched = base_model.hash_files(folder, hub_download.choose_files(folder, wanted))
+    if base_digest(fetched) != wanted:
+        raise ValueError(f"{name} has the digest {found}, not {wanted} as in training")
 
 
 def _compare_frozen(adapted: Any, folder: Path) -> None:
@@ -177,12 +242,13 @@ def _compare_frozen(adapted: Any, folder: Path) -> None:
 def _merge_layers(adapted: Any) -> Any:
     """Merge the adapter. Raises ValueError if that changes what a text model computes."""
     before = _probe(adapted.get_base_model())
+    _untie_head(adapted.get_base_model())
     merged = adapted.merge_and_unload(safe_merge=True)
     after = _probe(merged)
     if not torch.dist(before, after) <= _TOLERANCE * before.norm():
         raise ValueError(
-            "merging changes the model's outputs, as it does if an adapter is on only one of two "
-            "tied layers; export the adapter without --merge"
+            "merging changes the model's outputs, as it does if an adapter is on a layer that "
+            "shares its weight with another; export the adapter without --merge"
         )
     inputs, outputs = merged.get_input_embeddings(), merged.get_output_embeddings()
     if outputs is not None and inputs.weight is not outputs.weight:
@@ -190,6 +256,18 @@ def _merge_layers(adapted: Any) -> Any:
         for config in (merged.config, merged.config.get_text_config()):
             config.tie_word_embeddings = torch.equal(inputs.weight, outputs.weight)
     return merged
+
+
+def _untie_head(model: Any) -> None:
+    """Give a tied output layer its own weight, if it or the embeddings have an adapter."""
+    layers = model.get_input_embeddings(), model.get_output_embeddings()
+    if layers[1] is None or not any(isinstance(layer, BaseTunerLayer) for layer in layers):
+        return
+    inputs, outputs = (getattr(layer, "base_layer", layer) for layer in layers)
+    if inputs.weight is outputs.weight:
+        outputs.weight = torch.nn.Parameter(outputs.weight.detach().clone())
+        note = "the merged model no longer ties its output layer to its embeddings"
+        print(f"{note}; check that your server supports that for this model", file=sys.stderr)
 
 
 def _probe(model: Any) -> torch.Tensor:

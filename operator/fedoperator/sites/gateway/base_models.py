@@ -5,7 +5,7 @@ from pathlib import Path
 
 from fedoperator.resources.site_protocol import Offer
 from fedoperator.sites import base_model_files
-from fedtrain.contract import BASE_FOLDER, training_folder
+from fedtrain.contract import BASE_FOLDER, is_later_base_file, training_folder
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,9 +18,11 @@ class BaseModels:
 
     def find_files(self, offer: Offer) -> dict[str, Path]:
         """Name → path of each file that the offer's site may download; empty if the offer names no
-        base model, or if its files are gone."""
+        base model, if its files are gone, or if its digest covers files that agents refuse."""
         if offer.base is None:
             return {}
         training = self.exchange / training_folder(offer.task.training, offer.task.uid)
         found = base_model_files.find_files(self.local_folder or training / BASE_FOLDER)
+        if any(map(is_later_base_file, found)):
+            return {}
         return {name: path for name, path in found.items() if base_model_files.is_base_file(name)}

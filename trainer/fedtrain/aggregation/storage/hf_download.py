@@ -4,7 +4,6 @@ The first attempt that has all files publishes them with one rename. Later attem
 commit and digest without asking the hub, so a training never has two base models.
 """
 
-import hashlib
 import json
 import os
 import shutil
@@ -34,8 +33,10 @@ def fetch_model(task: FetchTask, root: Path, environment: Mapping[str, str]) -> 
     if receipt is None:
         _check_secret(task, environment)
         log(f"fetching {task.hub} at {task.revision or 'main'}")
+        early = environment.get(contract.BASE_LIST_ENV) != "current"
         try:
-            receipt = _publish(task, hub_download.download(task.hub, task.revision, cache), folder)
+            found = hub_download.fetch(task.hub, task.revision, task.digest, cache, early=early)
+            receipt = _publish(task, *found, folder)
         except hub_download.FetchError as error:
             raise _add_remedy(error, task.secret) from error
     publication.remove(cache)
@@ -53,16 +54,20 @@ def _check_secret(task: FetchTask, environment: Mapping[str, str]) -> None:
         )
 
 
-def _publish(task: FetchTask, snapshot: Path, folder: Path) -> str:
+def _publish(task: FetchTask, snapshot: Path, files: Mapping[str, str], folder: Path) -> str:
+    digest = contract.base_digest(files)
+    hub_download.check_digest(task.hub, snapshot.name, digest, task.digest)
+    receipt: dict[str, object] = {"commit": snapshot.name, "digest": digest}
+    if any(map(contract.is_later_base_file, files)):
+        receipt["has_later_files"] = True
     with publication.Publication(folder, RECEIPT) as new:
-        names = hub_download.list_files(snapshot)
-        digest = contract.base_digest({n: _store_file(snapshot / n, new.path / n) for n in names})
-        hub_download.check_digest(task.hub, snapshot.name, digest, task.digest)
-        return new.commit(json.dumps({"commit": snapshot.name, "digest": digest}))
+        for name in files:
+            _store_file(snapshot / name, new.path / name)
+        return new.commit(json.dumps(receipt))
 
 
-def _store_file(source: Path, target: Path) -> str:
-    """Put a file of the cache at `target`, flush it to the disk, and return its sha256."""
+def _store_file(source: Path, target: Path) -> None:
+    """Put a file of the cache at `target`, and flush it to the disk."""
     publication.make_folder(target.parent)
     try:
         os.link(source.resolve(), target)
@@ -71,7 +76,6 @@ def _store_file(source: Path, target: Path) -> str:
     with target.open("rb") as file:
         publication.sync(file)
         publication.sync_folder(target.parent)
-        return hashlib.file_digest(file, "sha256").hexdigest()
 
 
 def _add_remedy(error: hub_download.FetchError, secret: str | None) -> FedtrainError:

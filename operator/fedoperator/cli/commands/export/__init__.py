@@ -53,12 +53,14 @@ def add_options(parser: argparse.ArgumentParser) -> None:
         "--base",
         metavar="NAME",
         help="the adapter's base model: NAME[@REVISION] on the Hugging Face Hub, or a directory "
-        "(default: spec.model.base.hub, or the name that the script loaded)",
+        "(default: spec.model.base.hub, or the name that the script loaded); for a full model, "
+        "the directory from which to copy tokenizer.model",
     )
     parser.add_argument(
         "--merge",
         action="store_true",
-        help="merge the adapter into its base model and export the full model",
+        help="merge the adapter into its base model, and save the full model in the layout of the "
+        "original checkpoints, which other tools expect",
     )
 
 
@@ -66,16 +68,24 @@ def run(options: argparse.Namespace) -> int:
     if (found := results.find_result(options.folder)) is not None:
         return _export_result(found, options)
     folder = model_folder(options.folder)
-    is_run = folder != options.folder
-    return export(folder, options, RunDir(options.folder).read_training() if is_run else None)
+    if folder == options.folder:
+        return export(folder, options, None)
+    run_dir = RunDir(options.folder)
+    needs_files = options.base is None and not _is_adapter(folder) and run_dir.base().is_dir()
+    return export(folder, options, run_dir.read_training(), run_dir.base() if needs_files else None)
+
+
+def _is_adapter(folder: Path) -> bool:
+    return (folder / model_card.ADAPTER_CONFIG).exists()
 
 
 def _export_result(folder: Path, options: argparse.Namespace) -> int:
     """Export a site's result without the site's own figures, so that it can be passed on."""
-    result = results.read_result(folder)
+    result, model = results.read_result(folder), model_folder(folder)
     # A site may have no access to the Hub.
-    base = results.find_base(folder, result) if options.merge and options.base is None else None
-    return export(model_folder(folder), options, result.origin, base)
+    needs_files = options.base is None and (options.merge or not _is_adapter(model))
+    base = results.find_base(folder, result) if needs_files else None
+    return export(model, options, result.origin, base)
 
 
 def export(
@@ -90,7 +100,7 @@ def export(
         folder: The model's folder, global/<round>/<n>.
         options: `out`, and the options of `add_options`.
         training: The model's training, or None if it is unknown.
-        base: A copy of the training's base model to merge with; the card still gives its name.
+        base: A copy of the training's base model to take files from; the card still gives its name.
     """
     if options.merge and not all(map(find_spec, ("torch", "transformers", "peft"))):
         raise UsageError("--merge requires extra packages: pip install torch transformers peft")

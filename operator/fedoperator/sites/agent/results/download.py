@@ -178,7 +178,7 @@ class ResultDownload:
         model_card.write_card(self._received, out, result.origin, None)
         with (out / model_card.FILE).open("a", encoding="utf-8") as card:
             card.write(figures.render_section(self.entry, result.figures))
-            if base is not None:
+            if base is not None and self._is_adapter:
                 card.write(
                     "\nThe adapter loads its base model from the site's copy in "
                     f"{model_card.quote(str(base))}. To use it on another machine, run "
@@ -193,9 +193,14 @@ class ResultDownload:
             if verify([str(self._received)])[0] == 1:
                 shutil.rmtree(self._received)
 
+    @property
+    def _is_adapter(self) -> bool:
+        return model_card.ADAPTER_CONFIG in self.notice.files
+
     def _find_local_base(self) -> Path | None:
-        is_adapter = model_card.ADAPTER_CONFIG in self.notice.files
-        if not (self.is_local and is_adapter and self.entry.base):
+        """The site's copy of the base model, which an adapter names and a whole model copies
+        files from."""
+        if not self.entry.base or (self._is_adapter and not self.is_local):
             return None
         path = self.folder.root / self.entry.base
         return path if path.is_dir() else None

@@ -1,0 +1,121 @@
+"""A recipe training that version 0.2.0 began continues, on its base files and with its consents."""
+
+import contextlib
+import os
+import signal
+import subprocess
+import sys
+import tarfile
+from pathlib import Path
+
+import pytest
+import yaml
+from safetensors.numpy import load_file
+
+from benchmarks.harness.coordinator import PATHS, until
+from fedoperator.runtime import local_commands, processes
+from fedoperator.sites import keys
+from tests.support.docs import ROOT
+from tests.support.hf_mirror import OLD, VARIANT, Mirror
+from tests.support.models.checkpoints import a_multimodal_checkpoint
+
+pytestmark = [pytest.mark.release, pytest.mark.processes]
+
+RELEASED = "216ec15e"
+SITES = ("north", "south")
+
+
+def unpack_release(folder: Path) -> str:
+    """The PYTHONPATH of the released code."""
+    archive = folder.with_suffix(".tar")
+    words = ["git", "archive", f"--output={archive}", RELEASED, "operator", "trainer"]
+    if subprocess.run(words, cwd=ROOT, capture_output=True).returncode:
+        pytest.skip(f"this checkout does not have the commit {RELEASED}")
+    with tarfile.open(archive) as opened:
+        opened.extraction_filter = getattr(tarfile, "data_filter", None)
+        opened.extractall(folder)
+    return os.pathsep.join(str(folder / name) for name in ("operator", "trainer"))
+
+
+def write_training(folder: Path, rounds: int) -> None:
+    spec = {
+        "rounds": rounds,
+        "pods": "Resident",
+        "model": {"base": {"hub": "org/gemma"}},
+        "recipe": {"name": "SFT", "data": {"files": ["train.txt"]}, "steps": 1},
+        "adapters": {"aggregation": "Product", "rank": 2},
+        "participants": [{"name": name, "site": name} for name in SITES],
+        "quorum": {"minimum": 2, "deadline": "1h"},
+    }
+    objects = [("FederatedTraining", "tiny", spec)]
+    for name in SITES:
+        key = (folder / name / "key").read_text()
+        objects.append(("FederatedSite", name, {"keys": [keys.hash_key(key)]}))
+    about = {"apiVersion": "fedtrain.dev/v1alpha1"}
+    documents = [about | {"kind": k, "metadata": {"name": n}, "spec": s} for k, n, s in objects]
+    (folder / "tiny.yaml").write_text(yaml.safe_dump_all(documents))
+
+
+def test_it_continues_with_a_new_agent_and_a_released_one(tmp_path):
+    released, port = unpack_release(tmp_path / "released"), local_commands.free_port()
+    # The versions fetch different files of this model, and adapt different layers by default.
+    files = {f.name: f.read_bytes() for f in a_multimodal_checkpoint(tmp_path / "base").iterdir()}
+    mirror = Mirror()
+    mirror.repositories["org/gemma"] = {OLD: files | {VARIANT: b"wide", "normalizer.json": b"[]"}}
+    (tmp_path / "data").mkdir()
+    (tmp_path / "data/train.txt").write_text("w3 w4 w5\n")
+    for name in SITES:
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "key").write_text(keys.generate_key())
+    environment = {k: v for k, v in os.environ.items() if not k.startswith("HF_")}
+    environment |= {"HF_ENDPOINT": mirror.url, "HF_HOME": str(tmp_path / "hf")}
+    environment |= {"DATA": str(tmp_path / "data")}
+
+    def read_status():
+        file = tmp_path / "out/status.yaml"
+        return yaml.safe_load(file.read_text()) if file.exists() else {}
+
+    def read_consent():
+        return yaml.safe_load((tmp_path / "north/consents/tiny.north.yaml").read_text())["spec"]
+
+    with contextlib.ExitStack() as stack:
+        stack.callback(mirror.stop)
+        for name in ("out", *SITES):
+            stack.callback(processes.kill, str(tmp_path / name / "children"))
+
+        def start(paths, *words):
+            process = subprocess.Popen(
+                [sys.executable, "-m", "fedoperator.cli", *words],
+                cwd=tmp_path,
+                env=environment | {"PYTHONPATH": paths},
+                stdin=subprocess.DEVNULL,
+            )
+            stack.callback(process.wait)
+            stack.callback(process.kill)
+            return process
+
+        run = ("run", "tiny.yaml", f"--out={tmp_path / 'out'}", f"--listen=127.0.0.1:{port}")
+        url = f"http://127.0.0.1:{port}"
+        agent = {n: ("site", "run", url, f"--name={n}", f"--out={tmp_path / n}") for n in SITES}
+        write_training(tmp_path, rounds=1000)
+        first = start(released, *run)
+        north, _ = (start(released, *agent[name], "--yes") for name in SITES)
+        until(lambda: first.poll() is not None or read_status().get("round", 0) >= 2, 600)
+        assert first.poll() is None
+        for process in (first, north):
+            process.send_signal(signal.SIGINT)
+            process.wait(120)
+        before, consent = read_status(), read_consent()
+
+        write_training(tmp_path, rounds=before["round"] + 1)
+        start(PATHS, *agent["north"])  # without --yes, so only the stored consent allows work
+        assert start(PATHS, *run).wait(600) == 0
+
+    after = read_status()
+    assert (after["phase"], after["base"]) == ("Succeeded", before["base"])
+    assert read_consent() == consent
+    (result,) = (tmp_path / "north/results").iterdir()
+    assert any("vision_tower" in name for name in load_file(result / "adapter_model.safetensors"))
+    merge = [sys.executable, "-m", "fedoperator.cli", "export", result, tmp_path / "m", "--merge"]
+    subprocess.run(merge, check=True, timeout=600)
+    assert (tmp_path / "m/processor_config.json").exists()
