@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol, TypeVar
 
-from fedtrain.checkpoint.round_state import RoundState
+from fedtrain.checkpoint.round_state import RoundState, SavedTensors
 from fedtrain.contract import ParticipantTask
 from fedtrain.errors import ContractError
 from fedtrain.files import codecs
@@ -175,10 +175,15 @@ class LocalLayers:
         if self.personal is not None:
             self.personal.detach()
 
-    def publish(self, round_state: RoundState, metrics: Mapping[str, Mapping[str, float]]) -> None:
+    def publish(
+        self,
+        round_state: RoundState,
+        metrics: Mapping[str, Mapping[str, float]],
+        model: SavedTensors | None = None,
+    ) -> None:
         """Save the fine-tuned models on the participant's scratch volume, and remove older models.
 
-        Raises TryAgain (StateNotSaved).
+        `model` writes the main one, instead of just its tensors. Raises TryAgain (StateNotSaved).
         """
-        models = LocalTensors(self.all_weights, None, MODEL_FILE), self._personal_tensors
+        models = model or LocalTensors(self.all_weights, None, MODEL_FILE), self._personal_tensors
         round_state.publish_personal([one for one in models if one is not None], metrics)

@@ -19,6 +19,7 @@ from fedtrain.optim.proximal import TERM_UNUSED, Proximal
 from fedtrain.participant import label_check, seeds
 from fedtrain.participant.checkpointing import Checkpointer
 from fedtrain.participant.exchange_store import Store, Submission
+from fedtrain.participant.fine_tuned_model import FineTunedModel
 from fedtrain.participant.local_layers import LocalLayers
 from fedtrain.participant.round import Round, Submit
 from fedtrain.participant.scaffold import ControlVariates, has_saved_control
@@ -327,7 +328,10 @@ class Session:
                 self.frozen.restore_buffers()
             after, samples = self._measure(evaluate)
             final = replace(submission, metrics=after, samples=samples)
-            receipt = self.ranks.on_rank_zero(lambda: self._publish_personal(final, before))
+            model = None
+            if self.files or self.weights.sharded:
+                model = FineTunedModel(self.store, self.layers.all_weights, self.files, self.ranks)
+            receipt = self.ranks.on_rank_zero(lambda: self._publish_personal(final, before, model))
             self.report_done(task, receipt)
             self.published = True
 
@@ -335,9 +339,11 @@ class Session:
         rnd = self._create_round(submit, self.weights.proximal(0), Correction())
         yield from self._run_round(rnd)
 
-    def _publish_personal(self, submission: Submission, before: Mapping[str, float]) -> str:
+    def _publish_personal(
+        self, submission: Submission, before: Mapping[str, float], model: FineTunedModel | None
+    ) -> str:
         metrics = {"before": before, "after": submission.metrics}
-        self.layers.publish(self.store.round_state(), metrics)
+        self.layers.publish(self.store.round_state(), metrics, model)
         return self.store.publish_personalization(submission, before)
 
     def _measure(self, evaluate: Evaluate | None) -> tuple[dict[str, float], int]:
