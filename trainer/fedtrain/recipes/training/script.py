@@ -98,10 +98,13 @@ def train(kind: type[Recipe], args: argparse.Namespace, temporary: Path) -> None
         return recipe.prepare_records(split.records, private=private is not None)
 
     def plan_round(rnd: fedtrain.Round) -> None:
+        if args.evaluate_only or not args.files:
+            message = "the command allows only an evaluation; to train, set recipe.data.files"
+            raise ContractError("BadRecipe", f"{message}, and spec.rounds to 1 or more")
         if private:
             private.rehearse(tuning)
         split = read_records(training=True)[0]
-        assert split is not None, "--files is required"
+        assert split is not None, "there are files to train on"
         if private:
             private.begin_counting(split, f"round {rnd.number}")
         # A resident pod outlives a change of spec.rounds, so each round brings its own values.

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from fedtrain.contract import RECIPE_OPTIONS, RECIPES
+from fedtrain.contract import EVALUATE_ONLY, RECIPE_OPTIONS, RECIPES
 from fedtrain.errors import ContractError
 
 SCHEDULES = ("Constant", "Linear", "Cosine")
@@ -23,7 +23,7 @@ def parse_arguments(recipe: str, argv: Sequence[str] | None = None) -> argparse.
         allow_abbrev=False,
     )
     add = parser.add_argument
-    add("--files", action="append", required=True, metavar="GLOB", help="files to train on")
+    add("--files", action="append", default=[], metavar="GLOB", help="files to train on")
     add("--test-files", action="append", default=[], metavar="GLOB", help="files to evaluate on")
     add("--hold-out", type=float, default=0.0, metavar="SHARE", help="records to evaluate on")
     add(
@@ -35,6 +35,7 @@ def parse_arguments(recipe: str, argv: Sequence[str] | None = None) -> argparse.
         help="the column that has a role, such as prompt=diagnosis",
     )
     add("--one-record-per-patient", action="store_true", help="no person has two records")
+    add(EVALUATE_ONLY, action="store_true", help="score the model as it is, and never train")
     add("--lora", action="store_true", help="train a LoRA adapter instead of all weights")
     for setting, option in info.options.items():
         kinds: dict[str, Any] = {

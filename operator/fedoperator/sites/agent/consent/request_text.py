@@ -177,6 +177,8 @@ def _describe_outputs(allow: Permissions, spec: ConsentSpec) -> str:
         tensors = f"the tensors {quote_all(allow.tensors.include)}"
     if allow.tensors is not None and allow.tensors.exclude:
         tensors += f" except {quote_all(allow.tensors.exclude)}"
+    if allow.budget is not None and allow.only_evaluates:
+        return "the initial model, if your site creates it; metrics stay at the site"
     if allow.budget is not None:
         return f"updates of {tensors}, with noise; metrics stay at the site"
     metrics = "the script's metrics"
@@ -218,6 +220,8 @@ def _describe_cluster_settings(give: SiteSettings) -> Iterator[Row]:
 
 
 def _describe_protection(allow: Permissions, context: RequestContext) -> str:
+    if allow.only_evaluates:
+        return "none"
     if allow.roster is None:
         return "neither signed nor sealed: the coordinator sees each of them"
     roster = f"roster {allow.roster}"
@@ -239,7 +243,8 @@ def _describe_privacy(consent: Consent, allow: Permissions, give: SiteSettings) 
         yield "Privacy", "This training has no budget, so no epsilon bounds what it would reveal."
     else:
         most = f"epsilon {budget.epsilon:.15g} for each person, at delta {budget.delta:.15g}"
-        yield "Privacy", f"This training would add at most {most}."
+        added = "no epsilon" if allow.only_evaluates else f"at most {most}"
+        yield "Privacy", f"This training would add {added}."
         gap = "That does not cover how long a task takes or whether it is killed."
         has_base = allow.base or give.base or give.base_folder or RecipeCommand.parse(allow)
         crafted = " A crafted base model can make both depend on one record."
