@@ -5849,7 +5849,8 @@ spec:
                       parameters:
                         default: {}
                         description: Parameters for the fine-tuning, which replace those of the same
-                          name in spec.parameters.
+                          name in spec.parameters. With a recipe, they replace its steps, epochs or
+                          duration, batchSize, learningRate, schedule and warmup.
                         maxProperties: 100
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
@@ -6322,9 +6323,13 @@ spec:
               message: privacy.budget protects people; name the column with their ids in columns.patient,
                 or set oneRecordPerPatient if no person has two records
               fieldPath: .recipe.data
-            - rule: '!has(self.recipe) || (!has(self.personalization))'
-              message: does not work with a recipe; remove it, or write a script
-              fieldPath: .personalization
+            - rule: '!has(self.recipe) || (!has(self.personalization) || !has(self.personalization.ditto))'
+              message: does not work with a recipe; use fineTune, or write a script
+              fieldPath: .personalization.ditto
+            - rule: '!has(self.recipe) || (!has(self.personalization) || !has(self.personalization.fineTune)
+                || has(self.recipe.data.testFiles) || has(self.recipe.data.holdOut))'
+              message: has no records to measure personalization.fineTune on; add testFiles or holdOut
+              fieldPath: .recipe.data
             - rule: has(self.recipe) || self.participants.all(p, !has(p.recipe))
               message: recipe changes spec.recipe, which is missing; add it, or remove the participant's
               fieldPath: .participants

@@ -22,7 +22,9 @@ class FineTune(Model):
     metrics before and after. The fine-tuned model stays on its scratch volume."""
 
     parameters: Annotated[dict[str, Any], Field(max_length=100)] = {}
-    """Parameters for the fine-tuning, which replace those of the same name in spec.parameters."""
+    """Parameters for the fine-tuning, which replace those of the same name in spec.parameters.
+    With a recipe, they replace its steps, epochs or duration, batchSize, learningRate, schedule and
+    warmup."""
 
 
 class Personalization(Model):

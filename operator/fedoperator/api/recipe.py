@@ -447,10 +447,19 @@ RULES = (
         "set oneRecordPerPatient if no person has two records",
     ),
     _with_recipe(
-        "personalization",
-        "!has(self.personalization)",
-        lambda spec: spec.personalization is None,
-        "does not work with a recipe; remove it, or write a script",
+        "personalization.ditto",
+        "!has(self.personalization) || !has(self.personalization.ditto)",
+        lambda spec: spec.ditto is None,
+        "does not work with a recipe; use fineTune, or write a script",
+    ),
+    _with_recipe(
+        "recipe.data",
+        "!has(self.personalization) || !has(self.personalization.fineTune) || "
+        "has(self.recipe.data.testFiles) || has(self.recipe.data.holdOut)",
+        lambda spec: bool(
+            spec.fine_tune is None or spec.recipe.data.test_files or spec.recipe.data.hold_out
+        ),
+        "has no records to measure personalization.fineTune on; add testFiles or holdOut",
     ),
     Rule(
         field="participants",

@@ -8,7 +8,7 @@ from typing import Annotated, Any, Literal, Self
 from pydantic import ConfigDict, Field, model_serializer
 from pydantic.alias_generators import to_camel
 
-from fedoperator.api import site
+from fedoperator.api import recipe_fine_tuning, site
 from fedoperator.api.adapters import Adapters, BaseCopy, BaseModel, Rank
 from fedoperator.api.aggregation import Aggregation, Compression, codec_settings
 from fedoperator.api.base import (
@@ -591,6 +591,15 @@ class TrainingSpec(Model):
         if self.recipe is None:
             return self.parameters
         return self.recipe.build_parameters(self.task_rounds, lora=self.adapters is not None)
+
+    @property
+    def fine_tune_parameters(self) -> dict[str, Any]:
+        """What the script reads as rnd.parameters when it fine-tunes the last model."""
+        own = self.fine_tune.parameters if self.fine_tune else {}
+        if self.recipe is None:
+            return {**self.parameters, **own}
+        recipe = Recipe.model_validate(recipe_fine_tuning.merge_settings(self.recipe, own))
+        return recipe.build_parameters(self.task_rounds, lora=self.adapters is not None)
 
 
 class Training(StatusModel):

@@ -204,9 +204,7 @@ def _participant_task(
     trains = role is Role.TRAIN
     quorum = (rnd.status.quorum if trains else None) or spec.quorum
     deadline = quorum.deadline if role.traits.trains else None
-    parameters = spec.script_parameters
-    if role is Role.PERSONALIZE and spec.fine_tune is not None:
-        parameters = {**parameters, **spec.fine_tune.parameters}
+    parameters = spec.fine_tune_parameters if role is Role.PERSONALIZE else spec.script_parameters
     codec = spec.upload_codec if trains else None
     adapters = None
     if spec.adapters is not None:

@@ -32,6 +32,7 @@ from fedoperator.api.trainer import Resources, TrainerFields, processes_per_node
 from fedoperator.api.validation import messages, validate
 from fedoperator.api.validation.validate import FieldProblem
 from fedoperator.resources.site_protocol import InvalidOffer, Offer
+from fedoperator.sites.recipe_command import RecipeCommand
 
 NO_REQUESTS = (
     "none yet; a site is asked when it gets its first task, which is usually after another "
@@ -60,6 +61,10 @@ covers."""
 
 UNLIMITED_BY_DEFAULT = frozenset({"cpu", "memory", "ephemeral-storage"})
 """Resources of which a pod without a limit may use any amount, as in Kubernetes."""
+
+_RECIPE_LENGTHS = frozenset({"steps", "epochs", "seconds"})
+"""Three ways to tell a recipe how long to train, of which a fine-tuning may use another. Since a
+parameter may have any value, a consent that names one of them has allowed as much as the others."""
 
 _MAX_VALUE_LENGTH = 300
 """Maximum length of a field's value in a refusal, in characters; a longer value is cut."""
@@ -280,7 +285,10 @@ def _check_outputs(allow: Permissions, offer: Offer) -> Iterator[str]:
         yield f"roles: the request is for {role}, not {' or '.join(allow.roles)}"
     elif role == "Alone" and (allow.budget is not None or offer.task.budget is not None):
         yield "roles: Alone sends metrics without noise, which no privacy budget covers"
-    if more := sorted(set(offer.task.parameters) - set(allow.parameters)):
+    named = set(allow.parameters)
+    if named & _RECIPE_LENGTHS and RecipeCommand.parse(allow) is not None:
+        named |= _RECIPE_LENGTHS
+    if more := sorted(set(offer.task.parameters) - named):
         yield f"parameters: the consent does not name {_format_value(more)}"
     tensors = allow.tensors or TensorNames()
     if missing := sorted(set(tensors.exclude or ()) - set(offer.task.exclude)):

@@ -11,8 +11,9 @@ from typing import Any
 import pydantic
 import pydantic_core
 
-from fedoperator.api import API_VERSION, consent, openapi, round, site
-from fedoperator.api.base import Model
+from fedoperator.api import API_VERSION, consent, openapi, recipe_fine_tuning, round, site
+from fedoperator.api.base import Model, parse_duration
+from fedoperator.api.recipe import Recipe
 from fedoperator.api.trainer import TrainerFields
 from fedoperator.api.training import KIND, Participant, TrainingSpec
 from fedoperator.api.validation import cross_field, immutability, messages, metadata
@@ -28,6 +29,7 @@ OFFER_LIMIT = 64 * 1024
 """Maximum size of the trainer that a site gets, in bytes of JSON. It shares a Job's annotations,
 which are limited to 256 KiB, with the parameters and the task."""
 
+_FINE_TUNING = "spec.personalization.fineTune.parameters"
 _TOP_LEVEL_FIELDS = ("apiVersion", "kind", "metadata", "spec", "status")
 _KINDS = (KIND, round.KIND, site.KIND, consent.KIND)
 
@@ -216,9 +218,40 @@ def _check_parameters(spec: TrainingSpec) -> Iterator[FieldProblem]:
         message = "the recipe does not read them; remove them, and set the fields of spec.recipe"
         yield FieldProblem("spec.parameters", None, message, operator_only=True)
     if spec.fine_tune is not None:
-        yield from _check_free_form(
-            "spec.personalization.fineTune.parameters", spec.fine_tune.parameters
+        yield from _check_free_form(_FINE_TUNING, spec.fine_tune.parameters)
+        if spec.recipe is not None:
+            yield from _check_recipe_fine_tuning(spec, spec.recipe, spec.fine_tune.parameters)
+
+
+def _check_recipe_fine_tuning(
+    spec: TrainingSpec, recipe: Recipe, given: dict[str, Any]
+) -> Iterator[FieldProblem]:
+    """Check fineTune.parameters as fields of spec.recipe. They have no schema, so CEL cannot."""
+
+    def report(name: object, message: str) -> FieldProblem:
+        field = f"{_FINE_TUNING}.{name}" if name else _FINE_TUNING
+        return FieldProblem(field, given.get(str(name)), message, operator_only=True)
+
+    known = recipe_fine_tuning.SETTINGS
+    if others := [name for name in given if name not in known]:
+        remedy = f"remove it; a recipe's fine-tuning may set only {', '.join(known)}"
+        yield from (report(name, f"cannot differ from the training; {remedy}") for name in others)
+        return
+    schema = TRAINING.schema()
+    merged = recipe_fine_tuning.merge_settings(recipe, given)
+    try:
+        tuned = Recipe.model_validate(
+            _coerce_integers(merged, schema["properties"]["recipe"]), strict=True
         )
+    except pydantic.ValidationError as error:
+        for detail in error.errors(include_url=False):
+            problem = _from_pydantic({**detail, "loc": ("recipe", *detail["loc"])}, schema)
+            yield report(problem.field.removeprefix("spec.recipe").lstrip("."), problem.message)
+        return
+    duration, deadline = tuned.duration if "duration" in given else None, spec.quorum.deadline
+    if duration and deadline and parse_duration(duration) >= parse_duration(deadline):
+        late = "would make every participant late; make it shorter than spec.quorum.deadline"
+        yield report("duration", late)
 
 
 def _check_free_form(field: str, given: dict[str, Any]) -> Iterator[FieldProblem]:

@@ -48,6 +48,26 @@ def south_with(**recipe: Any) -> dict[str, Any]:
 
 OF_RECIPES = (
     Mistake(
+        "a recipe with Ditto",
+        {
+            **with_recipe(),
+            "participants": BUDGET["participants"],
+            "personalization": {"ditto": {"pull": 0.1}},
+        },
+        (
+            "spec.personalization.ditto: does not work with a recipe; use fineTune, or write a "
+            "script",
+        ),
+    ),
+    Mistake(
+        "a recipe's fine-tuning without test records",
+        {**with_recipe(), "personalization": {"fineTune": {}}},
+        (
+            "spec.recipe.data: has no records to measure personalization.fineTune on; add "
+            "testFiles or holdOut",
+        ),
+    ),
+    Mistake(
         "a recipe and a participant's own arguments",
         with_recipe() | participants(DATA, DATA | {"trainer": {"args": ["--fast"]}}),
         (

@@ -1,0 +1,20 @@
+"""personalization.fineTune with a recipe, whose `parameters` are some fields of spec.recipe.
+
+They are only those that a recipe reads in each round. A resident pod keeps its model and its tokens
+for the fine-tuning, so it would ignore any other, and images of 0.2.0 would do so silently.
+"""
+
+from collections.abc import Mapping
+from typing import Any
+
+from fedoperator.api.recipe import Recipe
+
+_LENGTHS = ("steps", "epochs", "duration")
+SETTINGS = (*_LENGTHS, "batchSize", "learningRate", "schedule", "warmup")
+
+
+def merge_settings(recipe: Recipe, parameters: Mapping[str, Any]) -> dict[str, Any]:
+    """spec.recipe with `parameters`, unvalidated. Any length of a round replaces the recipe's."""
+    given = {name: value for name, value in parameters.items() if value is not None}
+    replaced = _LENGTHS if given.keys() & _LENGTHS else ()
+    return {name: v for name, v in recipe.to_dict().items() if name not in replaced} | given
