@@ -1,5 +1,6 @@
 """spec.recipe follows from the table of recipes, and released manifests keep their meaning."""
 
+import dataclasses
 import json
 import subprocess
 import sys
@@ -163,6 +164,17 @@ def test_labels_beyond_the_limit_are_refused(a_training) -> None:
     (problem,) = validate.check_training(None, a_training(**with_classifier(labels=labels)))
     assert problem.field == "spec.recipe.labels"
     assert f"the limit is {recipe_labels.SIZE_LIMIT}" in problem.message
+
+
+def test_only_a_tagger_may_map_words_to_tags(a_training, monkeypatch) -> None:
+    data = {"files": ["a"], "labelMap": {"0": "O", "1": "B-Drug", "2": "i-drug"}}
+    document = a_training(**with_classifier(labels=["Drug", "Disease"], data=data))
+    assert len(validate.check_training(None, document)) == 3
+    tagger = dataclasses.replace(RECIPES["TextClassification"], has_tags=True)
+    monkeypatch.setitem(RECIPES, "TextClassification", tagger)
+    assert validate.check_training(None, document) == []
+    document["spec"]["recipe"]["labels"].append("O")
+    assert [one.field for one in validate.check_training(None, document)] == ["spec.recipe.labels"]
 
 
 def test_labels_cannot_be_reordered_once_the_training_has_started(a_training) -> None:

@@ -5,6 +5,7 @@ A setting travels either as a task's parameter or as an argument of the recipe's
 is added is an argument, which is passed only if it is set.
 """
 
+import functools
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -60,19 +61,10 @@ class RecipeOption:
         if self.kind == "text":
             return [f"{self.name}={value}"]
         if self.kind == "list":
-            return list(self._pack(map(_quote, value), "[]"))
+            return list(_write_list(self.name, tuple(value)))
         # Sorted, because the API server does not keep the order of a map, and consents cover words.
         entries = (f"{_quote(key)}:{_quote(value[key])}" for key in sorted(value))
-        return list(self._pack(entries, "{}"))
-
-    def _pack(self, entries: Iterable[str], brackets: str) -> Iterator[str]:
-        start = word = f"{self.name}={brackets[0]}"
-        for entry in entries:
-            if word != start and len(word) + len(entry) >= _ARGUMENT_LIMIT:
-                yield word[:-1] + brackets[1]
-                word = start
-            word += f"{entry},"
-        yield word[:-1] + brackets[1]
+        return list(_pack_entries(self.name, entries, "{}"))
 
     def read(self, texts: Sequence[str]) -> Any:
         """The list or map in the values of all occurrences of the option.
@@ -95,6 +87,21 @@ class RecipeOption:
         ):
             raise ValueError(f"{self.name} needs a {self.kind} of texts in JSON")
         return part
+
+
+@functools.lru_cache(maxsize=16)  # the operator writes the same labels for each participant
+def _write_list(option: str, texts: tuple[str, ...]) -> tuple[str, ...]:
+    return tuple(_pack_entries(option, map(_quote, texts), "[]"))
+
+
+def _pack_entries(option: str, entries: Iterable[str], brackets: str) -> Iterator[str]:
+    start = word = f"{option}={brackets[0]}"
+    for entry in entries:
+        if word != start and len(word) + len(entry) >= _ARGUMENT_LIMIT:
+            yield word[:-1] + brackets[1]
+            word = start
+        word += f"{entry},"
+    yield word[:-1] + brackets[1]
 
 
 def _quote(text: str) -> str:

@@ -12,7 +12,7 @@ from fedoperator.api import (
     adapters,
     personalization,
     privacy,
-    recipe,
+    recipe_rules,
     scheduling,
     secagg_rules,
     site,
@@ -96,7 +96,7 @@ _with_compression = ConditionalRule(
 
 SPEC_RULES = (
     *adapters.RULES,
-    *recipe.RULES,
+    *recipe_rules.RULES,
     _required_trainer_field("image"),
     _required_trainer_field("command"),
     _at_most_participants("quorum", "can never report"),

@@ -1,0 +1,180 @@
+"""Validation rules between spec.recipe and other fields of the spec."""
+
+from collections.abc import Callable
+from typing import Any
+
+from pydantic.alias_generators import to_snake
+
+from fedoperator.api.base import ConditionalRule, Rule, parse_duration
+from fedoperator.api.recipe import find_recipes_with
+from fedoperator.api.recipe_columns import list_column_rules
+from fedtrain.contract import RECIPES
+
+_with_recipe = ConditionalRule("!has(self.recipe) || ({})", lambda spec: spec.recipe is None)
+
+
+_HAS_BUDGET = "(has(self.privacy) && has(self.privacy.budget))"
+
+
+def _without_budget(name: str, is_set: str, reason: str) -> Rule:
+    """A rule that rejects the recipe's field `name` together with a privacy budget."""
+    return _with_recipe(
+        f"recipe.{name}",
+        f"!{is_set} || !{_HAS_BUDGET}",
+        lambda spec: not getattr(spec.recipe, name) or spec.budget is None,
+        f"does not work with spec.privacy.budget, which {reason}; remove it",
+    )
+
+
+def _cel_has_no_script(trainer: str) -> str:
+    return f"(!has({trainer}) || !(has({trainer}.command) || has({trainer}.args)))"
+
+
+def _check_overrides(field: str, cel: str, check: Callable[[Any, Any], bool], message: str) -> Rule:
+    """A rule for each participant `p` whose recipe has `field`; `check` gets the recipe's name and
+    that field. The message names the first participant who breaks it."""
+    holds = f"!has(p.recipe) || !has(p.recipe.{field}) || {cel}"
+    attribute = to_snake(field)
+
+    def find_offender(spec: Any) -> str | None:
+        for one in spec.participants:
+            value = getattr(one.recipe, attribute, None)
+            if value is not None and not check(spec.recipe.name, value):
+                return str(one.name)
+        return None
+
+    return _with_recipe(
+        "participants",
+        f"self.participants.all(p, {holds})",
+        lambda spec: find_offender(spec) is None,
+        f"recipe.{field} of {{0}}: {message}",
+        (f"self.participants.filter(p, !({holds}))[0].name", find_offender),
+    )
+
+
+def _apply_to_own_columns(rule: Rule) -> Rule:
+    return _check_overrides("columns", rule.cel, lambda *pair: rule.check(pair), rule.message)
+
+
+def _has_patient_ids(spec: Any) -> bool:
+    columns = (spec.recipe.find_columns(one.recipe) for one in spec.participants)
+    return bool(
+        spec.recipe.data.one_record_per_patient or all(override.patient for override in columns)
+    )
+
+
+_EVALUATOR = "self.evaluation.evaluator"
+_NO_EVALUATOR = f"!has(self.evaluation) || !has({_EVALUATOR})"
+
+RULES = (
+    _with_recipe(
+        "recipe",
+        f"{_cel_has_no_script('self.trainer')} && "
+        f"self.participants.all(p, {_cel_has_no_script('p.trainer')}) && "
+        f"({_NO_EVALUATOR} || {_cel_has_no_script(f'{_EVALUATOR}.trainer')})",
+        lambda spec: all(
+            trainer is None or (trainer.command is None and trainer.args is None)
+            for trainer in (spec.trainer, *(party.trainer for party in spec.parties))
+        ),
+        "brings its own script; remove command and args from every trainer, or remove the recipe",
+    ),
+    _with_recipe(
+        "model.base",
+        "has(self.model.base)",
+        lambda spec: spec.model.base is not None,
+        "is missing; name the pretrained model that the recipe fine-tunes",
+    ),
+    _with_recipe(
+        "participants",
+        "self.participants.all(p, has(p.data) || has(p.site)) && "
+        f"({_NO_EVALUATOR} || has({_EVALUATOR}.data))",
+        lambda spec: all(party.data or party.site for party in spec.parties),
+        "the recipe needs data; set it for the evaluator and for every participant without a site",
+    ),
+    _with_recipe(
+        "recipe.data",
+        "!has(self.evaluation) || has(self.recipe.data.testFiles) || has(self.recipe.data.holdOut)",
+        lambda spec: bool(
+            spec.evaluation is None or spec.recipe.data.test_files or spec.recipe.data.hold_out
+        ),
+        "has no records for spec.evaluation; add testFiles or holdOut",
+    ),
+    _with_recipe(
+        "recipe",
+        "has(self.adapters) || !(has(self.recipe.loraAlpha) || has(self.recipe.targetModules))",
+        lambda spec: bool(
+            spec.adapters or not (spec.recipe.lora_alpha or spec.recipe.target_modules)
+        ),
+        "loraAlpha and targetModules are for LoRA; add spec.adapters, or remove them",
+    ),
+    *map(_apply_to_own_columns, list_column_rules("self.recipe.name", "p.recipe.columns")),
+    _check_overrides(
+        "labelMap",
+        f"self.recipe.name in {find_recipes_with('labelMap')}",
+        lambda name, _: "labelMap" in RECIPES[name].settings,
+        f"the recipe has no labels; remove it, or use {' or '.join(find_recipes_with('labelMap'))}",
+    ),
+    _with_recipe(
+        "recipe.freezeBase",
+        "!has(self.adapters) || !has(self.recipe.freezeBase) || !self.recipe.freezeBase",
+        lambda spec: spec.adapters is None or not spec.recipe.freeze_base,
+        "trains only a head, and spec.adapters would train more; remove one of them",
+    ),
+    _with_recipe(
+        "recipe.quantization",
+        "has(self.adapters) || !has(self.recipe.quantization)",
+        lambda spec: spec.adapters is not None or spec.recipe.quantization is None,
+        "4-bit weights cannot be trained; add spec.adapters, or remove it",
+    ),
+    _with_recipe(
+        "recipe.duration",
+        f"!has(self.recipe.duration) || self.weight.by == 'Tokens' || {_HAS_BUDGET}",
+        lambda spec: bool(not spec.recipe.duration or spec.weight.by == "Tokens" or spec.budget),
+        "lets a fast participant train more than a slow one; set spec.weight.by to Tokens",
+    ),
+    _with_recipe(
+        "recipe.duration",
+        "!has(self.recipe.duration) || !has(self.quorum.deadline) || "
+        "duration(self.recipe.duration) < duration(self.quorum.deadline)",
+        lambda spec: (
+            None in (spec.recipe.duration, spec.quorum.deadline)
+            or parse_duration(spec.recipe.duration) < parse_duration(spec.quorum.deadline)
+        ),
+        "would make every participant late; make it shorter than spec.quorum.deadline",
+    ),
+    _without_budget("duration", "has(self.recipe.duration)", "needs a fixed number of steps"),
+    _without_budget("packing", "self.recipe.packing", "needs a pass for each person"),
+    _without_budget("fsdp", "self.recipe.fsdp", "clips whole gradients"),
+    _with_recipe(
+        "recipe.data",
+        "!has(self.privacy) || !has(self.privacy.budget) || "
+        "(has(self.recipe.data.oneRecordPerPatient) && self.recipe.data.oneRecordPerPatient) || "
+        "(has(self.recipe.data.columns) && has(self.recipe.data.columns.patient)) || "
+        "self.participants.all(p, has(p.recipe) && has(p.recipe.columns) && "
+        "has(p.recipe.columns.patient))",
+        lambda spec: spec.budget is None or _has_patient_ids(spec),
+        "privacy.budget protects people; name the column with their ids in columns.patient, or "
+        "set oneRecordPerPatient if no person has two records",
+    ),
+    _with_recipe(
+        "personalization.ditto",
+        "!has(self.personalization) || !has(self.personalization.ditto)",
+        lambda spec: spec.ditto is None,
+        "does not work with a recipe; use fineTune, or write a script",
+    ),
+    _with_recipe(
+        "recipe.data",
+        "!has(self.personalization) || !has(self.personalization.fineTune) || "
+        "has(self.recipe.data.testFiles) || has(self.recipe.data.holdOut)",
+        lambda spec: bool(
+            spec.fine_tune is None or spec.recipe.data.test_files or spec.recipe.data.hold_out
+        ),
+        "has no records to measure personalization.fineTune on; add testFiles or holdOut",
+    ),
+    Rule(
+        field="participants",
+        cel="has(self.recipe) || self.participants.all(p, !has(p.recipe))",
+        check=lambda spec: bool(spec.recipe or not any(p.recipe for p in spec.participants)),
+        message="recipe changes spec.recipe, which is missing; add it, or remove the participant's",
+    ),
+)
