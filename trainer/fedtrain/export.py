@@ -17,10 +17,11 @@ from typing import Any
 
 import numpy as np
 
-from fedtrain.contract import MANIFEST_FILE, MODEL_FILE, SCHEMA_FILE, split_digest
+from fedtrain.contract import HEAD_CONFIG_FILE, MANIFEST_FILE, MODEL_FILE, SCHEMA_FILE, split_digest
 from fedtrain.files import (
     adapter_config,
     companion_files,
+    frozen_head,
     model_config,
     model_history,
     older_readers,
@@ -40,7 +41,14 @@ ADAPTER_FILE = "adapter_model.safetensors"
 DTYPES = ("fp32", "bf16")
 
 
-def export(folder: Path, out: Path, dtype: str = "fp32", base: str | None = None) -> Path:
+def export(
+    folder: Path,
+    out: Path,
+    dtype: str = "fp32",
+    base: str | None = None,
+    *,
+    head_only: bool = False,
+) -> Path:
     """Write the global model in `folder` to `out`, and return the path of its safetensors file.
 
     Args:
@@ -49,6 +57,8 @@ def export(folder: Path, out: Path, dtype: str = "fp32", base: str | None = None
         dtype: "fp32" or "bf16".
         base: The base model for an adapter's config: NAME[@REVISION] on the Hub, or a folder.
             A whole model takes only a folder, for the files that a global model cannot hold.
+            A head on a frozen base model takes either, and is exported together with it.
+        head_only: Whether to export such a head without its base model.
 
     Raises:
         ValueError: `folder` holds no global model, or one with another digest than its manifest's,
@@ -58,7 +68,10 @@ def export(folder: Path, out: Path, dtype: str = "fp32", base: str | None = None
     manifest = Manifest.from_json(read_text(folder / MANIFEST_FILE))
     texts = model_config.read(folder, manifest.files)
     is_adapter, narrow = CONFIG_FILE in texts, dtype == "bf16"
-    if base is not None and not is_adapter and not os.path.isdir(base):
+    needs_base = HEAD_CONFIG_FILE in texts and not head_only
+    if needs_base and narrow:
+        raise ValueError("a frozen base model is exported as it is; remove --dtype")
+    if base is not None and not (is_adapter or needs_base) and not os.path.isdir(base):
         raise ValueError(f"--base must be a folder, because this model has no {CONFIG_FILE}")
     if base is not None and is_adapter:
         texts[CONFIG_FILE] = adapter_config.set_base(
@@ -67,6 +80,10 @@ def export(folder: Path, out: Path, dtype: str = "fp32", base: str | None = None
     with open_model(folder) as model:
         wanted, _ = split_digest(manifest.digest)
         check_digest(digest_model(model, algorithm_of(wanted)), wanted)
+        if needs_base:
+            frozen_head.export(model, texts, out, base, manifest.base_model)
+            model_history.write_history(out, model_history.read_own_history(folder)[1], None)
+            return out
         names = {name: name for name in model.tensors}
         if is_adapter:
             files = {ADAPTER_FILE: names | _read_aliases(folder, names)}
@@ -129,6 +146,7 @@ def parse_arguments(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument("out", metavar="OUT", type=Path)
     parser.add_argument("--dtype", choices=DTYPES, default=DTYPES[0])
     parser.add_argument("--base")
+    parser.add_argument("--head-only", action="store_true")
     return parser.parse_args(arguments)
 
 
@@ -136,7 +154,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run `fedtrain export` and return its exit code; an error is printed in one line."""
     options = parse_arguments(arguments)
     try:
-        path = export(options.folder, options.out, options.dtype, options.base)
+        path = export(
+            options.folder, options.out, options.dtype, options.base, head_only=options.head_only
+        )
     except FileExistsError as error:
         print(f"{error.filename} already exists; remove it or choose another OUT", file=sys.stderr)
         return 1

@@ -232,8 +232,9 @@ RECIPES: Mapping[str, RecipeInfo] = {
         purpose="teaches a model to label texts as they are labeled in your files",
         columns=(("text", "label"),),
         context=("text",),
+        usual_columns=("text", "label", "labels", "category"),
         settings={**_LABEL_SETTINGS, "multiLabel": False, "freezeBase": False},
         fewest_labels=2,
-        learning_rates={"all": 1e-4, "lora": 1e-3, "head": 1e-2},
+        learning_rates={"all": 1e-4, "lora": 1e-3, "head": 3e-3},
     ),
 }

@@ -20,6 +20,8 @@ from fedtrain.models.peft_adapter import find_peft_model
 def collect_files(trainer: Trainer) -> dict[str, str]:
     """The model's config and tokenizer files, so that its library can load the export."""
     model: Any = getattr(trainer.model, "_orig_mod", trainer.model)
+    if hasattr(model, "export_texts"):  # a recipe's own module
+        return dict(model.export_texts)
     adapted = find_peft_model(model)
     texts: dict[str, str] = {}
     if adapted is not None:

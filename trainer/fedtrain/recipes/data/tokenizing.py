@@ -15,6 +15,7 @@ from fedtrain.recipes.data.counts import Counts
 from fedtrain.recipes.data.encoding import Encoded, Encoder
 from fedtrain.recipes.data.files import read_file
 from fedtrain.recipes.data.holdout import is_held_out
+from fedtrain.recipes.data.labels import UnknownLabels
 from fedtrain.recipes.data.options import DataOptions
 from fedtrain.recipes.data.record_types import (
     DamagedRecord,
@@ -24,6 +25,7 @@ from fedtrain.recipes.data.record_types import (
     try_record,
 )
 from fedtrain.recipes.data.values import join_context, read_text
+from fedtrain.supervisor import trial_notes
 
 MAX_NOTES = 10
 
@@ -52,7 +54,7 @@ class TokenizePass:
         that matched the files `names`.
         """
         options, counts, notes = self._options, Counts(source, len(names)), list[str]()
-        known = people.People(names)
+        known, unknown = people.People(names), UnknownLabels()
         report = ColumnReport(self._columns, self._encoder, for_owner=options.for_owner)
         with write_tokens(entry / "kept") as keep, write_tokens(entry / "held") as hold_out:
             for name in names:
@@ -61,6 +63,7 @@ class TokenizePass:
                     found = self._try_to_encode(record)
                     if isinstance(found, UnusableRecord):
                         counts.skip(record.location, found)
+                        unknown.add(found)
                         continue
                     person = people.UNKNOWN
                     if found.person is not None:
@@ -75,10 +78,12 @@ class TokenizePass:
                     counts.cut += found.record.was_cut
                     counts.held_out += found.is_held_out
         if not options.private:  # With a budget, one record would decide whether the task fails.
-            counts.check()
+            _check(counts, unknown)
         lines = [*counts.describe(options.max_length), *report.describe(), *notes[:MAX_NOTES]]
         if len(notes) > MAX_NOTES:
             lines.append(f"and {len(notes) - MAX_NOTES} more notes like these")
+        if options.for_owner:
+            lines += unknown.describe()
         if options.hold_out and not counts.held_out:
             lines.append("recipe.data.holdOut: no record was held out; raise it to evaluate")
         return counts.skipped.total(), lines
@@ -119,3 +124,13 @@ class TokenizePass:
         if options.private and people.is_placeholder(person):
             raise UnusableRecord(f"{column} has a placeholder instead of an id")
         return person
+
+
+def _check(counts: Counts, unknown: UnknownLabels) -> None:
+    """Fail if too many records are unusable, after showing a check's owner the labels at fault."""
+    try:
+        counts.check()
+    except DataError:
+        for line in unknown.describe():
+            trial_notes.describe_data(line)
+        raise

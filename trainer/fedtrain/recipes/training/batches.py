@@ -2,20 +2,21 @@
 
 import itertools
 import math
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Any, Protocol
 
 import numpy as np
 import torch
 
 from fedtrain.recipes.data import IGNORED
 
-Record = Mapping[str, Sequence[int]]
+Record = Mapping[str, Any]
 Batch = dict[str, torch.Tensor]
 """`input_ids`, `attention_mask` and `labels`, each of shape (rows, tokens).
 
-A record has one row or several. Labels that belong to the whole row come first in it.
+A record has one row or several. Labels that belong to the whole row come first in it. Records
+with `features` add those, of shape (rows, features).
 """
 
 
@@ -79,6 +80,8 @@ def pad_records(records: Iterable[Record]) -> Batch:
         labels[at, : len(row["labels"])] = row["labels"]
     mask = (np.arange(width) < lengths[:, None]).astype(np.int64)
     arrays = {"input_ids": ids, "attention_mask": mask, "labels": labels}
+    if rows and "features" in rows[0]:
+        arrays["features"] = np.stack([row["features"] for row in rows])
     return {name: torch.from_numpy(array) for name, array in arrays.items()}
 
 

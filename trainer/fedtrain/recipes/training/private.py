@@ -52,7 +52,9 @@ class PrivateRecipeTrainer(RecipeTrainer):
         model: Any = self.model
         was_training = model.training
         try:
-            self._backpropagate_longest(length)
+            # BigBird changes its attention for good when it first meets a short record.
+            self._backpropagate_made_up(2)
+            self._backpropagate_made_up(length)
         except (MemoryError, RuntimeError) as error:
             # A failed allocation on the CPU has no class of its own.
             is_full = isinstance(error, MemoryError | torch.OutOfMemoryError)
@@ -68,7 +70,7 @@ class PrivateRecipeTrainer(RecipeTrainer):
             model.train(was_training)
         self._rehearsed = length
 
-    def _backpropagate_longest(self, length: int) -> None:
+    def _backpropagate_made_up(self, length: int) -> None:
         model: Any = self.model
         assert self.optimizer is not None
         # A step also holds the sum of the gradients, and AdamW's two moments.

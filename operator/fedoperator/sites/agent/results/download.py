@@ -169,6 +169,8 @@ class ResultDownload:
         out = self._staging / f"{prefix}{secrets.token_hex(4)}"
         base = self._find_local_base()
         arguments = [str(self._received), str(out), *([] if base is None else [f"--base={base}"])]
+        if base is None:  # The agent never goes to the Hub for a name that the coordinator chose.
+            arguments.append("--head-only")
         with programs.preload_module(client, "fedtrain.export") as export:
             code, last = export(arguments)
         if code != os.EX_OK:

@@ -1,0 +1,177 @@
+"""Tests the recipe TextClassification with a tiny model; Transformers says what is right."""
+
+import json
+import math
+from dataclasses import replace
+
+import numpy as np
+import pytest
+import torch
+import transformers
+from transformers import AutoModelForSequenceClassification as Classifier
+
+from fedtrain.contract import BASE_ENV, DATA_ENV, TRIAL_DATA_FILE, TRIAL_ENV
+from fedtrain.errors import ContractError, DataError
+from fedtrain.privacy import budget
+from fedtrain.privacy.accounting import CLIP
+from fedtrain.recipes.text_classification.features import FeatureExtractor
+from fedtrain.recipes.text_classification.recipe import TextClassification
+from fedtrain.recipes.training.batches import pad_records
+from fedtrain.recipes.training.settings import parse_arguments, read_tuning
+from tests.support.privacy.hospital import BUDGET
+from tests.support.privacy.language import BATCH, PATIENTS, watch_steps
+from tests.support.recipes.classifier import (
+    LABELS,
+    ClassifierSite,
+    an_encoder,
+    make_rows,
+    save_base,
+)
+from tests.support.recipes.sft import distance, write_script
+from tests.support.tiers import for_release
+
+pytestmark = pytest.mark.thorough
+
+
+@pytest.fixture
+def site(tmp_path, monkeypatch):
+    site = ClassifierSite(tmp_path, monkeypatch)
+    yield site
+    site.exchange.stop()
+
+
+def load(folder, model, *words, labels=LABELS, rank=None, bf16=False):
+    save_base(folder, model)
+    name = TextClassification.name
+    args = parse_arguments(name, ["--files=*", f"--labels={json.dumps(labels)}", *words])
+    tuning = read_tuning(name, {}, lora=rank is not None)
+    recipe = TextClassification(folder, args, tuning, rank=rank, bf16=bf16)
+    recipe.inspect_model()
+    return recipe
+
+
+@pytest.mark.parametrize("kind", ["bert", "roberta", "llama"])
+@pytest.mark.parametrize("multi_label", [False, True])
+def test_the_loss_of_a_batch_is_that_of_transformers_on_each_text(tmp_path, kind, multi_label):
+    recipe = load(tmp_path, an_encoder(kind), *["--multi-label"] * multi_label)
+    limit, expected, records = recipe.limit_length(1024), 0.0, []
+    assert limit == (30 if kind == "roberta" else 32)
+    for text, own in make_rows(8, LABELS, seed=2, multi_label=multi_label):
+        ids = recipe.tokenizer(text, truncation=True)["input_ids"]
+        positions = sorted(map(LABELS.index, own))
+        records.append({"input_ids": ids, "labels": positions + [3] * multi_label})
+        truth = [[float(n in positions) for n in range(3)]] if multi_label else positions
+        loss = recipe.model(torch.tensor([ids]), labels=torch.tensor(truth)).loss.item()
+        expected += loss * (3 if multi_label else 1)
+    assert max(len(record["input_ids"]) for record in records) == limit
+    batch = pad_records([*records, {"input_ids": [5, 6], "labels": [-100, -100]}])
+    assert recipe.count_targets(batch) == 8
+    assert recipe.sum_losses(recipe.model, batch).item() == pytest.approx(expected, rel=1e-4)
+
+
+def test_a_pretrained_head_keeps_its_rows_whatever_the_order_of_the_labels(tmp_path):
+    trained = an_encoder(auto=Classifier, id2label={0: "W12", 1: "w10", 2: "w11"})
+    recipe = load(tmp_path, trained)
+    assert recipe.classes == ["w12", "w10", "w11"]
+    assert torch.equal(recipe.model.classifier.weight, trained.classifier.weight)
+
+
+def test_a_new_head_begins_by_recognizing_the_names_of_its_labels(tmp_path):
+    labels = [f"w{n}" for n in range(10, 20)]
+    recipe = load(tmp_path, an_encoder(), labels=labels)
+    logits = recipe.model(**recipe.tokenizer(labels, return_tensors="pt")).logits
+    assert (logits.argmax(dim=1) == torch.arange(10)).sum() >= 8
+
+
+def test_lora_trains_every_layer_that_the_base_lacks_and_in_float32(tmp_path):
+    base = an_encoder(auto=transformers.AutoModelForMaskedLM)  # without a pooler
+    recipe = load(tmp_path, base, rank=2, bf16=True)
+    trained = {name: one for name, one in recipe.model.named_parameters() if one.requires_grad}
+    whole = {name.split(".modules_to_save")[0] for name in trained if "lora_" not in name}
+    assert whole == {"base_model.model.classifier", "base_model.model.bert.pooler"}
+    assert {one.dtype for one in trained.values()} == {torch.float32}
+
+
+@pytest.mark.parametrize("kind", ["xlnet", "t5"])
+def test_a_model_that_would_be_trained_on_something_else_is_refused(tmp_path, kind):
+    sizes = {"vocab_size": 100, "d_model": 16, "initializer_range": 0.3}
+    sizes |= {"n_layer": 1, "n_head": 2} if kind == "xlnet" else {"num_layers": 1}
+    base = transformers.AutoModel.from_config(transformers.AutoConfig.for_model(kind, **sizes))
+    with pytest.raises(ContractError, match="padding" if kind == "xlnet" else "encoder-decoder"):
+        load(tmp_path, base)
+
+
+def test_a_failed_check_lists_the_unknown_labels_for_the_owner(site):
+    site.begin()
+    site.write("train", [("w5", ["secret"])] * 3)
+    site.patch.setenv(TRIAL_ENV, "1")
+    task = site.task()
+    (site.exchange.root / task.output).parent.mkdir(parents=True, exist_ok=True)
+    with pytest.raises(DataError) as caught:
+        site.run(task)
+    assert "secret" not in str(caught.value)
+    notes = (site.exchange.root / task.output).with_name(TRIAL_DATA_FILE).read_text()
+    assert "'secret' (3)" in notes
+
+
+def count_extracted(site):
+    """A list that gets the number of records of each pass through the frozen encoder."""
+    extract, sizes = FeatureExtractor.extract, []
+
+    def note(extractor, records):
+        sizes.append(len(records))
+        if any(77 in record["input_ids"] for record in records):
+            raise MemoryError
+        return extract(extractor, records)
+
+    site.patch.setattr(FeatureExtractor, "extract", note)
+    return sizes
+
+
+def test_a_frozen_base_sees_each_record_once_and_only_the_head_is_sent(site):
+    site.begin("--freeze-base")
+    sizes, (first, second) = count_extracted(site), (site.task(n, epochs=3) for n in (1, 2))
+    site.run(first)
+    site.run(second)
+    assert sizes.count(len(site.rows)) == 1
+    assert site.update(second).size == 32 + 3 * 32 + 3
+    assert site.update(second).any()
+
+
+@pytest.mark.parametrize("words", [("--freeze-base", "--multi-label"), ("--lora",)])
+def test_with_a_budget_one_more_person_moves_a_step_by_at_most_the_clipping_norm(site, words):
+    site.patch.setattr(budget, "draw_noise", lambda _: 4.0)
+    site.begin(*words, "--one-record-per-patient")
+    sizes, sums, rows = count_extracted(site), [], make_rows(PATIENTS, LABELS, seed=3)
+    for attempt, more in enumerate([[], [("w50 " * 40, ["w11"])], [("w77", ["w11"])]], 1):
+        site.write("train", rows + more)
+        task = replace(
+            site.task(1, attempt, steps=1, batchSize=BATCH), budget=BUDGET, unit="Samples"
+        )
+        with watch_steps(site.patch) as steps:
+            site.run(task)
+        sums.append(steps[0][0])
+    assert 0.1 * CLIP < (sums[1] - sums[0]).norm() <= CLIP * (1 + 1e-4)
+    if "--freeze-base" in words:  # The pass of the last record fails, and only its owner is told.
+        assert torch.allclose(sums[2], sums[0], atol=1e-5)
+        assert set(sizes) == {1, len(LABELS)}
+        (log,) = site.federation.scratch.rglob("data.log")
+        assert "failed and counted as zero: 1" in log.read_text()
+
+
+@for_release
+@pytest.mark.processes
+@pytest.mark.parametrize("words", [("--freeze-base",), ("--lora", "--multi-label"), ()])
+def test_two_processes_take_the_same_steps_as_one(site, words):
+    site.begin(*words)
+    # The second step has a single record, so that one rank has none.
+    one, two = (site.task(1, attempt, epochs=1, batchSize=6) for attempt in (1, 2))
+    env = {BASE_ENV: str(site.base), DATA_ENV: str(site.data), "OMP_NUM_THREADS": "1"}
+    ended = site.exchange.run(write_script(site), two, processes=2, arguments=site.words, env=env)
+    assert ended.code == 0, ended.log
+    site.run(one)
+    alone, shared = (site.exchange.receipt(task).metrics["loss"] for task in (one, two))
+    assert math.isclose(shared, alone, rel_tol=1e-5)
+    # Adam turns the rounding of a gradient that should be zero, as for the keys' bias, into a step.
+    assert np.median(np.abs(site.update(two) - site.update(one))) < 1e-6
+    assert distance(site.update(two), site.update(one)) < 0.1

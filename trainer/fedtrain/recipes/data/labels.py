@@ -1,0 +1,65 @@
+"""Matches the words in a participant's files with the labels that the manifest lists."""
+
+import re
+import unicodedata
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+
+from fedtrain.contract import normalize_label
+from fedtrain.recipes.data.record_types import UnusableRecord
+
+_WHOLE_NUMBER = re.compile(r"(-?[0-9]+)\.0+")
+_MAX_KEPT, _MAX_SHOWN, _MAX_LENGTH = 1000, 20, 60
+
+
+class UnknownLabel(UnusableRecord):
+    """A record has a label that the manifest lacks. Only the data's owner may learn `word`."""
+
+    def __init__(self, what: str, word: str) -> None:
+        super().__init__(f"{what} has a label that is not in recipe.labels or labelMap")
+        self.word = word
+
+
+class Labels:
+    """The position of each word in `names`, directly or through `label_map`, which wins."""
+
+    def __init__(self, names: Sequence[str], label_map: Mapping[str, str]) -> None:
+        self._positions = {_fold(name): at for at, name in enumerate(names)}
+        self._map = {_fold(word): _fold(label) for word, label in label_map.items()}
+
+    def describe(self) -> object:
+        return [self._positions, self._map]
+
+    def find(self, word: str) -> int | None:
+        folded = _fold(word)
+        # pandas writes the label 1 as 1.0 if its column has a gap.
+        number = _WHOLE_NUMBER.fullmatch(folded)
+        if number and folded not in self._map and folded not in self._positions:
+            folded = number[1]
+        return self._positions.get(self._map.get(folded, folded))
+
+
+class UnknownLabels:
+    """Counts the unknown labels of skipped records, for the owner of the data."""
+
+    def __init__(self) -> None:
+        self._words: Counter[str] = Counter()
+
+    def add(self, problem: UnusableRecord) -> None:
+        if isinstance(problem, UnknownLabel):
+            word = problem.word.strip()[:_MAX_LENGTH]
+            if word in self._words or len(self._words) < _MAX_KEPT:
+                self._words[word] += 1
+
+    def describe(self) -> Iterator[str]:
+        if self._words:
+            shown = [f"{word!r} ({count})" for word, count in self._words.most_common(_MAX_SHOWN)]
+            more = " and more" if len(self._words) > _MAX_SHOWN else ""
+            yield (
+                f"Unknown labels, with their numbers of records: {', '.join(shown)}{more}. Map "
+                "them in recipe.data.labelMap, or at a site with --map-label WORD=LABEL."
+            )
+
+
+def _fold(word: str) -> str:
+    return normalize_label(unicodedata.normalize("NFC", word))

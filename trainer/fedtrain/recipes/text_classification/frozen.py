@@ -1,0 +1,96 @@
+"""TextClassification with `freezeBase`: a linear head on features that are computed once.
+
+With e the normalized mean of the encoder's outputs, and c the mean of e over the labels' names:
+
+    logits = W · SCALE · normalize(e - c) + b
+
+An encoder's outputs share a large common part, which would take up most of a clipped gradient. The
+names are public, so centering on them costs no privacy.
+"""
+
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import torch
+from torch import nn
+from torch.nn import functional
+from transformers import AutoModel
+
+from fedtrain.errors import ContractError
+from fedtrain.files import frozen_head
+from fedtrain.recipes.data import DataOptions, TokenDataset
+from fedtrain.recipes.text_classification.encoder import LabeledTextEncoder
+from fedtrain.recipes.text_classification.features import FeatureDataset, FeatureExtractor
+from fedtrain.recipes.text_classification.label_names import point_at_names, tokenize_names
+from fedtrain.recipes.text_classification.recipe import TextClassification
+from fedtrain.recipes.training import heads
+from fedtrain.recipes.training.batches import Batch, Record, Records
+from fedtrain.recipes.training.loading import count_vocabulary, load_pretrained, unsupported_error
+from fedtrain.recipes.training.settings import Tuning
+
+
+class FeatureHead(nn.Module):
+    """The whole global model. `names` has the features of the labels' names, one row for each."""
+
+    center: torch.Tensor
+
+    def __init__(self, names: torch.Tensor, texts: dict[str, str], *, multi_label: bool) -> None:
+        super().__init__()
+        self.export_texts = texts
+        self.register_buffer("center", names.mean(dim=0))
+        self.linear = nn.Linear(names.shape[1], len(names))
+        point_at_names(self.linear, names, multi_label=multi_label)
+
+    def forward(self, features: torch.Tensor) -> torch.Tensor:
+        with torch.autocast(features.device.type, enabled=False):
+            centered = functional.normalize(features - self.center)
+            logits: torch.Tensor = self.linear(frozen_head.SCALE * centered)
+        return logits
+
+
+class FrozenTextClassification(TextClassification):
+    def load_model(
+        self, folder: Path, tuning: Tuning, *, rank: int | None, bf16: bool
+    ) -> tuple[Any, Any]:
+        if rank is not None or tuning.fsdp or tuning.gradient_checkpointing:
+            message = "freezeBase does not work with adapters, fsdp or gradientCheckpointing"
+            raise ContractError("BadParameter", f"{message}; remove one of them")
+        self.classes, config = [one.strip() for one in self.args.labels], heads.load_config(folder)
+        self._base, tokenizer, missing = load_pretrained(
+            AutoModel, folder, tuning, heads.KIND, bf16=False, config=config
+        )
+        if lost := [name for name in missing if not name.startswith("pooler.")]:
+            raise unsupported_error(f"has no weights for {min(lost)}", heads.KIND)
+        heads.prepare_tokenizer(self._base, tokenizer, tuning)
+        heads.check_padding(self._base, tokenizer)
+        self._extractor = FeatureExtractor(self._base, tokenizer)
+        described = self._base.config.to_diff_dict()
+        described |= {"id2label": dict(enumerate(self.classes)), "problem_type": self.problem_type}
+        texts = frozen_head.describe(described, tokenizer.model_max_length, tokenizer.pad_token)
+        names = torch.from_numpy(self._extractor.extract(tokenize_names(self.classes, tokenizer)))
+        return FeatureHead(names, texts, multi_label=self.args.multi_label), tokenizer
+
+    def inspect_model(self) -> None:
+        """`load_model` has probed the encoder."""
+
+    def count_vocabulary(self) -> int:
+        return count_vocabulary(self._base)
+
+    def create_encoder(self, options: DataOptions) -> LabeledTextEncoder:
+        if options.private:  # what fails now cannot fail on a record
+            self._extractor.extract([super().make_up(options.max_length)])
+        return super().create_encoder(options)
+
+    def prepare_records(self, records: TokenDataset, *, private: bool) -> Records:
+        return FeatureDataset(records, self._extractor, private=private)
+
+    def make_up(self, length: int) -> Record:
+        features: Any = np.ones(self.model.linear.in_features, np.float32)
+        return {**super().make_up(length), "features": features}
+
+    def compute_logits(self, model: Any, batch: Batch) -> torch.Tensor:
+        if not batch["features"].isfinite().all():  # With a budget, this skips only that record.
+            raise unsupported_error("gives features that are not finite numbers", heads.KIND)
+        logits: torch.Tensor = model(batch["features"])
+        return logits
