@@ -125,6 +125,16 @@ def test_a_site_gets_the_model_with_its_own_figures(hospital: Hospital) -> None:
 
 
 @for_release
+def test_a_site_only_evaluates_without_rounds(hospital: Hospital, capfd) -> None:
+    assert hospital.train(SCRIPT, {"rounds": 0}) == 0
+    assert "Succeeded: north evaluated the model" in capfd.readouterr().out
+    until(lambda: "it only evaluated a model" in hospital.said, 60)
+    consent = yaml.safe_load((hospital.out / "consents" / "digits.north.yaml").read_text())
+    assert consent["spec"]["allow"]["roles"] == ["Init", "Evaluate"]
+    assert results.list_results(hospital.out) == []
+
+
+@for_release
 def test_a_site_hears_that_a_training_has_failed(hospital: Hospital) -> None:
     assert hospital.train(SCRIPT.replace("rnd.submit", "dict"), {"rounds": 1}) != 0
     until(lambda: lines.OFFLINE in hospital.said, 60)

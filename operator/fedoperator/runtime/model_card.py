@@ -33,6 +33,7 @@ from fedtrain.contract import describe_budget as describe_budget
 
 FILE = "README.md"
 ADAPTER_CONFIG = "adapter_config.json"
+_FINE_TUNING_METRICS = "metrics.json"
 NOT_GUARANTEED = "not guaranteed"
 """The start of a statement about privacy that promises nothing, and so needs no caveat."""
 _UNKNOWN_EARLY = (
@@ -110,6 +111,7 @@ def write_card(folder: Path, out: Path, source: Training | Origin | None, base: 
         is_adapter=is_adapter,
         history=history,
         code=card_code.choose_code(out),
+        is_fine_tuned=(folder / _FINE_TUNING_METRICS).exists() and not manifest.get("accepted"),
     )
     (out / FILE).write_text(card, encoding="utf-8")
 
@@ -122,6 +124,7 @@ def render_card(
     is_adapter: bool,
     history: Sequence[TrainingRecord] = (),
     code: str | None = None,
+    is_fine_tuned: bool = False,
 ) -> str:
     """The card's text. `base` is the base model's name on the Hub and its revision, if known.
     `history` ends with the model's own training, and defaults to what the manifest says.
@@ -130,6 +133,14 @@ def render_card(
     *earlier, own = history or read_global_history(manifest, "")
     if origin is not None:
         own = replace(own, privacy=origin.privacy)
+    intro = "This model was trained with fedtrain, by federated learning."
+    if is_fine_tuned:
+        intro += (
+            " One participant then fine-tuned it on its own data, without differential privacy."
+        )
+    if manifest["round"] == 0:  # so a privacy budget says nothing about it
+        intro = "fedtrain did not train this model; it only evaluated it, or started from it."
+        own = replace(own, privacy=None)
     header = {
         "base_model": name,
         "library_name": "peft" if is_adapter else None,
@@ -151,7 +162,7 @@ def render_card(
         "---",
         yaml.safe_dump({key: value for key, value in header.items() if value}) + "---\n",
         f"# {'Federated model' if origin is None else quote(origin.name)}\n",
-        "This model was trained with fedtrain, by federated learning.\n",
+        f"{intro}\n",
         "| | |\n|---|---|",
         *(format_row((key, value)) for key, value in rows.items() if value is not None),
         *_render_history([*earlier, own]),

@@ -162,7 +162,8 @@ def format_plan(training: Training, needs: Forecast, rate: float) -> Iterator[st
 
 def _format_evaluation(needs: Forecast) -> Iterator[str]:
     yield f"pods        {needs.total}: {_format_by_role(needs.pods)}; {needs.at_most} at once"
-    yield f"resources   {_format_resources(needs.held)} at once"
+    if needs.held:
+        yield f"resources   {_format_resources(needs.held)} at once"
     if needs.model_bytes is None or needs.peak is None:
         yield f"model       size unknown; {model_size.UNKNOWN}"
         return
