@@ -176,7 +176,13 @@ def test_tokens_and_labels_are_those_of_trl(tmp_path, shape):
         train_dataset=datasets.Dataset.from_list(theirs),
         processing_class=tokenizer,
     )
-    assert list(train) == oracle.train_dataset.select_columns(["input_ids", "labels"]).to_list()
+    expected = oracle.train_dataset.select_columns(["input_ids", "labels"]).to_list()
+    for record, (ids, labels) in zip(train, (row.values() for row in expected), strict=True):
+        # TRL also keeps and learns the line end after a stop token, which no model gets to write.
+        follows = [False, *(token == tokenizer.eos_token_id for token in ids[:-1])]
+        labels = [-100 if skip else label for label, skip in zip(labels, follows, strict=True)]
+        end = len(ids) - follows[-1]
+        assert (record["input_ids"], record["labels"]) == (ids[:end], labels[:end])
 
 
 def test_test_files_are_not_trained_on(tmp_path):

@@ -6,6 +6,8 @@ import re
 
 import jinja2
 import pytest
+import tokenizers
+import transformers
 
 from fedtrain.errors import ContractError
 from fedtrain.recipes.data.record_types import UnusableRecord
@@ -133,6 +135,30 @@ def test_a_conversation_is_split_only_if_earlier_tokens_change(name, learned, se
     encoder, chat = an_encoder(tokenizer, stop), a_chat(*["Fever?", "Rest."] * 3)
     assert learn(tokenizer, encoder, chat) == [learned] * 3
     assert len(encode(encoder, messages=chat).rows) == sequences
+
+
+@pytest.mark.parametrize("scheme", ["first", "always"])
+@pytest.mark.parametrize("name", ["mistral", "mistral_v3", "phi3"])
+def test_sentencepiece_adds_no_space_between_a_prompt_and_its_answer(name, scheme):
+    backend = tokenizers.Tokenizer(tokenizers.models.BPE())
+    backend.pre_tokenizer = tokenizers.pre_tokenizers.Metaspace(prepend_scheme=scheme)
+    backend.train_from_iterator(
+        [*TURNS, "[INST] [/INST] MadeUpQuestion"],
+        tokenizers.trainers.BpeTrainer(show_progress=False),
+    )
+    phi = (tokenizers.AddedToken(f"<|{t}|>", rstrip=True) for t in ("user", "assistant", "end"))
+    backend.add_special_tokens(["<s>", "</s>", *phi])
+    tokenizer = transformers.PreTrainedTokenizerFast(
+        tokenizer_object=backend,
+        bos_token="<s>",
+        eos_token="</s>",
+        chat_template=read_template(name),
+    )
+    chat = a_chat(*TURNS)
+    found = list_answers(encode(an_encoder(tokenizer, "<|end|>"), messages=chat))
+    assert [before for before, _ in found] == tokenize_prompts(tokenizer, chat)
+    whole = tokenizer.apply_chat_template(chat).input_ids
+    assert all(whole[: len(before + labels)] == before + labels for before, labels in found)
 
 
 def test_a_system_prompt_that_moves_to_the_last_question_is_in_every_prompt():
