@@ -166,6 +166,12 @@ def test_labels_beyond_the_limit_are_refused(a_training) -> None:
     assert f"the limit is {recipe_labels.SIZE_LIMIT}" in problem.message
 
 
+def test_labels_that_look_the_same_are_refused(a_training) -> None:
+    labels = ["caf\u00e9", "cafe\u0301"]
+    (problem,) = validate.check_training(None, a_training(**with_classifier(labels=labels)))
+    assert problem.field == "spec.recipe.labels"
+
+
 def test_only_a_tagger_may_map_words_to_tags(a_training, monkeypatch) -> None:
     data = {"files": ["a"], "labelMap": {"0": "O", "1": "B-Drug", "2": "i-drug"}}
     document = a_training(**with_classifier(labels=["Drug", "Disease"], data=data))

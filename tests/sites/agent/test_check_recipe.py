@@ -1,4 +1,4 @@
-"""`fedtrain site check` with the recipe, a privacy budget and sealed updates."""
+"""`fedtrain site check` with a recipe, a privacy budget and sealed updates."""
 
 import json
 import subprocess
@@ -59,6 +59,35 @@ def offer_recipe(agent, model, **task):
     trainer = {"command": recipe.build_command("SFT"), "args": ARGS}
     offer = coordinator.offer("north", model, role=role, number=number, base=base, **trainer)
     return amend(coordinator, offer, **TASK, **task)
+
+
+@pytest.mark.release
+def test_it_lists_unknown_labels_and_the_owner_maps_them(agent, tmp_path):
+    from tests.support.recipes.classifier import save_base
+
+    save_base(source := agent.home / "source")
+    base = agent.coordinator.base({path.name: path.read_bytes() for path in source.iterdir()})
+    spec = recipe.Recipe(name="TextClassification", labels=["$(A)", "b=c"], data={"files": ["*"]})
+    trainer = {"command": recipe.build_command(spec.name)}
+    trainer["args"] = spec.build_arguments(None, lora=False)
+    offer = agent.coordinator.offer("north", None, role=Role.INIT, number=0, base=base, **trainer)
+    amend(agent.coordinator, offer, parameters=spec.build_parameters(2, lora=False))
+    agent.start()
+    (data := tmp_path / "data").mkdir()
+    rows = ["Befund,Fach", *["w17 w18,$(a)"] * 30, "w19,Kardio", ""]
+    (data / "train.csv").write_text("\n".join(rows))
+    flags = [f"--data={data}", "--column=text=Befund", "--column=label=Fach"]
+
+    _, said = run_check(agent, *flags)
+    assert "'Kardio' (1)" in said
+    assert "To do If an unknown label is your word" in said
+    assert "Kardio" not in json.dumps(read_consent(agent).to_object())
+
+    code, said = run_check(agent, *flags, "--map-label=Kardio=b=c")
+    assert code == 0
+    assert "read 31 records" in said
+    assert "Skipped" not in said
+    assert said.endswith("--column=text=Befund --column=label=Fach --map-label=Kardio=b=c")
 
 
 def test_it_shows_the_records_and_a_missing_column_and_spends_no_budget(agent, tmp_path):

@@ -7,8 +7,9 @@ is added is an argument, which is passed only if it is set.
 
 import functools
 import json
+import unicodedata
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Literal
 
 __all__ = [
@@ -31,8 +32,9 @@ _ARGUMENT_LIMIT = 4096
 
 
 def normalize_label(label: str) -> str:
-    """The form in which labels are compared, which ignores case and surrounding space."""
-    return label.strip().casefold()
+    """The form in which labels are compared, which ignores case and surrounding space, and
+    whether an accent is a character of its own."""
+    return unicodedata.normalize("NFC", label).strip().casefold()
 
 
 def merge_label_maps(*maps: Mapping[str, str] | None) -> dict[str, str]:
@@ -142,7 +144,8 @@ class RecipeInfo:
         columns: The roles that `recipe.data.columns` may name, in groups of which a table uses one.
             `patient` goes with any group.
         context: The roles to which `columns.context` may add further columns.
-        usual_columns: What the recipe reads if no column is named, if not just those of `columns`.
+        other_names: The columns that may have a role that is not named, besides its own name.
+        usual_columns: What the recipe reads if no column is named, if that is more than these.
         settings: The fields of `spec.recipe` that the recipe knows besides `name` and `data`, and
             `labelMap` of `data`, with their defaults. A default that the CRD has applies to every
             recipe, because the API server fills it in.
@@ -157,6 +160,7 @@ class RecipeInfo:
     purpose: str
     columns: tuple[tuple[str, ...], ...]
     context: tuple[str, ...] = ()
+    other_names: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     usual_columns: tuple[str, ...] = ()
     settings: Mapping[str, Any]
     fewest_labels: int = 1
@@ -177,6 +181,10 @@ class RecipeInfo:
     def options(self) -> dict[str, RecipeOption]:
         """The recipe's part of `RECIPE_OPTIONS`."""
         return {name: option for name, option in RECIPE_OPTIONS.items() if name in self.settings}
+
+    def list_names(self, role: str) -> tuple[str, ...]:
+        """The columns that may have a role if none is named."""
+        return (role, *self.other_names.get(role, ()))
 
     def can_combine(self, roles: Iterable[str]) -> bool:
         """Whether one table can have columns for all of `roles`."""
@@ -232,7 +240,7 @@ RECIPES: Mapping[str, RecipeInfo] = {
         purpose="teaches a model to label texts as they are labeled in your files",
         columns=(("text", "label"),),
         context=("text",),
-        usual_columns=("text", "label", "labels", "category"),
+        other_names={"label": ("labels", "category")},
         settings={**_LABEL_SETTINGS, "multiLabel": False, "freezeBase": False},
         fewest_labels=2,
         learning_rates={"all": 1e-4, "lora": 1e-3, "head": 3e-3},

@@ -1,7 +1,6 @@
 """Matches the words in a participant's files with the labels that the manifest lists."""
 
 import re
-import unicodedata
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 
@@ -24,14 +23,16 @@ class Labels:
     """The position of each word in `names`, directly or through `label_map`, which wins."""
 
     def __init__(self, names: Sequence[str], label_map: Mapping[str, str]) -> None:
-        self._positions = {_fold(name): at for at, name in enumerate(names)}
-        self._map = {_fold(word): _fold(label) for word, label in label_map.items()}
+        self._positions = {normalize_label(name): at for at, name in enumerate(names)}
+        self._map = {
+            normalize_label(word): normalize_label(label) for word, label in label_map.items()
+        }
 
     def describe(self) -> object:
         return [self._positions, self._map]
 
     def find(self, word: str) -> int | None:
-        folded = _fold(word)
+        folded = normalize_label(word)
         # pandas writes the label 1 as 1.0 if its column has a gap.
         number = _WHOLE_NUMBER.fullmatch(folded)
         if number and folded not in self._map and folded not in self._positions:
@@ -59,7 +60,3 @@ class UnknownLabels:
                 f"Unknown labels, with their numbers of records: {', '.join(shown)}{more}. Map "
                 "them in recipe.data.labelMap, or at a site with --map-label WORD=LABEL."
             )
-
-
-def _fold(word: str) -> str:
-    return normalize_label(unicodedata.normalize("NFC", word))

@@ -78,14 +78,16 @@ def _describe_columns(command: RecipeCommand, give: SiteSettings) -> str:
     own = [] if give.columns is None else give.columns.list_pairs()
     roles = {role for role, _ in pairs} - {"context"}
     groups = [group for group in info.columns if roles <= set(group)]
-    if len(groups) == 1:
-        pairs += [(role, role) for role in groups[0] if role not in roles]
     parts = [
         f"{quote(name)} as {quote(role)}{' (yours)' if (role, name) in own else ''}"
         for role, name in pairs
     ]
-    if len(groups) > 1:
-        *others, last = info.usual_columns or dict.fromkeys(r for g in groups for r in g)
+    if len(groups) == 1:
+        unnamed = (role for role in groups[0] if role not in roles)
+        parts += [f"{' or '.join(info.list_names(role))} as {role}" for role in unnamed]
+    elif groups:
+        names = (name for group in groups for role in group for name in info.list_names(role))
+        *others, last = info.usual_columns or dict.fromkeys(names)
         parts.append(f"those that exist of {', '.join(others)} and {last}")
     return ", ".join(parts)
 
