@@ -16,7 +16,7 @@ from fedtrain.errors import ContractError
 from fedtrain.recipes.sft.logits import compute_logits, find_head
 from fedtrain.recipes.sft.recipe import SFT
 from fedtrain.recipes.training import script as recipe_script
-from fedtrain.recipes.training.batches import RoundBatches, pad_records
+from fedtrain.recipes.training.batches import RoundBatches, pad_records, split_batch
 from fedtrain.recipes.training.settings import parse_arguments, read_tuning
 from fedtrain.recipes.training.trainer import RecipeTrainer
 from tests.support.recipes.sft import (
@@ -165,6 +165,15 @@ def test_leaving_out_positions_does_not_change_the_logits(odd: bool) -> None:
     logits, targets = compute_logits(model, batch, head)
     assert targets.tolist() == [9, 4]
     torch.testing.assert_close(logits, model(batch["input_ids"]).logits[0, 1:3])
+
+
+@pytest.mark.parametrize(
+    ("waste", "shapes"), [(30, [(4, 12)]), (20, [(1, 12), (3, 3)]), (1, [(1, 12), (1, 3), (2, 2)])]
+)
+def test_a_micro_batch_ends_where_that_saves_enough_padding(waste: int, shapes: Any) -> None:
+    batch = pad_records({"input_ids": [1] * n, "labels": [1] * n} for n in (2, 12, 3, 2))
+    parts = split_batch(batch, size=None, tokens=100, waste=waste)
+    assert [part["input_ids"].shape for part in parts] == shapes
 
 
 def test_a_round_sees_every_record_before_it_repeats_one() -> None:

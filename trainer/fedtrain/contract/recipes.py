@@ -243,6 +243,6 @@ RECIPES: Mapping[str, RecipeInfo] = {
         other_names={"label": ("labels", "category")},
         settings={**_LABEL_SETTINGS, "multiLabel": False, "freezeBase": False},
         fewest_labels=2,
-        learning_rates={"all": 1e-4, "lora": 1e-3, "head": 3e-3},
+        learning_rates={"all": 5e-5, "lora": 5e-4, "head": 3e-3},
     ),
 }

@@ -49,4 +49,4 @@ def initialize_head(model: Any, tokenizer: Any) -> None:
     point_at_names(layer, names, multi_label=is_multi)
     # Dividing by the names' length, not by their distance, bounds the logits if names are alike.
     layer.weight *= _LOGIT_SCALE / names.norm(dim=1).mean().clamp(min=1e-6)
-    layer.bias -= (layer.weight.float() @ names.mean(dim=0)).to(layer.bias.dtype)
+    layer.bias.sub_(layer.weight.float() @ names.mean(dim=0))

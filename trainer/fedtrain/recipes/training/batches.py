@@ -85,16 +85,23 @@ def pad_records(records: Iterable[Record]) -> Batch:
     return {name: torch.from_numpy(array) for name, array in arrays.items()}
 
 
-def split_batch(batch: Batch, *, size: int | None, tokens: int) -> list[Batch]:
+def split_batch(
+    batch: Batch, *, size: int | None, tokens: int, waste: float = math.inf
+) -> list[Batch]:
     """Split a batch of `pad_records` into micro-batches, each only as wide as its longest row.
 
-    A micro-batch has `size` rows or, if that is None, as many as fit into `tokens` tokens.
+    A micro-batch has `size` rows or, if that is None, as many as fit into `tokens` tokens. It
+    then also ends early, where that saves most padding, if that is more than `waste` tokens.
     """
     lengths = batch["attention_mask"].sum(dim=1).tolist()
     parts, start = [], 0
     while start < len(lengths):
         width = lengths[start]
         end = start + (size or max(1, tokens // width))
+        rest = lengths[start:end]
+        saved, at = max(((width - n) * (len(rest) - at), at) for at, n in enumerate(rest))
+        if size is None and saved > waste:
+            end = start + at
         part = {name: rows[start:end] for name, rows in batch.items()}
         for name in ("input_ids", "attention_mask"):
             part[name] = part[name][:, :width].contiguous()

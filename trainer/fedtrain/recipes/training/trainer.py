@@ -33,6 +33,8 @@ from fedtrain.recipes.training.time_limit import TimeLimit
 
 _MICRO_BATCH_TOKENS = {"cpu": 1024, "cuda": 4096}
 """Enough tokens to keep the device busy, so that a larger micro-batch would only take memory."""
+_PADDING_PER_PASS = {"cpu": 128, "cuda": math.inf}
+"""The tokens of padding that take as long as one more pass; on a GPU, this was not measured."""
 _SORTED_TOGETHER = 256
 """How many test records are in memory at once; sorting them by length saves padding."""
 
@@ -188,7 +190,8 @@ class RecipeTrainer(Trainer):
         if pack:
             parts = pack_batch(batch, size=size, tokens=self.recipe.limit_length(tokens))
         else:
-            parts = split_batch(batch, size=size, tokens=tokens)
+            waste = _PADDING_PER_PASS[self.args.device.type]
+            parts = split_batch(batch, size=size, tokens=tokens, waste=waste)
         if self._sharded:  # every pass gathers the weights, so all ranks must make equally many
             counts = self.accelerator.gather(torch.tensor([len(parts)], device=self.args.device))
             parts += [pad_records([self._filler]) for _ in range(len(parts), counts.max())]

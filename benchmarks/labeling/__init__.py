@@ -1,0 +1,1 @@
+"""Compares the recipes for classifying and tagging with Transformers' Trainer on pooled data."""
