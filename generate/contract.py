@@ -27,6 +27,7 @@ TASKS = (
     contract.FetchTask,
     contract.ImportTask,
     contract.AggregateTask,
+    contract.ScoreTask,
     contract.CodecSettings,
     contract.AdapterSettings,
     contract.BudgetSettings,

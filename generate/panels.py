@@ -41,6 +41,16 @@ def best(metric: str, by: str = "", of: str = OF_TRAINING) -> str:
     return f"max by ({by}) (fedtrain_{metric}{of})" if by else f"max(fedtrain_{metric}{of})"
 
 
+def label_totals() -> str:
+    """The global model's metrics, with a label `total` that says what each of them is."""
+    values = best("global_metric", "metric", OF_METRIC)
+    counted = f"on (metric) ({best('global_metric_from_counts', 'metric', OF_METRIC)} == 1)"
+    return " or ".join(
+        f'label_replace({values} {operator} {counted}, "total", "{total}", "", "")'
+        for operator, total in (("and", "over all records"), ("unless", "mean over participants"))
+    )
+
+
 def rate(metric: str, by: str = "", process: str = "operator") -> str:
     of = f"(rate(fedtrain_{process}_{metric}[$__rate_interval]))"
     return f"sum by ({by}) {of}" if by else f"sum{of}"
@@ -146,9 +156,10 @@ TRAINING: Mapping[str, tuple[Panel, ...]] = {
     "Metrics": (
         Panel(
             "Global model",
-            "Metrics of the last evaluated global model, and its round on the right axis.",
+            "Metrics of the last evaluated global model, and its round on the right axis. Each is "
+            "a mean over participants, unless it comes from counts and is over all records.",
             {
-                best("global_metric", "metric", OF_METRIC): "{{metric}}",
+                label_totals(): "{{metric}}, {{total}}",
                 best("global_metric_round"): "round",
             },
             width=12,

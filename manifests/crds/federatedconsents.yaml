@@ -643,12 +643,13 @@ spec:
                     ''WORLD_SIZE'']) && !name.startsWith(''FEDTRAIN_'') && !name.startsWith(''PET_''))'
                 default: {}
               leaves:
-                description: 'Metrics that may leave the site. Default: all metrics that the script
-                  reports may leave.'
+                description: 'Metrics that may leave the site. Default: all that the script reports,
+                  with any counts.'
                 properties:
                   metrics:
                     description: Names of the metrics that may leave the site. The agent removes all
-                      others.
+                      others. Counts of right and wrong predictions by label leave only if you list
+                      `counts`.
                     items:
                       example: accuracy
                       maxLength: 64

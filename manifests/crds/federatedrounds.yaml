@@ -349,6 +349,10 @@ spec:
                     type: object
                     additionalProperties:
                       type: number
+                  counts:
+                    type: boolean
+                    description: True if the participant also published the counts by label behind
+                      its metrics.
                 type: object
               prepareGeneration:
                 description: Generation of the FederatedTraining for whose participants `prepare`
@@ -457,6 +461,10 @@ spec:
                     type: object
                     additionalProperties:
                       type: number
+                  counts:
+                    type: boolean
+                    description: True if the participant also published the counts by label behind
+                      its metrics.
                   commit:
                     maxLength: 253
                     title: text
@@ -569,6 +577,10 @@ spec:
                     type: object
                     additionalProperties:
                       type: number
+                  counts:
+                    type: boolean
+                    description: True if the participant also published the counts by label behind
+                      its metrics.
                 type: object
               participants:
                 description: The tasks of all invited participants.
@@ -676,6 +688,10 @@ spec:
                       type: object
                       additionalProperties:
                         type: number
+                    counts:
+                      type: boolean
+                      description: True if the participant also published the counts by label behind
+                        its metrics.
                   type: object
                 maxItems: 1000
                 type: array
@@ -805,6 +821,10 @@ spec:
                     type: object
                     additionalProperties:
                       type: number
+                  counts:
+                    type: boolean
+                    description: True if the participant also published the counts by label behind
+                      its metrics.
                 type: object
               openings:
                 description: The tasks of the key holders, which together open the sum of the sealed
@@ -913,6 +933,10 @@ spec:
                       type: object
                       additionalProperties:
                         type: number
+                    counts:
+                      type: boolean
+                      description: True if the participant also published the counts by label behind
+                        its metrics.
                     seeds:
                       description: Names of the masks that the key holder sums. With two key holders,
                         a mask is named after the holder that knows it; with three, after the one
@@ -1035,6 +1059,10 @@ spec:
                     type: object
                     additionalProperties:
                       type: number
+                  counts:
+                    type: boolean
+                    description: True if the participant also published the counts by label behind
+                      its metrics.
                 type: object
               measured:
                 description: Measurements of the aggregation that made the global model.
@@ -1217,6 +1245,10 @@ spec:
                       type: object
                       additionalProperties:
                         type: number
+                    counts:
+                      type: boolean
+                      description: True if the participant also published the counts by label behind
+                        its metrics.
                   type: object
                 maxItems: 1000
                 type: array
@@ -1251,11 +1283,22 @@ spec:
                 - digest
                 type: object
               metrics:
-                description: Metrics of this round's global model, as the weighted mean over its evaluators.
+                description: Metrics of this round's global model. Each is the weighted mean over
+                  the participants that evaluated it, unless `fromCounts` lists it.
                 maxProperties: 20
                 type: object
                 additionalProperties:
                   type: number
+              fromCounts:
+                description: The metrics that are over all records, because they come from the sums
+                  of counts.
+                items:
+                  maxLength: 253
+                  title: text
+                  type: string
+                maxItems: 20
+                type: array
+                x-kubernetes-list-type: atomic
               spread:
                 description: For each metric, the evaluators with the worst and the best value.
                 maxProperties: 20
@@ -1412,6 +1455,10 @@ spec:
                       type: object
                       additionalProperties:
                         type: number
+                    counts:
+                      type: boolean
+                      description: True if the participant also published the counts by label behind
+                        its metrics.
                     before:
                       description: Metrics of the global model at this participant before the fine-tuning.
                       maxProperties: 20
@@ -1431,12 +1478,16 @@ spec:
                     for themselves.
                   properties:
                     before:
-                      description: Mean of the metric for the global model, over the participants
+                      description: Total of the metric for the global model, over the participants
                         that measured it before and after the fine-tuning.
                       type: number
                     after:
-                      description: Mean of the metric for the participants' fine-tuned models.
+                      description: Total of the metric for the participants' fine-tuned models.
                       type: number
+                    fromCounts:
+                      description: Whether both totals are over all records, rather than means over
+                        participants.
+                      type: boolean
                     worst:
                       description: The participant whose fine-tuned model has the worst value of the
                         metric.
@@ -1587,8 +1638,139 @@ spec:
                       type: object
                       additionalProperties:
                         type: number
+                    counts:
+                      type: boolean
+                      description: True if the participant also published the counts by label behind
+                        its metrics.
                   type: object
                 maxItems: 1000
+                type: array
+                x-kubernetes-list-type: atomic
+              scoring:
+                description: The tasks that add up the counts of `evaluation`, `personalization` and
+                  `alone`.
+                items:
+                  description: The task that adds up the participants' counts; `metrics` are over
+                    all their records.
+                  properties:
+                    name:
+                      description: Name of the participant that does the task; empty for the preparation
+                        and the aggregation.
+                      maxLength: 253
+                      title: text
+                      type: string
+                    state:
+                      description: State of the task. The state Accepted is final. If too few participants
+                        report, the operator again invites those that are Failed, Late, Rejected or
+                        Dropped.
+                      enum:
+                      - Invited
+                      - Running
+                      - Retrying
+                      - Suspended
+                      - Reported
+                      - Accepted
+                      - Rejected
+                      - Failed
+                      - Late
+                      - Dropped
+                      type: string
+                    attempt:
+                      description: Number of the task's latest attempt, counted from 1.
+                      type: integer
+                    failures:
+                      description: Number of failed attempts that count against spec.retries.
+                      type: integer
+                    failure:
+                      description: 'Class of the last failure, which is Free, Counted, Contract, Data
+                        or Verdicts. Verdicts: the aggregation rejected too many updates, and the
+                        round goes back to the phase Training.'
+                      maxLength: 253
+                      title: text
+                      type: string
+                    lastFailure:
+                      description: Cause of the last failed attempt, kept when a later attempt succeeds.
+                      maxLength: 2048
+                      title: text
+                      type: string
+                    reason:
+                      description: 'Why the task is not progressing: it failed, was rejected, or its
+                        pods cannot start.'
+                      maxLength: 253
+                      title: text
+                      type: string
+                    message:
+                      description: Human-readable explanation of `reason`.
+                      maxLength: 2048
+                      title: text
+                      type: string
+                    startedAt:
+                      format: date-time
+                      type: string
+                      description: When all pods of the latest attempt were first ready. With 500
+                        or more invited participants, it is removed when the task ends.
+                    notBefore:
+                      format: date-time
+                      type: string
+                      description: When the next attempt of the task starts.
+                    samples:
+                      type: integer
+                      description: Number of samples that the participant reported, in the unit of
+                        spec.weight.
+                    weight:
+                      type: number
+                      description: Share of the participant in the weighted mean of the updates, n_k/n.
+                    seconds:
+                      type: number
+                      description: Duration of the task in seconds, as its process measured it.
+                    norm:
+                      type: number
+                      description: Norm of the accepted update's parameters, to three digits; missing
+                        if there are more than about 100 updates.
+                    cosine:
+                      type: number
+                      description: Cosine between the accepted update and the combined update of the
+                        round, estimated from samples of both updates.
+                    digest:
+                      maxLength: 253
+                      title: text
+                      type: string
+                      description: Digest of the update or model that the task published.
+                    baseModel:
+                      maxLength: 253
+                      title: text
+                      type: string
+                      description: Digest of the frozen base model, computed by the task that makes
+                        the initial model.
+                    epsilon:
+                      type: number
+                      description: Privacy budget that each person of the participant has spent in
+                        this training so far.
+                    metrics:
+                      description: Metrics that the script reported. With a privacy budget, they stay
+                        at the participant.
+                      maxProperties: 20
+                      type: object
+                      additionalProperties:
+                        type: number
+                    counts:
+                      type: boolean
+                      description: True if the participant also published the counts by label behind
+                        its metrics.
+                    of:
+                      description: 'Role of the tasks that published the counts: evaluate, personalize
+                        or alone.'
+                      maxLength: 253
+                      title: text
+                      type: string
+                    before:
+                      description: For personalize, the scores over all records before the fine-tuning.
+                      maxProperties: 20
+                      type: object
+                      additionalProperties:
+                        type: number
+                  type: object
+                maxItems: 3
                 type: array
                 x-kubernetes-list-type: atomic
               accepted:
@@ -1603,7 +1785,7 @@ spec:
                 title: text
                 type: string
               score:
-                description: One metric of the global model, for a column of `kubectl get`.
+                description: One entry of `metrics`, for a column of `kubectl get`.
                 maxLength: 253
                 title: text
                 type: string

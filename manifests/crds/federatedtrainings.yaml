@@ -1697,8 +1697,9 @@ spec:
                       for the metrics in evaluation.lessIsBetter, and to Max for all others.
                   of:
                     default: Mean
-                    description: 'Which value counts: the weighted mean over the evaluators, or the
-                      worst or best of them.'
+                    description: 'Which value counts: the total in status.metrics (Mean), or that
+                      of the worst or best evaluator. The total is over all records if it comes from
+                      counts, else a mean over participants.'
                     enum:
                     - Mean
                     - Worst
@@ -3050,7 +3051,7 @@ spec:
                     pattern: ^[^\x00-\x1f\x7f-\x9f]{1,64}$
                     title: name of a metric
                     type: string
-                    description: Metric whose mean ranks the best models. By default, they are ranked
+                    description: Metric whose total ranks the best models. By default, they are ranked
                       as in spec.stop.
                 type: object
                 default: {}
@@ -3799,7 +3800,7 @@ spec:
                 title: text
                 type: string
               score:
-                description: One metric of the last evaluated global model.
+                description: One entry of `metrics`, for a column of `kubectl get`.
                 maxLength: 253
                 title: text
                 type: string
@@ -3942,12 +3943,22 @@ spec:
                 type: integer
                 description: Number of the round whose global model has the metrics in `metrics`.
               metrics:
-                description: Metrics of the last evaluated global model, as the weighted mean over
-                  its evaluators.
+                description: Metrics of the last evaluated global model. Each is the weighted mean
+                  over the participants that evaluated it, unless `fromCounts` lists it.
                 maxProperties: 20
                 type: object
                 additionalProperties:
                   type: number
+              fromCounts:
+                description: The metrics that are over all records, because they come from the sums
+                  of counts.
+                items:
+                  maxLength: 253
+                  title: text
+                  type: string
+                maxItems: 20
+                type: array
+                x-kubernetes-list-type: atomic
               spread:
                 description: For each metric in `metrics`, the evaluators with the worst and the best
                   value.
@@ -4047,7 +4058,32 @@ spec:
                     x-kubernetes-list-type: atomic
                   mean:
                     description: Each metric's mean over the participants that measured it for all
-                      compared models, weighted as in status.metrics.
+                      compared models, weighted by spec.weight.
+                    properties:
+                      initial:
+                        description: Metrics of the initial model.
+                        maxProperties: 20
+                        type: object
+                        additionalProperties:
+                          type: number
+                      alone:
+                        description: Metrics of the model that the participant trained on its own
+                          data only.
+                        maxProperties: 20
+                        type: object
+                        additionalProperties:
+                          type: number
+                      together:
+                        description: Metrics of the global model.
+                        maxProperties: 20
+                        type: object
+                        additionalProperties:
+                          type: number
+                    type: object
+                  fromCounts:
+                    description: The scores over all records of the participants that measured each
+                      model, if all of them reported counts. Compare these only if the same participants
+                      measured all models.
                     properties:
                       initial:
                         description: Metrics of the initial model.
@@ -4131,6 +4167,9 @@ spec:
                     - Worst
                     - Best
                     type: string
+                  fromCounts:
+                    description: Whether `value` is over all records, rather than a mean over participants.
+                    type: boolean
                   model:
                     description: Path and digest of the model. keep.best sets how many best models
                       stay on the volume.
@@ -4203,6 +4242,9 @@ spec:
                       - Worst
                       - Best
                       type: string
+                    fromCounts:
+                      description: Whether `value` is over all records, rather than a mean over participants.
+                      type: boolean
                     model:
                       description: Path and digest of the model. keep.best sets how many best models
                         stay on the volume.
@@ -4250,12 +4292,16 @@ spec:
                     for themselves.
                   properties:
                     before:
-                      description: Mean of the metric for the global model, over the participants
+                      description: Total of the metric for the global model, over the participants
                         that measured it before and after the fine-tuning.
                       type: number
                     after:
-                      description: Mean of the metric for the participants' fine-tuned models.
+                      description: Total of the metric for the participants' fine-tuned models.
                       type: number
+                    fromCounts:
+                      description: Whether both totals are over all records, rather than means over
+                        participants.
+                      type: boolean
                     worst:
                       description: The participant whose fine-tuned model has the worst value of the
                         metric.

@@ -1,6 +1,7 @@
 """The dashboards query only series that the operator and the gateway export."""
 
 import json
+import re
 import shutil
 import subprocess
 from datetime import UTC, datetime
@@ -126,7 +127,8 @@ def test_every_legend_shows_labels_that_are_there(exported):
     of_the_scrape = {"instance", "job"}
     for expression in ASKED:
         labels = set.union(*(exported[name] for name in expression.metrics)) | of_the_scrape
-        assert expression.labels <= labels, expression
+        added = set(re.findall(r'label_replace\(.*?\), "(\w+)"', expression.text))
+        assert expression.labels <= labels | added, expression
 
 
 def test_every_series_is_shown_somewhere(exported):

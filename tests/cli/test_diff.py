@@ -28,3 +28,13 @@ def test_models_are_compared_by_digests_of_one_algorithm(
     (row,) = diff.compare_rounds(a_side(one), a_side(other))
     assert row["same"] is same
     assert diff._cells(row, [])[1] == shown
+
+
+def test_it_says_when_a_mean_stands_beside_a_total_over_all_records(capsys) -> None:
+    record = a_side("blake3:12").rounds[1].with_status(metrics={"f1": 0.5, "loss": 1.0})
+    sides = [diff.Side({}, {1: one}) for one in (record, record.with_status(from_counts=["f1"]))]
+    diff._print_bases(sides, ["f1", "loss"])
+    assert capsys.readouterr().out.splitlines() == [
+        "f1: mean over participants in the first, over all records in the second",
+        "loss: mean over participants",
+    ]

@@ -28,7 +28,7 @@ def render(training):
     return rows_of(model_card.render_card(MANIFEST, origin, (None, None), is_adapter=False))
 
 
-@pytest.mark.parametrize(("evaluated", "shown"), [(3, "0.25"), (2, None)])
+@pytest.mark.parametrize(("evaluated", "shown"), [(3, "0.25, mean over participants"), (2, None)])
 def test_a_card_has_only_the_metrics_of_its_own_round(evaluated, shown):
     rows = render(reports.a_training(evaluatedRound=evaluated, metrics={"loss": 0.25}))
     assert rows.get("Metric loss") == shown

@@ -63,8 +63,8 @@ def test_each_round_is_printed_once(capsys: Said) -> None:
         assert follower.update(a_training(phase="Training", round=number)) is None
     lines = [line for line in capsys.readouterr().out.splitlines() if line.startswith("round")]
     assert lines == [
-        "round 1/30  accepted 2/2  accuracy 0.03333",
-        "round 2/30  accepted 2/2  accuracy 0.06667",
+        "round 1/30  accepted 2/2  accuracy 0.03333 (mean over participants)",
+        "round 2/30  accepted 2/2  accuracy 0.06667 (mean over participants)",
     ]
 
 

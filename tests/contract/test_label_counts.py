@@ -14,7 +14,7 @@ NAMES = [f"intent {number}" for number in range(77)]
 SHARES = (slice(0, 7), slice(7, 60), slice(60, None))
 
 
-def add_shares(true: Any, predicted: Any, labels: list[str] | None) -> LabelCounts:
+def add_shares(true: Any, predicted: Any, labels: list[str] | int) -> LabelCounts:
     parts = [LabelCounts.from_predictions(true[s], predicted[s], labels) for s in SHARES]
     return functools.reduce(operator.add, parts)
 
@@ -32,8 +32,8 @@ def score_with_sklearn(true: Any, predicted: Any, average: str) -> dict[str, flo
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("labels", [NAMES, None])
-def test_one_label_a_record_leaves_out_labels_that_occur_nowhere(labels: list[str] | None) -> None:
+@pytest.mark.parametrize("labels", [NAMES, 77])
+def test_one_label_a_record_leaves_out_labels_that_occur_nowhere(labels: list[str] | int) -> None:
     random = np.random.default_rng(0)
     true = random.integers(0, 60, 300)  # 60 to 69 are only predicted, and 70 to 76 occur nowhere
     predicted = np.where(random.random(300) < 0.6, true, random.integers(5, 70, 300))
@@ -123,13 +123,20 @@ def test_predictions_that_are_not_labels_are_refused(true: Any, predicted: Any, 
         LabelCounts.from_predictions(true, predicted, ["a", "b"])
 
 
-def test_counts_of_different_kinds_do_not_add_up() -> None:
-    with pytest.raises(ValueError, match="same kind"):
-        some_counts() + some_counts(kind="multi_label")
+def test_counts_are_added_by_name_in_any_order() -> None:
+    assert (some_counts() + some_counts(labels=["b", "a"])).true_positives == (4, 4)
+
+
+@pytest.mark.parametrize(
+    "changes", [{"kind": "multi_label"}, {"labels": ["a", "B"]}, {"correct": 1, "total": 2}]
+)
+def test_unlike_counts_do_not_add_up(changes: dict[str, Any]) -> None:
+    with pytest.raises(ValueError, match="counts must have the same"):
+        some_counts() + some_counts(**changes)
 
 
 def test_counts_give_the_participant_its_own_scores() -> None:
-    counts = LabelCounts.from_predictions(["a", "a", "a", "b"], ["a", "a", "b", "b"])
+    counts = LabelCounts.from_predictions(["a", "a", "a", "b"], ["a", "a", "b", "b"], ["a", "b"])
     metrics, samples = parse_evaluation({"loss": 2, "accuracy": 0, "counts": counts, "samples": 4})
     assert (metrics, samples) == ({"loss": 2, **counts.compute_scores()}, 4)
     assert metrics["accuracy"] == 0.75

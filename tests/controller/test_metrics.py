@@ -104,6 +104,7 @@ def test_metrics_of_the_global_model_have_its_round(telemetry):
     assert values(telemetry, "fedtrain_training_rounds") == {"": 10}
     assert values(telemetry, "fedtrain_global_model_round") == {"": 4}
     assert values(telemetry, "fedtrain_global_metric") == {"metric=accuracy": 0.9}
+    assert values(telemetry, "fedtrain_global_metric_from_counts") == {"metric=accuracy": 0}
     assert values(telemetry, "fedtrain_global_metric_round") == {"": 3}
 
 

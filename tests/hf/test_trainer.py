@@ -13,7 +13,7 @@ from torch.optim.lr_scheduler import StepLR
 
 transformers = pytest.importorskip("transformers")
 from fedtrain import Round, hf, rounds  # noqa: E402
-from fedtrain.contract import ParticipantTask, Receipt  # noqa: E402
+from fedtrain.contract import LabelCounts, ParticipantTask, Receipt, decode_counts  # noqa: E402
 from fedtrain.errors import ContractError, DataError  # noqa: E402
 from fedtrain.files.tensorfile import TensorFile  # noqa: E402
 
@@ -227,6 +227,18 @@ def test_a_process_that_has_nothing_to_train_publishes_and_measures(
         loss = a_model()(input_ids=ids, labels=ids).loss.item()
     assert receipt.samples == 5
     assert dict(receipt.metrics) == {"loss": pytest.approx(loss, rel=1e-5)}
+
+
+def test_compute_metrics_can_return_counts(north: Participant, capfd: Any) -> None:
+    counts = LabelCounts.from_predictions([0, 1], [0, 0], ["measles", "mumps"])
+    trainer = north.trainer()
+    trainer.compute_metrics = compute = lambda _: {"counts": counts}
+    receipt = north.metrics(each, trainer)
+    assert receipt.metrics == {"loss": receipt.metrics["loss"], **counts.compute_scores()}
+    (file,) = north.exchange.root.rglob("counts.json")
+    assert decode_counts(file.read_text()) == {"metrics": counts}
+    assert trainer.compute_metrics is compute
+    assert "measles" not in "".join(capfd.readouterr())
 
 
 def test_several_sets_are_measured_by_name(north: Participant) -> None:

@@ -93,7 +93,7 @@ def test_alone_equals_a_federation_of_one_and_changes_nothing_else(
     ]
     lines = [line.split() for line in result.stdout.splitlines()]
     assert lines[-7:-5] == [["METRIC", "PARTICIPANT", "INITIAL", "ALONE", "TOGETHER"], row]
-    assert lines[-1][:2] == ["luck", "(mean)"]
+    assert lines[-1][:4] == ["luck", "(mean", "over", "participants)"]
     assert "initial model: loss=" in result.stdout
     describe = [sys.executable, "-m", "fedoperator.cli", "describe", str(federation.out)]
     described = subprocess.run(describe, capture_output=True, text=True, check=True, timeout=60)

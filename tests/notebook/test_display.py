@@ -65,10 +65,10 @@ def lines(ax: Any) -> dict[str, list[tuple[float, float]]]:
 def test_every_metric_has_an_axes_with_the_models_and_the_participants(rounds) -> None:
     accuracy, loss = plot.plot_history(rounds, (), None)
     assert [ax.get_ylabel() for ax in (accuracy, loss)] == ["accuracy", "loss"]
-    assert lines(accuracy) == {"global model": [(1, 0.5), (3, 0.9)]}
+    assert lines(accuracy) == {"global model, mean over participants": [(1, 0.5), (3, 0.9)]}
     assert lines(loss) == {
-        "global model": [(1, 2.0), (3, 0.5)],
-        "participants, mean": [(1, 2.5), (2, 2.0), (3, 0.5)],
+        "global model, mean over participants": [(1, 2.0), (3, 0.5)],
+        "in training, mean over participants": [(1, 2.5), (2, 2.0), (3, 0.5)],
         "participants": [(1, 3.0), (1, 2.0), (2, 2.0), (2, 1.0), (3, 1.0), (3, 0.0)],
     }
     mpl.pyplot.close("all")
@@ -77,7 +77,9 @@ def test_every_metric_has_an_axes_with_the_models_and_the_participants(rounds) -
 def test_all_in_one_axes_if_one_is_given(rounds) -> None:
     _, ax = mpl.pyplot.subplots()
     assert plot.plot_history(rounds, ("accuracy", "loss"), ax) == [ax, ax]
-    assert {"accuracy global model", "loss participants"} <= lines(ax).keys()
+    assert {"accuracy global model, mean over participants", "loss participants"} <= lines(
+        ax
+    ).keys()
     mpl.pyplot.close("all")
 
 

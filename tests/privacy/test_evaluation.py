@@ -7,7 +7,7 @@ import pytest
 import torch
 import torch.distributed as dist
 
-from fedtrain import rounds
+from fedtrain import LabelCounts, rounds
 from fedtrain.contract import LEDGER_ENV, SCRATCH_ENV, TRIAL_ENV
 from fedtrain.errors import ContractError, DataError
 from fedtrain.privacy import ledger
@@ -47,6 +47,15 @@ def test_the_results_go_to_the_scratch_and_the_receipt_has_no_numbers(hospital, 
     log = "".join(capfd.readouterr())
     assert "evaluations.jsonl" in log
     assert not [word for word in SECRETS if word in log]
+
+
+def test_counts_by_label_are_not_published(hospital, capfd):
+    counts = LabelCounts.from_predictions([0, 1], [0, 0], ["measles", "mumps"])
+    assert evaluate(hospital, {"counts": counts}).metrics == {}
+    (output,) = hospital.federation.exchange.root.rglob("evaluation-1")
+    assert [file.name for file in output.iterdir()] == ["receipt.json"]
+    assert kept(hospital.federation.scratch)["metrics"] == counts.compute_scores()
+    assert "measles" not in "".join(capfd.readouterr())
 
 
 def test_it_spends_nothing_and_runs_although_the_limit_is_used_up(hospital):

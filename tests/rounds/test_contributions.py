@@ -24,7 +24,7 @@ def play(cluster: SimulatedCluster, **fails_in: range) -> SimulatedCluster:
 def test_a_participant_that_failed_in_every_round_is_named_everywhere():
     cluster = play(a_cluster(4, rounds=6, history=2), east=range(9), west=range(2, 9))
     status, said = cluster.training.status, "Succeeded without east: 6 rounds published"
-    assert console.format_success(status) == said
+    assert console.format_success(cluster.training) == said
     assert next(c.message for c in status.conditions if c.type == "Complete") == said
     assert (cluster.events[-1].reason, cluster.events[-1].message) == ("Succeeded", said)
     lines = describe.summarize(cluster.training, list(cluster.rounds.values()), "", "x", False)
@@ -32,8 +32,8 @@ def test_a_participant_that_failed_in_every_round_is_named_everywhere():
 
 
 def test_one_accepted_update_is_a_contribution():
-    status = play(a_cluster(3), east=range(3)).training.status
-    assert console.format_success(status) == "Succeeded: 3 rounds published"
+    training = play(a_cluster(3), east=range(3)).training
+    assert console.format_success(training) == "Succeeded: 3 rounds published"
 
 
 def test_participants_that_selection_skipped_are_told_from_those_that_failed():

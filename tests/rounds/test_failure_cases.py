@@ -23,6 +23,8 @@ def at(role: Role) -> SimulatedCluster:
     cluster = a_cluster(rounds=1, **sealed()) if is_sealed else a_cluster(2, rounds=1, **EVERYTHING)
     if role is Role.FETCH:
         cluster = a_cluster(rounds=1, model={"base": {"hub": "org/tiny"}})
+    if role is Role.SCORE:
+        cluster.counting = {"north", "south"}
     cluster.settle()
     for _ in range(9):
         if cluster.active_tasks(role):

@@ -19,7 +19,7 @@ def test_the_metrics_of_an_earlier_model_do_not_pass_for_the_result(is_missed):
         cluster.advance_time(minutes=11)
         cluster.settle()
     training = cluster.run_to_end().training
-    assert console.format_success(training.status) == (
+    assert console.format_success(training) == (
         "Succeeded: 2 rounds published; the last model was not evaluated by north (Late)  "
         "accuracy 0.1 (round 1)"
         if is_missed

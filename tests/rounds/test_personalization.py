@@ -77,7 +77,10 @@ def test_metrics_before_and_after_are_in_the_record_and_summed_up_in_the_status(
     assert summed.after == pytest.approx(0.1 * 0.9 + 0.3 * 0.6 + 0.6 * 0.8)
     assert (summed.worst.name, summed.best.name) == ("south", "north")
     (event,) = [e for e in cluster.events if e.reason == "Personalized"]
-    assert "accuracy 0.5 -> 0.75 (worst south 0.6, best north 0.9)" in event.message
+    assert (
+        "accuracy 0.5 -> 0.75 (mean over participants; worst south 0.6, best north 0.9)"
+        in event.message
+    )
 
 
 def test_failed_participants_are_reported_and_the_training_succeeds():

@@ -64,6 +64,8 @@ class RandomFaults:
         )
         if private:
             with_a_budget(self.cluster, budget_attempts=self.rng.randint(1, 4))
+        if sum(seed.encode()) % 3:
+            self.cluster.counting = {"north", "south", "east", "west", "registry"}
         self.seen = [tuple(self.cluster.jobs.values())]
         self.moves = [
             *[self.reconcile] * 6,
@@ -251,7 +253,7 @@ def test_without_rounds_nothing_is_trained_and_success_needs_one_evaluation(
         status, record = cluster.training.status, cluster.round(0).status
         assert (len(cluster.rounds), status.round, status.global_model.round) == (1, 0, 0), seed
         roles = {key.role for key in cluster.created}
-        assert roles <= {Role.PREPARE, Role.INIT, Role.EVALUATE}, seed
+        assert roles <= {Role.PREPARE, Role.INIT, Role.EVALUATE, Role.SCORE}, seed
         reported = [task.state == "Reported" for task in record.evaluation]
         assert status.phase == ("Succeeded" if any(reported) else "Failed"), seed
         is_partial = any(reported) and not all(reported)

@@ -245,7 +245,7 @@ def read_result(role: Role, folder: Path) -> Message | None:
     name = MANIFEST_FILE if role is Role.INIT else RECEIPT_FILE
     try:
         text = publication.read_receipt_checked(folder, name)
-        return None if text is None else Message(result=parse_result(role, text))
+        return None if text is None else Message(result=parse_result(role, text, folder))
     except ValueError as error:
         message = f"{folder / name} is not a receipt: {error}"
         raise TryAgain("ReceiptBroken", message) from error

@@ -650,12 +650,13 @@ spec:
                     ''WORLD_SIZE'']) && !name.startsWith(''FEDTRAIN_'') && !name.startsWith(''PET_''))'
                 default: {}
               leaves:
-                description: 'Metrics that may leave the site. Default: all metrics that the script
-                  reports may leave.'
+                description: 'Metrics that may leave the site. Default: all that the script reports,
+                  with any counts.'
                 properties:
                   metrics:
                     description: Names of the metrics that may leave the site. The agent removes all
-                      others.
+                      others. Counts of right and wrong predictions by label leave only if you list
+                      `counts`.
                     items:
                       example: accuracy
                       maxLength: 64
@@ -3538,8 +3539,9 @@ spec:
                       for the metrics in evaluation.lessIsBetter, and to Max for all others.
                   of:
                     default: Mean
-                    description: 'Which value counts: the weighted mean over the evaluators, or the
-                      worst or best of them.'
+                    description: 'Which value counts: the total in status.metrics (Mean), or that
+                      of the worst or best evaluator. The total is over all records if it comes from
+                      counts, else a mean over participants.'
                     enum:
                     - Mean
                     - Worst
@@ -4891,7 +4893,7 @@ spec:
                     pattern: ^[^\x00-\x1f\x7f-\x9f]{1,64}$
                     title: name of a metric
                     type: string
-                    description: Metric whose mean ranks the best models. By default, they are ranked
+                    description: Metric whose total ranks the best models. By default, they are ranked
                       as in spec.stop.
                 type: object
                 default: {}
@@ -5640,7 +5642,7 @@ spec:
                 title: text
                 type: string
               score:
-                description: One metric of the last evaluated global model.
+                description: One entry of `metrics`, for a column of `kubectl get`.
                 maxLength: 253
                 title: text
                 type: string
@@ -5783,12 +5785,22 @@ spec:
                 type: integer
                 description: Number of the round whose global model has the metrics in `metrics`.
               metrics:
-                description: Metrics of the last evaluated global model, as the weighted mean over
-                  its evaluators.
+                description: Metrics of the last evaluated global model. Each is the weighted mean
+                  over the participants that evaluated it, unless `fromCounts` lists it.
                 maxProperties: 20
                 type: object
                 additionalProperties:
                   type: number
+              fromCounts:
+                description: The metrics that are over all records, because they come from the sums
+                  of counts.
+                items:
+                  maxLength: 253
+                  title: text
+                  type: string
+                maxItems: 20
+                type: array
+                x-kubernetes-list-type: atomic
               spread:
                 description: For each metric in `metrics`, the evaluators with the worst and the best
                   value.
@@ -5888,7 +5900,32 @@ spec:
                     x-kubernetes-list-type: atomic
                   mean:
                     description: Each metric's mean over the participants that measured it for all
-                      compared models, weighted as in status.metrics.
+                      compared models, weighted by spec.weight.
+                    properties:
+                      initial:
+                        description: Metrics of the initial model.
+                        maxProperties: 20
+                        type: object
+                        additionalProperties:
+                          type: number
+                      alone:
+                        description: Metrics of the model that the participant trained on its own
+                          data only.
+                        maxProperties: 20
+                        type: object
+                        additionalProperties:
+                          type: number
+                      together:
+                        description: Metrics of the global model.
+                        maxProperties: 20
+                        type: object
+                        additionalProperties:
+                          type: number
+                    type: object
+                  fromCounts:
+                    description: The scores over all records of the participants that measured each
+                      model, if all of them reported counts. Compare these only if the same participants
+                      measured all models.
                     properties:
                       initial:
                         description: Metrics of the initial model.
@@ -5972,6 +6009,9 @@ spec:
                     - Worst
                     - Best
                     type: string
+                  fromCounts:
+                    description: Whether `value` is over all records, rather than a mean over participants.
+                    type: boolean
                   model:
                     description: Path and digest of the model. keep.best sets how many best models
                       stay on the volume.
@@ -6044,6 +6084,9 @@ spec:
                       - Worst
                       - Best
                       type: string
+                    fromCounts:
+                      description: Whether `value` is over all records, rather than a mean over participants.
+                      type: boolean
                     model:
                       description: Path and digest of the model. keep.best sets how many best models
                         stay on the volume.
@@ -6091,12 +6134,16 @@ spec:
                     for themselves.
                   properties:
                     before:
-                      description: Mean of the metric for the global model, over the participants
+                      description: Total of the metric for the global model, over the participants
                         that measured it before and after the fine-tuning.
                       type: number
                     after:
-                      description: Mean of the metric for the participants' fine-tuned models.
+                      description: Total of the metric for the participants' fine-tuned models.
                       type: number
+                    fromCounts:
+                      description: Whether both totals are over all records, rather than means over
+                        participants.
+                      type: boolean
                     worst:
                       description: The participant whose fine-tuned model has the worst value of the
                         metric.
@@ -6718,6 +6765,10 @@ spec:
                     type: object
                     additionalProperties:
                       type: number
+                  counts:
+                    type: boolean
+                    description: True if the participant also published the counts by label behind
+                      its metrics.
                 type: object
               prepareGeneration:
                 description: Generation of the FederatedTraining for whose participants `prepare`
@@ -6826,6 +6877,10 @@ spec:
                     type: object
                     additionalProperties:
                       type: number
+                  counts:
+                    type: boolean
+                    description: True if the participant also published the counts by label behind
+                      its metrics.
                   commit:
                     maxLength: 253
                     title: text
@@ -6938,6 +6993,10 @@ spec:
                     type: object
                     additionalProperties:
                       type: number
+                  counts:
+                    type: boolean
+                    description: True if the participant also published the counts by label behind
+                      its metrics.
                 type: object
               participants:
                 description: The tasks of all invited participants.
@@ -7045,6 +7104,10 @@ spec:
                       type: object
                       additionalProperties:
                         type: number
+                    counts:
+                      type: boolean
+                      description: True if the participant also published the counts by label behind
+                        its metrics.
                   type: object
                 maxItems: 1000
                 type: array
@@ -7174,6 +7237,10 @@ spec:
                     type: object
                     additionalProperties:
                       type: number
+                  counts:
+                    type: boolean
+                    description: True if the participant also published the counts by label behind
+                      its metrics.
                 type: object
               openings:
                 description: The tasks of the key holders, which together open the sum of the sealed
@@ -7282,6 +7349,10 @@ spec:
                       type: object
                       additionalProperties:
                         type: number
+                    counts:
+                      type: boolean
+                      description: True if the participant also published the counts by label behind
+                        its metrics.
                     seeds:
                       description: Names of the masks that the key holder sums. With two key holders,
                         a mask is named after the holder that knows it; with three, after the one
@@ -7404,6 +7475,10 @@ spec:
                     type: object
                     additionalProperties:
                       type: number
+                  counts:
+                    type: boolean
+                    description: True if the participant also published the counts by label behind
+                      its metrics.
                 type: object
               measured:
                 description: Measurements of the aggregation that made the global model.
@@ -7586,6 +7661,10 @@ spec:
                       type: object
                       additionalProperties:
                         type: number
+                    counts:
+                      type: boolean
+                      description: True if the participant also published the counts by label behind
+                        its metrics.
                   type: object
                 maxItems: 1000
                 type: array
@@ -7620,11 +7699,22 @@ spec:
                 - digest
                 type: object
               metrics:
-                description: Metrics of this round's global model, as the weighted mean over its evaluators.
+                description: Metrics of this round's global model. Each is the weighted mean over
+                  the participants that evaluated it, unless `fromCounts` lists it.
                 maxProperties: 20
                 type: object
                 additionalProperties:
                   type: number
+              fromCounts:
+                description: The metrics that are over all records, because they come from the sums
+                  of counts.
+                items:
+                  maxLength: 253
+                  title: text
+                  type: string
+                maxItems: 20
+                type: array
+                x-kubernetes-list-type: atomic
               spread:
                 description: For each metric, the evaluators with the worst and the best value.
                 maxProperties: 20
@@ -7781,6 +7871,10 @@ spec:
                       type: object
                       additionalProperties:
                         type: number
+                    counts:
+                      type: boolean
+                      description: True if the participant also published the counts by label behind
+                        its metrics.
                     before:
                       description: Metrics of the global model at this participant before the fine-tuning.
                       maxProperties: 20
@@ -7800,12 +7894,16 @@ spec:
                     for themselves.
                   properties:
                     before:
-                      description: Mean of the metric for the global model, over the participants
+                      description: Total of the metric for the global model, over the participants
                         that measured it before and after the fine-tuning.
                       type: number
                     after:
-                      description: Mean of the metric for the participants' fine-tuned models.
+                      description: Total of the metric for the participants' fine-tuned models.
                       type: number
+                    fromCounts:
+                      description: Whether both totals are over all records, rather than means over
+                        participants.
+                      type: boolean
                     worst:
                       description: The participant whose fine-tuned model has the worst value of the
                         metric.
@@ -7956,8 +8054,139 @@ spec:
                       type: object
                       additionalProperties:
                         type: number
+                    counts:
+                      type: boolean
+                      description: True if the participant also published the counts by label behind
+                        its metrics.
                   type: object
                 maxItems: 1000
+                type: array
+                x-kubernetes-list-type: atomic
+              scoring:
+                description: The tasks that add up the counts of `evaluation`, `personalization` and
+                  `alone`.
+                items:
+                  description: The task that adds up the participants' counts; `metrics` are over
+                    all their records.
+                  properties:
+                    name:
+                      description: Name of the participant that does the task; empty for the preparation
+                        and the aggregation.
+                      maxLength: 253
+                      title: text
+                      type: string
+                    state:
+                      description: State of the task. The state Accepted is final. If too few participants
+                        report, the operator again invites those that are Failed, Late, Rejected or
+                        Dropped.
+                      enum:
+                      - Invited
+                      - Running
+                      - Retrying
+                      - Suspended
+                      - Reported
+                      - Accepted
+                      - Rejected
+                      - Failed
+                      - Late
+                      - Dropped
+                      type: string
+                    attempt:
+                      description: Number of the task's latest attempt, counted from 1.
+                      type: integer
+                    failures:
+                      description: Number of failed attempts that count against spec.retries.
+                      type: integer
+                    failure:
+                      description: 'Class of the last failure, which is Free, Counted, Contract, Data
+                        or Verdicts. Verdicts: the aggregation rejected too many updates, and the
+                        round goes back to the phase Training.'
+                      maxLength: 253
+                      title: text
+                      type: string
+                    lastFailure:
+                      description: Cause of the last failed attempt, kept when a later attempt succeeds.
+                      maxLength: 2048
+                      title: text
+                      type: string
+                    reason:
+                      description: 'Why the task is not progressing: it failed, was rejected, or its
+                        pods cannot start.'
+                      maxLength: 253
+                      title: text
+                      type: string
+                    message:
+                      description: Human-readable explanation of `reason`.
+                      maxLength: 2048
+                      title: text
+                      type: string
+                    startedAt:
+                      format: date-time
+                      type: string
+                      description: When all pods of the latest attempt were first ready. With 500
+                        or more invited participants, it is removed when the task ends.
+                    notBefore:
+                      format: date-time
+                      type: string
+                      description: When the next attempt of the task starts.
+                    samples:
+                      type: integer
+                      description: Number of samples that the participant reported, in the unit of
+                        spec.weight.
+                    weight:
+                      type: number
+                      description: Share of the participant in the weighted mean of the updates, n_k/n.
+                    seconds:
+                      type: number
+                      description: Duration of the task in seconds, as its process measured it.
+                    norm:
+                      type: number
+                      description: Norm of the accepted update's parameters, to three digits; missing
+                        if there are more than about 100 updates.
+                    cosine:
+                      type: number
+                      description: Cosine between the accepted update and the combined update of the
+                        round, estimated from samples of both updates.
+                    digest:
+                      maxLength: 253
+                      title: text
+                      type: string
+                      description: Digest of the update or model that the task published.
+                    baseModel:
+                      maxLength: 253
+                      title: text
+                      type: string
+                      description: Digest of the frozen base model, computed by the task that makes
+                        the initial model.
+                    epsilon:
+                      type: number
+                      description: Privacy budget that each person of the participant has spent in
+                        this training so far.
+                    metrics:
+                      description: Metrics that the script reported. With a privacy budget, they stay
+                        at the participant.
+                      maxProperties: 20
+                      type: object
+                      additionalProperties:
+                        type: number
+                    counts:
+                      type: boolean
+                      description: True if the participant also published the counts by label behind
+                        its metrics.
+                    of:
+                      description: 'Role of the tasks that published the counts: evaluate, personalize
+                        or alone.'
+                      maxLength: 253
+                      title: text
+                      type: string
+                    before:
+                      description: For personalize, the scores over all records before the fine-tuning.
+                      maxProperties: 20
+                      type: object
+                      additionalProperties:
+                        type: number
+                  type: object
+                maxItems: 3
                 type: array
                 x-kubernetes-list-type: atomic
               accepted:
@@ -7972,7 +8201,7 @@ spec:
                 title: text
                 type: string
               score:
-                description: One metric of the global model, for a column of `kubectl get`.
+                description: One entry of `metrics`, for a column of `kubectl get`.
                 maxLength: 253
                 title: text
                 type: string

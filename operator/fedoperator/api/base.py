@@ -167,6 +167,7 @@ Duration = Annotated[
 ]
 """A duration like 90s, 30m or 1h30m."""
 
+MetricNames = Annotated[list[ShortText], pydantic.Field(max_length=20)]
 Metrics = Annotated[dict[str, float], pydantic.Field(max_length=20)]
 
 

@@ -45,7 +45,18 @@ class Baselines(StatusModel):
 
     mean: Scores = Scores()
     """Each metric's mean over the participants that measured it for all compared models, weighted
-    as in status.metrics."""
+    by spec.weight."""
+
+    from_counts: Scores = Scores()
+    """The scores over all records of the participants that measured each model, if all of them
+    reported counts. Compare these only if the same participants measured all models."""
 
     initial_model: GlobalModel | None = None
     """The initial model, which stays on the exchange volume for the baseline Alone."""
+
+    def has_totals(self, metric: str) -> bool:
+        """Whether `from_counts` has a metric for all measured models, over the same records."""
+        names = {c: frozenset(p.name for p in self.participants if getattr(p, c)) for c in COLUMNS}
+        measured = [column for column in COLUMNS if names[column]]
+        is_counted = all(metric in getattr(self.from_counts, column) for column in measured)
+        return is_counted and len({names[column] for column in measured}) == 1

@@ -309,7 +309,8 @@ class MetricsFilter(Model):
     metrics: Annotated[
         list[MetricName], Field(max_length=20, json_schema_extra={"x-kubernetes-list-type": "set"})
     ]
-    """Names of the metrics that may leave the site. The agent removes all others."""
+    """Names of the metrics that may leave the site. The agent removes all others. Counts of
+    right and wrong predictions by label leave only if you list `counts`."""
 
 
 class CheckRequest(Model):
@@ -351,7 +352,7 @@ class ConsentSpec(Model):
 
     give: SiteSettings = SiteSettings()
     leaves: MetricsFilter | None = None
-    """Metrics that may leave the site. Default: all metrics that the script reports may leave."""
+    """Metrics that may leave the site. Default: all that the script reports, with any counts."""
 
     check: CheckRequest | None = None
 

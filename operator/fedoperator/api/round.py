@@ -13,6 +13,7 @@ from fedoperator.api.base import (
     Duration,
     GlobalModel,
     MessageText,
+    MetricNames,
     Metrics,
     Model,
     Name,
@@ -107,6 +108,9 @@ class TaskStatus(StatusModel):
     metrics: Metrics = {}
     """Metrics that the script reported. With a privacy budget, they stay at the participant."""
 
+    counts: bool | None = None
+    """True if the participant also published the counts by label behind its metrics."""
+
     @model_serializer(mode="wrap")
     def _omit_empty(self, dump: SerializerFunctionWrapHandler) -> dict[str, Any]:
         """Drop empty fields, which for 1,000 participants take more space than their digests."""
@@ -163,6 +167,16 @@ class FineTuneStatus(TaskStatus):
 
     before: Metrics = {}
     """Metrics of the global model at this participant before the fine-tuning."""
+
+
+class ScoringStatus(TaskStatus):
+    """The task that adds up the participants' counts; `metrics` are over all their records."""
+
+    of: ShortText = "evaluate"
+    """Role of the tasks that published the counts: evaluate, personalize or alone."""
+
+    before: Metrics = {}
+    """For personalize, the scores over all records before the fine-tuning."""
 
 
 class Candidate(StatusModel):
@@ -329,6 +343,7 @@ _TASK_FIELDS = (
     (Role.EVALUATE, "evaluation"),
     (Role.PERSONALIZE, "personalization"),
     (Role.ALONE, "alone"),
+    (Role.SCORE, "scoring"),
 )
 """The fields of a round's status that hold tasks, with the role of their tasks."""
 
@@ -428,7 +443,11 @@ class RoundStatus(StatusModel):
     """The global model that the round published."""
 
     metrics: Metrics = {}
-    """Metrics of this round's global model, as the weighted mean over its evaluators."""
+    """Metrics of this round's global model. Each is the weighted mean over the participants that
+    evaluated it, unless `fromCounts` lists it."""
+
+    from_counts: MetricNames = []
+    """The metrics that are over all records, because they come from the sums of counts."""
 
     spread: Spreads = {}
     """For each metric, the evaluators with the worst and the best value."""
@@ -448,6 +467,9 @@ class RoundStatus(StatusModel):
     alone: Annotated[list[TaskStatus], Field(max_length=1000)] = []
     """The tasks of the baseline Alone, in the last round, with the metrics of their models."""
 
+    scoring: Annotated[list[ScoringStatus], Field(max_length=3)] = []
+    """The tasks that add up the counts of `evaluation`, `personalization` and `alone`."""
+
     accepted: ShortText = ""
     """Number of accepted updates and of invited participants, like 2/3."""
 
@@ -455,7 +477,7 @@ class RoundStatus(StatusModel):
     """The accepted participants with their samples and shares, shortened for `kubectl get`."""
 
     score: ShortText = ""
-    """One metric of the global model, for a column of `kubectl get`."""
+    """One entry of `metrics`, for a column of `kubectl get`."""
 
     worst: ShortText = ""
     """The evaluator with the worst value of the metric in `score`, if there are several."""

@@ -9,6 +9,7 @@ from fedoperator.api.base import (
     Condition,
     GlobalModel,
     MessageText,
+    MetricNames,
     Metrics,
     ShortText,
     StatusModel,
@@ -71,6 +72,9 @@ class BestModel(StatusModel):
     """Whether the metric's mean, worst or best value over the evaluators ranked the model, as in
     stop.of; Mean for keep.metric."""
 
+    from_counts: bool = False
+    """Whether `value` is over all records, rather than a mean over participants."""
+
     model: GlobalModel | None = None
     """Path and digest of the model. keep.best sets how many best models stay on the volume."""
 
@@ -102,11 +106,14 @@ class PersonalizedMetric(StatusModel):
     """A metric before and after the participants fine-tuned the global model for themselves."""
 
     before: float
-    """Mean of the metric for the global model, over the participants that measured it before and
+    """Total of the metric for the global model, over the participants that measured it before and
     after the fine-tuning."""
 
     after: float
-    """Mean of the metric for the participants' fine-tuned models."""
+    """Total of the metric for the participants' fine-tuned models."""
+
+    from_counts: bool = False
+    """Whether both totals are over all records, rather than means over participants."""
 
     worst: ParticipantValue
     """The participant whose fine-tuned model has the worst value of the metric."""
@@ -169,7 +176,7 @@ class TrainingStatus(StatusModel):
     """Number of participants that reported in this round and of those invited, like 1/2."""
 
     score: ShortText = ""
-    """One metric of the last evaluated global model."""
+    """One entry of `metrics`, for a column of `kubectl get`."""
 
     epsilon: ShortText = ""
     """The largest epsilon that any participant has spent, and the budget, like 2.0 / 3."""
@@ -206,7 +213,11 @@ class TrainingStatus(StatusModel):
     """Number of the round whose global model has the metrics in `metrics`."""
 
     metrics: Metrics = {}
-    """Metrics of the last evaluated global model, as the weighted mean over its evaluators."""
+    """Metrics of the last evaluated global model. Each is the weighted mean over the participants
+    that evaluated it, unless `fromCounts` lists it."""
+
+    from_counts: MetricNames = []
+    """The metrics that are over all records, because they come from the sums of counts."""
 
     spread: Spreads = {}
     """For each metric in `metrics`, the evaluators with the worst and the best value."""

@@ -77,7 +77,9 @@ class Stop(Model):
     evaluation.lessIsBetter, and to Max for all others."""
 
     of: Literal["Mean", "Worst", "Best"] = "Mean"
-    """Which value counts: the weighted mean over the evaluators, or the worst or best of them."""
+    """Which value counts: the total in status.metrics (Mean), or that of the worst or best
+    evaluator. The total is over all records if it comes from counts, else a mean over
+    participants."""
 
 
 class Selection(Model):
@@ -360,7 +362,7 @@ class Keep(Model):
     """Number of best global models to keep, however old they are."""
 
     metric: MetricName | None = None
-    """Metric whose mean ranks the best models. By default, they are ranked as in spec.stop."""
+    """Metric whose total ranks the best models. By default, they are ranked as in spec.stop."""
 
 
 class Security(Model):

@@ -7,13 +7,14 @@ from pathlib import Path
 from typing import ClassVar
 
 from fedoperator.api.round import FederatedRound
-from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training
 from fedoperator.common import escape
-from fedoperator.common.formatting import align_columns, format_metrics, join_first, seconds_between
+from fedoperator.common.formatting import align_columns, join_first, seconds_between
 from fedoperator.report import baselines_table, scores_table
-from fedoperator.rounds import contributions, evaluation, quarantine, training_status
+from fedoperator.rounds import contributions, evaluation, quarantine, scoring, training_status
 from fedoperator.rounds.plan import Event
+from fedoperator.rounds.totals import Totals
+from fedtrain.contract import Role
 
 _IN_ROUND_LINE = frozenset({"RoundPublished", "Evaluated", "Succeeded", "Failed"})
 
@@ -96,7 +97,9 @@ class LiveConsole(Console):
         published = status.global_model.round if status.global_model else 0
         part = counts.reported / counts.invited if counts.invited else 0.0
         done = published if published >= status.round else published + part * 0.9
-        details = [f"{status.reported} reported" if counts.invited else "", status.score]
+        metric = status.score.rpartition("=")[0]
+        score = Totals.from_training(training).annotate(status.score, metric)
+        details = [f"{status.reported} reported" if counts.invited else "", score]
         details.append(f"epsilon {status.epsilon}" if status.epsilon else "")
         position = f"round {status.round}/{spec.rounds}"
         self._bar.update(
@@ -134,7 +137,8 @@ def is_round_complete(record: FederatedRound | None) -> bool:
     """Whether a round's result is final: abandoned, or published and evaluated."""
     if record is None or not record.status.is_over or record.spec.round == 0:
         return False
-    return not any(task.is_open for task in record.status.evaluation)
+    is_adding = scoring.is_pending(record.status, [Role.EVALUATE])
+    return not is_adding and not any(task.is_open for task in record.status.evaluation)
 
 
 def format_round(record: FederatedRound, rounds: int) -> str:
@@ -147,7 +151,7 @@ def format_round(record: FederatedRound, rounds: int) -> str:
     excluded = list(quarantine.list_excluded(record))
     return _join(
         f"round {number}/{rounds}  accepted {len(tasks) - len(missing)}/{len(tasks)}",
-        format_metrics(status.metrics),
+        Totals.from_round(status).format(),
         f"worst {status.worst}" if status.worst else "",
         f"without {join_first(missing, 5)}" if missing else "",
         evaluation.describe_missed(status.evaluation),
@@ -156,8 +160,9 @@ def format_round(record: FederatedRound, rounds: int) -> str:
     )
 
 
-def format_success(status: TrainingStatus) -> str:
-    metrics = format_metrics(status.metrics) + status.metrics_note
+def format_success(training: Training) -> str:
+    status = training.status
+    metrics = Totals.from_training(training).format() + status.metrics_note
     return _join(": ".join(contributions.split_success(status)), metrics)
 
 
@@ -165,7 +170,9 @@ def format_result(training: Training, exchange: Path, last: FederatedRound | Non
     """The closing lines of a successful run: metrics, duration, model and baselines. With
     `rounds: 0`, they end with the participants' scores in the round `last`."""
     status, model = training.status, training.status.global_model
-    summary = _join(format_success(status), _format_elapsed(status.started_at, status.finished_at))
+    summary = _join(
+        format_success(training), _format_elapsed(status.started_at, status.finished_at)
+    )
     location = [f"model: {exchange / model.path}", f"digest: {model.digest}"] if model else []
     if training.spec.budget is not None:
         files = "metrics.jsonl and evaluations.jsonl on each participant's scratch volume"

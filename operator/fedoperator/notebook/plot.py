@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 
 from fedoperator.common.errors import UsageError
 from fedoperator.notebook.rounds import Round
+from fedoperator.rounds.totals import Totals, describe_series
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -50,9 +51,10 @@ def _draw(rounds: Sequence[Round], name: str, ax: "Axes", label: str) -> None:
     dots = [
         (r.number, p.metrics[name]) for r in rounds for p in r.participants if name in p.metrics
     ]
+    basis = describe_series((Totals.from_round(r.record.status) for r in rounds), name)
     for points, style, what in (
-        (measured, {"marker": "o", "markersize": 3.0}, "global model"),
-        (means, {"linestyle": "--"}, "participants, mean"),
+        (measured, {"marker": "o", "markersize": 3.0}, f"global model, {basis}".rstrip(", ")),
+        (means, {"linestyle": "--"}, "in training, mean over participants"),
         (dots, {"linestyle": "", "marker": ".", "color": "0.6"}, "participants"),
     ):
         if points:

@@ -9,6 +9,7 @@ from fedoperator.api.round import FederatedRound, TaskStatus
 from fedoperator.common.formatting import format_metrics, format_seconds, seconds_between
 from fedoperator.notebook import html
 from fedoperator.notebook.model import StateDict
+from fedoperator.rounds.totals import Totals
 
 ModelLoader = Callable[[GlobalModel | None, "str | Path | None"], StateDict]
 
@@ -31,8 +32,16 @@ class Round:
 
     @property
     def metrics(self) -> Mapping[str, float]:
-        """Metrics of the round's global model; empty if the model was not evaluated."""
+        """Metrics of the round's global model; empty if the model was not evaluated.
+
+        Each is a mean over participants, unless `from_counts` lists it.
+        """
         return dict(self.record.status.metrics)
+
+    @property
+    def from_counts(self) -> tuple[str, ...]:
+        """The names of the metrics that are over all records, because they come from counts."""
+        return tuple(self.record.status.from_counts)
 
     @property
     def participants(self) -> tuple[TaskStatus, ...]:
@@ -101,5 +110,5 @@ class Round:
         ]
         heads = ["participant", "state", "samples", "weight", "metrics", "seconds", "problem"]
         left_out = len(self.participants) - html.MAX_ROWS, "participants"
-        title = format_metrics(self.metrics, ", ")
+        title = Totals.from_round(self.record.status).format(", ")
         return html.table(f"round {self.number}", title, heads, rows, left_out)

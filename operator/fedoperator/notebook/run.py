@@ -12,12 +12,13 @@ from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training
 from fedoperator.client.training_reader import Source
 from fedoperator.common.errors import UsageError
-from fedoperator.common.formatting import format_metrics, format_seconds
+from fedoperator.common.formatting import format_seconds
 from fedoperator.local import console
 from fedoperator.notebook import html
 from fedoperator.notebook import model as models
 from fedoperator.notebook.model import StateDict
 from fedoperator.notebook.rounds import Round
+from fedoperator.rounds.totals import Totals
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -158,7 +159,8 @@ def table(name: str, status: TrainingStatus, rounds: Sequence[Round]) -> str:
         seconds = format_seconds(rnd.seconds)
         missing = ", ".join(f"{who} ({why})" for who, why in rnd.missing.items())
         count = f"{len(rnd.accepted)}/{len(rnd.participants)}"
-        rows.append([rnd.number, count, format_metrics(rnd.metrics, ", "), seconds, missing])
+        metrics = Totals.from_round(rnd.record.status).format(", ")
+        rows.append([rnd.number, count, metrics, seconds, missing])
     title = " ".join(filter(None, [status.phase, status.progress, status.message]))
     heads = ["round", "accepted", "metrics", "seconds", "without"]
     return html.table(name, title, heads, rows, (len(rounds) - html.MAX_ROWS, "earlier rounds"))

@@ -5,9 +5,7 @@ from dataclasses import dataclass
 
 from fedoperator.api.baseline_status import COLUMNS, Baselines, Scores
 from fedoperator.api.training import Training
-
-MEAN = "(mean)"
-"""Name of the row with the means; no participant can have this name."""
+from fedoperator.rounds import totals
 
 TERMINAL_ROWS = 20
 """Number of participants that a terminal lists by name."""
@@ -31,13 +29,11 @@ def tabulate(training: Training, limit: int = 1000) -> BaselinesTable | None:
     columns = [c for c in COLUMNS if c == "together" or c.capitalize() in spec.baselines]
     participants = baselines.participants
     listed: list[tuple[str, Scores]] = [(row.name, row) for row in participants[:limit]]
-    if len(participants) > 1:
-        listed.append((MEAN, baselines.mean))
     metrics = sorted({name for row in participants for c in columns for name in getattr(row, c)})
     rows = [
         (metric, name, *(_format(getattr(scores, c).get(metric)) for c in columns))
         for metric in metrics
-        for name, scores in listed
+        for name, scores in [*listed, *_list_total(baselines, metric)]
     ]
     notes = list(_explain_gaps(baselines, columns, limit))
     if "alone" in columns and training.status.abandoned_rounds:
@@ -54,6 +50,15 @@ def tabulate(training: Training, limit: int = 1000) -> BaselinesTable | None:
     return BaselinesTable(
         title=title, headers=("metric", "participant", *columns), rows=rows, notes=notes
     )
+
+
+def _list_total(baselines: Baselines, metric: str) -> list[tuple[str, Scores]]:
+    """The row below several participants, with a name that none of them can have."""
+    if len(baselines.participants) < 2:
+        return []
+    if baselines.has_totals(metric):
+        return [(f"({totals.OVER_RECORDS})", baselines.from_counts)]
+    return [(f"({totals.MEAN})", baselines.mean)]
 
 
 def _format(value: float | None) -> str:

@@ -8,6 +8,7 @@ from operator import attrgetter
 
 from fedoperator.api.round import FederatedRound, TaskStatus
 from fedoperator.api.training import TrainingSpec
+from fedoperator.rounds.totals import Totals, describe_series
 
 MAX_METRICS = 12
 """Maximum number of metrics that the report draws."""
@@ -65,10 +66,11 @@ def metric_curves(spec: TrainingSpec, records: Sequence[FederatedRound]) -> tupl
     found = []
     for name in names[:MAX_METRICS]:
         better = "lower is better" if spec.less_is_better(name) else "higher is better"
+        basis = describe_series((Totals.from_round(r.status) for r in records), name)
         found += [
             build_curve(
                 f"model-{name}",
-                f"{name} of the global model",
+                f"{name} of the global model" + (f", {basis}" if basis else ""),
                 f"evaluated after each round; {better}",
                 ("global model", [finite(r.status.metrics.get(name)) for r in records]),
                 [_metric_values(record.status.evaluation, name) for record in records],

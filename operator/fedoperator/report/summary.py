@@ -10,6 +10,7 @@ from fedoperator.report import markup
 from fedoperator.report.markup import Code, Exact
 from fedoperator.report.page_data import ReportData
 from fedoperator.rounds import evaluation_only, round_warnings
+from fedoperator.rounds.totals import Totals
 
 _MAX_PARAMETERS = 12
 """Maximum number of entries of spec.parameters that the report's page shows."""
@@ -36,7 +37,9 @@ def _headline(training: Training) -> str:
     rounds = f"{status.published_rounds} of {spec.rounds} rounds"
     words = ["evaluation only" if spec.only_evaluates else rounds]
     words += [f"{len(status.abandoned_rounds)} abandoned"] if status.abandoned_rounds else []
-    words += [status.score.replace("=", " ") + status.metrics_note] if status.score else []
+    name, _, value = status.score.rpartition("=")
+    score = Totals.from_training(training).annotate(f"{name} {value}", name)
+    words += [score + status.metrics_note] if status.score else []
     words += [pluralize(len(spec.participants), "participant")]
     words += [] if spec.only_evaluates else [spec.strategy.name]
     if status.started_at and status.finished_at:
@@ -88,9 +91,10 @@ def _metrics(figures: ReportData) -> str:
     status = figures.training.status
     if not status.metrics:
         return "No global model has been evaluated yet."
-    parts = []
+    parts, totals = [], Totals.from_training(figures.training)
     for name in sorted(status.metrics, key=lambda name: (name != figures.score, name)):
         text = f"{escape(name)} <b>{markup.cell(Exact(status.metrics[name]))}</b>"
+        text = totals.annotate(text, name)
         spread = status.spread.get(name)
         if spread is not None and spread.worst.name != spread.best.name:
             ends = (spread.worst, spread.best)
@@ -99,7 +103,7 @@ def _metrics(figures: ReportData) -> str:
         parts.append(f"<div>{text}</div>")
     best_known = status.best
     if best_known is not None:
-        value = markup.cell(Exact(best_known.value))
+        value = totals.annotate_best(markup.cell(Exact(best_known.value)), best_known)
         detail = f"best so far: {escape(best_known.metric)} {value}, round {best_known.round}"
         parts.append(f"<div><small>{detail}</small></div>")
     return "".join(parts)

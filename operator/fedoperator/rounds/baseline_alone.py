@@ -27,7 +27,7 @@ def _is_due(training: Training, rnd: FederatedRound) -> bool:
     return (
         "Alone" in training.spec.baselines
         and status.phase == "Published"
-        and not evaluation.is_pending(training, rnd.spec.round, status.evaluation)
+        and not evaluation.is_pending(training, rnd.spec.round, status)
         and not personalization.is_pending(training, rnd)
         and early_stopping.is_last_round(training, rnd)
     )

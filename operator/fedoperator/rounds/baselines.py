@@ -3,10 +3,11 @@
 from collections.abc import Sequence
 
 from fedoperator.api.baseline_status import COLUMNS, Baselines, ParticipantScores, Scores
-from fedoperator.api.round import FederatedRound, Rounds, TaskStatus, any_open
+from fedoperator.api.round import FederatedRound, Rounds, RoundStatus, TaskStatus, any_open
 from fedoperator.api.training import Training, TrainingSpec
-from fedoperator.rounds import evaluation, result_parsing, size_limit
+from fedoperator.rounds import evaluation, result_parsing, scoring, size_limit
 from fedtrain import contract
+from fedtrain.contract import Role
 
 _TEXT_BUDGET = 120_000
 """Characters for the causes of all missing results together."""
@@ -22,9 +23,12 @@ def compare(training: Training, rounds: Rounds) -> Baselines | None:
         rows.get(name) or ParticipantScores(name=name) for name in evaluation.list_evaluators(spec)
     ]
     number, mean, model = old.round, old.mean, old.initial_model
+    # Sums cannot be corrected for a participant that has been removed since.
+    counted = old.from_counts if rows.keys() <= {row.name for row in table} else Scores()
     if (first := rounds.get(0)) is not None:
         model = first.status.global_model or model
         if first.status.evaluation:
+            counted = counted.replace(initial=_find_scores(table, first.status, Role.EVALUATE))
             table = _fill_column(spec, table, "initial", first.status.evaluation)
             if not number:
                 mean = _average(spec, table, first.status.evaluation)
@@ -35,17 +39,32 @@ def compare(training: Training, rounds: Rounds) -> Baselines | None:
         table = _fill_column(spec, table, "together", status.evaluation)
         table = _fill_column(spec, table, "alone", status.alone)
         mean = _average(spec, table, status.evaluation)
+        counted = counted.replace(
+            together=_find_scores(table, status, Role.EVALUATE),
+            alone=_find_scores(table, status, Role.ALONE),
+        )
     return Baselines(
         round=number,
         participants=table,
         mean=mean,
+        from_counts=counted,
         initial_model=model if "Alone" in spec.baselines else None,
     )
 
 
 def _is_evaluated(rnd: FederatedRound) -> bool:
     tasks = rnd.status.evaluation
-    return bool(tasks) and not any_open(tasks)
+    is_adding = scoring.is_pending(rnd.status, [Role.EVALUATE])
+    return bool(tasks) and not any_open(tasks) and not is_adding
+
+
+def _find_scores(
+    table: Sequence[ParticipantScores], status: RoundStatus, role: Role
+) -> dict[str, float]:
+    """The scores over all records, unless the table lacks one of their participants."""
+    names = {row.name for row in table}
+    is_shown = all(t.name in names and t.metrics for t in scoring.list_reported(status, role))
+    return scoring.find_scores(status, role) if is_shown else {}
 
 
 def _fill_column(

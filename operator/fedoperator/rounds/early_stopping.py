@@ -1,6 +1,5 @@
 """Applies spec.stop and spec.keep.best: ends a training early, and finds its best models."""
 
-from fedoperator.api.base import GlobalModel
 from fedoperator.api.round import FederatedRound, Rounds, RoundStatus
 from fedoperator.api.status import BestModel
 from fedoperator.api.training import Stop, Training, TrainingSpec
@@ -30,11 +29,10 @@ def metric_value(criterion: Stop, status: RoundStatus) -> float | None:
     return (spread.worst if criterion.of == "Worst" else spread.best).value
 
 
-def _is_better(stop: Stop, value: float, best: BestModel | None) -> bool:
-    assert stop.mode is not None, "spec.stopping and spec.ranking say the mode"
-    if best is None or not _is_comparable(stop, best):
-        return True  # values of different metrics cannot be compared
-    return value > best.value if stop.mode == "Max" else value < best.value
+def _rank(model: BestModel) -> tuple[bool, float]:
+    """A key that sorts better models first. A mean cannot be compared with a score over all
+    records, so a round that lacks counts never displaces one that has them."""
+    return not model.from_counts, -model.value if model.mode == "Max" else model.value
 
 
 def track_best(training: Training, rounds: Rounds) -> tuple[BestModel | None, int]:
@@ -46,10 +44,11 @@ def track_best(training: Training, rounds: Rounds) -> tuple[BestModel | None, in
         measured = None if criterion is None else metric_value(criterion, rnd.status)
         if criterion is None or measured is None:
             continue
-        if _is_better(criterion, measured, found):
-            found, count = _as_best(criterion, number, measured, rnd.status.global_model), 0
+        new = _as_best(criterion, number, measured, rnd.status)
+        if found is None or not _is_comparable(criterion, found) or _rank(new) < _rank(found):
+            found, count = new, 0
         elif number > (status.evaluated_round or 0):  # count each evaluation once
-            count += 1
+            count += new.from_counts == found.from_counts
     return found, count
 
 
@@ -62,9 +61,8 @@ def rank_best(training: Training, rounds: Rounds) -> list[BestModel]:
     for number, rnd in _list_trained(rounds):
         measured = metric_value(criterion, rnd.status)
         if measured is not None:
-            ranked[number] = _as_best(criterion, number, measured, rnd.status.global_model)
-    sign = -1 if criterion.mode == "Max" else 1
-    return sorted(ranked.values(), key=lambda b: (sign * b.value, b.round))[:count]
+            ranked[number] = _as_best(criterion, number, measured, rnd.status)
+    return sorted(ranked.values(), key=lambda b: (_rank(b), b.round))[:count]
 
 
 def _list_trained(rounds: Rounds) -> list[tuple[int, FederatedRound]]:
@@ -76,9 +74,11 @@ def _is_comparable(stop: Stop, best: BestModel) -> bool:
     return (best.metric, best.mode, best.of) == (stop.metric, stop.mode, stop.of)
 
 
-def _as_best(stop: Stop, number: int, value: float, model: GlobalModel | None) -> BestModel:
+def _as_best(stop: Stop, number: int, value: float, status: RoundStatus) -> BestModel:
     of_stop = {"metric": stop.metric, "mode": stop.mode, "of": stop.of}
-    return BestModel(round=number, value=value, model=model, **of_stop)
+    is_counted = stop.of == "Mean" and stop.metric in status.from_counts
+    model = status.global_model
+    return BestModel(round=number, value=value, from_counts=is_counted, model=model, **of_stop)
 
 
 def should_stop(spec: TrainingSpec, since_best: int, value: float | None) -> bool:

@@ -2,9 +2,10 @@
 
 from collections.abc import Sequence
 
-from fedoperator.api.round import FederatedRound, TaskStatus, any_open
+from fedoperator.api.round import FederatedRound, RoundStatus, TaskStatus, any_open
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.common.formatting import join_first
+from fedoperator.rounds import scoring
 
 BY_ALL = "Participants"
 
@@ -29,10 +30,12 @@ def is_due(training: Training, round_number: int, *, is_result: bool = False) ->
 
 
 def is_pending(
-    training: Training, round_number: int, tasks: Sequence[TaskStatus], *, is_result: bool = False
+    training: Training, round_number: int, status: RoundStatus, *, is_result: bool = False
 ) -> bool:
-    """Whether the evaluation of a round's global model is due but not finished."""
-    if any_open(tasks):
+    """Whether the evaluation of a round's global model is due but not finished, or any of the
+    round's counts have yet to be added up."""
+    tasks = status.evaluation
+    if any_open(tasks) or scoring.is_pending(status):
         return True
     return _has_no_evaluator(tasks) and is_due(training, round_number, is_result=is_result)
 

@@ -14,8 +14,11 @@ from fedoperator.rounds import (
     privacy_budget,
     quarantine,
     round_warnings,
+    scoring,
+    totals,
 )
 from fedoperator.rounds.plan import Event
+from fedtrain.contract import Role
 
 _WARNING_STATES = frozenset({"Retrying", "Failed", "Late", "Rejected"})
 
@@ -113,7 +116,7 @@ def _round_events(
             if reason not in repeated:
                 yield Event(reason=reason, message=f"round {number}: {message}", warning=True)
     if after.metrics and not before.metrics:
-        shown = ", ".join(f"{name}={value:.4g}" for name, value in sorted(after.metrics.items()))
+        shown = totals.Totals.from_round(after).format(", ", "=")
         if number or spec.only_evaluates:
             yield Event(reason="Evaluated", message=f"global model of round {number}: {shown}")
         else:
@@ -126,9 +129,14 @@ def _round_events(
         text = f"each participant now repeats rounds 1 to {number} alone, as a baseline"
         yield Event(reason="BaselineStarted", message=text)
     yield from _failure_events("baseline Alone of", before.alone, after.alone, ("Failed", "Late"))
+    for why in scoring.explain_means(after):
+        if why not in scoring.explain_means(before):
+            text = f"round {number}: each total is a {totals.MEAN}, because {why}"
+            yield Event(reason="CountsUnusable", message=text[:900], warning=True)
     if after.personalized and not before.personalized:
         shown = "; ".join(
-            f"{name} {p.before:.4g} -> {p.after:.4g} (worst {p.worst.name} "
+            f"{name} {p.before:.4g} -> {p.after:.4g} "
+            f"({totals.describe_basis(from_counts=p.from_counts)}; worst {p.worst.name} "
             f"{p.worst.value:.4g}, best {p.best.name} {p.best.value:.4g})"
             for name, p in sorted(after.personalized.items())
         )
@@ -137,7 +145,8 @@ def _round_events(
 
 def _is_evaluated(status: RoundStatus) -> bool:
     states = [e.state for e in status.evaluation]
-    return "Reported" in states and not any_open(status.evaluation)
+    is_adding = scoring.is_pending(status, [Role.EVALUATE])
+    return "Reported" in states and not any_open(status.evaluation) and not is_adding
 
 
 def _missing_metric_events(spec: TrainingSpec, number: int, status: RoundStatus) -> Iterator[Event]:

@@ -2,11 +2,12 @@
 
 from collections.abc import Sequence
 
-from fedoperator.api.round import FineTuneStatus, TaskStatus
+from fedoperator.api.round import FineTuneStatus, RoundStatus, TaskStatus
 from fedoperator.api.status import ParticipantValue, PersonalizedMetric, Spread
 from fedoperator.api.training import TrainingSpec
-from fedoperator.rounds import result_parsing, size_limit
+from fedoperator.rounds import result_parsing, scoring, size_limit
 from fedtrain import contract
+from fedtrain.contract import Role
 
 
 def compute(spec: TrainingSpec, evaluations: Sequence[TaskStatus]) -> dict[str, Spread]:
@@ -16,18 +17,23 @@ def compute(spec: TrainingSpec, evaluations: Sequence[TaskStatus]) -> dict[str, 
     return {name: _metric_spread(spec, name, done) for name in names}
 
 
-def compare_fine_tuning(
-    spec: TrainingSpec, tuned: Sequence[FineTuneStatus]
-) -> dict[str, PersonalizedMetric]:
-    """The mean, worst and best value of each metric measured before and after fine-tuning."""
-    done = [t for t in tuned if t.state == "Reported"]
+def compare_fine_tuning(spec: TrainingSpec, status: RoundStatus) -> dict[str, PersonalizedMetric]:
+    """The total, worst and best value of each metric measured before and after fine-tuning."""
+    done = [t for t in status.personalization if t.state == "Reported"]
     before = result_parsing.mean_metrics(spec, [_restrict(t, t.before) for t in done])
     after = result_parsing.mean_metrics(spec, [_restrict(t, t.metrics) for t in done])
+    first = scoring.find_scores(status, Role.PERSONALIZE, before=True)
+    last = scoring.find_scores(status, Role.PERSONALIZE)
     found = {}
     for name in after:
         spread = _metric_spread(spec, name, [t for t in done if name in t.before])
+        is_counted = name in first and name in last
         found[name] = PersonalizedMetric(
-            before=before[name], after=after[name], worst=spread.worst, best=spread.best
+            before=(first if is_counted else before)[name],
+            after=(last if is_counted else after)[name],
+            from_counts=is_counted,
+            worst=spread.worst,
+            best=spread.best,
         )
     return size_limit.select_metrics(spec, found, contract.METRICS_LIMIT)
 

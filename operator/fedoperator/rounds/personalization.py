@@ -20,7 +20,7 @@ def _is_due(training: Training, rnd: FederatedRound) -> bool:
     return (
         training.spec.fine_tune is not None
         and status.phase == "Published"
-        and not evaluation.is_pending(training, rnd.spec.round, status.evaluation)
+        and not evaluation.is_pending(training, rnd.spec.round, status)
         and early_stopping.is_last_round(training, rnd)
     )
 

@@ -33,6 +33,7 @@ from fedoperator.rounds import (
     quorum_retry,
     result_parsing,
     retry,
+    scoring,
     secagg,
     selection,
     size_limit,
@@ -109,7 +110,7 @@ def can_begin_next(context: Context, rounds: Rounds) -> bool:
     previous = rounds.get(current.spec.round - 1)
     awaited = [previous, current if training.spec.stop is not None else None]
     return not any(
-        evaluation.is_pending(training, rnd.spec.round, rnd.status.evaluation)
+        evaluation.is_pending(training, rnd.spec.round, rnd.status)
         for rnd in awaited
         if rnd is not None and rnd.status.phase != "Abandoned"
     )
@@ -192,28 +193,35 @@ def advance_evaluation(
     for begin in (evaluate, personalization.begin, baseline_alone.begin):
         rnd = begin(context.training, rnd)
         rnd = rnd.replace(status=deadline.enforce(context, rnd.status))
+        if scoring.is_pending(rnd.status):
+            orphan = exchange_setup.find_orphan(context, Role.SCORE, rnd.spec.round)
+            rnd = scoring.begin(context.training, rnd, orphan)
         rnd = _summarize(context.training, rnd)
     return rnd
 
 
 def _summarize(training: Training, rnd: FederatedRound) -> FederatedRound:
-    """Add the mean results of the evaluation and of the fine-tuning, once each is over."""
+    """Add the totals of the evaluation and of the fine-tuning, once each is over."""
     spec, status = training.spec, rnd.status
-    done = not any_open(status.evaluation)
+    done = not any_open(status.evaluation) and not scoring.is_pending(status, [Role.EVALUATE])
     tuned = status.personalization
-    over = bool(tuned) and not any_open(tuned)
-    metrics = status.metrics or (
-        result_parsing.mean_metrics(spec, status.evaluation) if done else {}
+    over = (
+        bool(tuned) and not any_open(tuned) and not scoring.is_pending(status, [Role.PERSONALIZE])
     )
+    metrics, scores = status.metrics, scoring.find_scores(status, Role.EVALUATE)
+    if done and not metrics:
+        totals = result_parsing.mean_metrics(spec, status.evaluation) | scores
+        metrics = size_limit.select_metrics(spec, totals, contract.METRICS_LIMIT)
     score = training_status.format_score(training, metrics)
     return rnd.with_status(
         metrics=metrics,
+        from_counts=sorted(scores.keys() & metrics.keys()),
         spread=status.spread or (metric_spread.compute(spec, status.evaluation) if done else {}),
         accepted=training_status.format_accepted(status.participants),
         shares=training_status.format_shares(status.participants),
         score=score,
         worst=metric_spread.format_worst(spec, score, status.evaluation),
-        personalized=metric_spread.compare_fine_tuning(spec, tuned) if over else {},
+        personalized=metric_spread.compare_fine_tuning(spec, status) if over else {},
     )
 
 
@@ -225,5 +233,5 @@ def drop_unfinished(training: Training, rnd: FederatedRound) -> FederatedRound:
         return task.with_state("Dropped", *over) if task.is_open else task
 
     rnd = rnd.with_status(evaluating_since=None, personalizing_since=None, alone_since=None)
-    rnd = rnd.replace(status=rnd.status.map_tasks(drop))
+    rnd = rnd.replace(status=scoring.give_up(rnd.status.map_tasks(drop)))
     return _summarize(training, rnd) if rnd.status.phase == "Published" else rnd

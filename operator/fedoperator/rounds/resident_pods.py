@@ -5,7 +5,7 @@ like a Job's conditions. The Job is deleted when its unfinished task is no longe
 trainer was edited or the Job is old, idle pods are replaced when their next task comes.
 
 The hub is itself a resident pod, whose first task was `prepare`. It also aggregates the updates,
-unless aggregation.shards spreads that over several pods.
+unless aggregation.shards spreads that over several pods, and adds up counts.
 """
 
 import hashlib
@@ -115,7 +115,8 @@ def is_dispatched(spec: TrainingSpec, key: AttemptKey) -> bool:
     """Whether resident pods do a task, which then needs no pods of its own."""
     if spec.pods != "Resident":
         return False
-    return is_resident(spec, key) or (key.role is Role.AGGREGATE and spec.aggregation.shards == 1)
+    aggregates = key.role is Role.AGGREGATE and spec.aggregation.shards == 1
+    return is_resident(spec, key) or aggregates or key.role is Role.SCORE
 
 
 def merge_reports(observed: Observed) -> dict[AttemptKey, WorkloadStatus]:

@@ -6,7 +6,12 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
 from fedoperator.api.privacy import Budget
-from fedoperator.api.round import AggregationStats, Candidate, FineTuneStatus, Range, TaskStatus
+from fedoperator.api.round import (
+    AggregationStats,
+    Candidate,
+    Range,
+    TaskStatus,
+)
 from fedoperator.api.training import TrainingSpec
 from fedoperator.rounds import size_limit
 from fedoperator.rounds.observed import Problem
@@ -21,7 +26,7 @@ _LARGEST = 1e300
 def mark_reported(task: A, result: Mapping[str, Any], budget: Budget | None = None) -> A:
     """Mark a task as Reported, with the valid fields of its result. Training under a privacy
     `budget` reports neither metrics nor a duration."""
-    if isinstance(task, FineTuneStatus):
+    if "before" in type(task).model_fields:
         task = task.replace(before=parse_metrics(result.get("before")))
     return task.with_state(
         "Reported",
@@ -30,6 +35,7 @@ def mark_reported(task: A, result: Mapping[str, Any], budget: Budget | None = No
         digest=parse_digest(result.get("digest")),
         base_model=parse_digest(result.get("base_model")),
         metrics={} if budget is not None else parse_metrics(result.get("metrics")),
+        counts=_parse_flag(result.get("counts")) if budget is None else None,
         epsilon=parse_epsilon(result, budget) or task.epsilon,
     )
 
@@ -46,9 +52,14 @@ def trim_result(role: Role, result: Mapping[str, Any] | None) -> Mapping[str, An
         "seconds": parse_number,
         "metrics": parse_metrics,
         "before": parse_metrics,
+        "counts": _parse_flag,
         "epsilon": parse_number,
     }
     return {name: read(result[name]) for name, read in readers.items() if name in result}
+
+
+def _parse_flag(value: object) -> bool | None:
+    return True if value is True else None
 
 
 def parse_digest(value: object) -> str | None:

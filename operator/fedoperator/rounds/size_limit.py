@@ -34,16 +34,17 @@ def truncate_round(spec: TrainingSpec, rnd: FederatedRound) -> FederatedRound:
     text = min(2048, TEXT_BUDGET // count)
     metrics = max(1, min(contract.METRICS_LIMIT, METRICS_BUDGET // count))
 
-    def cut(_: Role, task: TaskStatus) -> TaskStatus:
+    def cut(role: Role, task: TaskStatus) -> TaskStatus:
+        limit = contract.METRICS_LIMIT if role is Role.SCORE else metrics
         texts = len(task.reason) <= _REASON_LIMIT and len(task.message) <= text
-        fits = texts and len(task.last_failure) <= text and len(task.metrics) <= metrics
+        fits = texts and len(task.last_failure) <= text and len(task.metrics) <= limit
         if fits and not large and not isinstance(task, FineTuneStatus):
             return task
         update: dict[str, object] = {
             "reason": task.reason[:_REASON_LIMIT],
             "message": task.message[:text],
             "last_failure": task.last_failure[:text],
-            "metrics": select_metrics(spec, task.metrics, metrics),
+            "metrics": select_metrics(spec, task.metrics, limit),
         }
         if isinstance(task, FineTuneStatus):
             update["before"] = select_metrics(spec, task.before, metrics)

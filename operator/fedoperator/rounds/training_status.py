@@ -151,6 +151,7 @@ def _metric_fields(training: Training, rounds: Rounds) -> dict[str, object]:
     if evaluated and evaluated[-1].spec.round >= (training.status.evaluated_round or 0):
         found["evaluated_round"] = evaluated[-1].spec.round
         found["metrics"] = evaluated[-1].status.metrics
+        found["from_counts"] = evaluated[-1].status.from_counts
         found["spread"] = evaluated[-1].status.spread
     return found
 
@@ -256,7 +257,7 @@ def _describe_success(training: Training, rounds: Rounds) -> Problem:
 
 def _is_evaluating(training: Training, rounds: Rounds, *, is_result: bool = False) -> bool:
     return any(
-        evaluation.is_pending(training, number, rnd.status.evaluation, is_result=is_result)
+        evaluation.is_pending(training, number, rnd.status, is_result=is_result)
         for number, rnd in rounds.items()
         if rnd.status.phase == "Published"
     )

@@ -7,7 +7,7 @@ from typing import TypedDict, TypeVar
 
 from fedoperator.api.adapters import BaseCopy
 from fedoperator.api.base import parse_duration
-from fedoperator.api.round import FederatedRound, OpeningStatus, TaskStatus
+from fedoperator.api.round import FederatedRound, OpeningStatus, ScoringStatus, TaskStatus
 from fedoperator.api.status import FetchedModel
 from fedoperator.api.trainer import TrainerFields, processes_per_node
 from fedoperator.api.training import Data, Scratch, Training, TrainingSpec
@@ -181,6 +181,10 @@ def _build_own_task(
             digest=base.digest,
             secret=base.secret_name,
         )
+    if isinstance(status, ScoringStatus):
+        tasks = [task for of, task in rnd.status.tasks() if of == status.of]
+        reported = tuple((t.name, t.attempt) for t in tasks if t.state == "Reported")
+        return contract.ScoreTask(**header, of=status.of, candidates=reported)
     if role is Role.INIT and spec.model.claim_name is not None:
         return contract.ImportTask(
             **header,

@@ -18,6 +18,7 @@ from pydantic import Field
 from fedoperator.api.base import StatusModel
 from fedoperator.api.training import Training
 from fedoperator.common import escape
+from fedoperator.rounds.totals import Totals
 from fedoperator.runtime import card_code
 from fedtrain.contract import (
     HISTORY_FILE,
@@ -64,12 +65,14 @@ class Origin(StatusModel):
     Attributes:
         privacy: A phrase like that of `describe_budget`, or None if the budget is unknown.
         metrics: The metrics of this very model.
+        bases: For each metric, whether it is over all records or a mean over participants.
         hub, commit: The base model that the training fetched.
     """
 
     name: str
     privacy: str | None = None
     metrics: dict[str, float] = Field(default_factory=dict)
+    bases: dict[str, str] = Field(default_factory=dict)
     hub: str | None = None
     commit: str | None = None
     system_prompt: str | None = None
@@ -77,11 +80,13 @@ class Origin(StatusModel):
     @classmethod
     def from_training(cls, training: Training, round_number: int) -> Self:
         """The origin of the training's global model of a round."""
-        spec, status = training.spec, training.status
+        spec, status, totals = training.spec, training.status, Totals.from_training(training)
+        metrics = status.metrics if status.evaluated_round == round_number else {}
         return cls(
             name=training.name,
             privacy=describe_budget(spec.budget.to_dict() if spec.budget else None),
-            metrics=status.metrics if status.evaluated_round == round_number else {},
+            metrics=metrics,
+            bases={name: totals.describe(name) for name in metrics},
             hub=status.base.hub if status.base else None,
             commit=status.base.commit if status.base else None,
             system_prompt=spec.recipe.system_prompt if spec.recipe else None,
@@ -157,7 +162,8 @@ def render_card(
         "Digest of the global model": manifest["digest"],
     }
     if origin is not None:
-        rows |= {f"Metric {k}": f"{v:.4g}" for k, v in sorted(origin.metrics.items())}
+        for metric, value in sorted(origin.metrics.items()):
+            rows[f"Metric {metric}"] = f"{value:.4g}, {origin.bases.get(metric, '')}".rstrip(", ")
     lines = [
         "---",
         yaml.safe_dump({key: value for key, value in header.items() if value}) + "---\n",

@@ -95,7 +95,7 @@ def is_final(training: Training, record: FederatedRound) -> bool:
     # The model before an abandoned round is always evaluated, too.
     if spec.key_holders and spec.evaluation is not None and number and not status.evaluation:
         return False
-    return not evaluation.is_pending(training, number, status.evaluation)
+    return not evaluation.is_pending(training, number, status)
 
 
 def build_step(training: Training, record: FederatedRound) -> Step:
@@ -115,6 +115,7 @@ def build_step(training: Training, record: FederatedRound) -> Step:
 def _values(training: Training, record: FederatedRound) -> Iterator[tuple[str, float]]:
     status, spec = record.status, training.spec
     yield from _add_prefix("global", status.metrics)
+    yield from _add_prefix("all-records", {n: status.metrics[n] for n in status.from_counts})
     yield from _add_prefix("worst", {name: s.worst.value for name, s in status.spread.items()})
     yield from _add_prefix("best", {name: s.best.value for name, s in status.spread.items()})
     accepted = [p for p in status.participants if p.state == "Accepted"]

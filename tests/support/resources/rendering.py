@@ -12,6 +12,7 @@ from fedoperator.api.round import (
     OpeningStatus,
     RoundSpec,
     RoundStatus,
+    ScoringStatus,
     TaskStatus,
 )
 from fedoperator.api.training import Training
@@ -50,11 +51,12 @@ def workloads(training: Training, parties: int | None = None) -> Iterator[Worklo
     for role in Role:
         if role is Role.FETCH and training.spec.model.hub is None:
             continue
-        own = role in (Role.PREPARE, Role.FETCH, Role.GATHER, Role.AGGREGATE)
+        own = role in (Role.PREPARE, Role.FETCH, Role.GATHER, Role.AGGREGATE, Role.SCORE)
         for name in [""] if own else names[:parties]:
             if role is Role.OPEN and training.spec.participant(name) is None:
                 continue  # an evaluator holds no keys to open sealed updates
             task = OpeningStatus(name=name) if role is Role.OPEN else TaskStatus(name=name)
+            task = ScoringStatus() if role is Role.SCORE else task
             made = build_workload(training, record, role, task)
             assert made is not None
             yield (

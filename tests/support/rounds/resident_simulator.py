@@ -106,7 +106,7 @@ class ResidentCluster(SimulatedCluster):
             return None if self.jobs[identity].finished else identity
         workload = self.hub_tasks.get(identity)
         begun = self.reports.get(identity)
-        if workload is None and begun is not None and identity.role is Role.AGGREGATE:
+        if workload is None and begun is not None and identity.role in (Role.AGGREGATE, Role.SCORE):
             return self.hub  # the hub finishes an aggregation even if aggregation.shards is edited
         told = (
             workload is not None and (identity.participant, workload.job_uid) in self.idle.stopping

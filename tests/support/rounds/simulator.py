@@ -28,7 +28,7 @@ from fedoperator.rounds.observed import (
 )
 from fedoperator.rounds.plan import Event, Plan
 from fedoperator.rounds.workloads import Workload
-from fedtrain.contract import BUDGET_SPENT, PrepareTask, Role
+from fedtrain.contract import BUDGET_SPENT, PrepareTask, Product, Role
 
 W = TypeVar("W", bound="SimulatedCluster")
 START = datetime(2026, 1, 1, tzinfo=UTC)
@@ -106,6 +106,8 @@ class SimulatedCluster:
     """Number of attempts for which each participant's patients have spent privacy budget."""
     budget_attempts: int = 2
     """Number of attempts that the privacy budget allows each participant."""
+    counting: set[str] = field(default_factory=set)
+    """Participants that report counts, and a macro F1 of 0.5, with their other metrics."""
     writes: int = 0
     last_plan: Plan | None = None
     _uids: Iterator[int] = field(default_factory=lambda: itertools.count(1))
@@ -298,6 +300,23 @@ class SimulatedCluster:
         self.jobs[identity] = replace(self.jobs[identity], **changes)
 
     def _result(self, identity: AttemptKey) -> dict[str, Any]:
+        if identity.role is Role.SCORE:
+            scores = {"accuracy": identity.round / 10, "macro_f1": 0.9}
+            return {"metrics": scores, "before": {**scores, "macro_f1": 0.8}}
+        result = self._own_result(identity)
+        if (
+            identity.participant in self.counting
+            and identity.role.traits.product is Product.METRICS
+        ):
+            measured = {
+                part: result[part] | {"macro_f1": 0.5}
+                for part in ("metrics", "before")
+                if part in result
+            }
+            return result | measured | {"counts": True}
+        return result
+
+    def _own_result(self, identity: AttemptKey) -> dict[str, Any]:
         if identity.role is Role.EVALUATE:
             return {"metrics": {"accuracy": identity.round / 10}, "samples": 10}
         if identity.role is Role.ALONE:

@@ -12,7 +12,7 @@ from pathlib import Path
 from types import FrameType
 from typing import Any, NoReturn
 
-from fedtrain.aggregation import engine
+from fedtrain.aggregation import engine, scoring
 from fedtrain.aggregation.sharding.peers import Peers, SingleShard
 from fedtrain.aggregation.storage import checkpoint_import, hf_download, prepare
 from fedtrain.aggregation.validate.verdicts import VerdictsError
@@ -33,6 +33,7 @@ from fedtrain.contract import (
     Message,
     PrepareTask,
     Role,
+    ScoreTask,
     decode_task,
 )
 from fedtrain.errors import ContractError, FedtrainError, is_disk_full
@@ -104,6 +105,8 @@ def run_task(environment: Mapping[str, str]) -> Message:
         case ImportTask():
             algorithm = algorithm_of(environment.get(DIGESTS_ENV, ""))
             return checkpoint_import.import_model(task, root, algorithm)
+        case ScoreTask():
+            return scoring.compute_totals(task, root)
         case AggregateTask(role=Role.GATHER):
             from fedtrain.aggregation import masked_sum
 

@@ -1,9 +1,10 @@
 """Counts of right and wrong predictions, which add up over participants although F1 does not."""
 
+import json
 import operator
 from collections import Counter
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import asdict, dataclass
 from typing import Any, Literal, Self, get_args
 
 LabelKind = Literal["single_label", "multi_label", "entities"]
@@ -11,6 +12,8 @@ LabelKind = Literal["single_label", "multi_label", "entities"]
 LABELS_LIMIT = 10_000
 COUNT_LIMIT = 2**53
 LABEL_LENGTH_LIMIT = 200
+COUNTS_SIZE_LIMIT = 2 * 1024 * 1024
+"""Maximum size of a file with counts, in bytes."""
 
 COUNTED_METRICS = ("accuracy", "precision", "recall", "micro_f1", "macro_f1")
 """The metrics that follow from counts."""
@@ -23,14 +26,15 @@ class LabelCounts:
     """How often a model was right and wrong about each label.
 
         def evaluate(model):
-            return {"counts": LabelCounts.from_predictions(true, predicted), "samples": len(true)}
+            counts = LabelCounts.from_predictions(true, predicted, labels)
+            return {"counts": counts, "samples": len(true)}
 
     Return it from `evaluate` under the key `"counts"`. The training's `accuracy`, `precision`,
     `recall`, `micro_f1` and `macro_f1` are then computed from the sums over all participants.
     Invalid counts raise ValueError.
 
     Attributes:
-        labels: Up to 10,000 names. Participants' counts are matched by name, in any order.
+        labels: Up to 10,000 names, which must be the same at all participants, in any order.
         true_positives: For each label, how often it was predicted correctly.
         false_positives: For each label, how often it was predicted wrongly.
         false_negatives: For each label, how often it was missed.
@@ -67,7 +71,7 @@ class LabelCounts:
 
     @classmethod
     def from_predictions(
-        cls, true: Iterable[Any], predicted: Iterable[Any], labels: Iterable[str] | None = None
+        cls, true: Iterable[Any], predicted: Iterable[Any], labels: Iterable[str] | int
     ) -> Self:
         """Count the predictions for some records, given as lists, arrays or tensors.
 
@@ -75,24 +79,20 @@ class LabelCounts:
             true: Each record's label, as a name or a number. With several labels a record, each
                 record's row of zeros and ones, as in scikit-learn, or its set of labels.
             predicted: The model's predictions, in the same form.
-            labels: The names of the labels, in the order of their numbers. The default is the
-                labels that occur, or the numbers of a row's columns.
+            labels: The names of all labels in the order of their numbers, including those that do
+                not occur at this participant, or else the number of labels.
         """
         truths, guesses = _as_list("true", true), _as_list("predicted", predicted)
         if len(truths) != len(guesses):
             raise ValueError("true and predicted must have the same number of records")
-        names = None if labels is None else _parse_labels(labels)
+        names = _parse_labels(map(str, range(labels)) if isinstance(labels, int) else labels)
         records = [_as_python(record) for record in (*truths, *guesses)]
         several = {isinstance(record, list | tuple | set | frozenset) for record in records}
         if len(several) > 1:
             raise ValueError("true and predicted must both have one label a record, or several")
-        if names is None and records and _is_row(records[0]):
-            names = tuple(map(str, range(len(records[0]))))
         sets = [_name_labels(record, names) for record in records]
-        found = set().union(*sets)
-        if names is not None and not found <= set(names):
+        if not set().union(*sets) <= set(names):
             raise ValueError("true or predicted has a label that is not in labels")
-        names = tuple(sorted(found)) if names is None else names
         pairs = list(zip(sets[: len(truths)], sets[len(truths) :], strict=True))
         right = Counter(name for truth, guess in pairs for name in truth & guess)
         wrong = Counter(name for truth, guess in pairs for name in guess - truth)
@@ -108,20 +108,21 @@ class LabelCounts:
         )
 
     def __add__(self, other: Self) -> Self:
-        """The counts for the records of both. Raises ValueError if they differ in kind."""
+        """The counts for the records of both. Raises ValueError unless they are alike."""
+        if set(self.labels) != set(other.labels):
+            raise ValueError("counts must have the same labels")
         if self.kind != other.kind or (self.total is None) != (other.total is None):
             raise ValueError("counts must have the same kind, and all or none must have a total")
-        labels = list(dict.fromkeys((*self.labels, *other.labels)))
         sums: dict[str, Any] = {}
         for name in _COLUMNS:
-            column = dict.fromkeys(labels, 0)
+            column = dict.fromkeys(self.labels, 0)
             for counts in (self, other):
                 for label, count in zip(counts.labels, getattr(counts, name), strict=True):
                     column[label] += count
             sums[name] = list(column.values())
         if self.total is not None:
             sums |= {n: getattr(self, n) + getattr(other, n) for n in ("correct", "total")}
-        return type(self)(labels=labels, kind=self.kind, **sums)
+        return type(self)(labels=self.labels, kind=self.kind, **sums)
 
     def compute_scores(self) -> dict[str, float]:
         """Return `accuracy`, `precision`, `recall`, `micro_f1` and `macro_f1`.
@@ -140,6 +141,23 @@ class LabelCounts:
         accuracy = {"accuracy": (self.correct or 0) / self.total} if self.total else {}
         f1 = {"micro_f1": micro[2], "macro_f1": macro[2]}
         return {**accuracy, "precision": precision, "recall": recall, **f1}
+
+
+def encode_counts(parts: Mapping[str, LabelCounts]) -> str:
+    """The text of counts.json, whose parts are named like a receipt's `metrics` and `before`."""
+    document = {part: asdict(counts) for part, counts in parts.items()}
+    return json.dumps(document, separators=(",", ":")) + "\n"
+
+
+def decode_counts(text: str) -> dict[str, LabelCounts]:
+    """Reverse `encode_counts`. Raises ValueError, which quotes nothing from the text."""
+    try:
+        document = json.loads(text)
+        if not document.keys() <= {"metrics", "before"}:
+            raise ValueError("counts must be under the keys metrics and before")
+        return {part: LabelCounts(**fields) for part, fields in document.items()}
+    except (json.JSONDecodeError, AttributeError, TypeError, RecursionError) as error:
+        raise ValueError("the file does not hold counts") from error
 
 
 def _score_label(right: int, wrong: int, missed: int) -> list[float]:
@@ -194,22 +212,22 @@ def _is_row(record: Any) -> bool:
     return isinstance(record, list | tuple) and bool(record) and not isinstance(record[0], str)
 
 
-def _name_labels(record: Any, names: Sequence[str] | None) -> set[str]:
+def _name_labels(record: Any, names: Sequence[str]) -> set[str]:
     """The names of one record's labels."""
     if _is_row(record):
-        if names is None or len(record) != len(names) or any(v not in (0, 1) for v in record):
+        if len(record) != len(names) or any(v not in (0, 1) for v in record):
             raise ValueError("a row must have a 0 or a 1 for each label; pass numbers as a set")
         return {name for name, is_set in zip(names, record, strict=True) if is_set}
     labels = record if isinstance(record, list | tuple | set | frozenset) else [record]
     return {_name_label(label, names) for label in labels}
 
 
-def _name_label(label: Any, names: Sequence[str] | None) -> str:
+def _name_label(label: Any, names: Sequence[str]) -> str:
     if isinstance(label, str):
         return label
     number = _as_whole(label)
     if number is None:
         raise ValueError("a label must be a name or a whole number; pass labels, not scores")
-    if names is not None and not 0 <= number < len(names):
+    if not 0 <= number < len(names):
         raise ValueError("true or predicted has a number that is not a position in labels")
-    return str(number) if names is None else names[number]
+    return names[number]

@@ -8,8 +8,8 @@ Every path in a task is relative to `FEDTRAIN_ROOT`, the training's folder on th
     global/patches/<round>-<n>/                   patch.safetensors, patch.json
     updates/<participant>/<round>/
         <attempt>/, opening-<attempt>/            update.safetensors, receipt.json
-        evaluation-<attempt>/, alone-<attempt>/   receipt.json
-        personalization-<attempt>/                receipt.json
+        evaluation-<attempt>/, alone-<attempt>/   receipt.json, counts.json
+        personalization-<attempt>/                receipt.json, counts.json
 
 Next to model.safetensors are the text files published with it, such as config.json, and
 server.safetensors with the tensors that a strategy keeps between rounds. A sharded aggregation
@@ -57,6 +57,10 @@ PATCH_DESCRIPTOR = "patch.json"
 
 UPDATE_FILE = "update.safetensors"
 RECEIPT_FILE = "receipt.json"
+COUNTS_FILE = "counts.json"
+"""File with the `LabelCounts` behind a receipt's metrics, if the script reported any. They are not
+in the receipt, because earlier versions refuse its unknown fields but ignore other files."""
+
 SCHEMA_FILE = "schema.json"
 MANIFEST_FILE = "manifest.json"
 SUM_FILE = "sum.safetensors"

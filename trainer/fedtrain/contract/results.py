@@ -4,12 +4,15 @@ import dataclasses
 import enum
 import errno
 import json
+import os
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any, Self
 
-from fedtrain.contract.roles import Role
+from fedtrain.contract.paths import COUNTS_FILE
+from fedtrain.contract.roles import Product, Role
 from fedtrain.contract.tasks import omit_new_fields
 
 MESSAGE_LIMIT = 12 * 1024 // 6
@@ -145,16 +148,20 @@ _RESULT_FIELDS: Mapping[Role, tuple[str, ...]] = {
 }
 
 
-def parse_result(role: Role, text: str) -> dict[str, Any]:
+def parse_result(role: Role, text: str, folder: Path | None = None) -> dict[str, Any]:
     """Read a participant's result from its receipt, or from the manifest if it made the initial
-    model. Raises ValueError if `text` is neither."""
+    model. With its `folder`, the result also says whether it has counts. Raises ValueError if
+    `text` is neither."""
     try:
         document = json.loads(text)
     except RecursionError as error:
         raise ValueError(str(error)) from error
     if not isinstance(document, dict):
         raise ValueError(f"it holds a {type(document).__name__}, not an object")
-    return {name: document[name] for name in _RESULT_FIELDS[role] if name in document}
+    result = {name: document[name] for name in _RESULT_FIELDS[role] if name in document}
+    if folder and role.traits.product is Product.METRICS and os.path.lexists(folder / COUNTS_FILE):
+        result["counts"] = True
+    return result
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -166,8 +173,9 @@ class Message:
         message: the same in one sentence for the user.
         result: the results by name. INIT reports digest, size and base_model; TRAIN digest,
             samples, steps, seconds, metrics and epsilon; EVALUATE and ALONE samples and metrics;
-            PERSONALIZE samples, seconds, metrics and before. AGGREGATE reports digest, verdicts,
-            reasons, details, filled, bytes, seconds, peakMemory, residual, exchangeFree,
+            PERSONALIZE samples, seconds, metrics and before. These three add `counts: true` if they
+            published counts, and SCORE reports metrics and before. AGGREGATE reports digest,
+            verdicts, reasons, details, filled, bytes, seconds, peakMemory, residual, exchangeFree,
             exchangeSize, spread, norms, cosines, and for sealed updates meanNorm, the L2 norm of
             their mean. So that a thousand fit, `verdicts` has one character for each candidate: a
             dot if it was accepted, otherwise a key of `reasons`.

@@ -20,6 +20,7 @@ class Role(enum.StrEnum):
     EVALUATE = "evaluate"
     PERSONALIZE = "personalize"
     ALONE = "alone"
+    SCORE = "score"
 
     @property
     def traits(self) -> "RoleTraits":
@@ -32,7 +33,7 @@ class Product(enum.Enum):
     FILES = "folders, or the base model"
     MODEL = "a global model or a sum of updates, with a manifest"
     UPDATE = "a file as large as the model, with a receipt"
-    METRICS = "only a receipt"
+    METRICS = "no tensors, only metrics"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -65,7 +66,7 @@ class RoleTraits:
     holds_round: bool = False
 
 
-def _coordinate(product: Product, **traits: bool) -> RoleTraits:
+def _coordinate(product: Product, *, holds_round: bool = True, **traits: bool) -> RoleTraits:
     """The traits of a role that runs fedtrain's own code at the coordinator."""
     return RoleTraits(
         product=product,
@@ -74,7 +75,7 @@ def _coordinate(product: Product, **traits: bool) -> RoleTraits:
         runs_script=False,
         reads_people=False,
         has_scratch=False,
-        holds_round=True,
+        holds_round=holds_round,
         **traits,
     )
 
@@ -106,6 +107,7 @@ ROLE_TRAITS: Mapping[Role, RoleTraits] = {
         may_be_resident=True,
     ),
     Role.ALONE: RoleTraits(product=Product.METRICS, label=paths.ALONE_LABEL, trains=True),
+    Role.SCORE: _coordinate(Product.METRICS, holds_round=False),
 }
 assert ROLE_TRAITS.keys() == set(Role), "every role needs a row in ROLE_TRAITS"
 

@@ -232,10 +232,28 @@ class AggregateTask:
     sealing: SealingSettings | None = None
 
 
-Task = ParticipantTask | PrepareTask | FetchTask | ImportTask | AggregateTask
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ScoreTask:
+    """A task to add up the participants' counts, and to report the scores over all their records.
+
+    Attributes:
+        of: the role of the tasks that published the counts: evaluate, personalize or alone.
+        candidates: (participant, attempt) of each of these tasks.
+    """
+
+    role: Role = Role.SCORE
+    training: str
+    uid: str
+    round: int
+    attempt: int
+    of: str
+    candidates: tuple[tuple[str, int], ...]
+
+
+Task = ParticipantTask | PrepareTask | FetchTask | ImportTask | AggregateTask | ScoreTask
 _KINDS: Mapping[str, type[Task]] = {
     kind.__name__: kind
-    for kind in (ParticipantTask, PrepareTask, FetchTask, ImportTask, AggregateTask)
+    for kind in (ParticipantTask, PrepareTask, FetchTask, ImportTask, AggregateTask, ScoreTask)
 }
 
 

@@ -18,6 +18,7 @@ from fedtrain.contract import ParticipantTask
 from fedtrain.distributed.collective import get_rank
 from fedtrain.errors import ContractError, DataError
 from fedtrain.hf.config_files import collect_files
+from fedtrain.hf.counts import capture_counts
 from fedtrain.hf.lr_schedule import seek
 from fedtrain.hf.private_checks import check_trainer
 from fedtrain.hf.private_log import find_private_task, redirect_log
@@ -339,20 +340,25 @@ def measured(trainer: Trainer) -> dict[str, Any]:
     """Return the metrics of `trainer.evaluate()` and the number of samples, as `evaluate` should.
 
     Names lose their prefix `eval_`. Timings and counts of trained tokens are left out, because they
-    describe the process rather than the model.
+    describe the process rather than the model. `compute_metrics` may return `LabelCounts` under the
+    key `"counts"`.
     """
     left_out = [*_TIMINGS, "num_input_tokens_seen"]
     if any(kind.__module__.startswith("trl.") for kind in type(trainer).__mro__):
         left_out.append("num_tokens")
+    with capture_counts(trainer) as counted:
+        found = trainer.evaluate()
     metrics: dict[str, Any] = {
         name.removeprefix("eval_"): value
-        for name, value in trainer.evaluate().items()
+        for name, value in found.items()
         if not name.endswith(tuple(left_out)) and isinstance(value, int | float)
     }
     tests: Any = trainer.eval_dataset
     several = list(tests.values()) if isinstance(tests, dict) else [tests]
     if all(map(has_length, several)):
         metrics["samples"] = sum(map(len, several))
+    if counted and not isinstance(tests, dict):
+        metrics["counts"] = counted[-1]
     return metrics
 
 

@@ -19,6 +19,8 @@ from fedtrain.checkpoint.round_state import RoundState, RoundStateWriter, SavedT
 from fedtrain.checkpoint.user_state import State
 from fedtrain.contract import (
     BASE_ENV,
+    COUNTS_FILE,
+    COUNTS_SIZE_LIMIT,
     DIGESTS_ENV,
     EVALUATION_LABEL,
     MANIFEST_FILE,
@@ -27,11 +29,13 @@ from fedtrain.contract import (
     RECEIPT_FILE,
     SCHEMA_FILE,
     UPDATE_FILE,
+    LabelCounts,
     ModelRef,
     ParticipantTask,
     Receipt,
     Role,
     add_history,
+    encode_counts,
 )
 from fedtrain.distributed.collective import Ranks, SingleRank
 from fedtrain.distributed.shared_file import SharedPublication, SharedWriter
@@ -73,6 +77,7 @@ class Submission:
     seconds: time from the start of the loop's body to `submit`. steps, learning_rate, norm: the
     round's optimizer steps, see `fedtrain.optim.effective_steps`; the last two are None unless the
     strategy needs them. epsilon: what this training has spent of the privacy budget, if it has one.
+    counts: the counts behind the metrics of an evaluation.
     """
 
     samples: int
@@ -82,6 +87,7 @@ class Submission:
     seconds: float = 0.0
     metrics: Mapping[str, float]
     epsilon: float | None = None
+    counts: LabelCounts | None = None
 
     @property
     def length(self) -> float:
@@ -349,14 +355,16 @@ class Store:
 
     def publish_evaluation(self, submission: Submission) -> str:
         """Publish this participant's metrics for the task's global model."""
+        files = _encode_counts(metrics=submission.counts)
         with _exchange_errors(), Publication(self.output, label=EVALUATION_LABEL) as new:
-            return new.commit(self._build_receipt(submission, None, 0).to_json())
+            return new.commit(self._build_receipt(submission, None, 0).to_json(), files)
 
-    def publish_personalization(self, submission: Submission, before: Mapping[str, float]) -> str:
+    def publish_personalization(self, submission: Submission, before: Submission) -> str:
         """Publish the metrics from before and after a participant's personalization."""
-        receipt = replace(self._build_receipt(submission, None, 0), before=before)
+        receipt = replace(self._build_receipt(submission, None, 0), before=before.metrics)
+        files = _encode_counts(metrics=submission.counts, before=before.counts)
         with _exchange_errors(), Publication(self.output, label=PERSONALIZATION_LABEL) as new:
-            return new.commit(receipt.to_json())
+            return new.commit(receipt.to_json(), files)
 
     def _build_receipt(self, submission: Submission, digest: str | None, size: int) -> Receipt:
         return Receipt(
@@ -410,6 +418,17 @@ class Store:
         if CONFIG_FILE in files:
             files[CONFIG_FILE] = adapter_config.make_portable(files[CONFIG_FILE])
         return files
+
+
+def _encode_counts(**parts: LabelCounts | None) -> dict[str, str]:
+    """The file with the counts, if all parts have some. Raises ContractError if it is too large."""
+    given = {part: counts for part, counts in parts.items() if counts is not None}
+    if len(given) < len(parts):
+        return {}
+    if len(text := encode_counts(given)) > COUNTS_SIZE_LIMIT:
+        message = f"the counts take more than {COUNTS_SIZE_LIMIT >> 20} MiB; use shorter labels"
+        raise ContractError("BadMetric", message)
+    return {COUNTS_FILE: text}
 
 
 def _keep_tiles_in_heap() -> None:

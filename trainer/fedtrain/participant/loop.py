@@ -62,7 +62,8 @@ def rounds(
         optimizer: The model's torch optimizer. Its state is reset in each round unless
             `spec.optimizerState` is `Keep`, and it is attached as with `Round.attach`.
         evaluate: A function that takes the model and returns metrics by name. It can report the
-            number of evaluated samples under the key `"samples"`.
+            number of evaluated samples under the key `"samples"`, and `LabelCounts` under
+            `"counts"`.
         files: Text files to publish with each global model, by name, such as the `config.json` and
             `tokenizer.json` that Transformers needs to load it.
         personal: A second model that you also train in the loop, and that is never sent. It starts

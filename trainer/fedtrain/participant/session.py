@@ -3,6 +3,7 @@
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
+from operator import attrgetter
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
@@ -26,6 +27,7 @@ from fedtrain.participant.scaffold import ControlVariates, has_saved_control
 from fedtrain.participant.submit_checks import (
     check_submissions,
     clean_metrics,
+    find_counts,
     parse_evaluation,
     submitted_twice_error,
 )
@@ -294,12 +296,12 @@ class Session:
         """
         task, started = self.store.task, time.monotonic()
         if task.budget is None:
-            metrics, samples = self._measure(evaluate)
-            seconds = time.monotonic() - started
-            submission = Submission(samples=samples, metrics=metrics, seconds=seconds)
+            submission = self._measure(evaluate)
+            submission = replace(submission, seconds=time.monotonic() - started)
         else:
             _check_evaluate(evaluate)
-            evaluate_locally(task, self.ranks, lambda: self._measure(evaluate))
+            numbers = attrgetter("metrics", "samples")
+            evaluate_locally(task, self.ranks, lambda: numbers(self._measure(evaluate)))
             submission = Submission(samples=0, metrics={})
         receipt = self.ranks.on_rank_zero(lambda: self.store.publish_evaluation(submission))
         self.report_done(self.store.task, receipt)
@@ -316,7 +318,7 @@ class Session:
         published. The script gets one more round after the last round, with `final` set.
         """
         task = self.store.task
-        before, _ = self._measure(evaluate)
+        before = self._measure(evaluate)
         self._reset_model()
         # Seed again, because the random numbers that evaluate() drew must not change the training.
         seeds.reseed(seeds.derive(task.seed, task.round + 1, task.participant, self.ranks.rank))
@@ -326,8 +328,10 @@ class Session:
             submission = self._gather_submission(result)
             if self.frozen is not None:
                 self.frozen.restore_buffers()
-            after, samples = self._measure(evaluate)
-            final = replace(submission, metrics=after, samples=samples)
+            after = self._measure(evaluate)
+            final = replace(
+                submission, metrics=after.metrics, samples=after.samples, counts=after.counts
+            )
             model = None
             if self.files or self.weights.sharded:
                 model = FineTunedModel(self.store, self.layers.all_weights, self.files, self.ranks)
@@ -340,22 +344,23 @@ class Session:
         yield from self._run_round(rnd)
 
     def _publish_personal(
-        self, submission: Submission, before: Mapping[str, float], model: FineTunedModel | None
+        self, submission: Submission, before: Submission, model: FineTunedModel | None
     ) -> str:
-        metrics = {"before": before, "after": submission.metrics}
+        metrics = {"before": before.metrics, "after": submission.metrics}
         self.layers.publish(self.store.round_state(), metrics, model)
         return self.store.publish_personalization(submission, before)
 
-    def _measure(self, evaluate: Evaluate | None) -> tuple[dict[str, float], int]:
+    def _measure(self, evaluate: Evaluate | None) -> Submission:
         """Measure the model, and a personal model, whose metrics get the prefix `personal_`."""
         evaluate = _check_evaluate(evaluate)
         private = self.store.task.budget is not None
-        metrics, samples = parse_evaluation(evaluate(self.model), private=private)
+        result = evaluate(self.model)
+        metrics, samples = parse_evaluation(result, private=private)
         if self.layers.personal is not None:
             own, _ = parse_evaluation(evaluate(self.layers.personal.model))
             named = {f"personal_{name}": value for name, value in own.items()}
             metrics = clean_metrics({**metrics, **named})
-        return metrics, samples
+        return Submission(samples=samples, metrics=metrics, counts=find_counts(result))
 
 
 def _check_evaluate(evaluate: Evaluate | None) -> Evaluate:

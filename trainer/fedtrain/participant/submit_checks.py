@@ -87,10 +87,17 @@ def parse_evaluation(metrics: Any, *, private: bool = False) -> tuple[dict[str, 
         raise ContractError("BadMetric", message)
     rest = dict(metrics)
     samples = parse_samples(rest.pop("samples", 1), private=private)
-    if isinstance(rest.get("counts"), LabelCounts):
-        scores = rest.pop("counts").compute_scores()
+    if (counts := find_counts(rest)) is not None:
+        del rest["counts"]
+        scores = counts.compute_scores()
         rest = scores | rest | scores  # they come first, so that the limit never drops them
     return clean_metrics(rest, private=private), samples
+
+
+def find_counts(result: Mapping[str, Any]) -> LabelCounts | None:
+    """The counts in a result of `evaluate`, if it has any."""
+    counts = result.get("counts")
+    return counts if isinstance(counts, LabelCounts) else None
 
 
 def parse_samples(samples: Any, *, private: bool = False) -> int:

@@ -40,7 +40,7 @@ class TaskSource:
     def report_done(self, task: ParticipantTask, receipt: str) -> None:
         outcome.mark_published()
         if self._hub is not None and self._ranks.rank == 0:
-            self._hub.report_done(task, parse_result(task.role, receipt))
+            self._hub.report_done(task, parse_result(task.role, receipt, self.root / task.output))
 
     def _next_task(self) -> ParticipantTask | None:
         """Wait until the hub has given this rank a task, and return the task of rank 0.

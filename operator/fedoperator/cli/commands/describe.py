@@ -15,7 +15,6 @@ from fedoperator.cli.commands.site.listing import print_sites
 from fedoperator.client import site_reader, training_reader
 from fedoperator.common import escape
 from fedoperator.common.formatting import (
-    format_metrics,
     format_seconds,
     join_first,
     seconds_between,
@@ -30,6 +29,7 @@ from fedoperator.rounds import (
     quarantine,
     round_warnings,
 )
+from fedoperator.rounds.totals import Totals
 from fedoperator.runtime.run_directory import NAMESPACE
 from fedtrain.contract import Role
 
@@ -147,7 +147,7 @@ def summarize(
     fields = [
         ("Name", f"{training.name} ({where})"),
         *_describe_progress(training, records, interrupted),
-        *_describe_models(training.status),
+        *_describe_models(training),
         *(_describe_budget(training.spec, records[-1]) if records else ()),
         *_describe_problems(training.status, records),
         ("Next step", _next_step(training, name, interrupted)),
@@ -182,12 +182,16 @@ def _describe_progress(
         yield "This round", f"{active}, {counts.reported} reported, {counts.failed} failed"
 
 
-def _describe_models(status: TrainingStatus) -> Iterator[tuple[str, str]]:
+def _describe_models(training: Training) -> Iterator[tuple[str, str]]:
+    status, totals = training.status, Totals.from_training(training)
     if status.metrics:
         suffix = "" if status.evaluated_round is None else f" (round {status.evaluated_round})"
-        yield "Metrics", format_metrics(status.metrics, ", ") + suffix
+        yield "Metrics", totals.format(", ") + suffix
     if (best := status.best) is not None and best.round != status.evaluated_round:
-        yield "Best model", f"{best.metric} {best.value:.4g} (round {best.round})"
+        yield (
+            "Best model",
+            f"{totals.annotate_best(f'{best.metric} {best.value:.4g}', best)} (round {best.round})",
+        )
     if status.base is not None:
         yield "Base model", f"{status.base.hub} at commit {status.base.commit}"
     if status.global_model is not None:
@@ -260,7 +264,7 @@ _ROUND_HEADERS = ("round", "phase", "accepted", "metrics", "worst", "seconds", "
 
 def _round_row(record: FederatedRound) -> tuple[object, ...]:
     status, tasks = record.status, record.status.participants
-    metrics = format_metrics(status.metrics)
+    metrics = Totals.from_round(status).format()
     if spent := [p.epsilon for p in tasks if p.epsilon is not None]:
         metrics = f"{metrics}  epsilon {privacy_budget.format_epsilon(max(spent))}".lstrip()
     accepted = f"{sum(p.state == 'Accepted' for p in tasks)}/{len(tasks)}"

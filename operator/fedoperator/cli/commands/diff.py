@@ -10,7 +10,9 @@ from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import TrainingSpec
 from fedoperator.cli import parsing, table
 from fedoperator.client import changes, manifest, training_reader
+from fedoperator.common import escape
 from fedoperator.common.formatting import seconds_between
+from fedoperator.rounds.totals import Totals, describe_series
 
 DESCRIPTION = """\
 Compare two trainings: first the spec fields that differ, then each round's model digest, metrics
@@ -65,7 +67,22 @@ def run(options: argparse.Namespace) -> int:
         table.print_table(
             ("round", "model", *names, "seconds"), [_cells(row, names) for row in rows]
         )
+        _print_bases(sides, names)
     return EXIT_DIFFERENT if differ else 0
+
+
+def _print_bases(sides: Sequence[Side], names: Sequence[str]) -> None:
+    """Say which totals are means, because they cannot be compared with those over all records."""
+    groups: dict[str, list[str]] = {}
+    for name in names:
+        series = ([Totals.from_round(r.status) for r in side.rounds.values()] for side in sides)
+        first, second = (describe_series(totals, name) for totals in series)
+        is_mixed = first and second and first != second
+        basis = f"{first} in the first, {second} in the second" if is_mixed else first or second
+        groups.setdefault(basis, []).append(name)
+    for basis, metrics in groups.items():
+        if basis:
+            print(escape.line(f"{', '.join(metrics)}: {basis}"))
 
 
 def _load_side(given: str, options: argparse.Namespace) -> Side:

@@ -178,9 +178,7 @@ class LogFilter:
             return training.status.terminal
         # A round's model may still be evaluated while the next round trains.
         record = found.get_round(training, self.round)
-        return record is None or not evaluation.is_pending(
-            training, self.round, record.status.evaluation
-        )
+        return record is None or not evaluation.is_pending(training, self.round, record.status)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

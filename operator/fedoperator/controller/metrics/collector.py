@@ -80,6 +80,7 @@ def _training_samples(snapshot: TrainingSnapshot) -> Iterator[Sample]:
         yield "global_model_round", (), status.global_model.round
     for metric, value in status.metrics.items():
         yield "global_metric", (metric,), value
+        yield "global_metric_from_counts", (metric,), float(metric in status.from_counts)
     if status.evaluated_round is not None:
         yield "global_metric_round", (), status.evaluated_round
     if snapshot.records:

@@ -43,7 +43,15 @@ TRAINING_METRICS: dict[str, MetricDefinition] = {
     ),
     "global_model_round": MetricDefinition(_TRAINING, "Round of the newest global model."),
     "global_metric": MetricDefinition(
-        _TRAINING, "Metric of the global model that was last evaluated.", ("metric",)
+        _TRAINING,
+        "Metric of the global model that was last evaluated: a mean over participants, unless it"
+        " comes from counts.",
+        ("metric",),
+    ),
+    "global_metric_from_counts": MetricDefinition(
+        _TRAINING,
+        "1 if the metric is over all records, 0 if it is a mean over participants.",
+        ("metric",),
     ),
     "global_metric_round": MetricDefinition(
         _TRAINING, "Round of the global model that was last evaluated."

@@ -219,6 +219,7 @@ def describe_result(offer: Offer, output: Output) -> Entry:
         "epsilon": receipt.epsilon,
         "metrics": dict(receipt.metrics),
         "before": dict(receipt.before) or None,
+        "counts": None if output.counts is None else log.hash_line(output.counts.encode()),
     }
 
 

@@ -1,4 +1,4 @@
-"""Selects what leaves the site of a finished task: its receipt, and the files that it names."""
+"""Selects what leaves the site of a finished task: its receipt, the files it names, and counts."""
 
 import contextlib
 import json
@@ -13,6 +13,8 @@ from fedoperator.resources.site_protocol import Offer
 from fedoperator.sites.agent import nofollow
 from fedoperator.sites.chunks import is_model_file
 from fedtrain.contract import (
+    COUNTS_FILE,
+    COUNTS_SIZE_LIMIT,
     MODEL_FILE,
     SCHEMA_FILE,
     UPDATE_FILE,
@@ -20,6 +22,7 @@ from fedtrain.contract import (
     Product,
     Receipt,
     Role,
+    decode_counts,
 )
 
 RECEIPT_LIMIT = 2**20
@@ -34,6 +37,7 @@ class Output:
         root: A parent of `folder` that the script cannot replace.
         receipt: The text of the receipt, or of an initial model's manifest, as it leaves the site.
         files: The size and modification time of each other file that leaves, by name.
+        counts: The text of the counts by label, if they are among these files.
     """
 
     root: Path
@@ -41,11 +45,12 @@ class Output:
     receipt_name: str
     receipt: str
     files: Mapping[str, tuple[int, int]]
+    counts: str | None = None
 
     @classmethod
     def read(cls, root: Path, folder: Path, offer: Offer, metrics: Container[str] | None) -> Self:
         """Read the output in `folder`, keeping only the named metrics, or all for None. Raises
-        OSError, and ValueError for an invalid receipt."""
+        OSError, and ValueError for an invalid receipt or invalid counts."""
         role, receipt_name = offer.task.role, offer.receipt_name
         if is_only_acknowledged(offer.task):
             receipt = _empty_receipt(offer.task)
@@ -66,9 +71,23 @@ class Output:
         for name in sorted(names):
             with nofollow.open_file(root, folder / name) as file:
                 files[name] = _read_version(file)
-        return cls(
+        output = cls(
             root=root, folder=folder, receipt_name=receipt_name, receipt=receipt, files=files
         )
+        return output._add_counts() if _may_send_counts(offer.task, metrics) else output
+
+    def _add_counts(self) -> Self:
+        if not os.path.lexists(self.folder / COUNTS_FILE):
+            return self
+        with nofollow.open_file(self.root, self.folder / COUNTS_FILE) as file:
+            version = _read_version(file)
+        text = nofollow.read_text(self.root, self.folder / COUNTS_FILE, COUNTS_SIZE_LIMIT)
+        decode_counts(text)
+        return replace(self, files={**self.files, COUNTS_FILE: version}, counts=text)
+
+    def remove_counts(self) -> Self:
+        """An output with counts without them, which leaves only its receipt."""
+        return replace(self, files={}, counts=None)
 
     @property
     def sizes(self) -> dict[str, int]:
@@ -93,6 +112,12 @@ def is_only_acknowledged(task: ParticipantTask) -> bool:
     gets the same receipt whatever happens in it, even if it fails."""
     traits = task.role.traits
     return task.budget is not None and traits.within_budget and traits.product is Product.METRICS
+
+
+def _may_send_counts(task: ParticipantTask, metrics: Container[str] | None) -> bool:
+    """Counts tell more than the scores that follow from them, so a filter must name them."""
+    is_allowed = metrics is None or "counts" in metrics
+    return is_allowed and task.budget is None and task.role.traits.product is Product.METRICS
 
 
 def filter_metrics(text: str, allowed: Container[str] | None) -> str:

@@ -13,6 +13,7 @@ import time
 from dataclasses import dataclass
 from io import FileIO
 from pathlib import Path
+from typing import Any
 
 from fedoperator.common.files import sync_directory, write_atomic
 from fedoperator.resources.site_protocol import Offer
@@ -40,6 +41,10 @@ class StagedOutput:
             return (self._destination / self.offer.receipt_name).read_text()
         except FileNotFoundError:
             return None
+
+    def read_result(self, receipt: str) -> dict[str, Any]:
+        """The result of the published output, as a pod would report it."""
+        return contract.parse_result(self.offer.task.role, receipt, self._destination)
 
     def create_folder(self) -> str:
         """Make a temporary folder, and return its name, which holds the time in nanoseconds."""

@@ -64,7 +64,7 @@ class TransferHandlers:
         async with self._handle_storage_errors(task):
             receipt = await asyncio.to_thread(output.read_published_receipt)
             if receipt is not None:
-                return await self._report_success(task, receipt)
+                return await self._report_success(task, output, receipt)
             folder = await asyncio.to_thread(output.create_folder)
         return web.json_response({"folder": folder}, status=201)
 
@@ -76,7 +76,7 @@ class TransferHandlers:
             text = await request_body.read_text(request)
             async with self._handle_storage_errors(task):
                 receipt = await asyncio.to_thread(output.publish, folder, text)
-                return await self._report_success(task, receipt)
+                return await self._report_success(task, output, receipt)
         chunk, crc = _parse_chunk(request)
         model = await self._find_model(task)
         upload_validation.check_file(task.offer.task.role, file, chunk.total, model.tensor_bytes)
@@ -100,10 +100,14 @@ class TransferHandlers:
         root = self._exchange / contract.training_folder(spec.training, spec.uid)
         return task, StagedOutput(root, task.offer)
 
-    async def _report_success(self, task: SiteTask, receipt: str) -> web.Response:
+    async def _report_success(
+        self, task: SiteTask, output: StagedOutput, receipt: str
+    ) -> web.Response:
         """Store the results in a published receipt as the task's progress, and return it."""
         role = task.offer.task.role
-        result = result_parsing.trim_result(role, contract.parse_result(role, receipt))
+        result = result_parsing.trim_result(
+            role, await asyncio.to_thread(output.read_result, receipt)
+        )
         await update_progress(self._store, task, Progress(state="Succeeded", result=result))
         return web.json_response({"receipt": receipt})
 

@@ -8,6 +8,8 @@ from fedoperator.rounds import result_parsing
 from fedoperator.sites.chunks import is_model_file
 from fedoperator.sites.gateway.errors import RequestError
 from fedtrain.contract import (
+    COUNTS_FILE,
+    COUNTS_SIZE_LIMIT,
     MANIFEST_FILE,
     MODEL_FILE,
     RECEIPT_FILE,
@@ -70,6 +72,8 @@ def _size_limit(role: Role, file: str, model_bytes: int) -> int | None:
     """Maximum size of a file in bytes, or None if the site may not send the file."""
     if role.traits.product is Product.UPDATE:
         return 3 * model_bytes + UPDATE_EXTRA if file == UPDATE_FILE else None
+    if role.traits.product is Product.METRICS:
+        return COUNTS_SIZE_LIMIT if file == COUNTS_FILE else None
     if role is not Role.INIT or file in (MANIFEST_FILE, RECEIPT_FILE):
         return None
     if file == MODEL_FILE:

@@ -16,8 +16,8 @@ from fedoperator.cli.commands.models import download_base
 from fedoperator.client import training_reader
 from fedoperator.client.training_reader import ClusterSource, LocalSource, Source
 from fedoperator.common.errors import UsageError
-from fedoperator.common.formatting import format_metrics
 from fedoperator.local import console as console
+from fedoperator.rounds.totals import Totals
 
 LIST = "List a training's global models with their rounds, digests and metrics."
 DOWNLOAD = """\
@@ -106,14 +106,16 @@ def add_parser(commands: parsing.Commands) -> None:
 def _list(options: argparse.Namespace) -> int:
     found = training_reader.resolve(options.name, options)
     training = found.get_training()
-    rows = list(list_models(training, found.list_rounds(training), found))
+    records = found.list_rounds(training)
+    rows = list(list_models(training, records, found))
     if options.output == "json":
         parsing.print_json(rows)
         return 0
     if not rows:
         raise UsageError(f"{options.name} has no global model yet; wait for its first round")
     headers = ("round", "digest", "metrics", "bytes", "kept", "path")
-    shown = (row | {"metrics": format_metrics(row["metrics"])} for row in rows)
+    totals = {record.spec.round: Totals.from_round(record.status) for record in records}
+    shown = (row | {"metrics": totals[row["round"]].format()} for row in rows)
     table.print_table(headers, [[row[header] for header in headers] for row in shown])
     return 0
 
@@ -140,6 +142,7 @@ def list_models(
             "round": model.round,
             "digest": model.digest,
             "metrics": dict(record.status.metrics),
+            "fromCounts": list(record.status.from_counts),
             "bytes": nbytes,
             "kept": kept,
             "path": model.path,

@@ -65,7 +65,7 @@ class ProgressPrinter:
         if status.phase in ("Blocked", "Failed"):
             self._console.warn(f"{status.phase}: {status.reason}: {status.message}")
         elif status.phase == "Succeeded":
-            self._console.print_result(console.format_success(status))
+            self._console.print_result(console.format_success(training))
             if (model := status.global_model) is not None:
                 for line in (f"model: {model.path} on the exchange", f"digest: {model.digest}"):
                     self._console.print_result(escape.line(line))

@@ -1,0 +1,92 @@
+"""Counts by label leave a site only as its consent and budget allow, and are in its audit log."""
+
+import hashlib
+import json
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from benchmarks.harness.coordinator import Coordinator, receipt_of, until
+from fedoperator.resources.site_protocol import Offer
+from fedoperator.sites.agent.audit_recorder import describe_result
+from fedoperator.sites.agent.outgoing_files import Output
+from fedoperator.sites.agent.transport import upload
+from fedoperator.sites.agent.transport.client import GatewayClient
+from fedoperator.sites.gateway import upload_validation
+from fedoperator.sites.gateway.errors import RequestError
+from fedtrain import contract
+from fedtrain.contract import COUNTS_FILE, LabelCounts, Role
+from tests.support.sites.privacy_limits import BUDGET, offer
+
+COUNTS = contract.encode_counts({"metrics": LabelCounts.from_predictions([0, 1], [0, 0], 1000)})
+
+
+def read_output(
+    folder: Path, work: Offer, allowed: list[str] | None = None, counts: str = COUNTS
+) -> Output:
+    (folder / "receipt.json").write_text(receipt_of(work, 0))
+    (folder / COUNTS_FILE).write_text(counts)
+    return Output.read(folder, folder, work, allowed)
+
+
+@pytest.mark.parametrize(
+    ("budget", "allowed", "leaves"),
+    [
+        (None, None, True),
+        (None, ["counts"], True),
+        (None, list(contract.COUNTED_METRICS), False),
+        (None, [], False),
+        (BUDGET, None, False),
+        (BUDGET, ["counts"], False),
+    ],
+)
+@pytest.mark.parametrize("role", [Role.EVALUATE, Role.PERSONALIZE, Role.ALONE])
+def test_they_stay_with_a_budget_and_unless_a_filter_names_them(
+    tmp_path: Path, role: Role, budget: object, allowed: list[str] | None, leaves: bool
+) -> None:
+    work = offer(role=role, budget=budget)
+    output = read_output(tmp_path, work, allowed)
+    entry = describe_result(work, output)
+    assert output.sizes == ({COUNTS_FILE: len(COUNTS)} if leaves else {})
+    assert entry["bytes"] == len(output.receipt) + leaves * len(COUNTS)
+    assert (hashlib.sha256(COUNTS.encode()).hexdigest() in json.dumps(entry)) == leaves
+
+
+def test_a_file_with_anything_else_does_not_leave(tmp_path: Path) -> None:
+    counts = COUNTS.replace('"kind"', '"note":"Erika","kind"')
+    with pytest.raises(ValueError, match=r"^the file does not hold counts$"):
+        read_output(tmp_path, offer(role=Role.EVALUATE), counts=counts)
+
+
+def test_the_gateway_limits_their_size() -> None:
+    with pytest.raises(RequestError) as refused:
+        upload_validation.check_file(Role.EVALUATE, COUNTS_FILE, contract.COUNTS_SIZE_LIMIT + 1, 0)
+    assert refused.value.reason == "FileTooLarge"
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize("case", ["sent", "left behind", "refused"])
+def test_the_operator_learns_whether_they_arrived(
+    coordinator: Coordinator, north: str, tmp_path: Path, case: str
+) -> None:
+    work = coordinator.offer(north, coordinator.model(), role=Role.EVALUATE)
+    until(lambda: work.id in coordinator.ask(north, "GET", "offers").json["work"])
+    output = read_output(tmp_path, work)
+    if case == "left behind":  # as by a released agent
+        output = output.remove_counts()
+    if case == "refused":  # this gateway answers to another name as a released one does to counts
+        (tmp_path / COUNTS_FILE).rename(tmp_path / "other.json")
+        output = replace(output, files={"other.json": output.files[COUNTS_FILE]})
+    client = GatewayClient(coordinator.url, north, coordinator.keys[north])
+    try:
+        upload.upload_output(client, work.id, output, tmp_path / "sent.json")
+    finally:
+        client.stop()
+    progress, arrived = (
+        coordinator.progress(work),
+        coordinator.root / work.task.output / COUNTS_FILE,
+    )
+    assert progress.state == "Succeeded"
+    assert progress.result.get("counts", False) == arrived.exists() == (case == "sent")
+    assert case != "sent" or arrived.read_text() == COUNTS

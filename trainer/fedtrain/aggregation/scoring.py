@@ -1,0 +1,61 @@
+"""Adds up the participants' counts, and reports the scores over all their records.
+
+This needs a task of its own, because the operator cannot read the exchange volume, and a
+participant's termination message has no room for the counts of many labels.
+"""
+
+import contextlib
+import errno
+from pathlib import Path
+
+from fedtrain.aggregation.storage import safe_remove
+from fedtrain.contract import (
+    COUNTS_FILE,
+    COUNTS_SIZE_LIMIT,
+    LabelCounts,
+    Message,
+    Role,
+    ScoreTask,
+    decode_counts,
+    output_folder,
+)
+from fedtrain.errors import DataError
+from fedtrain.files.tensorfile import read_text
+
+_OWN_FAULTS = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.EACCES)
+"""Errors that a participant can cause in its folder. Any other is a failure of the volume."""
+
+
+def compute_totals(task: ScoreTask, root: Path) -> Message:
+    """Report the scores as `metrics`, and those from before a fine-tuning as `before`.
+
+    Raises DataError (CountsInvalid) rather than leave out a participant, and OSError.
+    """
+    role, sums = Role(task.of), dict[str, LabelCounts]()
+    parts = ("metrics", "before") if role is Role.PERSONALIZE else ("metrics",)
+    for name, attempt in task.candidates:
+        try:
+            counts = decode_counts(_read(root, output_folder(role, name, task.round, attempt)))
+            for part in parts:
+                if part not in counts:
+                    raise ValueError(f"{COUNTS_FILE} has no {part}")
+                sums[part] = sums[part] + counts[part] if part in sums else counts[part]
+        except ValueError as error:
+            others = f" to those of {task.candidates[0][0]}" if sums else ""
+            message = f"the counts of {name} cannot be added{others}: {error}"
+            raise DataError("CountsInvalid", message) from error
+    return Message(result={part: counts.compute_scores() for part, counts in sums.items()})
+
+
+def _read(root: Path, folder: str) -> str:
+    """Read the counts in a participant's folder without following its links."""
+    try:
+        with contextlib.ExitStack() as stack:
+            opened = stack.enter_context(safe_remove.open_folder(root / "updates"))
+            for name in Path(folder).parts[1:]:
+                opened = stack.enter_context(safe_remove.open_folder(name, opened))
+            return read_text(COUNTS_FILE, COUNTS_SIZE_LIMIT, opened)
+    except OSError as error:
+        if error.errno not in _OWN_FAULTS:
+            raise
+        raise ValueError(f"{folder} cannot be read: {error.strerror}") from error
