@@ -9,6 +9,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from fedtrain.contract import HEAD_CONFIG_FILE
+
 _FOLDER = 'folder = "."  # the folder of this card'
 _STRATEGIES = ("simple", "first", "average", "max")
 _TENSOR_FILES = ("model.safetensors", "adapter_model.safetensors")
@@ -25,6 +27,24 @@ from sentence_transformers import SentenceTransformer
 {_FOLDER}
 model = SentenceTransformer(folder)
 print(model.encode(["Your text"]))"""
+
+_FROZEN = f"""\
+import json
+from pathlib import Path
+
+from sentence_transformers import SentenceTransformer
+
+{_FOLDER}
+model = SentenceTransformer(folder)
+labels = json.loads(Path(folder, "labels.json").read_text())
+"""
+_FROZEN_ONE = 'print(labels[model.encode("Your text").argmax()])'
+_FROZEN_SEVERAL = (
+    'print([label for label, logit in zip(labels, model.encode("Your text")) if logit > 0])'
+)
+_HEAD_ONLY = """\
+# This is only the head. Join it with its base model, and see the card of that export:
+#     fedtrain export THIS_FOLDER OUT [--base FOLDER]"""
 
 _BASE = """\
 adapter = peft.PeftConfig.from_pretrained(folder)
@@ -45,6 +65,11 @@ def choose_code(export: Path) -> str | None:
     names = config.get("architectures")
     architecture = str(names[0]) if isinstance(names, list) and names else ""
     task = adapter.get("task_type")
+    if (export / HEAD_CONFIG_FILE).exists():
+        return _HEAD_ONLY
+    if (export / "modules.json").exists() and (export / "labels.json").exists():
+        is_multi = config.get("problem_type") == "multi_label_classification"
+        return _FROZEN + (_FROZEN_SEVERAL if is_multi else _FROZEN_ONE)
     if (export / "modules.json").exists():
         return _SENTENCES
     if not (architecture or task == "CAUSAL_LM"):

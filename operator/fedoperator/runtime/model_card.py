@@ -21,6 +21,7 @@ from fedoperator.common import escape
 from fedoperator.rounds.totals import Totals
 from fedoperator.runtime import card_code
 from fedtrain.contract import (
+    HEAD_CONFIG_FILE,
     HISTORY_FILE,
     MANIFEST_FILE,
     NO_PRIVACY,
@@ -251,7 +252,7 @@ def _find_base(
 ) -> tuple[str | None, str | None]:
     """The base model's name and revision on the Hub. A folder means nothing to a card's reader."""
     candidates: list[tuple[Any, Any]] = [] if given is None else [given.partition("@")[::2]]
-    path = folder / ADAPTER_CONFIG
+    path = folder / (HEAD_CONFIG_FILE if (folder / HEAD_CONFIG_FILE).exists() else ADAPTER_CONFIG)
     try:
         config = json.loads(path.read_text(encoding="utf-8")) if path.exists() else {}
         candidates.append((config.get("base_model_name_or_path"), config.get("revision")))

@@ -76,10 +76,9 @@ def export(
     for name in _list_base_files(source, digest):
         (out / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copyfile(source / name, out / name)
-    tokenizer = out / "tokenizer_config.json"
-    written = parse_object(tokenizer.read_text("utf-8")) if tokenizer.exists() else {}
-    sides = {"padding_side": "right", "truncation_side": "right"}
-    _write(tokenizer, written | sides | {"pad_token": pad_token, "model_max_length": length})
+    _update(out / "config.json", {"problem_type": config.get("problem_type")})
+    tokenizer = {"padding_side": "right", "truncation_side": "right", "pad_token": pad_token}
+    _update(out / "tokenizer_config.json", tokenizer | {"model_max_length": length})
     _write(out / "sentence_bert_config.json", {"max_seq_length": length, "do_lower_case": False})
     _write(out / "labels.json", labels)
     pooling = {"word_embedding_dimension": len(center), "pooling_mode_mean_tokens": True}
@@ -132,6 +131,10 @@ def _write_dense(folder: Path, weight: Array, bias: Array) -> None:
     with TensorWriter(folder / MODEL_FILE, layout, metadata, mode=0o666, algorithm=None) as writer:
         for name, values in tensors.items():
             writer.write(name, 0, values.ravel())
+
+
+def _update(path: Path, changes: dict[str, Any]) -> None:
+    _write(path, (parse_object(path.read_text("utf-8")) if path.exists() else {}) | changes)
 
 
 def _write(path: Path, document: object) -> None:
