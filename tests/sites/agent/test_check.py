@@ -18,6 +18,7 @@ from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites import filler
 from fedoperator.sites.audit import log
 from fedtrain.contract import Role
+from fedtrain.files import model_config
 from tests.support.sites.agent import SCRIPT, agent, over, reason
 from tests.support.sites.checks import NAME, list_leftovers, read_consent, run_check
 from tests.support.sites.http_proxy import http_proxy
@@ -118,6 +119,22 @@ def test_it_finds_a_missing_library_and_a_model_of_other_shapes(agent):
     assert code == 1
     assert "has failed: ScriptFailed: ModuleNotFoundError: No module named 'no_such_lib" in said
     assert list_leftovers(agent) == []
+
+
+@for_release
+def test_it_names_the_first_label_that_differs(agent):
+    model = agent.coordinator.model()
+    folder, config = agent.coordinator.root / model.path, '{"id2label": {"0": "no", "1": "yes"}}'
+    (folder / "config.json").write_text(config)
+    manifest = json.loads((folder / "manifest.json").read_text())
+    manifest["files"] = model_config.compute_digests({"config.json": config})
+    (folder / "manifest.json").write_text(json.dumps(manifest))
+    files = {"config.json": '{"id2label": {"0": "yes", "1": "no"}}'}
+    write_script(agent, SCRIPT.replace("evaluate=evaluate", f"files={files!r}"))
+    agent.coordinator.offer("north", model)
+    agent.start()
+    code, said = run_check(agent)
+    assert (code, "LabelsMismatch: label 0 is 'yes'" in said) == (1, True)
 
 
 @for_release
