@@ -41,6 +41,7 @@ class TextClassification(Recipe):
             task_type="SEQ_CLS",
             rank=rank,
             bf16=bf16,
+            needs_trained_head=self.needs_trained_head,
             initialize=initialize_head,
             problem_type=self.problem_type,
         )

@@ -14,6 +14,7 @@ from fedtrain.recipes.data import DataOptions, Encoder, TokenDataset
 from fedtrain.recipes.training.batches import Batch, Record, Records
 from fedtrain.recipes.training.loading import count_vocabulary, limit_length
 from fedtrain.recipes.training.settings import Tuning
+from fedtrain.supervisor.task_reader import read_task
 
 Sums = NDArray[np.float64]
 """Numbers that add up over records and ranks, from which the metrics follow."""
@@ -46,6 +47,12 @@ class Recipe(ABC):
     ) -> None:
         self.args = args
         self.model, self.tokenizer = self.load_model(folder, tuning, rank=rank, bf16=bf16)
+
+    @property
+    def needs_trained_head(self) -> bool:
+        """Whether the base model's own head will be scored, rather than a trained or stored one."""
+        task = read_task()
+        return bool(self.args.evaluate_only) and (task is None or task.model is None)
 
     @abstractmethod
     def load_model(
