@@ -73,6 +73,7 @@ nav:
     - Malicious participants: examples/04-untrusted/README.md
     - Remote sites: examples/05-sites/README.md
     - Differential privacy: examples/06-private/README.md
+    - Classify text: examples/07-classify/README.md
 - How-to:
   - how-to/index.md
   - Fine-tune a language model:
@@ -82,6 +83,8 @@ nav:
     - Load and export models: how-to/hugging-face.md
     - LoRA adapters: how-to/adapters.md
     - Serve or upload a model: how-to/serve.md
+  - Classify or tag text:
+    - Classify text: how-to/classify.md
   - Train your own model:
     - Write a training script: how-to/script.md
     - Evaluate a model: how-to/evaluation.md
