@@ -13,6 +13,7 @@ import transformers
 from fedtrain import export
 from fedtrain.contract import BASE_ENV, DATA_ENV, SCRATCH_ENV, ParticipantTask, Role, output_folder
 from fedtrain.recipes.data import DataOptions
+from tests.support.recipes.classifier import LABELS, ClassifierSite
 from tests.support.recipes.records import prepare
 from tests.support.recipes.sft import Site, write_script
 from tests.support.rounds.simulator import a_training
@@ -70,6 +71,18 @@ def test_the_export_of_a_fine_tuned_model_has_the_reported_loss(site, tmp_path, 
     assert abs(receipt.metrics["loss"] - receipt.before["loss"]) > 0.01
     assert open_and_measure(site, tmp_path / "out") == pytest.approx(receipt.metrics["loss"], 1e-4)
     assert [path.name for path in (site.exchange.root / task.output).iterdir()] == ["receipt.json"]
+
+
+@pytest.mark.parametrize("words", [(), ("--lora",), ("--freeze-base",)], ids=str)
+def test_a_classifier_is_fine_tuned_and_exported(tmp_path, monkeypatch, words):
+    site = ClassifierSite(tmp_path, monkeypatch)
+    site.begin(*words)
+    site.run(task := fine_tuning(site, recipe={"name": "TextClassification", "labels": LABELS}))
+    receipt = site.exchange.receipt(task)
+    assert receipt.before.keys() == receipt.metrics.keys() >= {"accuracy", "macro_f1"}
+    assert receipt.before["loss"] != receipt.metrics["loss"]
+    (folder,) = site.federation.scratch.rglob("personal/*")
+    assert export.export(folder, tmp_path / "out", base=str(site.base) if words else None).exists()
 
 
 def test_a_resident_pod_fine_tunes_as_a_new_one_does(site):

@@ -23,9 +23,11 @@ SUFFIXES = (".json", ".txt", ".jinja")
 WELL_KNOWN = (
     "adapter_config.json",
     "added_tokens.json",
+    "base_config.json",
     "chat_template.jinja",
     "config.json",
     "generation_config.json",
+    "head_config.json",
     "merges.txt",
     "preprocessor_config.json",
     "processor_config.json",
@@ -36,7 +38,7 @@ WELL_KNOWN = (
     "vocab.json",
     "vocab.txt",
 )
-"""Text files that a checkpoint of Transformers or PEFT has beside its tensors."""
+"""Text files that a checkpoint of Transformers, PEFT or fedtrain has beside its tensors."""
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
 _RESERVED = frozenset({MANIFEST_FILE, RECEIPT_FILE, SCHEMA_FILE})
