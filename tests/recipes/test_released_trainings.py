@@ -96,12 +96,17 @@ def test_it_continues_with_a_new_agent_and_a_released_one(tmp_path):
 
         run = ("run", "tiny.yaml", f"--out={tmp_path / 'out'}", f"--listen=127.0.0.1:{port}")
         url = f"http://127.0.0.1:{port}"
-        agent = {n: ("site", "run", url, f"--name={n}", f"--out={tmp_path / n}") for n in SITES}
+        site = ("site", "run", url, f"--scripts={tmp_path / 'base'}")
+        agent = {name: (*site, f"--name={name}", f"--out={tmp_path / name}") for name in SITES}
         write_training(tmp_path, rounds=1000)
         first = start(released, *run)
-        north, _ = (start(released, *agent[name], "--yes") for name in SITES)
-        until(lambda: first.poll() is not None or read_status().get("round", 0) >= 2, 600)
-        assert first.poll() is None
+        north, south = (start(released, *agent[name], "--yes") for name in SITES)
+
+        def has_ended():
+            return any(process.poll() is not None for process in (first, north, south))
+
+        until(lambda: has_ended() or read_status().get("round", 0) >= 2, 600)
+        assert not has_ended()
         for process in (first, north):
             process.send_signal(signal.SIGINT)
             process.wait(120)

@@ -14,7 +14,7 @@ def is_base_file(name: str) -> bool:
     config or a tokenizer's file."""
     # The contract's patterns allow any depth, length and characters.
     is_plain = _PATH.fullmatch(name) is not None
-    # The gateway cannot tell an agent's version, and those before 0.3.0 refuse any other file.
+    # All sites get the same files, and agents before 0.3.0 refuse any others than these.
     return is_plain and contract.is_base_file(name, contract.EARLY_BASE_FILES)
 
 
