@@ -2640,7 +2640,9 @@ spec:
                     minItems: 1
                     type: array
                     description: 'Names of the layers that get a LoRA adapter, such as q_proj. Default:
-                      all linear layers except the output layer.'
+                      all linear layers except the output layer, a vision or audio tower, and the
+                      routed experts of a mixture of experts. Name those as `experts`, which needs
+                      the adapter aggregation Factors or FrozenA.'
                     x-kubernetes-list-type: atomic
                 required:
                 - name

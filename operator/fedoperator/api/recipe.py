@@ -236,7 +236,8 @@ class Recipe(Model):
 
     target_modules: Annotated[list[Text], Field(min_length=1, max_length=64)] | None = None
     """Names of the layers that get a LoRA adapter, such as q_proj. Default: all linear layers
-    except the output layer."""
+    except the output layer, a vision or audio tower, and the routed experts of a mixture of
+    experts. Name those as `experts`, which needs the adapter aggregation Factors or FrozenA."""
 
     @property
     def info(self) -> RecipeInfo:
