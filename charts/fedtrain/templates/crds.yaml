@@ -2358,10 +2358,12 @@ spec:
                   name:
                     description: SFT teaches a language model to write the answers or texts in your
                       files. TextClassification teaches a model to label texts as they are labeled
-                      in your files.
+                      in your files. TokenClassification teaches a model to find the kinds of words
+                      that are marked in your files.
                     enum:
                     - SFT
                     - TextClassification
+                    - TokenClassification
                     type: string
                   data:
                     description: The files that each participant trains and evaluates on.
@@ -2659,11 +2661,13 @@ spec:
                   messageExpression: '"%s has no such setting; remove it, or use SFT".format([self.name])'
                   rule: '!has(self.quantization) || self.name in [''SFT'']'
                 - fieldPath: .labels
-                  messageExpression: '"%s has no such setting; remove it, or use TextClassification".format([self.name])'
-                  rule: '!has(self.labels) || self.name in [''TextClassification'']'
+                  messageExpression: '"%s has no such setting; remove it, or use TextClassification
+                    or TokenClassification".format([self.name])'
+                  rule: '!has(self.labels) || self.name in [''TextClassification'', ''TokenClassification'']'
                 - fieldPath: .data.labelMap
-                  messageExpression: '"%s has no such setting; remove it, or use TextClassification".format([self.name])'
-                  rule: '!has(self.data.labelMap) || self.name in [''TextClassification'']'
+                  messageExpression: '"%s has no such setting; remove it, or use TextClassification
+                    or TokenClassification".format([self.name])'
+                  rule: '!has(self.data.labelMap) || self.name in [''TextClassification'', ''TokenClassification'']'
                 - fieldPath: .multiLabel
                   messageExpression: '"%s has no such setting; remove it, or use TextClassification".format([self.name])'
                   rule: '!has(self.multiLabel) || self.name in [''TextClassification'']'
@@ -2675,6 +2679,11 @@ spec:
                     has
                   rule: self.name != 'TextClassification' || (has(self.labels) && size(self.labels)
                     >= 2)
+                - fieldPath: .labels
+                  message: TokenClassification needs 1 or more; list all labels that any participant
+                    has
+                  rule: self.name != 'TokenClassification' || (has(self.labels) && size(self.labels)
+                    >= 1)
                 - fieldPath: .data.columns
                   message: SFT has no column label; remove it, or use one of messages, prompt, completion,
                     text, context, patient
@@ -2722,6 +2731,30 @@ spec:
                   message: TextClassification has no column spans; remove it, or use one of text,
                     label, context, patient
                   rule: '!has(self.data.columns) || self.name != ''TextClassification'' || !has(self.data.columns.spans)'
+                - fieldPath: .data.columns
+                  message: TokenClassification has no column messages; remove it, or use one of tokens,
+                    tags, text, spans, patient
+                  rule: '!has(self.data.columns) || self.name != ''TokenClassification'' || !has(self.data.columns.messages)'
+                - fieldPath: .data.columns
+                  message: TokenClassification has no column prompt; remove it, or use one of tokens,
+                    tags, text, spans, patient
+                  rule: '!has(self.data.columns) || self.name != ''TokenClassification'' || !has(self.data.columns.prompt)'
+                - fieldPath: .data.columns
+                  message: TokenClassification has no column completion; remove it, or use one of
+                    tokens, tags, text, spans, patient
+                  rule: '!has(self.data.columns) || self.name != ''TokenClassification'' || !has(self.data.columns.completion)'
+                - fieldPath: .data.columns
+                  message: TokenClassification has no column label; remove it, or use one of tokens,
+                    tags, text, spans, patient
+                  rule: '!has(self.data.columns) || self.name != ''TokenClassification'' || !has(self.data.columns.label)'
+                - fieldPath: .data.columns
+                  message: TokenClassification has no column context; remove it, or use one of tokens,
+                    tags, text, spans, patient
+                  rule: '!has(self.data.columns) || self.name != ''TokenClassification'' || !has(self.data.columns.context)'
+                - fieldPath: .data.columns
+                  message: name only one of tokens and tags, or text and spans
+                  rule: '!has(self.data.columns) || self.name != ''TokenClassification'' || (!has(self.data.columns.text)
+                    && !has(self.data.columns.spans)) || (!has(self.data.columns.tokens) && !has(self.data.columns.tags))'
                 - fieldPath: .freezeBase
                   message: trains only a head, so fsdp would have no effect; remove one of them
                   rule: '!has(self.freezeBase) || !self.freezeBase || !self.fsdp'
@@ -5291,11 +5324,55 @@ spec:
                 !(!has(p.recipe) || !has(p.recipe.columns) || self.recipe.name != ''TextClassification''
                 || !has(p.recipe.columns.spans)))[0].name])'
               fieldPath: .participants
+            - rule: '!has(self.recipe) || (self.participants.all(p, !has(p.recipe) || !has(p.recipe.columns)
+                || self.recipe.name != ''TokenClassification'' || !has(p.recipe.columns.messages)))'
+              messageExpression: '"recipe.columns of %s: TokenClassification has no column messages;
+                remove it, or use one of tokens, tags, text, spans, patient".format([self.participants.filter(p,
+                !(!has(p.recipe) || !has(p.recipe.columns) || self.recipe.name != ''TokenClassification''
+                || !has(p.recipe.columns.messages)))[0].name])'
+              fieldPath: .participants
+            - rule: '!has(self.recipe) || (self.participants.all(p, !has(p.recipe) || !has(p.recipe.columns)
+                || self.recipe.name != ''TokenClassification'' || !has(p.recipe.columns.prompt)))'
+              messageExpression: '"recipe.columns of %s: TokenClassification has no column prompt;
+                remove it, or use one of tokens, tags, text, spans, patient".format([self.participants.filter(p,
+                !(!has(p.recipe) || !has(p.recipe.columns) || self.recipe.name != ''TokenClassification''
+                || !has(p.recipe.columns.prompt)))[0].name])'
+              fieldPath: .participants
+            - rule: '!has(self.recipe) || (self.participants.all(p, !has(p.recipe) || !has(p.recipe.columns)
+                || self.recipe.name != ''TokenClassification'' || !has(p.recipe.columns.completion)))'
+              messageExpression: '"recipe.columns of %s: TokenClassification has no column completion;
+                remove it, or use one of tokens, tags, text, spans, patient".format([self.participants.filter(p,
+                !(!has(p.recipe) || !has(p.recipe.columns) || self.recipe.name != ''TokenClassification''
+                || !has(p.recipe.columns.completion)))[0].name])'
+              fieldPath: .participants
+            - rule: '!has(self.recipe) || (self.participants.all(p, !has(p.recipe) || !has(p.recipe.columns)
+                || self.recipe.name != ''TokenClassification'' || !has(p.recipe.columns.label)))'
+              messageExpression: '"recipe.columns of %s: TokenClassification has no column label;
+                remove it, or use one of tokens, tags, text, spans, patient".format([self.participants.filter(p,
+                !(!has(p.recipe) || !has(p.recipe.columns) || self.recipe.name != ''TokenClassification''
+                || !has(p.recipe.columns.label)))[0].name])'
+              fieldPath: .participants
+            - rule: '!has(self.recipe) || (self.participants.all(p, !has(p.recipe) || !has(p.recipe.columns)
+                || self.recipe.name != ''TokenClassification'' || !has(p.recipe.columns.context)))'
+              messageExpression: '"recipe.columns of %s: TokenClassification has no column context;
+                remove it, or use one of tokens, tags, text, spans, patient".format([self.participants.filter(p,
+                !(!has(p.recipe) || !has(p.recipe.columns) || self.recipe.name != ''TokenClassification''
+                || !has(p.recipe.columns.context)))[0].name])'
+              fieldPath: .participants
+            - rule: '!has(self.recipe) || (self.participants.all(p, !has(p.recipe) || !has(p.recipe.columns)
+                || self.recipe.name != ''TokenClassification'' || (!has(p.recipe.columns.text) &&
+                !has(p.recipe.columns.spans)) || (!has(p.recipe.columns.tokens) && !has(p.recipe.columns.tags))))'
+              messageExpression: '"recipe.columns of %s: name only one of tokens and tags, or text
+                and spans".format([self.participants.filter(p, !(!has(p.recipe) || !has(p.recipe.columns)
+                || self.recipe.name != ''TokenClassification'' || (!has(p.recipe.columns.text) &&
+                !has(p.recipe.columns.spans)) || (!has(p.recipe.columns.tokens) && !has(p.recipe.columns.tags))))[0].name])'
+              fieldPath: .participants
             - rule: '!has(self.recipe) || (self.participants.all(p, !has(p.recipe) || !has(p.recipe.labelMap)
-                || self.recipe.name in [''TextClassification'']))'
+                || self.recipe.name in [''TextClassification'', ''TokenClassification'']))'
               messageExpression: '"recipe.labelMap of %s: the recipe has no labels; remove it, or
-                use TextClassification".format([self.participants.filter(p, !(!has(p.recipe) || !has(p.recipe.labelMap)
-                || self.recipe.name in [''TextClassification'']))[0].name])'
+                use TextClassification or TokenClassification".format([self.participants.filter(p,
+                !(!has(p.recipe) || !has(p.recipe.labelMap) || self.recipe.name in [''TextClassification'',
+                ''TokenClassification'']))[0].name])'
               fieldPath: .participants
             - rule: '!has(self.recipe) || (!has(self.adapters) || !has(self.recipe.freezeBase) ||
                 !self.recipe.freezeBase)'

@@ -245,4 +245,17 @@ RECIPES: Mapping[str, RecipeInfo] = {
         fewest_labels=2,
         learning_rates={"all": 5e-5, "lora": 5e-4, "head": 3e-3},
     ),
+    "TokenClassification": RecipeInfo(
+        module="fedtrain.recipes.token_classification",
+        purpose="teaches a model to find the kinds of words that are marked in your files",
+        columns=(("tokens", "tags"), ("text", "spans")),
+        other_names={
+            "tokens": ("token", "words", "word", "form"),
+            "tags": ("ner_tags", "ner_tag", "ner", "tag", "labels", "label"),
+            "spans": ("entities", "label", "labels", "annotations"),
+        },
+        settings=_LABEL_SETTINGS,
+        has_tags=True,
+        learning_rates={"all": 1e-4, "lora": 1e-3},
+    ),
 }

@@ -1,0 +1,230 @@
+"""Reads CoNLL files, which have a token and its tag in each line, one sentence at a time.
+
+A record is a sentence: the lines up to an empty one. Its person is in a column that the header
+names, or in a comment above it, such as `# patient = 17`. Nothing carries over from one sentence to
+the next, because with a privacy budget no record may decide how another is read.
+"""
+
+import re
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from fedtrain.recipes.data.columns import Columns, normalize_name
+from fedtrain.recipes.data.decoding import (
+    BY_VALUE,
+    WINDOWS,
+    decode_value,
+    detect_encoding,
+    open_text,
+    read_line,
+)
+from fedtrain.recipes.data.options import DataOptions
+from fedtrain.recipes.data.record_types import (
+    MAX_RECORD_CHARACTERS,
+    Location,
+    Record,
+    UnusableRecord,
+    too_large_error,
+    unreadable_error,
+)
+from fedtrain.recipes.token_classification.conll_layout import Header, find_layout, split_line
+
+EXTENSIONS = (".conll", ".iob", ".iob2", ".bio")
+SHARED_EXTENSIONS = (".tsv", ".txt", ".csv")
+"""Files that may be CoNLL or a table."""
+
+DOCUMENT_START = "-DOCSTART-"
+ATTRIBUTE = re.compile(r"# *(\w[^\t=:]*)[=:](.*)")
+LIST_OF_TAGS = re.compile(r"(O|\d+) |.* (O|\d+|[BIESLU]-\S+)( |$)")
+"""A cell with several tags; the name of one kind may have spaces too."""
+ADD_HEADER = "name the columns token and tag in a header"
+
+
+def open_conll(
+    path: Path,
+    columns: Columns,
+    location: Location,
+    notes: list[str],
+    is_tag: Callable[[str], bool],
+    options: DataOptions,
+) -> Iterator[Record] | None:
+    """Return the sentences of a file, or None if it is not CoNLL."""
+    extension, private = path.suffix.lower(), options.private
+    if extension not in (*EXTENSIONS, *SHARED_EXTENSIONS):
+        return None
+    encoding = detect_encoding(path, location, private=private)
+    layout = find_layout(_read_lines(path, encoding, location, private=private), columns, is_tag)
+    if layout is False and extension in EXTENSIONS:
+        raise unreadable_error(location, "the file is a table; name it .csv or .tsv")
+    if layout is False or (layout is True and extension == ".csv"):
+        return None
+    if encoding == WINDOWS:
+        notes.append(f"{location.file} is not Unicode, and is read as Windows-1252")
+    header = layout if isinstance(layout, Header) else None
+    reader = _Reader(header, location, is_tag, options)
+    return reader.read(_read_lines(path, encoding, location, private=private), notes)
+
+
+def _read_lines(path: Path, encoding: str, location: Location, *, private: bool) -> Iterator[str]:
+    with open_text(path, encoding, private=private) as file:
+        try:
+            while (line := read_line(file, private=private)) is not None:
+                yield (decode_value(line) if encoding == BY_VALUE else line).rstrip("\n")
+        except UnicodeError:
+            cause = f"the file is not valid {encoding}; save it as UTF-8"
+            raise unreadable_error(location, cause) from None
+
+
+@dataclass(slots=True)
+class _Sentence:
+    line: int = 0
+    rows: list[list[str]] = field(default_factory=list)
+    size: int = 0
+    patient: str | None = None
+    name: str = ""
+
+
+class _Reader:
+    def __init__(
+        self,
+        header: Header | None,
+        location: Location,
+        is_tag: Callable[[str], bool],
+        options: DataOptions,
+    ) -> None:
+        self._header, self._location, self._is_tag = header, location, is_tag
+        self._private = options.private
+        self._person_name = normalize_name(options.columns.get("patient", "patient"))
+        self._needs_person = "patient" in options.columns
+        self._sentence = _Sentence()
+        # The log tells used columns from unused ones by the names of their roles.
+        self._names = list(header.names) if header else []
+        if header:
+            for at, role in ((header.token, "tokens"), (header.tag, "tags")):
+                self._names[at] = options.columns.get(role, role)
+
+    def read(self, lines: Iterable[str], notes: list[str]) -> Iterator[Record]:
+        header, documents = self._header, 0
+        for number, line in enumerate(lines, 1):
+            if header and number <= header.line:
+                continue
+            if len(line) > MAX_RECORD_CHARACTERS:
+                self._add(number, [], len(line))
+                continue
+            cells = split_line(line, header.separator if header else None)
+            if not cells or DOCUMENT_START in cells or (header and cells == header.names):
+                documents += DOCUMENT_START in cells
+                yield from self._finish()
+            elif self._is_comment(line, cells):
+                yield from self._read_comment(line)
+            else:
+                if header:
+                    yield from self._follow_columns(header, cells)
+                self._add(number, cells, len(line))
+                if header and _is_list(_pick(cells, header.tag)):
+                    yield from self._finish()
+        yield from self._finish()
+        if documents > 1:
+            notes.append(
+                f"{self._location.file} has {documents} documents, but each sentence is a record"
+            )
+
+    def _is_comment(self, line: str, cells: Sequence[str]) -> bool:
+        """Tell a comment from the token # and from a hashtag."""
+        if not line.startswith("#"):
+            return False
+        if line.startswith("# ") and ATTRIBUTE.match(line):
+            return True
+        has_tag = any(self._is_tag(cell) or cell.startswith(("B-", "I-")) for cell in cells[1:])
+        return not self._sentence.rows and not has_tag
+
+    def _read_comment(self, line: str) -> Iterator[Record]:
+        attribute = ATTRIBUTE.match(line)
+        if attribute and normalize_name(attribute[1]) == self._person_name:
+            yield from self._finish()
+            self._sentence.patient = attribute[2].strip()
+            # Otherwise, a comment that was meant for a whole document would split its person.
+            self._needs_person |= not self._private
+
+    def _follow_columns(self, header: Header, cells: Sequence[str]) -> Iterator[Record]:
+        """End the sentence where the person or the sentence's id changes; empty cells continue."""
+        patient, name, old = (
+            _pick(cells, header.patient),
+            _pick(cells, header.sentence),
+            self._sentence,
+        )
+        has_changed = patient not in ("", old.patient) or name not in ("", old.name)
+        if old.rows and (has_changed or _is_list(_pick(cells, header.tag))):
+            yield from self._finish()
+        if header.patient is not None and not self._sentence.rows:
+            self._sentence.patient = patient
+        self._sentence.name = name or self._sentence.name
+
+    def _add(self, number: int, cells: list[str], size: int) -> None:
+        sentence = self._sentence
+        sentence.line, sentence.size = sentence.line or number, sentence.size + size
+        if sentence.size <= MAX_RECORD_CHARACTERS or not sentence.rows:
+            sentence.rows.append(cells)
+
+    def _finish(self) -> Iterator[Record]:
+        sentence, self._sentence = self._sentence, _Sentence()
+        if not sentence.rows:
+            return
+        values: dict[str, object] | UnusableRecord
+        try:
+            values = self._pick_values(sentence)
+        except UnusableRecord as problem:
+            values = problem.with_traceback(None)
+        yield Record(self._location.at(sentence.line), values, self._names)
+
+    def _pick_values(self, sentence: _Sentence) -> dict[str, object]:
+        if sentence.size > MAX_RECORD_CHARACTERS:
+            raise too_large_error("put an empty line after each sentence")
+        rows, header = sentence.rows, self._header
+        if header and max(map(len, rows)) > len(header.names):
+            raise UnusableRecord("a line of the sentence has more columns than the header")
+        token, tag = (header.token, header.tag) if header else self._find_columns(rows)
+        tokens, tags = ([_pick(cells, at) for cells in rows] for at in (token, tag))
+        values: dict[str, object] = {"tokens": tokens, "tags": tags}
+        if header and _is_list(tags[0]):  # a table whose row has a whole sentence
+            values = {"tokens": tokens[0], "tags": tags[0]}
+        if sentence.patient is not None or self._needs_person:
+            values["patient"] = sentence.patient
+        return values
+
+    def _find_columns(self, rows: Sequence[Sequence[str]]) -> tuple[int, int]:
+        """Without a header, the tag comes last, and the token first or after its number."""
+        width = len(rows[0])
+        if any(len(cells) != width for cells in rows):
+            raise UnusableRecord("the lines of the sentence have different numbers of columns")
+        if width < 2:
+            raise UnusableRecord("a line needs a token and a tag, separated by a tab or a space")
+        if width == 2:
+            return 0, 1
+        first = [cells[0] for cells in rows]
+        is_numbered = any(first == [str(n) for n in range(a, a + len(rows))] for a in (0, 1))
+        is_unclear = is_numbered if len(rows) == 1 else not is_numbered and _is_id(first)
+        if is_unclear:
+            raise UnusableRecord(
+                f"the first column may be an id instead of the token; {ADD_HEADER}"
+            )
+        token = int(is_numbered)
+        for at in range(token + 1, width - 1):
+            column = [cells[at] for cells in rows]
+            if all(map(self._is_tag, column)) and any(len(cell) > 1 for cell in column):
+                raise UnusableRecord(f"two columns have tags of entities; {ADD_HEADER}")
+        return token, width - 1
+
+
+def _pick(cells: Sequence[str], position: int | None) -> str:
+    return cells[position] if position is not None and position < len(cells) else ""
+
+
+def _is_id(cells: Sequence[str]) -> bool:
+    """Whether a column has only numbers, or the same word in every line."""
+    return all(cell.isdecimal() for cell in cells) or len(set(cells)) == 1
+
+
+def _is_list(tags: str) -> bool:
+    return tags.startswith("[") or LIST_OF_TAGS.match(tags) is not None

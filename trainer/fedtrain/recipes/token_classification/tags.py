@@ -1,0 +1,108 @@
+"""Reads tagged tokens in any of the usual schemes: IOB1, IOB2, IOE, IOBES, BILOU, BMES and IO.
+
+One rule covers them all, as in CoNLL's own evaluation: a token continues the entity before it,
+unless its kind differs, its prefix begins an entity, or the prefix before it has ended one.
+"""
+
+import functools
+import re
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from fedtrain.errors import ContractError
+from fedtrain.recipes.data.labels import Labels, UnknownLabel
+from fedtrain.recipes.data.record_types import UnusableRecord
+from fedtrain.recipes.data.values import read_text
+from fedtrain.recipes.token_classification.entities import OUTSIDE, Entity, TaggedText
+from fedtrain.recipes.token_classification.windows import WordClass
+
+PREFIXED = re.compile(r"([BIESLUM])(?:[-_](.+))?", re.IGNORECASE)
+BEGINNING, ENDING = ("B", "S", "U"), ("E", "L", "S", "U")
+
+
+class Tag(NamedTuple):
+    prefix: str
+    kind: int | None  # None outside of entities
+
+
+def name_classes(labels: Sequence[str]) -> dict[str, WordClass]:
+    """The model's classes in IOB2. Raises ContractError (BadRecipe) if `labels` are tags."""
+    names = {label.upper() for label in labels}
+    if OUTSIDE in names or any(name[:2] == "B-" and f"I-{name[2:]}" in names for name in names):
+        message = "recipe.labels: list the kinds of entities without O, B- and I-, e.g. [PER]"
+        raise ContractError("BadRecipe", message)
+    return {OUTSIDE: WordClass(None)} | {
+        f"{prefix}-{label}": WordClass(kind, prefix == "B")
+        for kind, label in enumerate(labels)
+        for prefix in "BI"
+    }
+
+
+class Kinds:
+    """Finds the kind of entity that a site's tag or label stands for."""
+
+    def __init__(self, labels: Sequence[str], label_map: Mapping[str, str]) -> None:
+        tags = {name: Tag(name[0], one.kind) for name, one in name_classes(labels).items()}
+        tags |= {label: Tag("I", kind) for kind, label in enumerate(labels)}
+        self._tags, self._names = list(tags.values()), Labels(list(tags), label_map)
+        self._has_one_kind = len(labels) == 1
+        self._find_tag = functools.lru_cache(1024)(self._look_up)
+
+    def describe(self) -> object:
+        return self._names.describe()
+
+    def is_tag(self, word: str) -> bool:
+        return self._find_tag(word) is not None
+
+    def read_tag(self, word: str, what: str) -> Tag:
+        """Raises UnusableRecord if `word` is not a tag of one of the labels."""
+        if tag := self._find_tag(word):
+            return tag
+        if word.strip().lstrip("-").isdecimal():
+            raise UnusableRecord(
+                f"{what} has numbers instead of names; write the names, or say in labelMap what "
+                'each number means, as in {"0": "O", "1": "B-disease"}'
+            )
+        prefixed = PREFIXED.fullmatch(word.strip())
+        raise UnknownLabel(what, (prefixed and prefixed[2]) or word)
+
+    def _look_up(self, word: str) -> Tag | None:
+        if (position := self._names.find(word)) is not None:
+            return self._tags[position]
+        if (prefixed := PREFIXED.fullmatch(word.strip())) is None:
+            return None
+        prefix, name = prefixed[1].upper(), prefixed[2]
+        if name is None:  # Corpora with a single kind often have just B, I and O.
+            return Tag(prefix, 0) if self._has_one_kind else None
+        position = self._names.find(name)
+        return None if position is None else Tag(prefix, self._tags[position].kind)
+
+
+def join_tokens(
+    tokens: Sequence[object], tags: Sequence[object], kinds: Kinds, names: tuple[str, str]
+) -> TaggedText:
+    """Return the tokens with a space between them; `names` describe the two lists in errors."""
+    if len(tokens) != len(tags):
+        raise UnusableRecord(f"{names[0]} and {names[1]} differ in length")
+    words: list[str] = []
+    entities: list[Entity] = []
+    start, previous, is_open = 0, Tag(OUTSIDE, None), False
+    for token, written in zip(tokens, tags, strict=True):
+        if token is None:
+            raise UnusableRecord(f"{names[0]} has a null; was a word such as NA read as missing?")
+        tag = kinds.read_tag(read_text(written, f"a tag in {names[1]}"), names[1])
+        word = read_text(token, f"a token in {names[0]}", required=False).strip()
+        if tag.kind != previous.kind or tag.prefix in BEGINNING or previous.prefix in ENDING:
+            is_open = False
+        previous = tag
+        if not word:  # spaCy makes tokens of line breaks and double spaces
+            continue
+        end = start + len(word)
+        if tag.kind is not None:
+            entities.append(Entity(entities.pop().start if is_open else start, end, tag.kind))
+            is_open = True
+        words.append(word)
+        start = end + 1
+    if not words:
+        raise UnusableRecord(f"{names[0]} is empty")
+    return TaggedText(" ".join(words), tuple(entities))
