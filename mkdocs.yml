@@ -74,6 +74,7 @@ nav:
     - Remote sites: examples/05-sites/README.md
     - Differential privacy: examples/06-private/README.md
     - Classify text: examples/07-classify/README.md
+    - Find entities: examples/08-tag/README.md
 - How-to:
   - how-to/index.md
   - Fine-tune a language model:
@@ -85,6 +86,7 @@ nav:
     - Serve or upload a model: how-to/serve.md
   - Classify or tag text:
     - Classify text: how-to/classify.md
+    - Find entities: how-to/tag.md
   - Train your own model:
     - Write a training script: how-to/script.md
     - Evaluate a model: how-to/evaluation.md

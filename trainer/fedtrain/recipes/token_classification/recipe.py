@@ -43,7 +43,7 @@ class TokenClassification(Recipe):
             task_type="TOKEN_CLS",
             rank=rank,
             bf16=bf16,
-            needs_trained_head=self.args.evaluate_only,
+            needs_trained_head=self.needs_trained_head,
         )
         self._classes = [meanings[name] for name in heads.list_classes(model)]
         # The export's card shows this call.
