@@ -87,7 +87,7 @@ def some_counts(**changes: Any) -> LabelCounts:
 @pytest.mark.parametrize(
     ("field", "value"),
     [
-        *[("labels", v) for v in ("ab", ["a", "a"], [0, 1], ["a", "b" * 201], {0: "a", 1: "b"})],
+        *[("labels", v) for v in ("ab", ["a", "a"], [0, 1], ["a", "b" * 257], {0: "a", 1: "b"})],
         ("labels", [str(number) for number in range(10_001)]),
         *[("true_positives", [1, v]) for v in (-1, 0.5, 2**53, True, "1", None, float("nan"))],
         ("false_positives", [1]),

@@ -11,7 +11,7 @@ LabelKind = Literal["single_label", "multi_label", "entities"]
 
 LABELS_LIMIT = 10_000
 COUNT_LIMIT = 2**53
-LABEL_LENGTH_LIMIT = 200
+LABEL_LENGTH_LIMIT = 256
 COUNTS_SIZE_LIMIT = 2 * 1024 * 1024
 """Maximum size of a file with counts, in bytes."""
 
