@@ -11,6 +11,7 @@ import pytest
 import torch
 from torch import nn
 
+from fedoperator.cli.main import main
 from fedtrain import rounds
 from fedtrain.contract import ParticipantTask, Receipt, Role, output_folder
 from fedtrain.errors import ContractError
@@ -302,6 +303,16 @@ def test_the_fine_tuned_model_stays_on_the_scratch_with_its_metrics(begun: Any) 
         "before": dict(Receipt.from_json(receipt.read_text()).before),
         "after": dict(Receipt.from_json(receipt.read_text()).metrics),
     }
+
+
+def test_the_card_of_a_fine_tuned_model_says_so(begun: Any, tmp_path: Path) -> None:
+    begun.accept(3, {"north": (3, 1)})
+    begun.perform(fine_tuning(begun))
+    for rnd in rounds(zeros(), evaluate=loss, files={"config.json": "{}"}):
+        rnd.submit(samples=1)
+    (folder,) = begun.scratch.rglob("personal/*")
+    assert main(["export", str(folder), str(tmp_path / "out")]) == 0
+    assert "fine-tuned it on its own data" in (tmp_path / "out" / "README.md").read_text()
 
 
 def test_the_last_phase_has_the_own_layers_and_the_personal_model(begun: Any) -> None:
