@@ -14,6 +14,7 @@ from fedoperator.api.training import TrainingSpec
 from fedoperator.forecast import dry_run, estimate, file_sizes
 from fedtrain.contract import Role
 from tests.support.api.mistakes import sites
+from tests.support.api.mistakes.recipes import with_classifier, with_recipe
 from tests.support.rounds.simulator import a_cluster, a_spec
 
 EVALUATIONS = [
@@ -155,3 +156,10 @@ def test_an_unknown_model_leaves_bytes_unknown_and_pods_exact() -> None:
     known = estimate.build_forecast(spec_of(3), "digits", file_sizes.from_count(1000))
     assert known.pods == needs.pods
     assert known.model_bytes is not None
+
+
+@pytest.mark.parametrize(("build", "jobs"), [(with_classifier, 2), (with_recipe, 0)])
+def test_a_recipe_with_labels_needs_a_job_to_add_up_each_evaluation(build, jobs):
+    recipe = build(data={"files": ["train.*"], "holdOut": 0.1})
+    spec = TrainingSpec.model_validate(a_spec(3) | recipe | {"rounds": 2, "evaluation": {}})
+    assert estimate.build_forecast(spec, "notes", None).pods.get(Role.SCORE, 0) == jobs

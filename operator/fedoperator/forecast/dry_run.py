@@ -177,5 +177,6 @@ class _Simulation:
         if key.role is Role.FETCH:
             return {"digest": _DIGEST, "commit": "0" * 40}
         if key.role.traits.product is Product.METRICS:
-            return {"samples": 1, "metrics": {}}
+            recipe = self.training.spec.recipe  # whether a script reports counts is unknown
+            return {"samples": 1, "metrics": {}, "counts": bool(recipe and recipe.labels)}
         return {"digest": _DIGEST, "samples": 1, "metrics": {}}
