@@ -101,6 +101,21 @@ def test_other_local_layers_do_not_turn_the_check_off(federation):
         work(federation, federation.exchange.train(exclude=("body",)), INTENTS[::-1])
 
 
+@pytest.mark.parametrize("rank", [3, 4])
+def test_a_local_lora_factor_is_not_taken_for_the_head(federation, rank):
+    def start(task, labels):
+        factors = {"q.lora_A.weight": (rank, 9), "q.lora_B.weight": (9, rank)}
+        model = a_model(labels) | {n: np.zeros(shape, np.float32) for n, shape in factors.items()}
+        federation.perform(task)
+        return list(rounds(model, files=a_config(labels)))
+
+    start(federation.exchange.init(exclude=("*lora_A*",)), INTENTS)
+    manifest = json.loads((federation.exchange.root / "global/0/1/manifest.json").read_text())
+    federation.exchange.model = ModelRef(path="global/0/1", digest=manifest["digest"])
+    with pytest.raises(ContractError, match="label 0"):
+        start(federation.exchange.train(exclude=("*lora_A*",)), INTENTS[::-1])
+
+
 def test_a_mismatch_of_shapes_does_not_advise_against_a_claim(federation):
     federation.begin({"w": np.zeros(4, np.float32)})
     with pytest.raises(ContractError) as raised:

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from fedtrain.checkpoint import round_state
 from fedtrain.contract import ParticipantTask
 from fedtrain.errors import ContractError
-from fedtrain.files import model_config
+from fedtrain.files import lora_pairs, model_config
 from fedtrain.files.adapter_config import BASE_CONFIG_FILE
 from fedtrain.log import log
 from fedtrain.participant.exchange_store import Store
@@ -84,8 +84,11 @@ def _has_names(labels: Labels) -> bool:
 def _has_local_head(layers: LocalLayers, count: int) -> bool:
     """Whether a tensor with a row for each label stays at the participant, whose labels are then
     its own business. Object detectors have one more row, for "no object"."""
+    schema = layers.all_weights.schema
     exchanged = {spec.name for spec in layers.exchanged.schema.tensors}
-    local = (spec for spec in layers.all_weights.schema.tensors if spec.name not in exchanged)
+    # The rows of a LoRA factor A are its rank, which may happen to equal the number of labels.
+    ignored = exchanged | {pair.a.name for pair in lora_pairs.find_pairs(schema)}
+    local = (spec for spec in schema.tensors if spec.name not in ignored)
     return any(spec.shape[:1] in ((count,), (count + 1,)) for spec in local)
 
 
