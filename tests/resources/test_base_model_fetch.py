@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from fedoperator.resources import jobs
+from fedoperator.resources.site_protocol import Offer
 from fedoperator.rounds.workloads import Workload
 from fedtrain import contract
 from fedtrain.contract import Role
@@ -69,6 +70,15 @@ def test_launchers_of_earlier_versions_are_kept_from_hiding_later_files():
     workload = replace(workload, training=workload.training.model_copy(update={"status": status}))
     env = {one["name"]: one.get("value") for one in container(workload)["env"]}
     assert (env[contract.BASE_HUB_ENV], env.get(contract.BASE_NAME_ENV)) == ("org/tiny", None)
+
+
+def test_a_site_that_joins_after_later_files_were_fetched_is_asked_for_its_own_copy():
+    workload = next(one for one in play() if one.key.role is Role.TRAIN)
+    status = workload.training.status
+    status = status.replace(base=status.base.replace(has_later_files=True))
+    workload = replace(workload, training=workload.training.model_copy(update={"status": status}))
+    offer = Offer.from_workload(workload)
+    assert (offer.base, offer.needs_copy, offer.task.base) == (None, True, status.base.digest)
 
 
 @pytest.mark.parametrize(("site", "chosen"), [({}, "current"), ({"site": "north"}, None)])

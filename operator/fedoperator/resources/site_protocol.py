@@ -57,7 +57,7 @@ class Offer:
     """One task that a participant's site is asked to do, and the trainer that does the task.
 
     base: the base model from the hub, whose size is 0 until the gateway has measured its files.
-    needs_copy: whether the base model is on a claim instead, so that the site needs its own copy.
+    needs_copy: whether the site needs its own copy of the base model, such as one on a claim.
     resident: whether the site may keep the script running for later tasks, if its owner allows it.
     idle_timeout: the training's limit in seconds for such a script's wait, if it has one.
     trial_seconds: the time limit of a trial, which only the site sets for tasks of its own.
@@ -84,7 +84,8 @@ class Offer:
             limit = spec.idle_timeout
             seconds = None if limit is None else max(1, int(parse_duration(limit).total_seconds()))
             offer = dataclasses.replace(offer, resident=True, idle_timeout=seconds)
-        if (fetched := workload.training.status.base) is None:
+        # Agents refuse later files, which a training can have if it had no site when it began.
+        if (fetched := workload.training.status.base) is None or fetched.has_later_files:
             return dataclasses.replace(offer, needs_copy=spec.model.base is not None)
         base = HubBaseModel(hub=fetched.hub, commit=fetched.commit, digest=fetched.digest, size=0)
         task = dataclasses.replace(task, base=base.digest)
