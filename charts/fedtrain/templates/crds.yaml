@@ -216,6 +216,11 @@ spec:
                           is covered only if its spec.exchange.exclude has all of them.
                         x-kubernetes-list-type: atomic
                     type: object
+                  counts:
+                    type: boolean
+                    description: Whether an evaluation may send counts of right and wrong predictions
+                      by label, unless spec.leaves decides that. `fedtrain consent` sets it if its
+                      question names them. By default, they stay at the site.
                   budget:
                     description: Largest privacy budget that the training may have. A training with
                       a larger epsilon or delta, or with no budget, is not covered. By default, no
@@ -650,8 +655,8 @@ spec:
                     ''WORLD_SIZE'']) && !name.startsWith(''FEDTRAIN_'') && !name.startsWith(''PET_''))'
                 default: {}
               leaves:
-                description: 'Metrics that may leave the site. Default: all that the script reports,
-                  with any counts.'
+                description: 'Metrics that may leave the site. Default: all metrics that the script
+                  reports may leave.'
                 properties:
                   metrics:
                     description: Names of the metrics that may leave the site. The agent removes all
@@ -839,6 +844,11 @@ spec:
                               is covered only if its spec.exchange.exclude has all of them.
                             x-kubernetes-list-type: atomic
                         type: object
+                      counts:
+                        type: boolean
+                        description: Whether an evaluation may send counts of right and wrong predictions
+                          by label, unless spec.leaves decides that. `fedtrain consent` sets it if
+                          its question names them. By default, they stay at the site.
                       budget:
                         description: Largest privacy budget that the training may have. A training
                           with a larger epsilon or delta, or with no budget, is not covered. By default,
@@ -1444,6 +1454,11 @@ spec:
                           is covered only if its spec.exchange.exclude has all of them.
                         x-kubernetes-list-type: atomic
                     type: object
+                  counts:
+                    type: boolean
+                    description: Whether an evaluation may send counts of right and wrong predictions
+                      by label, unless spec.leaves decides that. `fedtrain consent` sets it if its
+                      question names them. By default, they stay at the site.
                   budget:
                     description: Largest privacy budget that the training may have. A training with
                       a larger epsilon or delta, or with no budget, is not covered. By default, no
@@ -1563,7 +1578,7 @@ spec:
                   canSetPerson:
                     type: boolean
                     description: Whether the agent follows person, columns and labelMap in spec.give,
-                      which agents before 0.3.0 reject.
+                      and spec.allow.counts, which agents before 0.3.0 reject.
                 type: object
               state:
                 description: 'Asked: the site does not start the requested work yet, and `refusals`

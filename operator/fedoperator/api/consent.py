@@ -177,6 +177,11 @@ class Permissions(Model):
     tensors: TensorNames | None = None
     """Names of the tensors that may leave the site. Default: all tensors of the model may leave."""
 
+    counts: bool | None = None
+    """Whether an evaluation may send counts of right and wrong predictions by label, unless
+    spec.leaves decides that. `fedtrain consent` sets it if its question names them. By default,
+    they stay at the site."""
+
     budget: Budget | None = None
     """Largest privacy budget that the training may have. A training with a larger epsilon or delta,
     or with no budget, is not covered. By default, no budget is required."""
@@ -352,9 +357,17 @@ class ConsentSpec(Model):
 
     give: SiteSettings = SiteSettings()
     leaves: MetricsFilter | None = None
-    """Metrics that may leave the site. Default: all that the script reports, with any counts."""
+    """Metrics that may leave the site. Default: all metrics that the script reports may leave."""
 
     check: CheckRequest | None = None
+
+    @property
+    def allows_counts(self) -> bool:
+        """Whether counts by label may leave. They tell more than the scores that follow from them,
+        so the consent has to name them, which those from before 0.3.0 do not."""
+        if self.allow is None or self.allow.budget is not None:
+            return False
+        return bool(self.allow.counts) if self.leaves is None else "counts" in self.leaves.metrics
 
 
 class SentCounters(StatusModel):
@@ -405,8 +418,8 @@ class RequestContext(StatusModel):
     """Without Kubernetes: the agent's own variable DATA, which the script inherits by default."""
 
     can_set_person: bool | None = None
-    """Whether the agent follows person, columns and labelMap in spec.give, which agents before
-    0.3.0 reject."""
+    """Whether the agent follows person, columns and labelMap in spec.give, and spec.allow.counts,
+    which agents before 0.3.0 reject."""
 
 
 class CheckReport(StatusModel):

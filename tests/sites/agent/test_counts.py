@@ -6,8 +6,10 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+import yaml
 
 from benchmarks.harness.coordinator import Coordinator, receipt_of, until
+from fedoperator.api.consent import MetricsFilter
 from fedoperator.resources.site_protocol import Offer
 from fedoperator.sites.agent.audit_recorder import describe_result
 from fedoperator.sites.agent.outgoing_files import Output
@@ -17,7 +19,11 @@ from fedoperator.sites.gateway import upload_validation
 from fedoperator.sites.gateway.errors import RequestError
 from fedtrain import contract
 from fedtrain.contract import COUNTS_FILE, LabelCounts, Role
+from tests.support.sites.agent import SCRIPT, Agent, agent, over
+from tests.support.sites.offers import a_consent
 from tests.support.sites.privacy_limits import BUDGET, offer
+
+__all__ = ["agent"]  # a fixture
 
 COUNTS = contract.encode_counts({"metrics": LabelCounts.from_predictions([0, 1], [0, 0], 1000)})
 
@@ -27,7 +33,10 @@ def read_output(
 ) -> Output:
     (folder / "receipt.json").write_text(receipt_of(work, 0))
     (folder / COUNTS_FILE).write_text(counts)
-    return Output.read(folder, folder, work, allowed)
+    # The consent has no budget, so that a task's own budget has to hold the counts back.
+    leaves = None if allowed is None else MetricsFilter(metrics=allowed)
+    spec = a_consent(counts=True).spec.replace(leaves=leaves)
+    return Output.read(folder, folder, work, allowed, counts=spec.allows_counts)
 
 
 @pytest.mark.parametrize(
@@ -90,3 +99,25 @@ def test_the_operator_learns_whether_they_arrived(
     assert progress.state == "Succeeded"
     assert progress.result.get("counts", False) == arrived.exists() == (case == "sent")
     assert case != "sent" or arrived.read_text() == COUNTS
+
+
+@pytest.mark.processes
+def test_they_leave_only_under_a_consent_whose_question_named_them(agent: Agent) -> None:
+    counts = '"counts": LabelCounts.from_predictions([0, 1], [0, 0], 2), "samples": 3'
+    script = SCRIPT.replace('"samples": 3', counts)
+    (agent.home / "scripts/train.py").write_text(f"from fedtrain import LabelCounts\n{script}")
+    gateway = agent.coordinator
+    model = gateway.model()
+    agent.start("--yes")
+    assert over(agent, gateway.offer("north", model, role=Role.EVALUATE)).result["counts"]
+    agent.stop()
+
+    # Versions before 0.3.0 allowed just the request, and their question said nothing of counts.
+    path = agent.out / "consents/digits.north.yaml"
+    consent = yaml.safe_load(path.read_text())
+    consent["spec"]["allow"] = consent["status"]["asked"]
+    path.write_text(json.dumps(consent))
+    agent.start()
+    work = gateway.offer("north", model, role=Role.EVALUATE, number=2)
+    assert "loss" in over(agent, work).result["metrics"]
+    assert not (gateway.root / work.task.output / COUNTS_FILE).exists()

@@ -529,7 +529,9 @@ class Agent:
         metrics = None if spec.leaves is None else spec.leaves.metrics
         try:
             path = storage.output_folder(self.folder, offer)
-            output = Output.read(self.folder.exchange, path, offer, metrics)
+            output = Output.read(
+                self.folder.exchange, path, offer, metrics, counts=spec.allows_counts
+            )
         except (OSError, ValueError) as error:
             self.problems[offer.id] = transfers.classify_error(error)
             return

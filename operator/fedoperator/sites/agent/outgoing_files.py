@@ -48,9 +48,18 @@ class Output:
     counts: str | None = None
 
     @classmethod
-    def read(cls, root: Path, folder: Path, offer: Offer, metrics: Container[str] | None) -> Self:
-        """Read the output in `folder`, keeping only the named metrics, or all for None. Raises
-        OSError, and ValueError for an invalid receipt or invalid counts."""
+    def read(
+        cls,
+        root: Path,
+        folder: Path,
+        offer: Offer,
+        metrics: Container[str] | None,
+        *,
+        counts: bool = False,
+    ) -> Self:
+        """Read the output in `folder`, keeping only the named metrics, or all for None, and the
+        `counts` if the consent allows them. Raises OSError, and ValueError for an invalid receipt
+        or invalid counts."""
         role, receipt_name = offer.task.role, offer.receipt_name
         if is_only_acknowledged(offer.task):
             receipt = _empty_receipt(offer.task)
@@ -74,7 +83,7 @@ class Output:
         output = cls(
             root=root, folder=folder, receipt_name=receipt_name, receipt=receipt, files=files
         )
-        return output._add_counts() if _may_send_counts(offer.task, metrics) else output
+        return output._add_counts() if counts and _may_send_counts(offer.task) else output
 
     def _add_counts(self) -> Self:
         if not os.path.lexists(self.folder / COUNTS_FILE):
@@ -114,10 +123,8 @@ def is_only_acknowledged(task: ParticipantTask) -> bool:
     return task.budget is not None and traits.within_budget and traits.product is Product.METRICS
 
 
-def _may_send_counts(task: ParticipantTask, metrics: Container[str] | None) -> bool:
-    """Counts tell more than the scores that follow from them, so a filter must name them."""
-    is_allowed = metrics is None or "counts" in metrics
-    return is_allowed and task.budget is None and task.role.traits.product is Product.METRICS
+def _may_send_counts(task: ParticipantTask) -> bool:
+    return task.budget is None and task.role.traits.product is Product.METRICS
 
 
 def filter_metrics(text: str, allowed: Container[str] | None) -> str:

@@ -9,13 +9,13 @@ from datetime import datetime, timedelta
 from pathlib import Path
 from typing import TypeVar
 
-from fedoperator.api.consent import ConsentSpec, Permissions
+from fedoperator.api.consent import ConsentSpec, Permissions, RequestContext
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedoperator.sites import script_digests
 from fedoperator.sites.agent.consent import layout, person, request_text
 from fedoperator.sites.consent_check import Consent
-from fedoperator.sites.recipe_command import keep_fitting
+from fedoperator.sites.recipe_command import RecipeCommand, keep_fitting
 from fedtrain.contract import DATA_ENV
 
 T = TypeVar("T")
@@ -198,8 +198,18 @@ def allow_spec(consent: Consent, until: datetime) -> ConsentSpec:
     """A spec that allows exactly the last request, and keeps the site's own fields like `give`.
     It drops the answers that the command could not follow, as the question says."""
     allow = _last_request(consent).model_copy(update={"until": until.replace(microsecond=0)})
+    if _may_report_counts(allow, consent.status.context or RequestContext()):
+        allow = allow.model_copy(update={"counts": True})
     give = keep_fitting(allow, consent.spec.give)
     return consent.spec.replace(allow=allow, refuse=None, give=give)
+
+
+def _may_report_counts(request: Permissions, context: RequestContext) -> bool:
+    """Whether to ask for counts by label. They are not in status.asked, because commands and agents
+    before 0.3.0 reject the field, and such agents send none."""
+    command = RecipeCommand.parse(request)
+    has_labels = command is None or bool(command.read_labels())
+    return has_labels and request.budget is None and bool(context.can_set_person)
 
 
 def refuse_spec(consent: Consent) -> ConsentSpec:

@@ -195,7 +195,7 @@ def _describe_counts(allow: Permissions, spec: ConsentSpec) -> Iterator[Row]:
     command = RecipeCommand.parse(allow)
     if command is not None and not command.read_labels():
         return
-    if allow.budget is not None or (spec.leaves and "counts" not in spec.leaves.metrics):
+    if not spec.allows_counts:
         if command is not None:
             yield "", "Counts by label stay at the site."
     elif command is None:
