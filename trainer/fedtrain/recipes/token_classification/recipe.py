@@ -88,7 +88,7 @@ class TokenClassification(Recipe):
         for words, (loss, classes, chances) in zip(windows, predictions, strict=True):
             sums[:2] += loss, len(words)
             guesses.append(
-                [Guess(w, *self._classes[classes[w.token]], chances[w.token]) for w in words]
+                [Guess(w, self._classes[classes[w.token]], chances[w.token]) for w in words]
             )
         truth, found = set(entities), find_entities(guesses)
         groups = truth & found, found - truth, truth - found
@@ -97,7 +97,7 @@ class TokenClassification(Recipe):
                 counts[entity.kind] += 1
 
     def summarize(self, sums: Sums, samples: int) -> dict[str, Any]:
-        right, wrong, missed = sums[2:].reshape(3, -1).tolist()
+        right, wrong, missed = sums[2:].reshape(3, -1).astype(np.int64).tolist()
         counts = LabelCounts(
             labels=self._labels,
             true_positives=right,

@@ -5,15 +5,14 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from fedtrain.recipes.token_classification.entities import Entity
-from fedtrain.recipes.token_classification.windows import Word
+from fedtrain.recipes.token_classification.windows import Word, WordClass
 
 
 class Guess(NamedTuple):
-    """A word's most likely class: a kind, or None for O, and whether the class is B-."""
+    """A word's most likely class."""
 
     word: Word
-    kind: int | None
-    begins: bool
+    chosen: WordClass
     probability: float
 
 
@@ -42,11 +41,11 @@ def find_entities(windows: Sequence[Sequence[Guess]]) -> set[Entity]:
 def _group_words(guesses: Iterable[Guess]) -> Iterator[_Found]:
     runs: list[list[Guess]] = []
     for guess in guesses:
-        if not runs or guess.begins or guess.kind != runs[-1][-1].kind:
+        if not runs or guess.chosen.begins or guess.chosen.kind != runs[-1][-1].chosen.kind:
             runs.append([])
         runs[-1].append(guess)
     for run in runs:
-        first, last, kind = run[0].word, run[-1].word, run[0].kind
+        first, last, kind = run[0].word, run[-1].word, run[0].chosen.kind
         if kind is not None:
             probability = statistics.fmean(guess.probability for guess in run)
             entity = Entity(first.start, last.end, kind)
