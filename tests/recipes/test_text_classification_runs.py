@@ -86,7 +86,7 @@ def predict(export, texts, multi_label):
         pytest.param({"multiLabel": True}, {"adapters": {"rank": 8}}, id="lora", marks=for_release),
         pytest.param(
             {"freezeBase": True},
-            {"trainer": {"processesPerNode": 2}, "compression": {"upload": "Int8"}},
+            {"trainer": {"processesPerNode": 2}, "compression": {"codec": "Int8"}},
             id="frozen, two ranks, compressed",
             marks=for_release,
         ),
