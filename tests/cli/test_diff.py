@@ -38,3 +38,5 @@ def test_it_says_when_a_mean_stands_beside_a_total_over_all_records(capsys) -> N
         "f1: mean over participants in the first, over all records in the second",
         "loss: mean over participants",
     ]
+    (row,) = diff.compare_rounds(*sides)
+    assert (row["a"]["fromCounts"], row["b"]["fromCounts"]) == ([], ["f1"])

@@ -99,7 +99,8 @@ def test_a_round_names_missing_participants_with_reasons(rounds) -> None:
     assert rounds[1].missing == {"south": "DeadlinePassed"}
     assert rounds[1].trained() == {"loss": 2.0}
     assert rounds[1].seconds == 2.5
-    assert repr(rounds[2]) == "<Round 3 accepted 2/2 accuracy=0.9 loss=0.5>"
+    shown = "<Round 3 accepted 2/2 accuracy=0.9 loss=0.5 (mean over participants)>"
+    assert repr(rounds[2]) == shown
 
 
 def test_tables_escape_texts_of_participants(rounds) -> None:

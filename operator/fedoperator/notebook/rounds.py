@@ -91,9 +91,9 @@ class Round:
         return self._read(self.record.status.global_model, exchange)
 
     def __repr__(self) -> str:
-        words = [f"{name}={value:.4g}" for name, value in sorted(self.metrics.items())]
+        metrics = Totals.from_round(self.record.status).format(" ", "=")
         accepted = f"accepted {len(self.accepted)}/{len(self.participants)}"
-        return f"<Round {' '.join([str(self.number), accepted, *words])}>"
+        return f"<Round {self.number} {accepted} {metrics}".rstrip() + ">"
 
     def _repr_html_(self) -> str:
         rows = [

@@ -125,7 +125,8 @@ def _summarize_round(record: FederatedRound) -> dict[str, Any]:
     status = record.status
     seconds = seconds_between(status.started_at, status.published_at)
     digest = status.global_model.digest if status.global_model else None
-    return {"digest": digest, "metrics": dict(status.metrics), "seconds": seconds}
+    metrics = {"metrics": dict(status.metrics), "fromCounts": list(status.from_counts)}
+    return {"digest": digest, **metrics, "seconds": seconds}
 
 
 def _cells(row: dict[str, Any], names: Sequence[str]) -> list[str]:
