@@ -7,7 +7,9 @@ classify, so that `encode` returns the logits. labels.json names them.
 
 import json
 import os
+import re
 import shutil
+import sys
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -32,6 +34,9 @@ SCALE = 10.0
 """The length of a centered feature, at which a few steps of Adam make confident predictions."""
 
 _MODULES = ("Transformer", "Pooling", "Normalize", "Dense", "Normalize", "Dense")
+_MULTI_LABEL = "multi_label_classification"
+_OWN_MODULES = re.compile(r"[0-9]_|config_sentence_transformers\.json")
+"""A base model's own layers, prompts and truncation of embeddings, which the training ignores."""
 
 
 def describe(base_config: Mapping[str, Any], max_length: int, pad_token: str) -> dict[str, str]:
@@ -74,9 +79,14 @@ def export(
         raise ValueError(f"{taken} exists already; remove it, or use another OUT")
     source = _find_base(settings, base)
     for name in _list_base_files(source, digest):
-        (out / name).parent.mkdir(parents=True, exist_ok=True)
-        shutil.copyfile(source / name, out / name)
-    _update(out / "config.json", {"problem_type": config.get("problem_type")})
+        if not _OWN_MODULES.match(name):
+            (out / name).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copyfile(source / name, out / name)
+    # The card reads this. A config with a single output refuses the value for one label.
+    problem_type = _MULTI_LABEL if config.get("problem_type") == _MULTI_LABEL else None
+    # The head was trained on features in float32, whatever dtype the weights are stored in.
+    dtypes = dict.fromkeys(("dtype", "torch_dtype"), "float32")
+    _update(out / "config.json", dtypes | {"problem_type": problem_type})
     tokenizer = {"padding_side": "right", "truncation_side": "right", "pad_token": pad_token}
     _update(out / "tokenizer_config.json", tokenizer | {"model_max_length": length})
     _write(out / "sentence_bert_config.json", {"max_seq_length": length, "do_lower_case": False})
@@ -115,8 +125,11 @@ def _find_base(settings: Mapping[str, Any], base: str | None) -> Path:
 def _list_base_files(folder: Path, wanted: str | None) -> list[str]:
     """The files of the base model. Raises ValueError if it is not the training's."""
     names = hub_download.choose_files(folder, wanted)
+    if wanted is None:  # as for a head that was imported
+        print(f"{folder} was not compared with the base model of the training", file=sys.stderr)
+        return names
     found = base_digest(base_model.hash_files(folder, names))
-    if wanted not in (None, found) and wanted != base_model.compute_digest(folder):
+    if wanted != found and wanted != base_model.compute_digest(folder):
         raise ValueError(f"{folder} has the digest {found}, not {wanted} as in training")
     return names
 
