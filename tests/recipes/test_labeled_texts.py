@@ -1,6 +1,7 @@
 """Reads texts and their labels as people write them."""
 
 import json
+import warnings
 
 import pytest
 
@@ -37,6 +38,7 @@ def test_a_label_matches_whatever_its_case_spacing_and_spelling_of_a_number(tmp_
         ["1", "cardiology", "1"],
         *("cardiology;1", "1 | cardiology", "cardiology, 1,", "1#cardiology", "1\ncardiology"),
         *('["cardiology", 1]', "['cardiology', '1']", "['cardiology' '1']"),
+        """["cardiology" '1']""",  # NumPy uses double quotes for a label with an apostrophe.
     ],
 )
 def test_several_labels_are_a_list_or_a_cell_with_separators(tmp_path, cell):
@@ -58,6 +60,13 @@ def test_a_record_without_exactly_one_known_label_is_unusable(tmp_path, cell, ca
     with pytest.raises(DataError, match=f"line 1: column label {cause}") as caught:
         read(tmp_path, [{"text": "a", "label": cell}])
     assert "secret" not in str(caught.value)
+
+
+@pytest.mark.parametrize("cell", [r"['\secret']", "[1if 2 else 3]"])
+def test_a_cell_that_looks_like_python_causes_no_warning_that_quotes_it(tmp_path, cell):
+    with warnings.catch_warnings(record=True, action="always") as caught, pytest.raises(DataError):
+        read(tmp_path, [{"text": "a", "label": cell}], multi_label=True)
+    assert not caught
 
 
 @pytest.mark.parametrize("for_owner", [False, True])

@@ -1,9 +1,8 @@
 """Reads a record's text and its labels."""
 
-import ast
-import json
 import re
 from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
 
 from fedtrain.errors import ContractError
 from fedtrain.recipes.data import DataOptions, Encoded, Encoder, Row
@@ -11,13 +10,13 @@ from fedtrain.recipes.data.column_report import advise_context
 from fedtrain.recipes.data.columns import Columns
 from fedtrain.recipes.data.encoding import Tokenizer, describe_tokenizer
 from fedtrain.recipes.data.labels import Labels, UnknownLabel
+from fedtrain.recipes.data.lists import parse_list
 from fedtrain.recipes.data.record_types import MAX_RECORD_CHARACTERS, UnusableRecord, try_record
 from fedtrain.recipes.data.values import read_text
 
 _LABEL_COLUMNS = ("label", "labels", "category")
 _SEPARATORS = ("\n", ";", "|", ",", "#")  # doccano joins labels with the last one
 _ANY_SEPARATOR = re.compile("|".join(map(re.escape, _SEPARATORS)))
-_MAX_LIST_LENGTH = 10_000
 
 
 class LabeledTextEncoder(Encoder):
@@ -75,11 +74,10 @@ class LabeledTextEncoder(Encoder):
         return ids, was_cut
 
     def _read_labels(self, value: object, what: str) -> list[int]:
-        if isinstance(value, list):
-            words = [read_text(item, what, required=False) for item in value]
-        else:
+        if not isinstance(value, list):
             # An empty cell says that no label applies, but JSON's null says nothing.
-            words = self._split(read_text(value, what, required=value is None))
+            value = self._split(read_text(value, what, required=value is None))
+        words = (read_text(item, what, required=False) for item in value)
         found = set()
         for word in filter(str.strip, words):
             if (position := self._labels.find(word)) is None:
@@ -90,11 +88,11 @@ class LabeledTextEncoder(Encoder):
             raise UnusableRecord(f"{what} {cause}")
         return sorted(found)
 
-    def _split(self, cell: str) -> list[str]:
+    def _split(self, cell: str) -> list[Any]:
         """The labels in a cell. A label may contain a separator, so known labels decide."""
         if self._labels.find(cell) is not None:
             return [cell]
-        if (listed := _parse_list(cell.strip())) is not None:
+        if (listed := parse_list(cell)) is not None:
             return listed
         splits = [*(cell.split(mark) for mark in _SEPARATORS), _ANY_SEPARATOR.split(cell)]
         for words in splits:
@@ -102,18 +100,3 @@ class LabeledTextEncoder(Encoder):
             if known and all(known):
                 return words
         return splits[-1] if self._is_multi else [cell]
-
-
-def _parse_list(cell: str) -> list[str] | None:
-    """The items of a list as JSON or pandas write it into a cell, or None for any other cell."""
-    if not (cell.startswith("[") and cell.endswith("]")) or len(cell) > _MAX_LIST_LENGTH:
-        return None
-    # numpy separates the items by white space alone, where Python would join them.
-    for parse in (json.loads, lambda text: ast.literal_eval(re.sub(r"'\s+'", "','", text))):
-        try:
-            items = parse(cell)
-        except (ValueError, SyntaxError, TypeError, RecursionError, MemoryError):
-            continue
-        if isinstance(items, list) and all(type(item) in (str, int) for item in items):
-            return list(map(str, items))
-    return None

@@ -15,11 +15,11 @@ from fedtrain.recipes.data.encoding import (
     Tokenizer,
     describe_tokenizer,
 )
+from fedtrain.recipes.data.lists import read_words
 from fedtrain.recipes.data.options import DataOptions
 from fedtrain.recipes.data.record_types import Location, Record, UnusableRecord, try_record
 from fedtrain.recipes.token_classification import conll
 from fedtrain.recipes.token_classification.entities import Entity, TaggedText
-from fedtrain.recipes.token_classification.lists import read_words
 from fedtrain.recipes.token_classification.spans import flatten_task, read_spans
 from fedtrain.recipes.token_classification.tags import Kinds, join_tokens
 from fedtrain.recipes.token_classification.windows import (

@@ -4,10 +4,10 @@ import re
 from collections.abc import Mapping
 
 from fedtrain.recipes.data.columns import normalize_name
+from fedtrain.recipes.data.lists import parse_list
 from fedtrain.recipes.data.record_types import UnusableRecord
 from fedtrain.recipes.data.values import read_text
 from fedtrain.recipes.token_classification.entities import Entity, TaggedText, order_entities
-from fedtrain.recipes.token_classification.lists import parse_list
 from fedtrain.recipes.token_classification.offsets import Span, locate_spans
 from fedtrain.recipes.token_classification.tags import Kinds
 
