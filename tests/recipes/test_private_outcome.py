@@ -18,15 +18,18 @@ from fedtrain import launch
 from fedtrain.contract import Exit
 from fedtrain.errors import FedtrainError
 from fedtrain.privacy import budget, mechanism
+from fedtrain.recipes.token_classification.recipe import TokenClassification
 from fedtrain.supervisor import outcome
 from tests.support.privacy.hospital import BUDGET
 from tests.support.privacy.language import BATCH, ORDINARY, PATIENTS, watch_steps
+from tests.support.recipes.classifier import LABELS, ClassifierSite
 from tests.support.recipes.sft import TEMPLATE, Site, a_tokenizer, limit_memory
 
 pytestmark = pytest.mark.thorough
 
 MAX_LENGTH = 40
 WORKLOAD = WorkloadStatus(key=None, name="north", created_at=None)
+HEADER = b"id,prompt,completion\n"
 TABLE = "".join(",".join(row.values()) + "\n" for row in ORDINARY).encode()
 # For each person: the row, and whether the recipe can use it.
 PEOPLE = {
@@ -72,14 +75,16 @@ def read_status(root, task, outcomes):
     return finished_status(WORKLOAD, code, file, "log")
 
 
-def observe(site, capfd, rows, *, noise, tests="--test-files=test.csv"):
+def observe(
+    site, capfd, rows, *, noise, tests="--test-files=test.csv", header=HEADER, words=("--lora",)
+):
     """What leaves a participant that evaluates and then trains on `rows`."""
     root = site.exchange.root
     for folder in (site.federation.scratch, *(f for f in root.iterdir() if f.name != "global")):
         shutil.rmtree(folder, ignore_errors=True)
     for name in ("train.csv", "test.csv"):
-        (site.data / name).write_bytes(b"id,prompt,completion\n" + rows)
-    site.words = ["--lora", "--files=train.csv", tests, "--column=patient=id"]
+        (site.data / name).write_bytes(header + rows)
+    site.words = [*words, "--files=train.csv", tests, "--column=patient=id"]
     site.patch.setattr(budget, "draw_noise", lambda _: noise)
     training = site.task(steps=1, batchSize=BATCH, maxLength=MAX_LENGTH)
     evaluation = site.exchange.evaluate(parameters=training.parameters)
@@ -134,3 +139,35 @@ def test_the_only_usable_record_changes_nothing(site, capfd, noisy_count, tests)
     assert with_one == without
     reasons = [status.problem and status.problem.reason for status in without["status"]]
     assert reasons == [None, None if noisy_count == PATIENTS else "BudgetUnusable"]
+
+
+@pytest.mark.parametrize(
+    ("words", "header", "odd"),
+    [
+        (("--freeze-base",), b"id,text,label\n", [b"['\\secret']", b"w10;w11", b""]),
+        ((), b"id,token,tag\n", [b"B-secret", b"7", b"a" * 200_000]),
+    ],
+    ids=["texts", "entities"],
+)
+def test_unusable_labels_and_long_texts_change_nothing(
+    tmp_path, monkeypatch, capfd, words, header, odd
+):
+    site, words = ClassifierSite(tmp_path, monkeypatch), (f"--labels={json.dumps(LABELS)}", *words)
+    if b"token" in header:
+        site.kind = TokenClassification
+        Site.begin(site, *words)
+    else:
+        site.begin(*words[1:])
+
+    def run(rows, noise=0):
+        return observe(site, capfd, rows, noise=noise, header=header, words=words)
+
+    table = b"".join(b"p%d,w5,w10\n" % number for number in range(PATIENTS))
+    run(b"")
+    without = run(table)
+    assert without["error"] is None
+    assert run(b"".join(b"x%d,w5,%s\n" % one for one in enumerate(odd)) + table) == without
+    (log,) = site.federation.scratch.rglob("data.log")
+    assert "skipped 3," in log.read_text()
+    # A text is cut, or split into windows, which the log counts if there is no budget.
+    assert run(table + b"x," + b"w6 " * 200 + b",w11\n", noise=-1) == without

@@ -280,6 +280,18 @@ def test_the_log_says_that_a_document_is_not_one_record(load):
     assert any("2 documents" in line for line in load.log)
 
 
+@pytest.mark.parametrize("separator", [",", "\t"], ids=["csv", "tsv"])
+@pytest.mark.parametrize("size", [200_000, 1_000_100])
+def test_with_a_budget_a_huge_token_affects_only_its_own_person(load, separator, size):
+    rows = [(1, "flu", "B-disease"), (2, "a" * size, "B-secret"), (3, "aspirin", "B-drug")]
+    content = table(["patient", "token", "tag"], rows, delimiter=separator)
+    previous = csv.field_size_limit(131_072)  # as in a process that has read no table yet
+    try:
+        assert load("a.csv", content, **PRIVATE) == ["[flu]", "{aspirin}"]
+    finally:
+        csv.field_size_limit(previous)
+
+
 ODD = [
     b"flu\tB-secret",
     b"1 a b c O\n2 d e f O",

@@ -109,11 +109,12 @@ class _Reader:
         for number, line in enumerate(lines, 1):
             if header and number <= header.line:
                 continue
-            if len(line) > MAX_RECORD_CHARACTERS:
-                self._add(number, [], len(line))
-                continue
             cells = split_line(line, header.separator if header else None)
-            if not cells or DOCUMENT_START in cells or (header and cells == header.names):
+            if len(line) > MAX_RECORD_CHARACTERS:
+                if header:  # It must not make the sentence of the person above it unusable.
+                    yield from self._follow_columns(header, cells)
+                self._add(number, [], len(line))
+            elif not cells or DOCUMENT_START in cells or (header and cells == header.names):
                 documents += DOCUMENT_START in cells
                 yield from self._finish()
             elif self._is_comment(line, cells):

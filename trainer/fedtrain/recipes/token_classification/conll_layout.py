@@ -8,6 +8,7 @@ from dataclasses import dataclass
 
 from fedtrain.contract import RECIPES
 from fedtrain.recipes.data.columns import Columns, normalize_name
+from fedtrain.recipes.data.record_types import MAX_RECORD_CHARACTERS
 
 OTHER_NAMES = RECIPES["TokenClassification"].other_names
 SENTENCE_NAMES = ("sentence", "sentence id", "sentence #", "sent id")
@@ -31,6 +32,7 @@ class Header:
 def split_line(line: str, separator: str | None = None) -> list[str]:
     """Split at `separator` as in CSV, or else at tabs, or at spaces if there are no tabs."""
     if separator and line.count('"') % 2 == 0:
+        csv.field_size_limit(2**31 - 1)  # The reader of sentences has its own limit.
         cells = next(csv.reader([line], delimiter=separator), [])
     elif separator:
         cells = line.split(separator)
@@ -56,7 +58,7 @@ def find_layout(
     The search ends at the first line with a tag, so no later record has a say.
     """
     for number, line in enumerate(itertools.islice(lines, MAX_TITLE_LINES), 1):
-        if len(line) > csv.field_size_limit():
+        if len(line) > MAX_RECORD_CHARACTERS:
             break
         for separator in (None, ",", ";", "|"):
             cells = split_line(line, separator)
