@@ -69,3 +69,6 @@ def test_a_stored_model_needs_no_head_in_its_base_but_the_same_labels(site, tmp_
     assert evaluate(site, *words, number=1) == pytest.approx(expected)
     with pytest.raises(ContractError, match="label 0 is 'w12'"):
         evaluate(site, *words, labels=LABELS[::-1], number=2)
+    # The export would keep the stored config, and so choose one label where several were scored.
+    with pytest.raises(ContractError, match="multiLabel"):
+        evaluate(site, *words, "--multi-label", number=3)

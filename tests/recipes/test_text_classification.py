@@ -10,8 +10,9 @@ import torch
 import transformers
 from transformers import AutoModelForSequenceClassification as Classifier
 
-from fedtrain.contract import BASE_ENV, DATA_ENV, TRIAL_DATA_FILE, TRIAL_ENV
+from fedtrain.contract import TRIAL_DATA_FILE, TRIAL_ENV
 from fedtrain.errors import ContractError, DataError
+from fedtrain.files.manifest import Manifest
 from fedtrain.privacy import budget
 from fedtrain.privacy.accounting import CLIP
 from fedtrain.recipes.text_classification.features import FeatureExtractor
@@ -19,7 +20,7 @@ from fedtrain.recipes.text_classification.recipe import TextClassification
 from fedtrain.recipes.training.batches import pad_records
 from fedtrain.recipes.training.settings import parse_arguments, read_tuning
 from tests.support.privacy.hospital import BUDGET
-from tests.support.privacy.language import BATCH, PATIENTS, watch_steps
+from tests.support.privacy.language import BATCH, PATIENTS, run_on_two_ranks, watch_steps
 from tests.support.recipes.classifier import (
     LABELS,
     ClassifierSite,
@@ -27,7 +28,7 @@ from tests.support.recipes.classifier import (
     make_rows,
     save_base,
 )
-from tests.support.recipes.sft import distance, write_script
+from tests.support.recipes.sft import distance
 from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.thorough
@@ -159,16 +160,41 @@ def test_with_a_budget_one_more_person_moves_a_step_by_at_most_the_clipping_norm
         assert "failed and counted as zero: 1" in log.read_text()
 
 
-@for_release
+def test_features_are_computed_again_for_another_base_model(site):
+    site.begin("--freeze-base")
+    stored = site.exchange.root / site.exchange.model.path / "manifest.json"
+    # An imported head names no base model, so nothing else notices the change.
+    stored.write_text(replace(Manifest.from_json(stored.read_text()), base_model=None).to_json())
+    site.run(site.task(1))
+    save_base(site.base, an_encoder(initializer_range=0.1))
+    sizes = count_extracted(site)
+    site.run(site.task(2))
+    assert len(site.rows) in sizes
+
+
 @pytest.mark.processes
-@pytest.mark.parametrize("words", [("--freeze-base",), ("--lora", "--multi-label"), ()])
-def test_two_processes_take_the_same_steps_as_one(site, words):
+@pytest.mark.filterwarnings("ignore:`broadcast_buffers` is deprecated")  # Accelerate passes it
+@pytest.mark.parametrize(
+    ("words", "parameters"),
+    [
+        (("--freeze-base",), {}),
+        (("--lora", "--multi-label"), {"fsdp": True, "gradientCheckpointing": True}),
+        pytest.param((), {}, marks=for_release),
+        pytest.param((), {"fsdp": True}, marks=for_release),
+    ],
+    ids=str,
+)
+def test_two_ranks_take_the_same_steps_as_one(site, tmp_path, words, parameters):
     site.begin(*words)
     # The second step has a single record, so that one rank has none.
-    one, two = (site.task(1, attempt, epochs=1, batchSize=6) for attempt in (1, 2))
-    env = {BASE_ENV: str(site.base), DATA_ENV: str(site.data), "OMP_NUM_THREADS": "1"}
-    ended = site.exchange.run(write_script(site), two, processes=2, arguments=site.words, env=env)
-    assert ended.code == 0, ended.log
+    one, two = (site.task(1, attempt, epochs=1, batchSize=6, **parameters) for attempt in (1, 2))
+
+    def train():
+        site.run(two)
+        torch.distributed.barrier()
+        return torch.from_numpy(site.update(two))
+
+    run_on_two_ranks(train, tmp_path / "ranks")
     site.run(one)
     alone, shared = (site.exchange.receipt(task).metrics["loss"] for task in (one, two))
     assert math.isclose(shared, alone, rel_tol=1e-5)

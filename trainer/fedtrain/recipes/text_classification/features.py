@@ -57,13 +57,17 @@ class FeatureExtractor:
 
 
 class FeatureDataset:
-    """The records with their `features`, which are as sensitive as the tokens and go with them."""
+    """The records with their `features`, which are as sensitive as the tokens and go with them.
+
+    `digest` is the base model's. Features of another size would be read as those of other records.
+    """
 
     def __init__(
-        self, records: TokenDataset, extractor: FeatureExtractor, *, private: bool
+        self, records: TokenDataset, extractor: FeatureExtractor, digest: str, *, private: bool
     ) -> None:
-        self._records, path = records, records.stem.with_suffix(".features")
-        with _lock(path.with_suffix(".lock")):  # One rank computes, and the others wait for it.
+        self._records, stem = records, records.stem
+        path = stem.with_suffix(f".{digest.rpartition(':')[2]}.features")
+        with _lock(stem.with_suffix(".lock")):  # One rank computes, and the others wait for it.
             if not path.exists():
                 _write(path, _extract_all(records, extractor, private=private))
         shape = len(records), extractor.size

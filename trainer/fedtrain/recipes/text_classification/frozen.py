@@ -8,6 +8,7 @@ An encoder's outputs share a large common part, which would take up most of a cl
 names are public, so centering on them costs no privacy.
 """
 
+import os
 from pathlib import Path
 from typing import Any
 
@@ -17,8 +18,9 @@ from torch import nn
 from torch.nn import functional
 from transformers import AutoModel
 
+from fedtrain.contract import SCRATCH_ENV
 from fedtrain.errors import ContractError
-from fedtrain.files import frozen_head
+from fedtrain.files import base_model, frozen_head
 from fedtrain.recipes.data import DataOptions, TokenDataset
 from fedtrain.recipes.text_classification.encoder import LabeledTextEncoder
 from fedtrain.recipes.text_classification.features import FeatureDataset, FeatureExtractor
@@ -56,6 +58,8 @@ class FrozenTextClassification(TextClassification):
         if rank is not None or tuning.fsdp or tuning.gradient_checkpointing:
             message = "freezeBase does not work with adapters, fsdp or gradientCheckpointing"
             raise ContractError("BadParameter", f"{message}; remove one of them")
+        self.check_stored_head()
+        self._folder = folder
         self.classes, config = [one.strip() for one in self.args.labels], heads.load_config(folder)
         self._base, tokenizer, missing = load_pretrained(
             AutoModel, folder, tuning, heads.KIND, bf16=False, config=config
@@ -83,7 +87,9 @@ class FrozenTextClassification(TextClassification):
         return super().create_encoder(options)
 
     def prepare_records(self, records: TokenDataset, *, private: bool) -> Records:
-        return FeatureDataset(records, self._extractor, private=private)
+        scratch = os.environ.get(SCRATCH_ENV)
+        digest = base_model.compute_digest(self._folder, Path(scratch) if scratch else None)
+        return FeatureDataset(records, self._extractor, digest, private=private)
 
     def make_up(self, length: int) -> Record:
         features: Any = np.ones(self.model.linear.in_features, np.float32)

@@ -10,6 +10,7 @@ from torch.nn import functional
 from transformers import AutoModelForSequenceClassification
 
 from fedtrain.contract import LabelCounts
+from fedtrain.errors import ContractError
 from fedtrain.recipes.data import IGNORED, DataOptions
 from fedtrain.recipes.text_classification.encoder import LabeledTextEncoder
 from fedtrain.recipes.text_classification.label_names import initialize_head
@@ -33,6 +34,7 @@ class TextClassification(Recipe):
     def load_model(
         self, folder: Path, tuning: Tuning, *, rank: int | None, bf16: bool
     ) -> tuple[Any, Any]:
+        self.check_stored_head()
         model, tokenizer = heads.load_with_head(
             AutoModelForSequenceClassification,
             folder,
@@ -47,6 +49,19 @@ class TextClassification(Recipe):
         )
         self.classes = heads.list_classes(model)
         return model, tokenizer
+
+    def check_stored_head(self) -> None:
+        """Raise ContractError (BadRecipe) if the export would not predict as the recipe does,
+        because a training that starts from a stored model keeps that model's config."""
+        if config := heads.read_global_config():
+            was_multi = config.get("problem_type") == "multi_label_classification"
+            if was_multi != self.args.multi_label:
+                raise ContractError(
+                    "BadRecipe",
+                    "recipe.multiLabel: the stored model predicts "
+                    f"{'several labels' if was_multi else 'one label'} for each text; "
+                    f"{'set' if was_multi else 'remove'} multiLabel, or start from model.base",
+                )
 
     def inspect_model(self) -> None:
         heads.check_padding(self.model, self.tokenizer)
@@ -65,7 +80,7 @@ class TextClassification(Recipe):
         return logits.float()
 
     def count_targets(self, batch: Batch) -> torch.Tensor:
-        return (batch["labels"][:, 0] != IGNORED).sum()
+        return (batch["labels"][:, :1] != IGNORED).sum()  # A rank's batch may be empty.
 
     def sum_losses(self, model: Any, batch: Batch) -> torch.Tensor:
         return self._compute_losses(self.compute_logits(model, batch), batch["labels"]).sum()
