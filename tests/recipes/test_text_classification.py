@@ -13,12 +13,14 @@ from transformers import AutoModelForSequenceClassification as Classifier
 from fedtrain.contract import TRIAL_DATA_FILE, TRIAL_ENV
 from fedtrain.errors import ContractError, DataError
 from fedtrain.files.manifest import Manifest
+from fedtrain.files.schema import Schema
 from fedtrain.privacy import budget
 from fedtrain.privacy.accounting import CLIP
 from fedtrain.recipes.text_classification.features import FeatureExtractor
 from fedtrain.recipes.text_classification.recipe import TextClassification
 from fedtrain.recipes.training.batches import pad_records
 from fedtrain.recipes.training.settings import parse_arguments, read_tuning
+from fedtrain.sealing.fixed_point import find_unsealable
 from tests.support.privacy.hospital import BUDGET
 from tests.support.privacy.language import BATCH, PATIENTS, run_on_two_ranks, watch_steps
 from tests.support.recipes.classifier import (
@@ -137,6 +139,14 @@ def test_a_frozen_base_sees_each_record_once_and_only_the_head_is_sent(site):
     assert sizes.count(len(site.rows)) == 1
     assert site.update(second).size == 32 + 3 * 32 + 3
     assert site.update(second).any()
+
+
+def test_a_head_can_be_sealed_and_training_leaves_its_center_alone(site):
+    site.begin("--freeze-base")
+    schema = Schema.from_json((site.exchange.root / "global/0/1/schema.json").read_text())
+    assert find_unsealable(schema) is None
+    site.run(task := site.task())
+    assert not site.update(task)[:32].any()  # `center` is the first tensor by name
 
 
 @pytest.mark.parametrize("words", [("--freeze-base", "--multi-label"), ("--lora",)])

@@ -35,12 +35,11 @@ from fedtrain.recipes.training.settings import Tuning
 class FeatureHead(nn.Module):
     """The whole global model. `names` has the features of the labels' names, one row for each."""
 
-    center: torch.Tensor
-
     def __init__(self, names: torch.Tensor, texts: dict[str, str], *, multi_label: bool) -> None:
         super().__init__()
         self.export_texts = texts
-        self.register_buffer("center", names.mean(dim=0))
+        # Not a buffer, because secure aggregation cannot mask those.
+        self.center = nn.Parameter(names.mean(dim=0), requires_grad=False)
         self.linear = nn.Linear(names.shape[1], len(names))
         point_at_names(self.linear, names, multi_label=multi_label)
 
