@@ -1,6 +1,7 @@
 """`fedtrain export --merge` writes a whole model that computes what the adapter did."""
 
 import json
+import logging
 import shutil
 import subprocess
 import sys
@@ -187,14 +188,20 @@ def test_a_quantization_that_cannot_be_repeated_is_refused(
         merge(training.folder, tmp_path / "out", mount)
 
 
-def test_a_merged_classifier_keeps_its_new_head_and_labels(a_training, tmp_path):
+def test_a_merged_classifier_keeps_its_new_head_and_labels(
+    a_training, tmp_path, monkeypatch, caplog
+):
     from peft import LoraConfig, get_peft_model
     from transformers import AutoModelForSequenceClassification as Classifier
 
     labels = {0: "heart", 1: "lung", 2: "skin"}
     base = Classifier.from_pretrained(a_checkpoint(tmp_path / "b", an_encoder()), id2label=labels)
     model = get_peft_model(base, LoraConfig(r=2, task_type="SEQ_CLS")).eval()
-    out = merge(train(a_training(), model, tmp_path), tmp_path / "out", None)
+    folder = train(a_training(), model, tmp_path)
+    monkeypatch.setattr(logging.getLogger("transformers"), "propagate", True)
+    caplog.clear()
+    out = merge(folder, tmp_path / "out", None)
+    assert "newly initialized" not in caplog.text
     opened = Classifier.from_pretrained(out)
     torch.testing.assert_close(opened(TOKENS).logits, model(TOKENS).logits)
     assert opened.config.id2label == labels

@@ -10,6 +10,7 @@ shapes of the original checkpoints. For some architectures, these differ from th
 
 import importlib.util
 import json
+import logging
 import os
 import shutil
 import sys
@@ -171,7 +172,14 @@ def _load_base(adapter: Path, config: Any) -> tuple[Any, set[str]]:
     dtype = settings.dtype or torch.float32
     if stored is not None:
         settings.quantization_config = stored | {"dequantize": True}
-    model, report = load(dtype=torch.float32, output_loading_info=True)
+    # Transformers would call the adapter's head newly initialized; `_load` checks that it is not.
+    logger = logging.getLogger("transformers")
+    level = logger.level
+    logger.setLevel(logging.ERROR)
+    try:
+        model, report = load(dtype=torch.float32, output_loading_info=True)
+    finally:
+        logger.setLevel(level)
     if stored is not None:
         model = _dequantize(model)
     if quantization is not None:
