@@ -1,7 +1,7 @@
 """Compares five participants with Transformers' Trainer on their pooled data.
 
-    python -m benchmarks.labeling banking77 --data FOLDER   # half an hour on two cores
-    python -m benchmarks.labeling ncbi --data FOLDER        # half an hour on two cores
+    python -m benchmarks.labeling banking77 --data FOLDER   # 35 minutes on two cores
+    python -m benchmarks.labeling ncbi --data FOLDER        # 30 minutes on two cores
 
 Both data sets are under CC BY 4.0, and neither is split by institution:
 
