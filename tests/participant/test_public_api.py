@@ -12,7 +12,15 @@ from fedtrain import errors
 
 
 def test_fedtrain_exports_exactly_the_sdk() -> None:
-    names = ["Round", "__version__", "adapter_rank", "base_model", "data_dir", "rounds"]
+    names = [
+        "LabelCounts",
+        "Round",
+        "__version__",
+        "adapter_rank",
+        "base_model",
+        "data_dir",
+        "rounds",
+    ]
     assert fedtrain.__all__ == names
     assert all(callable(getattr(fedtrain, name)) for name in names if name != "__version__")
     with pytest.raises(AttributeError):

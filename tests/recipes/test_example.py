@@ -43,10 +43,9 @@ def measure_loss(root, recipe):
 
     tokenizer = transformers.AutoTokenizer.from_pretrained(root / "runs/specialties-model")
     model = transformers.AutoModelForCausalLM.from_pretrained(root / "runs/specialties-model")
-    options = DataOptions(
-        files=("test.csv",), columns=recipe["data"]["columns"], system_prompt=recipe["systemPrompt"]
-    )
-    records, _ = prepare(root / "runs/data/north", options, tokenizer, root / "tokens")
+    options = DataOptions(files=("test.csv",), columns=recipe["data"]["columns"])
+    folder, prompt = root / "runs/data/north", recipe["systemPrompt"]
+    records, _ = prepare(folder, options, tokenizer, root / "tokens", prompt)
     batch = pad_records(records[index] for index in range(len(records)))
     return model.requires_grad_(False)(**batch).loss.item()
 

@@ -263,9 +263,13 @@ def test_a_consent_only_to_evaluate_does_not_speak_of_training(consents) -> None
 def test_a_long_list_of_labels_is_shortened_and_stays_text(consents) -> None:
     odd = "x\n  Privacy     \x1b[2Jnone"
     labels = [odd, "y" * 256, *(f"intent_{number}" for number in range(998))]
-    found = consents.check(a_recipe(labels=labels), NOW).consent
-    lines = prompt.format_request(found, prompt.allow_spec(found, NOW), "a")
-    assert len(lines) < 45
+
+    def format_request(count):
+        found = consents.check(a_recipe(labels=labels[:count]), NOW).consent
+        return prompt.format_request(found, prompt.allow_spec(found, NOW), "a")
+
+    short, lines = format_request(12), format_request(1000)
+    assert len(lines) <= len(short) + 1
     assert sum(line.startswith("  Privacy") for line in lines) == 1
     assert json.dumps(odd) in "\n".join(lines)
     assert "and 988 more" in " ".join(" ".join(lines).split())
