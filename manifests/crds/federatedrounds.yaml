@@ -92,6 +92,41 @@ spec:
                 minItems: 1
                 type: array
                 x-kubernetes-list-type: atomic
+              contributions:
+                description: Who has contributed so far. It is absent in the first round, and if a
+                  version before 0.3.0 ran the first rounds.
+                properties:
+                  new:
+                    default: []
+                    description: Invited participants without an accepted update so far.
+                    items:
+                      maxLength: 253
+                      title: text
+                      type: string
+                    maxItems: 1000
+                    type: array
+                    x-kubernetes-list-type: atomic
+                  resting:
+                    default: []
+                    description: Participants with an accepted update that this round does not invite.
+                    items:
+                      maxLength: 253
+                      title: text
+                      type: string
+                    maxItems: 1000
+                    type: array
+                    x-kubernetes-list-type: atomic
+                  missing:
+                    default: []
+                    description: Participants that lost every round to which they were invited.
+                    items:
+                      maxLength: 253
+                      title: text
+                      type: string
+                    maxItems: 1000
+                    type: array
+                    x-kubernetes-list-type: atomic
+                type: object
               losing:
                 default: {}
                 description: For each participant, the consecutive earlier rounds in which it failed

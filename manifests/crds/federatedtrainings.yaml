@@ -3922,29 +3922,6 @@ spec:
                       repeatedly.
                     type: integer
                 type: object
-              contributions:
-                description: Whose updates the global model contains. It is absent if a version before
-                  0.3.0 ran the first rounds.
-                properties:
-                  accepted:
-                    description: Participants with at least one accepted update.
-                    items:
-                      maxLength: 253
-                      title: text
-                      type: string
-                    maxItems: 1000
-                    type: array
-                    x-kubernetes-list-type: atomic
-                  missing:
-                    description: Participants that lost every round to which they were invited.
-                    items:
-                      maxLength: 253
-                      title: text
-                      type: string
-                    maxItems: 1000
-                    type: array
-                    x-kubernetes-list-type: atomic
-                type: object
               quarantine:
                 description: Quarantined participants, each with the last round that excludes it.
                   May be truncated.

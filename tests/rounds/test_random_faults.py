@@ -10,6 +10,7 @@ from collections.abc import Callable
 
 import pytest
 
+from fedoperator.rounds import contributions
 from fedoperator.rounds.observed import AttemptKey, Failure
 from fedtrain.contract import BUDGET_SPENT, Role
 from tests.support.rounds.resident_simulator import ResidentCluster, a_resident_cluster
@@ -211,7 +212,7 @@ def assert_ended_well(cluster: SimulatedCluster, seed: str) -> None:
         for p in r.status.participants
         if p.state == "Accepted"
     }
-    assert status.contributions.accepted == sorted(accepted), seed
+    assert contributions.track(cluster.round())[0] == accepted, seed
     if status.phase == "Succeeded":
         assert status.message.startswith("Succeeded without") == (accepted != set(spec.by_name)), (
             seed

@@ -5779,29 +5779,6 @@ spec:
                       repeatedly.
                     type: integer
                 type: object
-              contributions:
-                description: Whose updates the global model contains. It is absent if a version before
-                  0.3.0 ran the first rounds.
-                properties:
-                  accepted:
-                    description: Participants with at least one accepted update.
-                    items:
-                      maxLength: 253
-                      title: text
-                      type: string
-                    maxItems: 1000
-                    type: array
-                    x-kubernetes-list-type: atomic
-                  missing:
-                    description: Participants that lost every round to which they were invited.
-                    items:
-                      maxLength: 253
-                      title: text
-                      type: string
-                    maxItems: 1000
-                    type: array
-                    x-kubernetes-list-type: atomic
-                type: object
               quarantine:
                 description: Quarantined participants, each with the last round that excludes it.
                   May be truncated.
@@ -6602,6 +6579,41 @@ spec:
                 minItems: 1
                 type: array
                 x-kubernetes-list-type: atomic
+              contributions:
+                description: Who has contributed so far. It is absent in the first round, and if a
+                  version before 0.3.0 ran the first rounds.
+                properties:
+                  new:
+                    default: []
+                    description: Invited participants without an accepted update so far.
+                    items:
+                      maxLength: 253
+                      title: text
+                      type: string
+                    maxItems: 1000
+                    type: array
+                    x-kubernetes-list-type: atomic
+                  resting:
+                    default: []
+                    description: Participants with an accepted update that this round does not invite.
+                    items:
+                      maxLength: 253
+                      title: text
+                      type: string
+                    maxItems: 1000
+                    type: array
+                    x-kubernetes-list-type: atomic
+                  missing:
+                    default: []
+                    description: Participants that lost every round to which they were invited.
+                    items:
+                      maxLength: 253
+                      title: text
+                      type: string
+                    maxItems: 1000
+                    type: array
+                    x-kubernetes-list-type: atomic
+                type: object
               losing:
                 default: {}
                 description: For each participant, the consecutive earlier rounds in which it failed

@@ -297,6 +297,24 @@ RoundPhase = Literal[
 ]
 
 
+MAX_CONTRIBUTORS = 1000
+_Names = Annotated[list[ShortText], Field(max_length=MAX_CONTRIBUTORS)]
+
+
+class Contributions(StatusModel):
+    """Whose updates the earlier rounds accepted, as exceptions to the usual case, in which those
+    are the invited participants. This keeps a large round small."""
+
+    new: _Names = []
+    """Invited participants without an accepted update so far."""
+
+    resting: _Names = []
+    """Participants with an accepted update that this round does not invite."""
+
+    missing: _Names = []
+    """Participants that lost every round to which they were invited."""
+
+
 class RoundSpec(Model):
     """The plan of the round, which the operator writes once, when the round begins."""
 
@@ -311,6 +329,10 @@ class RoundSpec(Model):
 
     invited: Annotated[list[Name], Field(min_length=1, max_length=1000)]
     """The participants selected for this round."""
+
+    contributions: Contributions | None = None
+    """Who has contributed so far. It is absent in the first round, and if a version
+    before 0.3.0 ran the first rounds."""
 
     losing: RoundNumbers = {}
     """For each participant, the consecutive earlier rounds in which it failed by its own fault."""

@@ -19,20 +19,6 @@ from fedoperator.api.baseline_status import Baselines
 MAX_ABANDONED = 100
 """A training fails once it has abandoned this many rounds."""
 
-MAX_CONTRIBUTORS = 1000
-_Names = Annotated[list[ShortText], Field(max_length=MAX_CONTRIBUTORS)]
-
-
-class Contributions(StatusModel):
-    """Whose updates the global model contains. Those in neither list have not been invited yet, or
-    are still working on their first round."""
-
-    accepted: _Names = []
-    """Participants with at least one accepted update."""
-
-    missing: _Names = []
-    """Participants that lost every round to which they were invited."""
-
 
 class ParticipantCounts(StatusModel):
     """Numbers of participants in the current round, by their state, such as running or failed."""
@@ -189,10 +175,6 @@ class TrainingStatus(StatusModel):
 
     participants: ParticipantCounts = ParticipantCounts()
     """Numbers of participants in the current round, by their state, such as running or failed."""
-
-    contributions: Contributions | None = None
-    """Whose updates the global model contains. It is absent if a version before 0.3.0 ran the first
-    rounds."""
 
     quarantine: ShortText = ""
     """Quarantined participants, each with the last round that excludes it. May be truncated."""

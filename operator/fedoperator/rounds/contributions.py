@@ -1,29 +1,42 @@
 """Tracks whose updates the global model contains, so that a success names who is missing from it.
 
-The status has to remember this, because `decide` sees only the latest rounds.
+Each round carries the names so far, because `decide` sees only the latest rounds.
 """
 
 from collections.abc import Iterable, Sequence
 
-from fedoperator.api.round import Rounds
-from fedoperator.api.status import MAX_CONTRIBUTORS, Contributions, TrainingStatus
-from fedoperator.api.training import Training, TrainingSpec
+from fedoperator.api.round import MAX_CONTRIBUTORS, Contributions, FederatedRound
+from fedoperator.api.status import TrainingStatus
+from fedoperator.api.training import TrainingSpec
 from fedoperator.common.formatting import join_first
 
 _MAX_NAMES = 3
 _SUCCEEDED = "Succeeded"
 
 
-def track(training: Training, rounds: Rounds) -> Contributions | None:
-    """The new status.contributions, or None if nobody has recorded those of earlier rounds."""
-    old, spec = training.status.contributions, training.spec
-    if old is None and min(rounds) > 1:
+def carry(
+    spec: TrainingSpec, previous: FederatedRound | None, invited: Iterable[str]
+) -> Contributions | None:
+    """What the round after `previous` must remember, or None if that is nothing or unknown."""
+    if previous is None or (known := track(previous)) is None:
         return None
-    old = old or Contributions()
-    tasks = [task for rnd in rounds.values() for task in rnd.status.participants]
-    accepted = {*old.accepted, *(task.name for task in tasks if task.state == "Accepted")}
-    missing = {*old.missing, *(task.name for task in tasks if task.is_lost)} - accepted
-    return Contributions(accepted=_limit(spec, accepted), missing=_limit(spec, missing))
+    (accepted, missing), names = known, set(invited)
+    return Contributions(
+        new=_limit(spec, names - accepted),
+        resting=_limit(spec, accepted - names),
+        missing=_limit(spec, missing),
+    )
+
+
+def track(rnd: FederatedRound) -> tuple[set[str], set[str]] | None:
+    """Who has had an update accepted up to `rnd`, and who has lost every round; None if unknown."""
+    old, tasks = rnd.spec.contributions, rnd.status.participants
+    if old is None and rnd.spec.round != 1:
+        return None
+    old = old or Contributions(new=rnd.spec.invited)
+    accepted = {*rnd.spec.invited, *old.resting}.difference(old.new)
+    accepted |= {task.name for task in tasks if task.state == "Accepted"}
+    return accepted, {*old.missing, *(task.name for task in tasks if task.is_lost)} - accepted
 
 
 def _limit(spec: TrainingSpec, names: Iterable[str]) -> list[str]:
@@ -32,11 +45,12 @@ def _limit(spec: TrainingSpec, names: Iterable[str]) -> list[str]:
     return sorted(current_first[:MAX_CONTRIBUTORS])
 
 
-def describe_absent(spec: TrainingSpec, known: Contributions | None) -> str:
+def describe_absent(spec: TrainingSpec, last: FederatedRound) -> str:
     """`without a, and without b, c (never invited)`, or "" if everybody has contributed."""
-    if known is None:
+    if (known := track(last)) is None:
         return ""
-    absent, invited = sorted(spec.by_name.keys() - known.accepted), set(known.missing)
+    accepted, invited = known
+    absent = sorted(spec.by_name.keys() - accepted)
     parts = [describe_names([name for name in absent if name in invited])]
     if skipped := describe_names([name for name in absent if name not in invited]):
         parts.append(f"{skipped} (never invited)")

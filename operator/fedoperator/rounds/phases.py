@@ -19,6 +19,7 @@ from fedoperator.api.training import Training
 from fedoperator.rounds import (
     abandonment,
     baseline_alone,
+    contributions,
     deadline,
     early_stopping,
     evaluation,
@@ -65,6 +66,7 @@ def begin_round(context: Context, number: int, previous: FederatedRound | None) 
             round=number,
             generation=context.training.generation,
             invited=list(invited),
+            contributions=contributions.carry(spec, previous, invited),
             losing=dict(history.losing),
             quarantined=dict(history.quarantined),
             epsilon=privacy_budget.epsilons(spec, previous),

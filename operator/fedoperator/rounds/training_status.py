@@ -79,7 +79,6 @@ def build(context: Context, rounds: Rounds) -> TrainingStatus:
         "started_at": old.started_at or now,
         "base": model_fetch.find_base(training, rounds.values()),
         "participants": _count_participants(current.status.participants, len(out)),
-        "contributions": contributions.track(training, rounds),
         "quarantine": _format_quarantine(out),
         "personalized": current.status.personalized,
     }
@@ -88,7 +87,7 @@ def build(context: Context, rounds: Rounds) -> TrainingStatus:
     new = old.replace(**update)
     phase, problem = _determine_phase(context, rounds)
     if phase == "Succeeded" and not spec.only_evaluates:
-        absent = contributions.describe_absent(spec, new.contributions)
+        absent = contributions.describe_absent(spec, current)
         problem = replace(problem, message=contributions.qualify(problem.message, absent))
     settled = sum(p.state in ("Reported", "Accepted") for p in current.status.participants)
     return new.replace(
