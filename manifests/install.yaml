@@ -4612,6 +4612,22 @@ spec:
                     - epsilon
                     - delta
                     type: object
+                  noise:
+                    enum:
+                    - Local
+                    - Shared
+                    type: string
+                    description: 'Who adds the budget''s noise. With Local, each participant adds
+                      all of it. With Shared, a round is one step on everybody''s data and each participant
+                      adds a share, which makes a much better model but relies on one of two key holders
+                      being honest. Default: Local.'
+                  sampleRate:
+                    exclusiveMinimum: true
+                    maximum: 1
+                    type: number
+                    description: 'With shared noise, the probability with which a round draws each
+                      person. Default: 0.25.'
+                    minimum: 0
                   roster:
                     example: 9f2c71d044abe1807b35c6aa10e2d94f
                     maxLength: 64

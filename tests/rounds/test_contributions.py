@@ -65,7 +65,9 @@ def test_a_removed_participant_is_not_missed_and_keeps_its_contribution_if_it_re
 def test_nobody_is_named_if_the_earlier_rounds_are_unknown():
     cluster = a_cluster(3, rounds=5).in_round(4)
     rnd = cluster.round(4)
-    cluster.rounds[rnd.name] = rnd.replace(spec=rnd.spec.replace(contributions=None))  # as 0.2.0 stored it
+    cluster.rounds[rnd.name] = rnd.replace(
+        spec=rnd.spec.replace(contributions=None)
+    )  # as 0.2.0 stored it
     assert play(cluster, east=range(9)).training.status.message == "5 rounds published"
 
 

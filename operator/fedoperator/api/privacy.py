@@ -3,7 +3,7 @@
 The participants enforce the budget, with `fedtrain.privacy`; the operator only reports it.
 """
 
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 from pydantic import Field
 
@@ -11,6 +11,8 @@ from fedoperator.api.base import ConditionalRule, Model, Rule
 from fedoperator.api.field_types import ALL_HAVE_SCRATCH
 from fedoperator.api.secagg_rules import Fingerprint, KeyHolders
 from fedoperator.api.strategy import COUNTING
+
+SAMPLE_RATE = 0.25
 
 
 class Budget(Model):
@@ -44,6 +46,14 @@ class Privacy(Model):
     )
 
     budget: Budget | None = None
+    noise: Literal["Local", "Shared"] | None = None
+    """Who adds the budget's noise. With Local, each participant adds all of it. With Shared, a
+    round is one step on everybody's data and each participant adds a share, which makes a much
+    better model but relies on one of two key holders being honest. Default: Local."""
+
+    sample_rate: Annotated[float, Field(gt=0, le=1, allow_inf_nan=False)] | None = None
+    """With shared noise, the probability with which a round draws each person. Default: 0.25."""
+
     roster: Fingerprint | None = None
     """Fingerprint of the roster (all participants' public keys), as `fedtrain keys roster` prints
     it. With a roster, participants sign their updates, and `fedtrain models verify` shows who

@@ -34,7 +34,7 @@ from fedoperator.api.field_types import (
 )
 from fedoperator.api.network import Network
 from fedoperator.api.personalization import Ditto, FineTune, Personalization
-from fedoperator.api.privacy import Budget, Privacy
+from fedoperator.api.privacy import SAMPLE_RATE, Budget, Privacy
 from fedoperator.api.recipe import Recipe, RecipeOverride, build_command
 from fedoperator.api.scheduling import Scheduling
 from fedoperator.api.secagg_rules import PartyIdentity
@@ -505,6 +505,15 @@ class TrainingSpec(Model):
     @property
     def budget(self) -> Budget | None:
         return self.privacy.budget if self.privacy else None
+
+    @property
+    def shares_noise(self) -> bool:
+        return self.privacy is not None and self.privacy.noise == "Shared"
+
+    @property
+    def sample_rate(self) -> float:
+        """With shared noise, the probability with which a round draws each person."""
+        return (self.privacy.sample_rate if self.privacy else None) or SAMPLE_RATE
 
     @property
     def roster(self) -> str | None:

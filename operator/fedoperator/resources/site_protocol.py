@@ -35,7 +35,9 @@ script without the model."""
 _FIELD_TYPES: dict[str, Any] = {
     field.name: field.type for field in dataclasses.fields(ParticipantTask)
 }
-_FIELD_TYPES |= dict.fromkeys(("codec", "adapters", "budget", "sealing"), Mapping[str, Any] | None)
+_FIELD_TYPES |= dict.fromkeys(
+    ("codec", "adapters", "budget", "shared_noise", "sealing"), Mapping[str, Any] | None
+)
 _TASK_ADAPTER: pydantic.TypeAdapter[Any] = pydantic.TypeAdapter(
     dataclasses.make_dataclass("Task", _FIELD_TYPES.items())
 )

@@ -53,6 +53,13 @@ class BudgetSettings(TypedDict):
     rounds: int
 
 
+class SharedNoiseSettings(TypedDict):
+    """A round is one step of DP-SGD that draws each person with probability `rate`, and the
+    participants share its noise; see `fedtrain.privacy.shares`."""
+
+    rate: float
+
+
 class SealingSettings(TypedDict, total=False):
     """Settings of secure aggregation; see `fedtrain.sealing`.
 
@@ -93,6 +100,7 @@ class ParticipantTask:
         optimizer_state: "Reset" to start empty, or "Keep" to continue from the last accepted round.
         include, exclude: patterns that select the exchanged tensors by name.
         pull: Ditto's weight λ, which pulls the personal model toward the global one, or None.
+        shared_noise: not a part of `budget`, in which earlier versions would ignore it.
         roster: fingerprint of the list of all public keys, or None if updates are not signed.
     """
 
@@ -118,6 +126,7 @@ class ParticipantTask:
     exclude: tuple[str, ...] = ()
     pull: float | None = None
     budget: BudgetSettings | None = None
+    shared_noise: SharedNoiseSettings | None = None
     roster: str | None = None
     sealing: SealingSettings | None = None
 
@@ -228,6 +237,7 @@ class AggregateTask:
     keep_updates: int = 1
     adapters: AdapterSettings | None = None
     budget: BudgetSettings | None = None
+    shared_noise: SharedNoiseSettings | None = None
     roster: str | None = None
     sealing: SealingSettings | None = None
 
@@ -274,7 +284,7 @@ def parse_task_id(text: str) -> tuple[Role, int, str, int]:
 
 _OMITTED_IF_NONE = frozenset(
     {"budget", "epsilon", "roster", "seeds", "bound", "signature", "sealing", "task", "fetches"}
-    | {"download"}
+    | {"download", "shared_noise"}
 )
 """Optional fields of tasks and receipts that version 0.1 does not know. It rejects unknown fields,
 so they are left out when None, and images with that SDK keep working with a newer operator."""

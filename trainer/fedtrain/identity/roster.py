@@ -23,6 +23,10 @@ VERSION = 2
 A roster of version 1 has no field `version`, so its fingerprint stays what it has always been.
 """
 
+SHARED_NOISE_VERSION = 3
+"""Version of the rosters with `colluders`, and only of those, so that others keep their
+fingerprints and earlier versions refuse these."""
+
 MIN_UPDATES = 3
 """Smallest value that a roster may have as `minimum`, the number of updates in an opened sum."""
 
@@ -39,24 +43,37 @@ class Roster:
         keys: Each participant's public key in base64.
         holders: The key holders, or () if updates are not sealed.
         minimum: The fewest updates in a sum that a key holder will open.
+        colluders: The most participants whose keys or noise one observer may have, or None if the
+            participants may not share the noise of a privacy budget.
         version: See `VERSION`. The fingerprint covers it, so nobody can lower it unnoticed.
     """
 
     keys: Mapping[str, str]
     holders: tuple[str, ...] = ()
     minimum: int = MIN_UPDATES
+    colluders: int | None = None
     version: int = VERSION
 
     @classmethod
     def from_keys(
-        cls, keys: Iterable[PublicKey], holders: Sequence[str] = (), minimum: int = MIN_UPDATES
+        cls,
+        keys: Iterable[PublicKey],
+        holders: Sequence[str] = (),
+        minimum: int = MIN_UPDATES,
+        colluders: int | None = None,
     ) -> Self:
         """Make the roster of the participants who own `keys`. Raises RosterInvalid."""
         known: dict[str, str] = {}
         for key in keys:
             if known.setdefault(key.name, key.base64) != key.base64:
                 raise RosterInvalid(f"{key.name} has two keys; pass only the newer one")
-        roster = cls(keys=dict(sorted(known.items())), holders=tuple(holders), minimum=minimum)
+        roster = cls(
+            keys=dict(sorted(known.items())),
+            holders=tuple(holders),
+            minimum=minimum,
+            colluders=colluders,
+            version=VERSION if colluders is None else SHARED_NOISE_VERSION,
+        )
         roster.check()
         return roster
 
@@ -68,7 +85,10 @@ class Roster:
             keys = {str(name): str(key) for name, key in document["keys"].items()}
             holders = tuple(str(name) for name in document["holders"])
             minimum, version = int(document["minimum"]), int(document.get("version", 1))
-            roster = cls(keys=keys, holders=holders, minimum=minimum, version=version)
+            colluders = document["colluders"] if version == SHARED_NOISE_VERSION else None
+            roster = cls(
+                keys=keys, holders=holders, minimum=minimum, colluders=colluders, version=version
+            )
         except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
             raise RosterInvalid("the file is not a roster from `fedtrain keys roster`") from error
         roster.check()
@@ -76,7 +96,7 @@ class Roster:
 
     def check(self) -> None:
         """Check the roster's version, keys, key holders and minimum. Raises RosterInvalid."""
-        if not 1 <= self.version <= VERSION:
+        if not 1 <= self.version <= SHARED_NOISE_VERSION:
             raise RosterInvalid(f"version: {self.version} is not supported; upgrade fedtrain")
         try:
             for name, key in self.keys.items():
@@ -93,6 +113,21 @@ class Roster:
             raise RosterInvalid(f"the key holder {missing[0]} has no key in the roster")
         if self.minimum < MIN_UPDATES:
             raise RosterInvalid(f"minimum: {self.minimum} is too small; use {MIN_UPDATES} or more")
+        if self.colluders is not None or self.version == SHARED_NOISE_VERSION:
+            self._check_shared_noise()
+
+    def _check_shared_noise(self) -> None:
+        if self.version != SHARED_NOISE_VERSION:
+            raise RosterInvalid(f"version: colluders need {SHARED_NOISE_VERSION}")
+        if len(self.holders) != 2:
+            raise RosterInvalid(f"shared noise needs 2 key holders, not {len(self.holders)}")
+        if self.minimum > len(self.keys):
+            raise RosterInvalid(f"minimum: {self.minimum} is more than {len(self.keys)} members")
+        if type(self.colluders) is not int or not 1 <= self.colluders < self.minimum:
+            remedy = f"use 1 to {self.minimum - 1}, fewer than the minimum"
+            raise RosterInvalid(f"colluders: {self.colluders!r:.20} is out of range; {remedy}")
+        if len(set(self.keys.values())) < len(self.keys):
+            raise RosterInvalid("two members have the same key, so each knows the other's noise")
 
     @property
     def signs_tasks(self) -> bool:
@@ -101,6 +136,8 @@ class Roster:
 
     def _document(self) -> dict[str, Any]:
         document = asdict(self)
+        if self.colluders is None:
+            del document["colluders"]
         if self.version == 1:
             del document["version"]
         return document
