@@ -19,6 +19,7 @@ from fedtrain.participant import seeds
 from fedtrain.participant.checkpointing import Checkpointer
 from fedtrain.participant.ditto import PersonalModel
 from fedtrain.participant.exchange_store import Store
+from fedtrain.participant.fine_tuning import FineTuneSession
 from fedtrain.participant.local_layers import LocalLayers
 from fedtrain.participant.round import Round
 from fedtrain.participant.session import Evaluate, Session
@@ -90,7 +91,8 @@ def rounds(
         if layers is None:  # the first task decides how the models are read, for all later ones too
             layers, frozen = _split_models(model, personal, personal_optimizer, store, ranks)
             initial = _capture_state(model, personal, multi_round=source.is_resident or is_alone)
-        session = Session(
+        kind = FineTuneSession if store.task.role is Role.PERSONALIZE else Session
+        session = kind(
             store=replace(store, ranks=ranks) if layers.all_weights.sharded else store,
             ranks=ranks,
             layers=layers,

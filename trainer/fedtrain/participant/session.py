@@ -20,7 +20,6 @@ from fedtrain.optim.proximal import TERM_UNUSED, Proximal
 from fedtrain.participant import label_check, seeds
 from fedtrain.participant.checkpointing import Checkpointer
 from fedtrain.participant.exchange_store import Store, Submission
-from fedtrain.participant.fine_tuned_model import FineTunedModel
 from fedtrain.participant.local_layers import LocalLayers
 from fedtrain.participant.round import Round, Submit
 from fedtrain.participant.scaffold import ControlVariates, has_saved_control
@@ -71,7 +70,7 @@ class Session:
     secret: str = ""
 
     def run(self, evaluate: Evaluate | None) -> Iterator[Round]:
-        """Publish the untrained model, evaluate, train or personalize, as the task's role says.
+        """Publish the untrained model, evaluate or train, as the task's role says.
 
         Yields a round only if the script must train.
         """
@@ -95,10 +94,8 @@ class Session:
         self._seed_generators()
         if role is Role.EVALUATE:
             self.evaluate(evaluate)
-        elif role is Role.PERSONALIZE:
-            yield from self.personalize(evaluate)
         else:
-            yield from self.train()
+            yield from self.train(evaluate)
 
     def _check_privacy(self) -> None:
         """Check that the task's budget covers the script, or that the task may run without one."""
@@ -161,7 +158,7 @@ class Session:
         """The exchanged tensors, with the global model's names after that model is loaded."""
         return self.layers.exchanged if self.loaded is None else self.loaded
 
-    def train(self) -> Iterator[Round]:
+    def train(self, evaluate: Evaluate | None = None) -> Iterator[Round]:
         """Yield the round to the script. Raises ContractError if the script does not submit."""
         task = self.store.task
         self.ranks.on_rank_zero(lambda: check_exported_files(self.store, self.files))
@@ -310,45 +307,6 @@ class Session:
         """Call `write` on all ranks of a sharded model, else on rank 0, and report its receipt."""
         run = self.ranks.on_all_ranks if self.weights.sharded else self.ranks.on_rank_zero
         self.report_done(self.store.task, run(write))
-
-    def personalize(self, evaluate: Evaluate | None) -> Iterator[Round]:
-        """Yield one more round, in which the participant trains the global model for its own use.
-
-        `evaluate` measures the model before and after this training, and only the metrics are
-        published. The script gets one more round after the last round, with `final` set.
-        """
-        task = self.store.task
-        before = self._measure(evaluate)
-        self._reset_model()
-        # Seed again, because the random numbers that evaluate() drew must not change the training.
-        seeds.reseed(seeds.derive(task.seed, task.round + 1, task.participant, self.ranks.rank))
-        self.layers.attach_ditto(task)
-
-        def submit(result: Submission | FedtrainError) -> None:
-            submission = self._gather_submission(result)
-            if self.frozen is not None:
-                self.frozen.restore_buffers()
-            after = self._measure(evaluate)
-            final = replace(
-                submission, metrics=after.metrics, samples=after.samples, counts=after.counts
-            )
-            model = None
-            if self.files or self.weights.sharded:
-                model = FineTunedModel(self.store, self.layers.all_weights, self.files, self.ranks)
-            receipt = self.ranks.on_rank_zero(lambda: self._publish_personal(final, before, model))
-            self.report_done(task, receipt)
-            self.published = True
-
-        self.state = self.ranks.on_rank_zero(lambda: self.store.round_state().load_state())
-        rnd = self._create_round(submit, self.weights.proximal(0), Correction())
-        yield from self._run_round(rnd)
-
-    def _publish_personal(
-        self, submission: Submission, before: Submission, model: FineTunedModel | None
-    ) -> str:
-        metrics = {"before": before.metrics, "after": submission.metrics}
-        self.layers.publish(self.store.round_state(), metrics, model)
-        return self.store.publish_personalization(submission, before)
 
     def _measure(self, evaluate: Evaluate | None) -> Submission:
         """Measure the model, and a personal model, whose metrics get the prefix `personal_`."""
