@@ -116,7 +116,7 @@ def test_a_new_roster_has_a_version_that_cannot_be_removed_unnoticed(three):
 
 
 @pytest.mark.parametrize(
-    "changes", [{"version": 3}, {"version": 1, "holders": ["hospital-a", "university"]}]
+    "changes", [{"version": 4}, {"version": 1, "holders": ["hospital-a", "university"]}]
 )
 def test_a_roster_of_an_unfit_version_is_refused(three, changes):
     document = json.loads((three / "roster.json").read_text())
