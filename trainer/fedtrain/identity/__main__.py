@@ -7,6 +7,7 @@ import termios
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+from fedtrain.identity import roster_text
 from fedtrain.identity.credentials import (
     ParticipantIdentity,
     format_fingerprint,
@@ -14,19 +15,9 @@ from fedtrain.identity.credentials import (
     write_private,
 )
 from fedtrain.identity.keys import KeyInvalid, PublicKey, SecretKey
-from fedtrain.identity.roster import Roster, RosterInvalid
+from fedtrain.identity.roster import MIN_UPDATES, Roster, RosterInvalid
 
 _MAX_FILE_SIZE = 64 * 1024 * 1024
-_TRUST = {
-    2: "Your updates stay sealed as long as either of them is honest.",
-    3: "A dishonest coordinator with the key of any one of the three can read your updates.",
-}
-"""Number of key holders → whom a participant trusts by accepting the roster."""
-
-_OLD_VERSION = (
-    "This roster has version 1: a dishonest coordinator can read your update by giving the others "
-    "different tasks. For a new training, ask for a new roster."
-)
 
 
 class KeysError(Exception):
@@ -45,7 +36,8 @@ def main(arguments: Sequence[str] | None = None, ask: Callable[[str], str] = inp
     roster = verbs.add_parser("roster")
     roster.add_argument("files", nargs="+", type=Path)
     roster.add_argument("--holders", default="")
-    roster.add_argument("--minimum", type=int, default=3)
+    roster.add_argument("--minimum", type=int)
+    roster.add_argument("--colluders", type=int)
     fingerprint = verbs.add_parser("fingerprint")
     fingerprint.add_argument("roster", type=Path)
     accept = verbs.add_parser("accept")
@@ -58,7 +50,7 @@ def main(arguments: Sequence[str] | None = None, ask: Callable[[str], str] = inp
         if options.verb == "make":
             _make_key(options.name)
         elif options.verb == "roster":
-            _print_roster(options.files, options.holders, options.minimum)
+            _print_roster(options.files, options.holders, options.minimum, options.colluders)
         elif options.verb == "fingerprint":
             print(Roster.from_json(_read_text(options.roster)).fingerprint)
         else:
@@ -85,7 +77,9 @@ def _make_key(name: str) -> None:
     print(f"{public}  send this file to whoever creates the roster")
 
 
-def _print_roster(files: Sequence[Path], holders: str, minimum: int) -> None:
+def _print_roster(
+    files: Sequence[Path], holders: str, minimum: int | None, colluders: int | None
+) -> None:
     """Print a roster, the list of the public keys in the participants' .pub files."""
     keys = []
     for path in files:
@@ -94,9 +88,26 @@ def _print_roster(files: Sequence[Path], holders: str, minimum: int) -> None:
         except KeyInvalid as error:
             raise KeysError(f"{path}: {error}") from error
     named = [name.strip() for name in holders.split(",") if name.strip()]
-    roster = Roster.from_keys(keys, named, minimum)
+    members = len({key.name for key in keys})
+    if minimum is None:
+        minimum = MIN_UPDATES if colluders is None else members
+    if named:
+        _check_members(members, minimum)
+    roster = Roster.from_keys(keys, named, minimum, colluders)
     print(roster.to_json(), end="")
+    if colluders is not None:
+        print(roster_text.describe_attendance(roster), file=sys.stderr)
     print(f"fingerprint: {format_fingerprint(roster.fingerprint)}", file=sys.stderr)
+
+
+def _check_members(members: int, minimum: int) -> None:
+    """Refuse to make a roster under which no sum could be opened. Stored ones still load."""
+    if members < MIN_UPDATES:
+        message = f"sealed updates need at least {MIN_UPDATES} participants"
+        raise KeysError(f"{message}, but the roster has {members}; add keys or omit --holders")
+    if members < minimum:
+        message = f"minimum: {minimum} is more than the {members} participants"
+        raise KeysError(f"{message}, so no sum could be opened; lower it or add keys")
 
 
 def _accept_roster(options: argparse.Namespace, ask: Callable[[str], str]) -> None:
@@ -111,12 +122,7 @@ def _accept_roster(options: argparse.Namespace, ask: Callable[[str], str]) -> No
         raise KeysError(
             f"{options.roster} has a different key for {key.name}; do not accept this roster"
         )
-    if roster.holders:
-        print(f"{len(roster.holders)} key holders: {', '.join(roster.holders)}")
-        print(_TRUST[len(roster.holders)])
-        if not roster.signs_tasks:
-            print(_OLD_VERSION)
-    print(f"{len(roster.keys)} participants: {', '.join(roster.keys)}")
+    print("\n".join(roster_text.describe_roster(roster)))
     print(f"fingerprint: {format_fingerprint(roster.fingerprint)}")
     if options.fingerprint is not None:
         given = "".join(options.fingerprint.split()).lower()

@@ -17,7 +17,9 @@ FINGERPRINT = "Print a roster's fingerprint, the value for spec.privacy.roster."
 ACCEPT = """\
 Accept a roster as the participant that owns --key. You are asked to confirm that its fingerprint
 matches the one the other participants see. Compare it over a separate channel, such as a phone
-call, because whoever sent you the roster could have replaced a key.
+call, because whoever sent you the roster could have replaced a key. If the roster allows shared
+noise, accepting it also decides which of your ledger's two totals your privacy limit applies to;
+the command explains both.
 
 The private key and the roster are written to NAME.identity/. On a cluster, store them in a
 Secret:
@@ -49,8 +51,15 @@ def add_parser(commands: parsing.Commands) -> None:
     roster.add_argument(
         "--minimum",
         metavar="N",
-        default="3",
-        help="minimum number of updates in a sum before it can be opened (default: %(default)s)",
+        help="minimum number of updates in a sum before it can be opened (default: 3, or all "
+        "participants with --colluders)",
+    )
+    roster.add_argument(
+        "--colluders",
+        metavar="C",
+        help="allow shared noise, which needs two key holders: the most participants whose keys or "
+        "noise one observer may have, from 1 to N - 1; count every participant whose key the "
+        "coordinator has (default: no shared noise)",
     )
     roster.set_defaults(act=_roster)
     fingerprint = parsing.add_command(
@@ -75,7 +84,9 @@ def add_parser(commands: parsing.Commands) -> None:
 
 
 def _roster(options: argparse.Namespace) -> int:
-    rules = f"--holders={options.holders}", f"--minimum={options.minimum}"
+    rules = [f"--holders={options.holders}"]
+    rules += [] if options.minimum is None else [f"--minimum={options.minimum}"]
+    rules += [] if options.colluders is None else [f"--colluders={options.colluders}"]
     return _run("roster", *rules, "--", *options.files)
 
 

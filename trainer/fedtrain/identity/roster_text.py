@@ -1,0 +1,77 @@
+"""Says in plain words what a participant agrees to by accepting a roster."""
+
+import textwrap
+from collections.abc import Iterator
+
+from fedtrain.identity.roster import Roster
+
+_WIDTH = 100
+
+_TRUST = {
+    2: "Your updates stay sealed as long as either of them is honest.",
+    3: "A dishonest coordinator with the key of any one of the three can read your updates.",
+}
+"""Number of key holders → whom a participant trusts by accepting the roster."""
+
+_OLD_VERSION = (
+    "This roster has version 1: a dishonest coordinator can read your update by giving the others "
+    "different tasks. For a new training, ask for a new roster."
+)
+
+_TOTALS = (
+    "Your privacy ledger then keeps two totals of epsilon for each person:",
+    "- The first applies as long as all of the above holds and one key holder is honest.",
+    "- The second is larger. It applies if your updates can be read one by one, because both "
+    "holders' keys leak or the honest holder loses its record of the sums that it has opened. It "
+    "counts only your own noise, so it also applies if more participants collude.",
+    "By accepting this roster, you decide that your privacy limit applies only to the first total. "
+    "Each training still needs your consent, and its request shows both totals.",
+)
+
+
+def describe_roster(roster: Roster) -> Iterator[str]:
+    """The lines that an owner reads before accepting the roster."""
+    if roster.holders:
+        yield f"{len(roster.holders)} key holders: {', '.join(roster.holders)}"
+        yield _TRUST[len(roster.holders)]
+        if not roster.signs_tasks:
+            yield _OLD_VERSION
+    yield f"{len(roster.keys)} participants: {', '.join(roster.keys)}"
+    if roster.colluders is not None:
+        yield ""
+        for text in (*_describe_sharing(roster, roster.colluders), *_TOTALS):
+            indent = "  " if text.startswith("- ") else ""
+            yield from textwrap.wrap(text, _WIDTH, subsequent_indent=indent)
+        yield ""
+
+
+def describe_attendance(roster: Roster) -> str:
+    """Who has to take part in each round."""
+    members = len(roster.keys)
+    if roster.minimum == members:
+        return f"Each round needs all {members} participants, so one absent site stops a round."
+    return f"Each round needs both key holders and {roster.minimum} of the {members} participants."
+
+
+def describe_colluders(colluders: int) -> str:
+    """Whom the roster's `colluders` must count."""
+    count = "1 participant" if colluders == 1 else f"{colluders} participants"
+    return (
+        f"up to {count} may collude. That counts any participant that tries to learn about your "
+        "data, any whose key the coordinator has (a key holder, too), and any that might leave "
+        "out its noise, which nobody can detect."
+    )
+
+
+def _describe_sharing(roster: Roster, colluders: int) -> Iterator[str]:
+    others = roster.minimum - colluders
+    part = "all" if others == 1 else f"1/{others}"
+    yield (
+        f"This roster allows shared noise. In a training that uses it, you add {part} of the noise "
+        "(its variance) that the privacy budget needs, and rely on the others for the rest:"
+    )
+    yield (
+        f"- Minimum: a sum is opened only if it has updates of at least {roster.minimum} of the "
+        f"{len(roster.keys)} participants. {describe_attendance(roster)}"
+    )
+    yield f"- Colluders: {describe_colluders(colluders)}"
