@@ -238,6 +238,29 @@ spec:
                     - epsilon
                     - delta
                     type: object
+                  sharedNoise:
+                    description: 'Lets the site add only its share of the budget''s noise, under the
+                      roster that it has accepted. What the site''s updates would reveal if secure
+                      aggregation failed depends on both numbers, so the consent covers no others.
+                      Default: the site must add all the noise itself.'
+                    properties:
+                      sampleRate:
+                        description: Probability with which a round draws each person.
+                        exclusiveMinimum: true
+                        maximum: 1
+                        type: number
+                        minimum: 0
+                      rounds:
+                        description: Number of rounds that the budget is made for. The site takes
+                          part in no later round.
+                        exclusiveMaximum: true
+                        minimum: 1
+                        type: integer
+                        maximum: 1000000000
+                    required:
+                    - sampleRate
+                    - rounds
+                    type: object
                   roster:
                     example: 9f2c71d044abe1807b35c6aa10e2d94f
                     maxLength: 64
@@ -867,6 +890,29 @@ spec:
                         - epsilon
                         - delta
                         type: object
+                      sharedNoise:
+                        description: 'Lets the site add only its share of the budget''s noise, under
+                          the roster that it has accepted. What the site''s updates would reveal if
+                          secure aggregation failed depends on both numbers, so the consent covers
+                          no others. Default: the site must add all the noise itself.'
+                        properties:
+                          sampleRate:
+                            description: Probability with which a round draws each person.
+                            exclusiveMinimum: true
+                            maximum: 1
+                            type: number
+                            minimum: 0
+                          rounds:
+                            description: Number of rounds that the budget is made for. The site takes
+                              part in no later round.
+                            exclusiveMaximum: true
+                            minimum: 1
+                            type: integer
+                            maximum: 1000000000
+                        required:
+                        - sampleRate
+                        - rounds
+                        type: object
                       roster:
                         example: 9f2c71d044abe1807b35c6aa10e2d94f
                         maxLength: 64
@@ -1475,6 +1521,29 @@ spec:
                     required:
                     - epsilon
                     - delta
+                    type: object
+                  sharedNoise:
+                    description: 'Lets the site add only its share of the budget''s noise, under the
+                      roster that it has accepted. What the site''s updates would reveal if secure
+                      aggregation failed depends on both numbers, so the consent covers no others.
+                      Default: the site must add all the noise itself.'
+                    properties:
+                      sampleRate:
+                        description: Probability with which a round draws each person.
+                        exclusiveMinimum: true
+                        maximum: 1
+                        type: number
+                        minimum: 0
+                      rounds:
+                        description: Number of rounds that the budget is made for. The site takes
+                          part in no later round.
+                        exclusiveMaximum: true
+                        minimum: 1
+                        type: integer
+                        maximum: 1000000000
+                    required:
+                    - sampleRate
+                    - rounds
                     type: object
                   roster:
                     example: 9f2c71d044abe1807b35c6aa10e2d94f

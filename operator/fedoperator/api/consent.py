@@ -132,6 +132,18 @@ class HubBaseModel(Model):
     """Bytes that the model's files may take on the site's disk."""
 
 
+class SharedNoise(Model):
+    """Lets the site add only its share of the budget's noise, under the roster that it has
+    accepted. What the site's updates would reveal if secure aggregation failed depends on both
+    numbers, so the consent covers no others. Default: the site must add all the noise itself."""
+
+    sample_rate: Annotated[float, Field(gt=0, le=1, allow_inf_nan=False)]
+    """Probability with which a round draws each person."""
+
+    rounds: Annotated[int, Field(ge=1, lt=10**9)]
+    """Number of rounds that the budget is made for. The site takes part in no later round."""
+
+
 class Permissions(Model):
     """What a training asks to do with the owner's data. Asking for more needs a new consent."""
 
@@ -185,6 +197,8 @@ class Permissions(Model):
     budget: Budget | None = None
     """Largest privacy budget that the training may have. A training with a larger epsilon or delta,
     or with no budget, is not covered. By default, no budget is required."""
+
+    shared_noise: SharedNoise | None = None
 
     roster: Fingerprint | None = None
     """Fingerprint of the roster (all participants' public keys) for which this site signs updates.

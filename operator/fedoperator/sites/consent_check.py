@@ -23,6 +23,7 @@ from fedoperator.api.consent import (
     Permissions,
     RoleName,
     SentCounters,
+    SharedNoise,
     TaskLimits,
     TensorNames,
 )
@@ -33,6 +34,7 @@ from fedoperator.api.validation import messages, validate
 from fedoperator.api.validation.validate import FieldProblem
 from fedoperator.resources.site_protocol import InvalidOffer, Offer
 from fedoperator.sites.recipe_command import RecipeCommand
+from fedtrain.contract import ParticipantTask
 
 NO_REQUESTS = (
     "none yet; a site is asked when it gets its first task, which is usually after another "
@@ -42,7 +44,7 @@ NO_REQUESTS = (
 
 CHECKED_FIELDS = frozenset(
     {"task.training", "task.participant", "task.uid", "task.role", "task.parameters"}
-    | {"task.include", "task.exclude", "task.budget", "task.roster"}
+    | {"task.include", "task.exclude", "task.budget", "task.shared_noise", "task.roster"}
     | {"trainer.image", "trainer.command", "trainer.args", "trainer.env"}
     | {"trainer.resources", "trainer.nodes", "trainer.processes_per_node"}
 )
@@ -181,6 +183,7 @@ def build_request(offer: Offer) -> Permissions:
         "parameters": sorted(task.parameters),
         "tensors": {name: given for name, given in patterns.items() if given} or None,
         "budget": task.budget and {name: task.budget.get(name) for name in Budget.model_fields},
+        "sharedNoise": _request_shared_noise(task),
         "roster": task.roster,
         "most": {
             "nodes": trainer.nodes or 1,
@@ -195,6 +198,17 @@ def build_request(offer: Offer) -> Permissions:
         schema = openapi.consent_schema()["properties"]["allow"]
         message = f"{messages.format_path(first['loc'])}: {messages.describe_error(first, schema)}"
         raise InvalidOffer(message[:2000]) from error
+
+
+def _request_shared_noise(task: ParticipantTask) -> dict[str, object] | None:
+    if task.shared_noise is None:
+        return None
+    if task.budget is None:
+        raise InvalidOffer("sharedNoise: the training has no privacy budget")
+    if unknown := sorted(set(task.shared_noise) - {"rate"}):
+        message = f"sharedNoise: this agent does not know {unknown[0]!r:.60}; update it"
+        raise InvalidOffer(message, "AgentTooOld")
+    return {"sampleRate": task.shared_noise.get("rate"), "rounds": task.budget["rounds"]}
 
 
 def find_violations(consent: Consent, offer: Offer, now: datetime) -> list[str]:
@@ -216,6 +230,7 @@ def find_violations(consent: Consent, offer: Offer, now: datetime) -> list[str]:
         *_check_base_model(allow.base, requested.base),
         *_check_outputs(allow, offer),
         *_check_budget(allow.budget, requested.budget),
+        *_check_shared_noise(allow.shared_noise, requested.shared_noise),
         *(() if allow.roster is None else _check_equal("roster", requested.roster, allow.roster)),
         *_check_resources(allow.most, requested.most),
     ]
@@ -308,6 +323,18 @@ def _check_budget(allowed: Budget | None, requested: Budget | None) -> Iterator[
         value, largest = getattr(requested, name), getattr(allowed, name)
         if value > largest:
             yield _exceeds(f"budget.{name}", f"{value:g}", f"{largest:g}")
+
+
+def _check_shared_noise(
+    allowed: SharedNoise | None, requested: SharedNoise | None
+) -> Iterator[str]:
+    if allowed is None or requested is None:
+        wanted, given = ("shared noise" if one else "local noise" for one in (requested, allowed))
+        if wanted != given:
+            yield _exceeds("sharedNoise", wanted, f"only {given}")
+        return
+    yield from _check_equal("sharedNoise.sampleRate", requested.sample_rate, allowed.sample_rate)
+    yield from _check_equal("sharedNoise.rounds", requested.rounds, allowed.rounds)
 
 
 def _check_resources(allowed: TaskLimits, requested: TaskLimits) -> Iterator[str]:
