@@ -101,11 +101,15 @@ def _recipes() -> str:
             code(name),
             "; or ".join(", ".join(map(code, group)) for group in info.role_groups),
             ", ".join(code(setting) for setting in info.settings if setting not in shared),
-            ", ".join(f"{rate:g} with {trained[k]}" for k, rate in info.learning_rates.items()),
+            *(
+                ", ".join(f"{rate:g} with {trained[k]}" for k, rate in rates.items())
+                for rates in (info.learning_rates, info.shared_noise_rates)
+            ),
         ]
         for name, info in RECIPES.items()
     ]
     head = ["Name", "Columns", "Further settings", "Default `learningRate`"]
+    head.append("Default `strategy.learningRate` with shared noise")
     return (
         f"Every [recipe](#recipe) has the column `patient` and the settings "
         f"{', '.join(map(code, shared))}. It refuses the columns and settings of another.\n\n"

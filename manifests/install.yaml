@@ -4662,6 +4662,18 @@ spec:
                 - fieldPath: .keyHolders
                   message: key holders need the keys of all participants; add the roster
                   rule: '!has(self.keyHolders) || has(self.roster)'
+                - fieldPath: .noise
+                  message: has no effect without a budget; add one, or remove noise
+                  rule: '!has(self.noise) || has(self.budget)'
+                - fieldPath: .keyHolders
+                  message: shared noise needs exactly two key holders; name those of a roster from
+                    `fedtrain keys roster --holders A,B --colluders 1`, and set privacy.roster
+                  rule: '!has(self.noise) || self.noise != ''Shared'' || (has(self.keyHolders) &&
+                    size(self.keyHolders) == 2)'
+                - fieldPath: .sampleRate
+                  message: 'is only for shared noise; set noise: Shared, or remove it and set the
+                    batch size in the recipe or script'
+                  rule: '!has(self.sampleRate) || (has(self.noise) && self.noise == ''Shared'')'
               strategy:
                 description: How the accepted updates become the next global model. Each strategy
                   has its own parameters; normBound works with all strategies except SCAFFOLD and
@@ -4716,7 +4728,8 @@ spec:
                     type: number
                     description: 'FedAvgM, FedAdam, FedYogi, FedAdagrad, DiLoCo, SCAFFOLD: server
                       learning rate. Default: 1.0 for FedAvgM and SCAFFOLD, 0.7 for DiLoCo, 0.01 for
-                      the others.'
+                      the others. With shared noise, a recipe has its own default, which depends on
+                      what it trains.'
                     minimum: 0
                   momentum:
                     exclusiveMaximum: true
@@ -6179,38 +6192,45 @@ spec:
             - exchange
             type: object
             x-kubernetes-validations:
-            - rule: '!has(self.adapters) || self.adapters.aggregation != ''Product'' || self.strategy.name
+            - rule: '!has(self.adapters) || self.adapters.aggregation != ''Product'' || (has(self.privacy)
+                && has(self.privacy.noise) && self.privacy.noise == ''Shared'') || self.strategy.name
                 in [''FedAvg'', ''FedProx'']'
               messageExpression: '"%s does not work with the adapter aggregation Product, which changes
                 the basis of A and B every round; use FedAvg or FedProx, or the adapter aggregation
                 FrozenA".format([self.strategy.name])'
               fieldPath: .strategy.name
-            - rule: '!has(self.adapters) || self.adapters.aggregation != ''Product'' || !has(self.strategy.normBound)'
+            - rule: '!has(self.adapters) || self.adapters.aggregation != ''Product'' || (has(self.privacy)
+                && has(self.privacy.noise) && self.privacy.noise == ''Shared'') || !has(self.strategy.normBound)'
               message: bounds A and B, but the adapter aggregation Product averages their products;
                 remove it, or use the adapter aggregation FrozenA
               fieldPath: .strategy.normBound
-            - rule: '!has(self.adapters) || self.adapters.aggregation != ''Product'' || !has(self.compression)
+            - rule: '!has(self.adapters) || self.adapters.aggregation != ''Product'' || (has(self.privacy)
+                && has(self.privacy.noise) && self.privacy.noise == ''Shared'') || !has(self.compression)
                 || !has(self.compression.codec) || self.compression.codec == ''BFloat16'''
               messageExpression: '"%s does not work with the adapter aggregation Product, which changes
                 the basis of A and B every round: values from earlier updates (error feedback) no
                 longer fit; use BFloat16, or remove compression".format([self.compression.codec])'
               fieldPath: .compression.codec
-            - rule: '!has(self.adapters) || self.adapters.aggregation != ''Product'' || !has(self.compression)
+            - rule: '!has(self.adapters) || self.adapters.aggregation != ''Product'' || (has(self.privacy)
+                && has(self.privacy.noise) && self.privacy.noise == ''Shared'') || !has(self.compression)
                 || !has(self.compression.download)'
               message: patches do not work with the adapter aggregation Product, which changes the
                 basis of A and B every round; remove it, or use the adapter aggregation FrozenA
               fieldPath: .compression.download
-            - rule: '!has(self.adapters) || self.adapters.aggregation != ''Product'' || self.aggregation.precision
+            - rule: '!has(self.adapters) || self.adapters.aggregation != ''Product'' || (has(self.privacy)
+                && has(self.privacy.noise) && self.privacy.noise == ''Shared'') || self.aggregation.precision
                 != ''Exact'''
               message: Exact works only for sums, and the adapter aggregation Product also factorises
                 them; use Float32 or Float64
               fieldPath: .aggregation.precision
-            - rule: '!has(self.adapters) || self.adapters.aggregation != ''Product'' || self.optimizerState
+            - rule: '!has(self.adapters) || self.adapters.aggregation != ''Product'' || (has(self.privacy)
+                && has(self.privacy.noise) && self.privacy.noise == ''Shared'') || self.optimizerState
                 == ''Reset'''
               message: Keep does not work with the adapter aggregation Product, which changes the
                 basis of A and B every round; use Reset, or the adapter aggregation FrozenA
               fieldPath: .optimizerState
-            - rule: '!has(self.adapters) || self.adapters.aggregation != ''Product'' || !has(self.personalization)
+            - rule: '!has(self.adapters) || self.adapters.aggregation != ''Product'' || (has(self.privacy)
+                && has(self.privacy.noise) && self.privacy.noise == ''Shared'') || !has(self.personalization)
                 || !has(self.personalization.ditto)'
               message: does not work with the adapter aggregation Product, which changes the basis
                 of A and B every round; remove it, or use the adapter aggregation FrozenA
@@ -6631,20 +6651,26 @@ spec:
               message: key holders must be participants with a scratch volume or a site, where they
                 record which set they have opened
               fieldPath: .privacy.keyHolders
-            - rule: '!has(self.privacy) || !has(self.privacy.keyHolders) || self.strategy.name in
-                [''FedAvg'', ''FedProx'', ''FedAvgM'', ''FedAdam'', ''FedYogi'', ''FedAdagrad'', ''DiLoCo'']'
+            - rule: '!has(self.privacy) || !has(self.privacy.keyHolders) || (has(self.privacy) &&
+                has(self.privacy.noise) && self.privacy.noise == ''Shared'') || self.strategy.name
+                in [''FedAvg'', ''FedProx'', ''FedAvgM'', ''FedAdam'', ''FedYogi'', ''FedAdagrad'',
+                ''DiLoCo'']'
               message: only the sum of sealed updates can be opened, and this strategy compares single
                 updates or scales them; use one of FedAvg, FedProx, FedAvgM, FedAdam, FedYogi, FedAdagrad,
                 DiLoCo
               fieldPath: .strategy.name
-            - rule: '!has(self.privacy) || !has(self.privacy.keyHolders) || has(self.strategy.normBound)'
+            - rule: '!has(self.privacy) || !has(self.privacy.keyHolders) || (has(self.privacy) &&
+                has(self.privacy.noise) && self.privacy.noise == ''Shared'') || has(self.strategy.normBound)'
               message: is missing; sealed updates are sums of integers, whose scale is the bound
               fieldPath: .strategy.normBound
-            - rule: '!has(self.privacy) || !has(self.privacy.keyHolders) || self.weight.by == ''Uniform'''
+            - rule: '!has(self.privacy) || !has(self.privacy.keyHolders) || (has(self.privacy) &&
+                has(self.privacy.noise) && self.privacy.noise == ''Shared'') || self.weight.by ==
+                ''Uniform'''
               message: sealed updates must have equal weights; use Uniform
               fieldPath: .weight.by
-            - rule: '!has(self.privacy) || !has(self.privacy.keyHolders) || self.quorum.minimum >=
-                3'
+            - rule: '!has(self.privacy) || !has(self.privacy.keyHolders) || (has(self.privacy) &&
+                has(self.privacy.noise) && self.privacy.noise == ''Shared'') || self.quorum.minimum
+                >= 3'
               message: key holders do not open a sum of fewer than 3 updates; use 3 or more
               fieldPath: .quorum.minimum
             - rule: '!has(self.privacy) || !has(self.privacy.keyHolders) || !has(self.compression)
@@ -6660,6 +6686,80 @@ spec:
                 != ''Exact'''
               message: the sum of sealed updates is already exact; use Float32
               fieldPath: .aggregation.precision
+            - rule: '!(has(self.privacy) && has(self.privacy.noise) && self.privacy.noise == ''Shared'')
+                || (self.strategy.name in [''FedAdam'', ''FedYogi''])'
+              messageExpression: '"%s does not work with shared noise, where the aggregator takes
+                a step with a sum of gradients; use FedAdam or FedYogi".format([self.strategy.name])'
+              fieldPath: .strategy.name
+            - rule: '!(has(self.privacy) && has(self.privacy.noise) && self.privacy.noise == ''Shared'')
+                || (!has(self.strategy.normBound))'
+              message: does not work with shared noise, because scaling an update down would scale
+                its noise down; remove it
+              fieldPath: .strategy.normBound
+            - rule: '!(has(self.privacy) && has(self.privacy.noise) && self.privacy.noise == ''Shared'')
+                || (self.weight.by == ''Samples'' && !has(self.weight.max))'
+              message: has no effect with shared noise, where every person counts the same; remove
+                it
+              fieldPath: .weight
+            - rule: '!(has(self.privacy) && has(self.privacy.noise) && self.privacy.noise == ''Shared'')
+                || (self.quorum.minimum >= 3)'
+              messageExpression: '"with shared noise, a round needs the roster''s minimum of updates,
+                and at least 3; use %s for all participants, unless the roster has a lower minimum".format([(size(self.participants)
+                > 3 ? size(self.participants) : 3)])'
+              fieldPath: .quorum.minimum
+            - rule: '!(has(self.privacy) && has(self.privacy.noise) && self.privacy.noise == ''Shared'')
+                || (self.optimizerState == ''Reset'')'
+              message: Keep does not work with shared noise, where only the aggregator's optimizer
+                takes steps; use Reset
+              fieldPath: .optimizerState
+            - rule: '!(has(self.privacy) && has(self.privacy.noise) && self.privacy.noise == ''Shared'')
+                || (!has(self.exchange.include) && !has(self.exchange.exclude))'
+              message: include and exclude keep layers at each participant, which shared noise does
+                not protect; remove them, and freeze those layers or use personalization.fineTune
+              fieldPath: .exchange
+            - rule: '!(has(self.privacy) && has(self.privacy.noise) && self.privacy.noise == ''Shared'')
+                || (!has(self.adapters) || self.adapters.aggregation != ''Product'')'
+              message: Product does not work with shared noise, whose sum of gradients is exact for
+                both factors; use Factors, and remove any adapterRank
+              fieldPath: .adapters.aggregation
+            - rule: '!(has(self.privacy) && has(self.privacy.noise) && self.privacy.noise == ''Shared'')
+                || (!has(self.recipe) || !has(self.recipe.steps) || (has(self.evaluation) && has(self.evaluation.baselines)
+                && ''Alone'' in self.evaluation.baselines) || (has(self.personalization) && has(self.personalization.fineTune)))'
+              message: with shared noise, a round is one step, so only the baseline Alone and fineTune
+                use it; remove it, and set spec.rounds to the number of steps
+              fieldPath: .recipe.steps
+            - rule: '!(has(self.privacy) && has(self.privacy.noise) && self.privacy.noise == ''Shared'')
+                || (!has(self.recipe) || !has(self.recipe.epochs) || (has(self.evaluation) && has(self.evaluation.baselines)
+                && ''Alone'' in self.evaluation.baselines) || (has(self.personalization) && has(self.personalization.fineTune)))'
+              message: with shared noise, a round is one step, so only the baseline Alone and fineTune
+                use it; remove it, and set spec.rounds to the number of steps
+              fieldPath: .recipe.epochs
+            - rule: '!(has(self.privacy) && has(self.privacy.noise) && self.privacy.noise == ''Shared'')
+                || (!has(self.recipe) || self.recipe.batchSize == 8 || (has(self.evaluation) && has(self.evaluation.baselines)
+                && ''Alone'' in self.evaluation.baselines) || (has(self.personalization) && has(self.personalization.fineTune)))'
+              message: with shared noise, a round is one step, so only the baseline Alone and fineTune
+                use it; remove it, and set privacy.sampleRate
+              fieldPath: .recipe.batchSize
+            - rule: '!(has(self.privacy) && has(self.privacy.noise) && self.privacy.noise == ''Shared'')
+                || (!has(self.recipe) || !has(self.recipe.learningRate) || (has(self.evaluation) &&
+                has(self.evaluation.baselines) && ''Alone'' in self.evaluation.baselines) || (has(self.personalization)
+                && has(self.personalization.fineTune)))'
+              message: with shared noise, a round is one step, so only the baseline Alone and fineTune
+                use it; remove it, and set strategy.learningRate
+              fieldPath: .recipe.learningRate
+            - rule: '!(has(self.privacy) && has(self.privacy.noise) && self.privacy.noise == ''Shared'')
+                || (!has(self.recipe) || self.recipe.schedule == ''Constant'' || (has(self.evaluation)
+                && has(self.evaluation.baselines) && ''Alone'' in self.evaluation.baselines) || (has(self.personalization)
+                && has(self.personalization.fineTune)))'
+              message: with shared noise, a round is one step, so only the baseline Alone and fineTune
+                use it; remove it, and set a constant strategy.learningRate
+              fieldPath: .recipe.schedule
+            - rule: '!(has(self.privacy) && has(self.privacy.noise) && self.privacy.noise == ''Shared'')
+                || (!has(self.recipe) || self.recipe.warmup == 0.0 || (has(self.evaluation) && has(self.evaluation.baselines)
+                && ''Alone'' in self.evaluation.baselines) || (has(self.personalization) && has(self.personalization.fineTune)))'
+              message: with shared noise, a round is one step, so only the baseline Alone and fineTune
+                use it; remove it, and set a constant strategy.learningRate
+              fieldPath: .recipe.warmup
             - rule: '!(has(self.scheduling) && has(self.scheduling.queueName)) || self.pods == ''PerRound'''
               message: does not work with resident pods; set spec.pods to PerRound, or remove queueName
               fieldPath: .scheduling.queueName

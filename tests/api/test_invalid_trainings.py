@@ -19,6 +19,7 @@ from tests.support.api.mistakes.personalization import OF_WHAT_STAYS_AT_HOME
 from tests.support.api.mistakes.privacy import OF_PRIVACY
 from tests.support.api.mistakes.recipes import OF_RECIPES
 from tests.support.api.mistakes.sealing import OF_SEALING
+from tests.support.api.mistakes.shared_noise import OF_SHARED_NOISE
 from tests.support.api.mistakes.sites import OF_SITES
 from tests.support.tiers import some
 
@@ -26,6 +27,7 @@ ALL = (
     *(*MISTAKES, *OF_THE_AGGREGATION, *OF_ADAPTERS),
     *(*OF_WHAT_STAYS_AT_HOME, *OF_SITES, *OF_PRIVACY, *OF_SEALING, *OF_RECIPES),
     *OF_BASELINES,
+    *OF_SHARED_NOISE,
     *OF_EVALUATION_ONLY,
 )
 EACH = pytest.mark.parametrize("mistake", ALL, ids=[mistake.says for mistake in ALL])
@@ -37,7 +39,7 @@ def test_problems_names_the_field_the_fault_and_the_remedy(mistake, a_training) 
     assert tuple(map(str, found)) == mistake.ours
 
 
-ABOUT_PRIVACY = (*OF_PRIVACY, *OF_SEALING, *OF_SITES, *OF_RECIPES)
+ABOUT_PRIVACY = (*OF_PRIVACY, *OF_SEALING, *OF_SHARED_NOISE, *OF_SITES, *OF_RECIPES)
 OTHERS = [mistake for mistake in ALL if mistake not in ABOUT_PRIVACY]
 
 

@@ -5,7 +5,7 @@ from typing import Annotated, Literal
 from pydantic import Field
 
 from fedoperator.api.base import ConditionalRule, Model, Rule
-from fedoperator.api.field_types import ObjectName, RelativePath
+from fedoperator.api.field_types import SHARES_NOISE, ObjectName, RelativePath
 from fedoperator.api.strategy import AVERAGING
 from fedtrain import contract
 
@@ -130,9 +130,10 @@ class BaseModel(Model):
         return BaseCopy(claim_name=self.claim_name, path=self.path)
 
 
+# Shared noise rejects Product itself, and the remedies below would not help there.
 _with_product = ConditionalRule(
-    "!has(self.adapters) || self.adapters.aggregation != 'Product' || {}",
-    lambda spec: spec.adapters is None or spec.adapters.aggregation != "Product",
+    f"!has(self.adapters) || self.adapters.aggregation != 'Product' || {SHARES_NOISE} || {{}}",
+    lambda spec: not spec.adapters or spec.adapters.aggregation != "Product" or spec.shares_noise,
 )
 _with_adapters = ConditionalRule("!has(self.adapters) || {}", lambda spec: spec.adapters is None)
 

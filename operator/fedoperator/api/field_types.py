@@ -139,3 +139,7 @@ def is_reserved_env(name: str) -> bool:
 def cel_is_not_reserved(name: str) -> str:
     prefixes = (f"!{name}.startsWith('{prefix}')" for prefix in contract.RESERVED_ENV_PREFIXES)
     return " && ".join([f"!({name} in {sorted(contract.RESERVED_ENV)})", *prefixes])
+
+
+SHARES_NOISE = "(has(self.privacy) && has(self.privacy.noise) && self.privacy.noise == 'Shared')"
+"""`TrainingSpec.shares_noise` in CEL."""

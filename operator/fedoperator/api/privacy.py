@@ -43,6 +43,27 @@ class Privacy(Model):
             check=lambda privacy: privacy.key_holders is None or privacy.roster is not None,
             message="key holders need the keys of all participants; add the roster",
         ),
+        Rule(
+            field="noise",
+            cel="!has(self.noise) || has(self.budget)",
+            check=lambda privacy: privacy.noise is None or privacy.budget is not None,
+            message="has no effect without a budget; add one, or remove noise",
+        ),
+        Rule(
+            field="keyHolders",
+            cel="!has(self.noise) || self.noise != 'Shared' || "
+            "(has(self.keyHolders) && size(self.keyHolders) == 2)",
+            check=lambda privacy: privacy.noise != "Shared" or len(privacy.key_holders or ()) == 2,
+            message="shared noise needs exactly two key holders; name those of a roster from "
+            "`fedtrain keys roster --holders A,B --colluders 1`, and set privacy.roster",
+        ),
+        Rule(
+            field="sampleRate",
+            cel="!has(self.sampleRate) || (has(self.noise) && self.noise == 'Shared')",
+            check=lambda privacy: privacy.sample_rate is None or privacy.noise == "Shared",
+            message="is only for shared noise; set noise: Shared, or remove it and set the batch "
+            "size in the recipe or script",
+        ),
     )
 
     budget: Budget | None = None

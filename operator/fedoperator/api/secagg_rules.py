@@ -8,7 +8,7 @@ from typing import Annotated
 from pydantic import Field
 
 from fedoperator.api.base import ATOMIC, ConditionalRule, Model, Name
-from fedoperator.api.field_types import ObjectName
+from fedoperator.api.field_types import SHARES_NOISE, ObjectName
 from fedoperator.api.strategy import SUMMING
 
 MIN_QUORUM = 3
@@ -44,6 +44,11 @@ _signed = ConditionalRule(
 _sealed = ConditionalRule(
     "!has(self.privacy) || !has(self.privacy.keyHolders) || {}", lambda spec: not spec.key_holders
 )
+_sealed_mean = ConditionalRule(
+    f"!has(self.privacy) || !has(self.privacy.keyHolders) || {SHARES_NOISE} || {{}}",
+    lambda spec: not spec.key_holders or spec.shares_noise,
+)
+"""For a sealed mean of weight differences. `validation.shared_noise` has its own rules."""
 
 RULES = (
     _signed(
@@ -63,26 +68,26 @@ RULES = (
         "key holders must be participants with a scratch volume or a site, where they record "
         "which set they have opened",
     ),
-    _sealed(
+    _sealed_mean(
         "strategy.name",
         f"self.strategy.name in {SUMMING}",
         lambda spec: spec.strategy.name in SUMMING,
         "only the sum of sealed updates can be opened, and this strategy compares single updates "
         f"or scales them; use one of {', '.join(SUMMING)}",
     ),
-    _sealed(
+    _sealed_mean(
         "strategy.normBound",
         "has(self.strategy.normBound)",
         lambda spec: spec.strategy.norm_bound is not None,
         "is missing; sealed updates are sums of integers, whose scale is the bound",
     ),
-    _sealed(
+    _sealed_mean(
         "weight.by",
         "self.weight.by == 'Uniform'",
         lambda spec: spec.weight.by == "Uniform",
         "sealed updates must have equal weights; use Uniform",
     ),
-    _sealed(
+    _sealed_mean(
         "quorum.minimum",
         f"self.quorum.minimum >= {MIN_QUORUM}",
         lambda spec: spec.quorum.minimum >= MIN_QUORUM,

@@ -117,7 +117,8 @@ class StrategySpec(Model):
 
     learning_rate: Annotated[float, _bounds("learning_rate")] | None = None
     """FedAvgM, FedAdam, FedYogi, FedAdagrad, DiLoCo, SCAFFOLD: server learning rate. Default: 1.0
-    for FedAvgM and SCAFFOLD, 0.7 for DiLoCo, 0.01 for the others."""
+    for FedAvgM and SCAFFOLD, 0.7 for DiLoCo, 0.01 for the others. With shared noise, a recipe has
+    its own default, which depends on what it trains."""
 
     momentum: Annotated[float, _bounds("momentum")] | None = None
     """FedAvgM, DiLoCo: momentum of the server optimizer. Default: 0.9."""

@@ -516,6 +516,16 @@ class TrainingSpec(Model):
         return (self.privacy.sample_rate if self.privacy else None) or SAMPLE_RATE
 
     @property
+    def effective_strategy(self) -> StrategySpec:
+        """spec.strategy, with the recipe's learning rate for shared noise if it sets none."""
+        if not self.shares_noise or self.recipe is None or self.strategy.learning_rate is not None:
+            return self.strategy
+        rate = self.recipe.info.choose_shared_noise_rate(
+            lora=self.adapters is not None, frozen=bool(self.recipe.freeze_base)
+        )
+        return self.strategy.replace(learning_rate=rate)
+
+    @property
     def roster(self) -> str | None:
         return self.privacy.roster if self.privacy else None
 

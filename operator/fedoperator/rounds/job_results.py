@@ -155,7 +155,7 @@ def _apply_aggregation(context: Context, number: int, status: RoundStatus) -> Ro
         context.training, number, folder, aggregation.digest, file=file, base_model=base
     )
     spec, measured = context.spec, result_parsing.parse_stats(result)
-    if spec.key_holders:
+    if spec.key_holders and not spec.shares_noise:
         measured = result_parsing.parse_sealed_stats(spec, result, len(status.candidates))
     return status.replace(
         phase="Published",

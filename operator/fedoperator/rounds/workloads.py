@@ -216,6 +216,7 @@ def _participant_task(
         own = None if role is Role.INIT else _adapter_rank(spec, status.name)
         adapters = spec.adapters.to_task(own)
     base = training.status.base or spec.model.base
+    has_budget = task_budget(spec, role, status.name) is not None
     pulled = trains and "mu" in spec.strategy.info.defaults
     return contract.ParticipantTask(
         **_header(training, rnd, status),
@@ -236,7 +237,8 @@ def _participant_task(
         include=tuple(spec.exchange.include or ()),
         exclude=tuple(spec.exchange.exclude or ()),
         pull=None if spec.ditto is None else spec.ditto.pull,
-        budget=None if task_budget(spec, role, status.name) is None else budget_settings(spec),
+        budget=budget_settings(spec) if has_budget else None,
+        shared_noise=shared_noise_settings(spec) if has_budget else None,
         # An evaluator needs no roster, because only participants sign and send updates.
         roster=None if spec.participant(status.name) is None else spec.roster,
         sealing=_sealing_settings(spec, rnd, role, status),
@@ -248,6 +250,10 @@ def budget_settings(spec: TrainingSpec) -> contract.BudgetSettings | None:
     if spec.budget is None:
         return None
     return {"epsilon": spec.budget.epsilon, "delta": spec.budget.delta, "rounds": spec.task_rounds}
+
+
+def shared_noise_settings(spec: TrainingSpec) -> contract.SharedNoiseSettings | None:
+    return {"rate": spec.sample_rate} if spec.shares_noise else None
 
 
 def _adapter_rank(spec: TrainingSpec, name: str) -> int | None:
@@ -287,7 +293,7 @@ def _aggregate_task(
         candidates=tuple((c.name, c.attempt) for c in candidates),
         minimum=minimum,
         population=len(spec.participants),
-        strategy=spec.strategy.to_task(),
+        strategy=spec.effective_strategy.to_task(),
         norm_bound=spec.strategy.norm_bound,
         codec=spec.upload_codec,
         download=spec.download_codec,
@@ -301,6 +307,7 @@ def _aggregate_task(
         keep_updates=spec.keep.updates,
         adapters=adapters,
         budget=budget_settings(spec),
+        shared_noise=shared_noise_settings(spec),
         roster=spec.roster,
         sealing=_sealing_settings(spec, rnd, role, status),
     )
@@ -314,10 +321,11 @@ def _sealing_settings(
         return None
     if isinstance(status, OpeningStatus):
         return {"gathered": _gathered_folder(rnd), "seeds": list(status.seeds)}
-    assert spec.strategy.norm_bound is not None, "sealed updates have a bound"
-    sealing = contract.SealingSettings(
-        bound=spec.strategy.norm_bound, parties=len(spec.participants)
-    )
+    sealing = contract.SealingSettings()
+    if not spec.shares_noise:  # with shared noise, participants derive the unit from their share
+        assert spec.strategy.norm_bound is not None, "sealed updates have a bound"
+        sealing["bound"] = spec.strategy.norm_bound
+    sealing["parties"] = len(spec.participants)
     if role is Role.TRAIN:
         sealing["holders"] = list(spec.key_holders)
         sealing["minimum"] = (rnd.status.quorum or spec.quorum).minimum

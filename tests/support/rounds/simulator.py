@@ -79,6 +79,14 @@ def sealed(participants: int = 4, holders: int = 3, **changes: Any) -> dict[str,
     return {**given, **changes}
 
 
+def sharing_noise(participants: int = 4, **changes: Any) -> dict[str, Any]:
+    """The fields of a spec with shared noise that needs everybody; north and south hold keys."""
+    given = sealed(participants, holders=2)
+    given["privacy"] |= {"budget": {"epsilon": 3, "delta": 1e-5}, "noise": "Shared"}
+    given |= {"strategy": {"name": "FedAdam"}, "weight": {}, "quorum": {"minimum": participants}}
+    return {**given, **changes}
+
+
 class Conflict(Exception):
     """Raised for a write with an old resourceVersion, and for a new object whose name is taken."""
 

@@ -154,6 +154,8 @@ class RecipeInfo:
             tags `O`, `B-<label>` and `I-<label>`.
         learning_rates: The default of `learningRate`, by what is trained: `all` weights, `lora`, or
             with `freezeBase` only the `head`.
+        shared_noise_rates: The default of `strategy.learningRate` with shared noise, by the same
+            keys.
     """
 
     module: str
@@ -166,6 +168,7 @@ class RecipeInfo:
     fewest_labels: int = 1
     has_tags: bool = False
     learning_rates: Mapping[str, float]
+    shared_noise_rates: Mapping[str, float]
 
     @property
     def role_groups(self) -> list[tuple[str, ...]]:
@@ -202,7 +205,14 @@ class RecipeInfo:
         return [*labels, *(tags if self.has_tags else ())]
 
     def choose_learning_rate(self, *, lora: bool, frozen: bool = False) -> float:
-        return self.learning_rates["head" if frozen else "lora" if lora else "all"]
+        return self.learning_rates[_name_trained(lora=lora, frozen=frozen)]
+
+    def choose_shared_noise_rate(self, *, lora: bool, frozen: bool = False) -> float:
+        return self.shared_noise_rates[_name_trained(lora=lora, frozen=frozen)]
+
+
+def _name_trained(*, lora: bool, frozen: bool) -> str:
+    return "head" if frozen else "lora" if lora else "all"
 
 
 _SHARED_SETTINGS: Mapping[str, Any] = {
@@ -234,6 +244,7 @@ RECIPES: Mapping[str, RecipeInfo] = {
         ),
         settings={**_SHARED_SETTINGS, "systemPrompt": None, "packing": False, "quantization": None},
         learning_rates={"all": 2e-5, "lora": 2e-4},
+        shared_noise_rates={"all": 1e-4, "lora": 2e-3},
     ),
     "TextClassification": RecipeInfo(
         module="fedtrain.recipes.text_classification",
@@ -244,6 +255,7 @@ RECIPES: Mapping[str, RecipeInfo] = {
         settings={**_LABEL_SETTINGS, "multiLabel": False, "freezeBase": False},
         fewest_labels=2,
         learning_rates={"all": 5e-5, "lora": 5e-4, "head": 3e-3},
+        shared_noise_rates={"all": 1e-4, "lora": 2e-3, "head": 0.02},
     ),
     "TokenClassification": RecipeInfo(
         module="fedtrain.recipes.token_classification",
@@ -257,5 +269,6 @@ RECIPES: Mapping[str, RecipeInfo] = {
         settings=_LABEL_SETTINGS,
         has_tags=True,
         learning_rates={"all": 1e-4, "lora": 1e-3},
+        shared_noise_rates={"all": 1e-4, "lora": 2e-3},
     ),
 }

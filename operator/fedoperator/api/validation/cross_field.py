@@ -23,7 +23,7 @@ from fedoperator.api.field_types import ALL_HAVE_SCRATCH
 from fedoperator.api.strategy import COORDINATEWISE, COUNTING, cel_lacks_trait
 from fedoperator.api.trainer import TrainerFields
 from fedoperator.api.training import TrainingSpec
-from fedoperator.api.validation import evaluation, evaluation_only
+from fedoperator.api.validation import evaluation, evaluation_only, shared_noise
 from fedtrain.contract import STRATEGIES
 
 
@@ -191,6 +191,7 @@ SPEC_RULES = (
     *personalization.RULES,
     *privacy.RULES,
     *secagg_rules.RULES,
+    *shared_noise.RULES,
     *scheduling.RULES,
     *site.RULES,
 )
