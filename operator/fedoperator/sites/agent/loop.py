@@ -27,6 +27,7 @@ from fedoperator.sites.agent import (
     disk_space,
     nofollow,
     offer_list,
+    opened_sets,
     privacy_ledgers,
     retention,
     storage,
@@ -516,15 +517,18 @@ class Agent:
             self.terminal.log(f"{format_title(offer)} sent {format_bytes(output.size)}")
             self.reported[offer.id] = UPLOADED
 
+        def withhold(problem: Problem) -> None:
+            if self.recorder.record_withheld(offer, consent, problem):
+                self.problems[offer.id] = problem
+            else:
+                self.requests.delay(name, _RECORD_RETRY_DELAY)
+
         name, spec = f"upload {offer.id}", consent.spec
         if not self.requests.can_start(name):
             return
         self.results.record_task(offer, spec.give)
         if (problem := privacy_ledgers.clear_upload(self.folder, offer, spec.give)) is not None:
-            if self.recorder.record_withheld(offer, consent, problem):
-                self.problems[offer.id] = problem
-            else:
-                self.requests.delay(name, _RECORD_RETRY_DELAY)
+            withhold(problem)
             return
         metrics = None if spec.leaves is None else spec.leaves.metrics
         try:
@@ -532,8 +536,12 @@ class Agent:
             output = Output.read(
                 self.folder.exchange, path, offer, metrics, counts=spec.allows_counts
             )
+            problem = opened_sets.record_opening(self.folder.root, offer.task, output.receipt)
         except (OSError, ValueError) as error:
             self.problems[offer.id] = transfers.classify_error(error)
+            return
+        if problem is not None:
+            withhold(problem)
             return
         if not self.recorder.record_upload(offer, consent, output):
             self.requests.delay(name, _RECORD_RETRY_DELAY)

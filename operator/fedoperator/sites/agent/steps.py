@@ -20,6 +20,7 @@ from fedoperator.rounds.observed import (
 )
 from fedoperator.sites.agent.ledger.old_noise import PREDICTABLE_NOISE
 from fedoperator.sites.agent.offer_list import OfferedTask
+from fedoperator.sites.agent.opened_sets import SET_CHANGED
 from fedoperator.sites.agent.outgoing_files import is_only_acknowledged
 from fedoperator.sites.agent.transport.meter import TransferStatus
 from fedtrain.contract import Exit, Role
@@ -41,6 +42,9 @@ _MESSAGES = {
 }
 _IMAGE_REASONS = (PREDICTABLE_NOISE, "LedgerBypassed")
 """Why the agent withholds every update of an image, so that a retry would be in vain."""
+_UNKNOWN_FIELD = "does not fit this version of fedtrain"
+"""What the trainers of all versions say about a task with a field that they do not know."""
+_OLD_IMAGE = "the site's fedtrain is too old for this task; upgrade the image or the package"
 
 
 class Action(enum.Enum):
@@ -191,10 +195,14 @@ def _failed_progress(workload: WorkloadStatus, upload_problem: Problem | None) -
         code, reason, message = Exit.TRY_AGAIN, upload_problem.reason, _redact(upload_problem)
         if reason in _IMAGE_REASONS:
             code = Exit.DATA
+        elif reason == SET_CHANGED:  # as if the key holder itself had refused
+            code = Exit.CONTRACT
     else:
         reason = reason_at_site(workload.problem.reason) if workload.problem else "Failed"
         code = exit_code_for_failure(workload.failure)
         message = _MESSAGES.get(reason, REDACTED_MESSAGE)
+        if reason == "BadTask" and workload.problem and _UNKNOWN_FIELD in workload.problem.message:
+            message = _OLD_IMAGE
         if code is Exit.VERDICTS and workload.key.role is Role.OPEN:
             result = extract_unsigned(workload.result)
     return Progress(state="Failed", reason=reason, message=message, exit=int(code), result=result)
