@@ -4,7 +4,7 @@ The launcher runs any command, usually torchrun, with the environment that fedtr
 need. It forwards SIGTERM and SIGINT, reaps zombies, and turns the files that the ranks left into
 the container's exit code and termination message. A receipt on the exchange volume counts as the
 command's result whenever it appeared, so if one exists at the start, only a resident pod runs the
-command. The launcher imports only the standard library, never torch or numpy.
+command. The launcher never imports torch or numpy.
 """
 
 import contextlib
@@ -80,6 +80,12 @@ def _launch(command: list[str]) -> Verdict:
     if previous is not None and not is_resident():
         log(f"{task.output} already has a receipt; skipping the command")
         return Verdict(exit=Exit.OK, message=previous)
+    is_unsigned = task.role is Role.TRAIN and task.roster is None
+    if task.shared_noise is not None and is_unsigned and trial_notes.is_trial():
+        from fedtrain.identity import stand_in  # it needs `cryptography`, as the training will
+
+        with stand_in.make_up_identity(task, os.environ) as sealed:
+            return _run(command, sealed, folder)
     return _run(command, task, folder)
 
 

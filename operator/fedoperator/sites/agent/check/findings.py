@@ -17,7 +17,7 @@ RECORD_TOPICS = ("People", "Skipped", "Warning")
 """The topics of `describe_records`."""
 
 MIN_PEOPLE = 100
-"""The fewest people with which the SDK trains under a privacy budget."""
+"""The fewest people with which the SDK trains under a privacy budget with local noise."""
 
 # A recipe indents what it quotes from a record.
 _PEOPLE = re.compile(r"(?!\s).*?\b(\d{1,15}) records? of (\d{1,15}) (?:people|person)\b")
@@ -79,7 +79,9 @@ def describe_task(notes: Notes, seconds: float, *, has_finished: bool) -> Iterat
         yield f"Memory: {format_bytes(notes.memory)} at the peak of one process{gpu}"
 
 
-def describe_records(notes: Sequence[str], person: Person | None, *, private: bool) -> list[str]:
+def describe_records(
+    notes: Sequence[str], person: Person | None, *, private: bool, shares_noise: bool = False
+) -> list[str]:
     """The counts of records and people in a recipe's notes on the data, and what they suggest.
     Only numbers are taken from the notes, because findings are stored in the consent."""
     counts = next(filter(None, map(_PEOPLE.match, notes)), None)
@@ -91,7 +93,7 @@ def describe_records(notes: Sequence[str], person: Person | None, *, private: bo
         column = person and person.column and quote(person.column)
         how = f", by the column {column}" if column else ""
         lines.append(f"People: {pluralize(records, 'record')} of {whose}{how}")
-        if private and people < MIN_PEOPLE:
+        if private and not shares_noise and people < MIN_PEOPLE:
             lines.append(
                 f"Warning: A privacy budget needs at least {MIN_PEOPLE} people, and more to be "
                 "safe, because the training counts them with noise. If your data has more, check "

@@ -38,7 +38,8 @@ class StandIn:
         return self._wrap(task)
 
     def make_task(self, role: Role, model: ModelRef, *, signs: bool) -> Offer:
-        """The task that trains or evaluates `model` on the site's data."""
+        """The task that trains or evaluates `model` on the site's data. If it has shared noise and
+        no roster, the launcher makes one up."""
         task = self.offer.task
         number = max(task.round, 1)
         folder = contract.update_folder if role is Role.TRAIN else contract.evaluation_folder

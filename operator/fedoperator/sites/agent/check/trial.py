@@ -286,7 +286,9 @@ class Trial:
         self._details += notes.data
         spec = ConsentSpec(allow=self.request.allow, give=self.request.give)
         person, private = recipe_command.find_person(spec), task.task.budget is not None
-        self._findings += findings.describe_records(notes.data, person, private=private)
+        self._findings += findings.describe_records(
+            notes.data, person, private=private, shares_noise=task.task.shared_noise is not None
+        )
         if status.state is WorkloadState.FAILED:
             # fedtrain's own errors need no traceback.
             if notes.tail and status.failure not in (Failure.CONTRACT, Failure.DATA):
