@@ -1624,6 +1624,14 @@ spec:
                     type: boolean
                     description: Whether `keyHolders` comes from the site's own copy of the roster.
                       Otherwise the coordinator has stated them.
+                  minimum:
+                    type: integer
+                    description: 'With `colluders`: the fewest updates in a sum that the key holders
+                      open.'
+                  colluders:
+                    type: integer
+                    description: The most participants that may collude, if the site's own copy of
+                      the roster has been read and allows shared noise.
                   scriptsFolder:
                     maxLength: 8192
                     type: string

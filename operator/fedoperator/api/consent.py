@@ -137,7 +137,7 @@ class SharedNoise(Model):
     accepted. What the site's updates would reveal if secure aggregation failed depends on both
     numbers, so the consent covers no others. Default: the site must add all the noise itself."""
 
-    sample_rate: Annotated[float, Field(gt=0, le=1, allow_inf_nan=False)]
+    sample_rate: Annotated[float, Field(gt=0, le=1, allow_inf_nan=False, strict=True)]
     """Probability with which a round draws each person."""
 
     rounds: Annotated[int, Field(ge=1, lt=10**9)]
@@ -421,6 +421,13 @@ class RequestContext(StatusModel):
     is_roster_read: bool | None = None
     """Whether `keyHolders` comes from the site's own copy of the roster. Otherwise the coordinator
     has stated them."""
+
+    minimum: int | None = None
+    """With `colluders`: the fewest updates in a sum that the key holders open."""
+
+    colluders: int | None = None
+    """The most participants that may collude, if the site's own copy of the roster has been read
+    and allows shared noise."""
 
     scripts_folder: Text | None = None
     """Without Kubernetes: working directory of the command."""

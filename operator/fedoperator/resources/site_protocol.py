@@ -30,6 +30,10 @@ VERSION_WITH_BASE = 2
 """Version of the offers that name a base model. Older agents would ignore that field, and start the
 script without the model."""
 
+VERSION_WITH_SHARED_NOISE = 3
+"""Version of the offers with shared noise. Older agents reject that field of a task in any case,
+but this way they tell the coordinator that they are too old."""
+
 # Settings such as `sealing` only have to be mappings here, and must reach the trainer unchanged: it
 # may be newer than this agent, and participants sign the task.
 _FIELD_TYPES: dict[str, Any] = {
@@ -126,6 +130,8 @@ class Offer:
         }
         if self.base is not None:
             document |= {"version": VERSION_WITH_BASE, "base": self.base.to_dict()}
+        if self.task.shared_noise is not None:
+            document["version"] = VERSION_WITH_SHARED_NOISE
         if self.resident:  # older agents ignore this key, and start new processes for each task
             document["resident"] = {"idleTimeout": self.idle_timeout}
         return {**document, "needsCopy": True} if self.needs_copy else document
@@ -135,8 +141,8 @@ class Offer:
         """Read an offer from a coordinator that the site does not trust. Raises InvalidOffer."""
         if not isinstance(document, Mapping):
             raise InvalidOffer("the offer is not a mapping")
-        if document.get("version") not in (VERSION, VERSION_WITH_BASE):
-            version, newest = str(document.get("version"))[:20], VERSION_WITH_BASE
+        if document.get("version") not in (VERSION, VERSION_WITH_BASE, VERSION_WITH_SHARED_NOISE):
+            version, newest = str(document.get("version"))[:20], VERSION_WITH_SHARED_NOISE
             message = f"the offer has version {version}, and this agent reads {newest}; update it"
             raise InvalidOffer(message, "AgentTooOld")
         try:

@@ -16,6 +16,7 @@ from fedoperator.sites.agent.consent import layout, prompt
 from fedoperator.sites.agent.consent.context import Coordinator, with_context
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.consent_check import Consent
+from fedoperator.sites.roster_terms import RosterTerms
 from fedtrain.contract import Role
 from tests.support.sites.consent_answers import NAME, answers
 from tests.support.sites.offers import NOW, an_offer
@@ -72,7 +73,7 @@ def test_it_shows_coordinator_rounds_budget_and_how_to_try(consents: FileConsent
 )
 def test_it_says_whether_updates_are_sealed(consents, task, own, expected) -> None:
     if own is not None:
-        consents.roster, consents.key_holders = ROSTER, own
+        consents.roster, consents.terms = ROSTER, RosterTerms(holders=tuple(own))
     assert rows_of(question(consents, an_offer(task)))["Updates"].startswith(expected)
 
 

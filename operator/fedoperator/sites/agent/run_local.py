@@ -1,7 +1,6 @@
 """Prepares the folder of `fedtrain site run`, and runs the agent until a signal asks it to stop."""
 
 import contextlib
-import json
 import os
 import signal
 import subprocess
@@ -29,6 +28,7 @@ from fedoperator.sites.agent.runner.workloads import IDENTITY_SECRET
 from fedoperator.sites.agent.terminal import Terminal
 from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.agent.transport.transfers import Transfers
+from fedoperator.sites.roster_terms import ROSTER_FILE, RosterTerms
 from fedtrain import contract
 
 
@@ -107,7 +107,7 @@ def run(options: SiteOptions) -> int:
                     allow_all=options.allow_all,
                     roster=roster,
                     resident=options.resident,
-                    key_holders=_read_key_holders(options.identity),
+                    terms=_read_terms(options.identity),
                     scripts=SiteScripts(machine.scripts, folder.root),
                     coordinator=Coordinator(options.url, lambda: agent.trainings),
                     log=terminal.log,
@@ -142,17 +142,17 @@ def _format_hint(name: str, key: str) -> str:
     return f"add this site to the training's file:\n{key_file.site_manifest(name, key)}"
 
 
-def _read_key_holders(identity: Path | None) -> list[str] | None:
-    """The key holders of the site's roster, which `_roster_fingerprint` has validated."""
+def _read_terms(identity: Path | None) -> RosterTerms | None:
+    """The terms of the site's roster, which `_roster_fingerprint` has validated."""
     if identity is None:
         return None
-    return [str(name) for name in json.loads((identity / "roster.json").read_bytes())["holders"]]
+    return RosterTerms.from_json((identity / ROSTER_FILE).read_bytes())
 
 
 def _roster_fingerprint(identity: Path) -> str:
     """The fingerprint of the roster in the site's identity folder. Raises UsageError."""
     command = [sys.executable, "-P", "-m", "fedtrain.identity", "fingerprint", "--"]
-    found = subprocess.run([*command, identity / "roster.json"], capture_output=True, text=True)
+    found = subprocess.run([*command, identity / ROSTER_FILE], capture_output=True, text=True)
     if found.returncode != os.EX_OK:
         raise UsageError(f"--identity {identity}: {found.stderr.strip().splitlines()[-1]}")
     return found.stdout.strip()

@@ -138,6 +138,7 @@ def add_resource_flags(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     from fedoperator.sites.agent.consent import prompt
+    from fedoperator.sites.agent.consent.file_store import FileConsentStore
 
     consents = open_store(options)
     consent = consents.read(options.name)
@@ -146,9 +147,14 @@ def run(options: argparse.Namespace) -> int:
         until = options.until or datetime.now(UTC) + prompt.DEFAULT_VALIDITY
         wanted = apply_flags(consent, prompt.allow_spec(consent, until), options)
         on_cluster = options.out is None
+        shown = (
+            consent
+            if isinstance(consents, FileConsentStore)
+            else consents.add_roster(consent, wanted)
+        )
         try:
             agreed = prompt.ask(
-                consent,
+                shown,
                 wanted,
                 consents.site,
                 flags=consents.flags,

@@ -1,12 +1,14 @@
 """Reads and answers the FederatedConsents in a site's cluster, on behalf of the data owner."""
 
+import base64
 from dataclasses import replace
+from http import HTTPStatus
 
-from fedoperator.api.consent import PLURAL, ConsentSpec
+from fedoperator.api.consent import PLURAL, ConsentSpec, RequestContext
 from fedoperator.cli.commands.allowlist import sync
 from fedoperator.client.kube import ApiError, Document, KubeClient
 from fedoperator.common.errors import UsageError
-from fedoperator.sites import consent_check
+from fedoperator.sites import consent_check, roster_terms
 from fedoperator.sites.consent_check import Consent
 
 
@@ -35,6 +37,25 @@ class ClusterConsentStore:
         if problems:
             raise UsageError("\n".join(map(str, problems)))
         return read
+
+    def add_roster(self, consent: Consent, spec: ConsentSpec) -> Consent:
+        """The consent as a request for shared noise shows it, with the terms of the roster in the
+        identity's Secret. The agent may not read Secrets, and if the owner may not either, the
+        request says what is known without them."""
+        allow, identity = spec.allow, spec.give.identity
+        if allow is None or allow.shared_noise is None or allow.roster is None or identity is None:
+            return consent
+        try:
+            secret = self._server.read(self._server.core_path("secrets", identity.secret_name))
+        except ApiError as error:
+            if error.status != HTTPStatus.FORBIDDEN:
+                raise
+            return consent
+        text = base64.b64decode((secret or {}).get("data", {}).get(roster_terms.ROSTER_FILE, ""))
+        if (terms := roster_terms.read_terms(text, allow.roster)) is None:
+            return consent
+        context = terms.add_to(consent.status.context or RequestContext())
+        return replace(consent, status=consent.status.replace(context=context))
 
     def save(self, name: str, spec: ConsentSpec) -> None:
         """Answer the consent last returned by `read`, then update the allowlist. Raises UsageError

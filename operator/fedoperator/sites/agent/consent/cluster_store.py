@@ -20,6 +20,7 @@ from fedoperator.runtime.local_commands import NO_IMAGE
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites import allowlist
 from fedoperator.sites.agent import privacy_ledgers
+from fedoperator.sites.agent.consent import shared_noise
 from fedoperator.sites.agent.consent.base import ConsentDecision, check_base_copy
 from fedoperator.sites.agent.consent.context import Coordinator, with_context
 from fedoperator.sites.agent.namespace_cache import NamespaceCache
@@ -134,6 +135,7 @@ def _unmet_requirements(offer: Offer, spec: ConsentSpec) -> Iterator[str]:
     """What the owner must still add to a consent that covers the request."""
     task = offer.task
     yield from check_answers(offer.trainer, spec.give)
+    yield from shared_noise.check_task(task)
     if task.roster is not None and spec.give.identity is None:
         yield (
             "the training needs signed updates; name the site's Secret with "

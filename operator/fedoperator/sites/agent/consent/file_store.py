@@ -25,13 +25,14 @@ from fedoperator.common.errors import UsageError
 from fedoperator.resources.site_protocol import InvalidOffer, Offer
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent import privacy_ledgers
-from fedoperator.sites.agent.consent import person, prompt, request_text, yaml_file
+from fedoperator.sites.agent.consent import person, prompt, request_text, shared_noise, yaml_file
 from fedoperator.sites.agent.consent.base import ConsentDecision, check_base_copy
 from fedoperator.sites.agent.consent.context import Coordinator, with_context
 from fedoperator.sites.agent.consent.scripts import SiteScripts
 from fedoperator.sites.agent.consent.yaml_file import ConsentFile
 from fedoperator.sites.consent_check import NO_REQUESTS, Consent, consent_name, find_violations
 from fedoperator.sites.recipe_command import check_answers, find_person
+from fedoperator.sites.roster_terms import RosterTerms
 from fedtrain.contract import DATA_ENV, is_disk_full
 
 EDIT_GRACE = 2.0
@@ -46,7 +47,7 @@ class FileConsentStore:
         site: The site's name in prompts.
         roster: The fingerprint of the roster that the site has accepted, if it signs its updates.
         resident: The agent's --resident, which each request shows to the owner.
-        key_holders: Those of that roster.
+        terms: Those of that roster.
         scripts: The agent's scripts. Only the agent has them, and only it checks offers.
         log: Prints a line for the owner.
         _declined: The last declined request of each consent, which is not asked again.
@@ -57,7 +58,7 @@ class FileConsentStore:
     allow_all: bool = False
     roster: str | None = None
     resident: str | None = None
-    key_holders: Sequence[str] | None = None
+    terms: RosterTerms | None = None
     scripts: SiteScripts | None = None
     coordinator: Coordinator = field(default_factory=Coordinator)
     log: Callable[[str], None] = print
@@ -117,8 +118,8 @@ class FileConsentStore:
     def _with_facts(self, consent: Consent, offer: Offer, old: Consent) -> Consent:
         """Add the scripts' digests to the recorded request, and what else the question shows."""
         context = self.coordinator.describe(offer, old)
-        if self.key_holders is not None and offer.task.roster == self.roster:
-            context = context.replace(key_holders=list(self.key_holders), is_roster_read=True)
+        if (terms := self._find_terms(offer)) is not None:
+            context = terms.add_to(context)
         if inherited := os.environ.get(DATA_ENV):
             context = context.replace(data_folder=escape.line(inherited)[:8192])
         if self.scripts is not None and (asked := consent.status.asked) is not None:
@@ -161,6 +162,9 @@ class FileConsentStore:
             return
         if not agreed:
             self._declined[name] = asked
+
+    def _find_terms(self, offer: Offer) -> RosterTerms | None:
+        return self.terms if offer.task.roster == self.roster else None
 
     def _check_roster(self, offer: Offer) -> Iterator[str]:
         """Explain why the training's roster is not the one that the site has accepted."""
@@ -219,6 +223,7 @@ class FileConsentStore:
         return [
             *check_answers(offer.trainer, give),
             *self._check_roster(offer),
+            *shared_noise.check_task(offer.task, self._find_terms(offer)),
             *(check_base_copy(offer) if give.base_folder is None else ()),
             *privacy_ledgers.check_start(site, offer, give),
         ]

@@ -17,7 +17,7 @@ from fedoperator.api.consent import (
 from fedoperator.common.formatting import format_bytes, join_first, pluralize
 from fedoperator.runtime.local_commands import NO_IMAGE
 from fedoperator.sites import script_digests
-from fedoperator.sites.agent.consent import person, recipe_text
+from fedoperator.sites.agent.consent import person, recipe_text, shared_noise
 from fedoperator.sites.agent.consent.layout import Row, format_rows, quote, quote_all
 from fedoperator.sites.consent_check import Consent
 from fedoperator.sites.recipe_command import RecipeCommand
@@ -180,7 +180,8 @@ def _describe_outputs(allow: Permissions, spec: ConsentSpec) -> str:
     if allow.budget is not None and allow.only_evaluates:
         return "the initial model, if your site creates it; metrics stay at the site"
     if allow.budget is not None:
-        return f"updates of {tensors}, with noise; metrics stay at the site"
+        noise = "noise" if allow.shared_noise is None else "your part of the noise"
+        return f"updates of {tensors}, with {noise}; metrics stay at the site"
     metrics = "the script's metrics"
     if spec.leaves is not None:
         names = quote_all(spec.leaves.metrics)
@@ -208,6 +209,9 @@ def _describe_counts(allow: Permissions, spec: ConsentSpec) -> Iterator[Row]:
 def _describe_rounds(allow: Permissions, context: RequestContext) -> str:
     if allow.only_evaluates:
         return "none that train on your data; the consent covers repeated evaluations"
+    if (noise := allow.shared_noise) is not None:
+        draw = f"each uses a random {100 * noise.sample_rate:.4g}% of your people"
+        return f"at most {noise.rounds}, and {draw}; a change needs your consent again"
     planned = "not stated" if context.rounds is None else f"{context.rounds} planned"
     return f"{planned}; the consent also covers further rounds"
 
@@ -243,8 +247,12 @@ def _describe_privacy(consent: Consent, allow: Permissions, give: SiteSettings) 
         yield "Privacy", "This training has no budget, so no epsilon bounds what it would reveal."
     else:
         most = f"epsilon {budget.epsilon:.15g} for each person, at delta {budget.delta:.15g}"
-        added = "no epsilon" if allow.only_evaluates else f"at most {most}"
-        yield "Privacy", f"This training would add {added}."
+        if allow.only_evaluates:
+            yield "Privacy", "This training would add no epsilon."
+        elif allow.shared_noise is None:
+            yield "Privacy", f"This training would add at most {most}."
+        else:
+            yield from shared_noise.describe_rows(allow, consent.status.context or RequestContext())
         gap = "That does not cover how long a task takes or whether it is killed."
         has_base = allow.base or give.base or give.base_folder or RecipeCommand.parse(allow)
         crafted = " A crafted base model can make both depend on one record."

@@ -1,0 +1,53 @@
+"""Reads the terms of a site's own roster, without the SDK's cryptography, which agents may lack."""
+
+import hashlib
+import json
+from dataclasses import dataclass
+from typing import Self
+
+from fedoperator.api.consent import RequestContext
+
+ROSTER_FILE = "roster.json"
+"""Name of the roster in an identity's folder or Secret."""
+
+_SHARED_NOISE_VERSION = 3
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RosterTerms:
+    """What the owner has accepted with a roster; see `fedtrain.identity.roster.Roster`."""
+
+    holders: tuple[str, ...] = ()
+    minimum: int = 3
+    colluders: int | None = None
+
+    @classmethod
+    def from_json(cls, text: bytes) -> Self:
+        """The terms of a roster that is known to be valid."""
+        document = json.loads(text)
+        shares_noise = int(document.get("version", 1)) == _SHARED_NOISE_VERSION
+        return cls(
+            holders=tuple(map(str, document["holders"])),
+            minimum=int(document["minimum"]),
+            colluders=document["colluders"] if shares_noise else None,
+        )
+
+    def add_to(self, context: RequestContext) -> RequestContext:
+        """The context of a request for this roster, with facts in place of the coordinator's."""
+        return context.replace(
+            key_holders=list(self.holders),
+            is_roster_read=True,
+            minimum=None if self.colluders is None else self.minimum,
+            colluders=self.colluders,
+        )
+
+
+def read_terms(text: bytes, fingerprint: str) -> RosterTerms | None:
+    """The terms in a file from `fedtrain keys accept`, or None unless it has this fingerprint."""
+    try:
+        canonical = json.dumps(json.loads(text), separators=(",", ":"), sort_keys=True)
+        if hashlib.sha256(canonical.encode()).hexdigest()[:32] != fingerprint:
+            return None
+        return RosterTerms.from_json(text)
+    except (ValueError, TypeError, KeyError, AttributeError):
+        return None
