@@ -1,6 +1,7 @@
 """No participant's name, no new training and no missing budget passes the limit of a site."""
 
 import shutil
+import time
 from dataclasses import replace
 from pathlib import Path
 
@@ -117,12 +118,19 @@ def test_a_training_that_nearly_fits_adds_noise_and_finishes(site):
 
 
 @pytest.mark.processes
-def test_participants_that_record_at_the_same_time_cannot_pass_the_limit(site):
+def test_participants_that_record_at_the_same_time_cannot_pass_the_limit(site, monkeypatch):
     limit = accounting.epsilon([LINE.event] * 3, 1e-5)
     ledger.set_limit(site.folder, limit * 1.01, 1e-5)
 
+    check_limits = ledger.Ledger.check_limits
+
+    def check_slowly(known, uid):  # so that without the lock, all would read before one writes
+        time.sleep(0.05)
+        check_limits(known, uid)
+
+    monkeypatch.setattr(ledger.Ledger, "check_limits", check_slowly)
+
     def record(number):
-        accounting._divergences.cache_clear()  # so that each process is slow after it has read
         try:
             ledger.record(site.folder / f"name-{number}", replace(LINE, uid=f"uid-{number}"))
         except ledger.BudgetSpentError:

@@ -16,7 +16,7 @@ import functools
 import math
 import operator
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -42,19 +42,12 @@ Event = tuple[float, float, int]
 
 def epsilon(events: Iterable[Event], delta: float) -> float:
     """The epsilon that all `events` together spend at `delta`, for each patient."""
-    steps: Counter[tuple[float, float]] = Counter()
-    for noise, rate, count in events:
-        steps[noise, rate] += count
-    if not steps.total():
-        return 0.0
-    curves = [(count, _divergences(noise, rate)) for (noise, rate), count in steps.items()]
-    best: float = min(
-        math.fsum(count * curve[index] for count, curve in curves)
-        + math.log1p(-1 / order)
-        - (math.log(delta) + math.log(order)) / (order - 1)
-        for index, order in enumerate(ORDERS)
-    )
-    return max(0.0, best)
+    return min(_search_orders(events, delta))
+
+
+def format_epsilon(epsilon: float) -> str:
+    """Epsilon with two decimals, rounded up, so that it never looks smaller than it is."""
+    return f"{math.ceil(epsilon * 100) / 100:.2f}"
 
 
 def calibrate_noise(
@@ -66,11 +59,12 @@ def calibrate_noise(
     Raises ValueError if no noise in `NOISE_LEVELS` suffices.
     """
 
-    def negative_epsilon(thousandths: int) -> float:
-        return -_epsilon([*spent, (thousandths / 1000, rate, steps)], delta)
+    def is_enough(thousandths: int) -> bool:
+        events = [*spent, (thousandths / 1000, rate, steps)]
+        return any(bound <= epsilon for bound in _search_orders(events, delta))
 
     # More noise gives a lower epsilon, so a binary search finds the least sufficient noise.
-    index = bisect.bisect_left(NOISE_LEVELS, -epsilon, key=negative_epsilon)
+    index = bisect.bisect_left(NOISE_LEVELS, True, key=is_enough)
     if index == len(NOISE_LEVELS):
         message = f"epsilon {epsilon:g} at delta {delta:g} is too small for {steps} steps"
         raise ValueError(f"{message}; raise epsilon, or train fewer rounds or epochs")
@@ -160,16 +154,32 @@ def plan(
     )
 
 
-_epsilon = epsilon
-"""`epsilon`, for functions that have a parameter of that name."""
+def _search_orders(events: Iterable[Event], delta: float) -> Iterator[float]:
+    """The epsilon that each order proves, up to the order beyond which none can prove a lower one.
+
+    A divergence never falls as the order rises. The high orders take nearly all of the time, and
+    only very small epsilons need them.
+    """
+    steps: Counter[tuple[float, float]] = Counter()
+    for noise, rate, count in events:
+        steps[noise, rate] += count
+    if not steps.total():
+        yield 0.0
+        return
+    shifts = [
+        (math.log1p(-1 / order), (math.log(delta) + math.log(order)) / (order - 1))
+        for order in ORDERS
+    ]
+    lowest_shift, best = min(plus - minus for plus, minus in shifts), math.inf
+    for order, (plus, minus) in zip(ORDERS, shifts, strict=True):
+        divergence = math.fsum(count * _divergence(*step, order) for step, count in steps.items())
+        if divergence + lowest_shift > best:
+            return
+        best = min(best, divergence + plus - minus)
+        yield max(0.0, best)
 
 
-@functools.lru_cache(maxsize=1024)
-def _divergences(noise: float, rate: float) -> tuple[float, ...]:
-    """The Rényi divergence of one step at each order."""
-    return tuple(_divergence(noise, rate, order) for order in ORDERS)
-
-
+@functools.lru_cache(maxsize=1 << 15)
 def _divergence(noise: float, rate: float, order: int) -> float:
     """Rényi divergence: log Σ_k C(α, k) (1 − q)^(α − k) q^k exp((k² − k) / 2σ²) / (α − 1)."""
     if rate == 1:
