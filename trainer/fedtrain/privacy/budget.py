@@ -2,7 +2,8 @@
 
 `plan` refuses a round that would exceed the privacy budget, before the participant trains. `spend`
 writes the round into the privacy ledger before the first byte of the update reaches the exchange
-volume. `check_limit` guards the owner's limit against tasks that have no budget.
+volume. With shared noise, `SharedBudget` does both. `check_limit` guards the owner's limit against
+tasks that have no budget.
 """
 
 import contextlib
@@ -10,7 +11,6 @@ import os
 import random
 from collections.abc import Iterator
 from dataclasses import replace
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -23,8 +23,9 @@ from fedtrain.contract import (
 )
 from fedtrain.errors import ContractError, DataError, TryAgain, is_disk_full
 from fedtrain.log import log
-from fedtrain.privacy import accounting, ledger
+from fedtrain.privacy import accounting, ledger, ledger_shared
 from fedtrain.privacy.ledger import Ledger, LedgerLine, Limit, PatientCount
+from fedtrain.privacy.shares import Share
 
 MIN_SHARE = 0.9
 """A training starts only if the limit leaves this share of its epsilon. With less it would need so
@@ -58,8 +59,8 @@ class AttemptBudget:
         """
         task = self._task
         with _ledger_errors(task):
-            known = ledger.read(self._ledger_folder())
-            self._check_history(known)
+            known = ledger.read(_require_ledger(self._task))
+            _check_history(task, self._accepted, known)
             numbers: dict[str, Any] = {
                 "round": task.round,
                 "attempt": task.attempt,
@@ -94,32 +95,8 @@ class AttemptBudget:
         Raises DataError (BudgetSpent) if another process has spent the budget meanwhile.
         """
         with _ledger_errors(self._task):
-            spent = ledger.record(self._ledger_folder(), line).epsilon(line.delta, line.uid)
+            spent = ledger.record(_require_ledger(self._task), line).epsilon(line.delta, line.uid)
             return max(spent, 1e-6)  # a receipt's epsilon must be positive
-
-    def _ledger_folder(self) -> Path:
-        folder = _open_ledger()
-        if folder is None:
-            message = "a privacy budget needs a scratch volume for its ledger"
-            raise ContractError("NoScratch", f"{message}; set scratch for {self._task.participant}")
-        return folder
-
-    def _check_history(self, known: Ledger) -> None:
-        """Raises DataError if the privacy ledger lacks the participant's last accepted update."""
-        task = self._task
-        if self._accepted is None or known.has_attempt(task.uid, *self._accepted):
-            return
-        number, attempt = self._accepted
-        remedy = "restore the ledger it used then, or see `fedtrain privacy recover --help`"
-        if known.lines_of(task.uid):
-            remedy = (
-                "if the ledger is from a backup, add the missing rounds with `fedtrain privacy "
-                f"recover {task.uid} --round {number} --attempt {attempt} --folder {known.folder}`"
-            )
-        message = (
-            f"{task.participant} took part in round {number}, but its ledger has no record of it"
-        )
-        raise DataError("LedgerMissing", f"{message}, so it will not train; {remedy}")
 
     def _with_count(self, known: Ledger, patients: int) -> Ledger:
         """The ledger with this training's noisy patient count, if the limit has room for the whole
@@ -136,7 +113,7 @@ class AttemptBudget:
             delta=self._budget.delta,
             patients=max(1, round(patients + draw_noise(noise))),
             noise=noise,
-            time=datetime.now(UTC).isoformat(timespec="microseconds"),
+            time=ledger_shared.format_now(),
         )
         return replace(known, counts=(*known.counts, count))
 
@@ -183,6 +160,65 @@ class AttemptBudget:
             for limit in known.limits_for(self._task.uid)
         )
         return replace(plan, noise=max([plan.noise, *needed]))
+
+
+class SharedBudget:
+    """A participant's privacy budget in one attempt with shared noise; only rank 0 uses it.
+
+    share: from `plan_share`. accepted: (round, attempt) of the last accepted update, or None.
+    """
+
+    def __init__(
+        self, task: ParticipantTask, share: Share, accepted: tuple[int, int] | None
+    ) -> None:
+        self._task, self._share, self._accepted = task, share, accepted
+
+    def check(self) -> None:
+        """Refuse, before training, an update that `spend` would refuse. It charges nothing.
+
+        Raises DataError (BudgetSpent, BudgetUnusable, LedgerShared, LedgerMissing, LedgerDamaged),
+        ContractError (BudgetChanged, NoScratch) and TryAgain.
+        """
+        with _ledger_errors(self._task):
+            known = ledger.read(_require_ledger(self._task))
+            self._add_update(known)
+            if known.is_new:
+                log(f"the privacy ledger in {known.folder} is new; nothing is spent yet")
+
+    def spend(self) -> float:
+        """Record one update; return the epsilon that this training has spent if secure aggregation
+        holds. Call it once for each draw of noise. Raises what `check` raises."""
+        with _ledger_errors(self._task):
+            known = ledger.update(_require_ledger(self._task), self._add_update)
+            spent = known.epsilon(known.shared[-1].delta, self._task.uid)
+            return max(spent, 1e-6)  # a receipt's epsilon must be positive
+
+    def _add_update(self, known: Ledger) -> Ledger:
+        _check_history(self._task, self._accepted, known)
+        return known.with_shared(ledger_shared.build_update(self._task, self._share))
+
+
+def _require_ledger(task: ParticipantTask) -> Path:
+    folder = _open_ledger()
+    if folder is None:
+        message = "a privacy budget needs a scratch volume for its ledger"
+        raise ContractError("NoScratch", f"{message}; set scratch for {task.participant}")
+    return folder
+
+
+def _check_history(task: ParticipantTask, accepted: tuple[int, int] | None, known: Ledger) -> None:
+    """Raises DataError if the privacy ledger lacks the participant's last accepted update."""
+    if accepted is None or known.has_attempt(task.uid, *accepted):
+        return
+    number, attempt = accepted
+    remedy = "restore the ledger it used then, or see `fedtrain privacy recover --help`"
+    if any(update.uid == task.uid for update in known.updates):
+        remedy = (
+            "if the ledger is from a backup, add the missing rounds with `fedtrain privacy "
+            f"recover {task.uid} --round {number} --attempt {attempt} --folder {known.folder}`"
+        )
+    message = f"{task.participant} took part in round {number}, but its ledger has no record of it"
+    raise DataError("LedgerMissing", f"{message}, so it will not train; {remedy}")
 
 
 def draw_noise(deviation: float) -> float:
@@ -248,6 +284,8 @@ def _ledger_errors(task: ParticipantTask) -> Iterator[None]:
     except ledger.BudgetSpentError as error:
         message = f"one more round would take {task.participant} to {error}"
         raise DataError(BUDGET_SPENT, message) from error
+    except ledger.SharedNoiseError as error:
+        raise DataError(error.reason, str(error)) from error
     except ledger.BudgetChangedError as error:
         raise ContractError("BudgetChanged", f"rnd.private: {error}") from error
     except ledger.LedgerError as error:

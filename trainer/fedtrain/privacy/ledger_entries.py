@@ -1,9 +1,10 @@
 """The entries of a privacy ledger. Each raises ValueError if a value is out of range."""
 
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from fedtrain.privacy import accounting
+from fedtrain.privacy.shares import Share
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, order=True)
@@ -71,6 +72,76 @@ class Attempt:
         _check_strings(self, "uid")
         if type(self.round) is not int or type(self.attempt) is not int:
             raise ValueError("round and attempt must be integers")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SharedUpdate:
+    """An update with a share of the noise, which others may have seen under its masks.
+
+    roster: the fingerprint of the roster. epsilon, delta, rounds: the training's privacy budget.
+    noise, rate, minimum, colluders: see `fedtrain.privacy.shares.Share`. time: when the update was
+    recorded, in ISO 8601 and UTC.
+    """
+
+    training: str
+    uid: str
+    participant: str
+    roster: str
+    round: int
+    attempt: int
+    epsilon: float
+    delta: float
+    rounds: int
+    noise: float
+    rate: float
+    minimum: int
+    colluders: int
+    time: str = field(compare=False)
+
+    def __post_init__(self) -> None:
+        _check_strings(self, "training", "uid", "participant", "roster", "time")
+        _check_positive_ints(self, "round", "attempt", "rounds", "minimum", "colluders")
+        for name in ("epsilon", "noise"):
+            _check_range(name, getattr(self, name), 0, math.inf)
+        _check_range("delta", self.delta, 0, 1)
+        if self.rate != 1:
+            _check_range("rate", self.rate, 0, 1)
+        _check_range("colluders", self.colluders, 0, self.minimum)
+
+    @property
+    def key(self) -> Attempt:
+        return Attempt(uid=self.uid, round=self.round, attempt=self.attempt)
+
+    @property
+    def share(self) -> Share:
+        return Share(
+            noise=self.noise, rate=self.rate, minimum=self.minimum, colluders=self.colluders
+        )
+
+    @property
+    def event(self) -> accounting.Event:
+        """The step of its round, with the noise of the whole sum."""
+        return self.noise, self.rate, 1
+
+    @property
+    def line(self) -> LedgerLine:
+        """The charge of its round, in the only form that earlier versions read. Nobody counts
+        people, and those versions refuse a rate of 1."""
+        return LedgerLine(
+            training=self.training,
+            uid=self.uid,
+            round=self.round,
+            attempt=1,
+            epsilon=self.epsilon,
+            delta=self.delta,
+            rounds=self.rounds,
+            patients=1,
+            batch=1,
+            epochs=self.rate,
+            noise=self.noise,
+            rate=min(self.rate, math.nextafter(1, 0)),
+            steps=1,
+        )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -21,7 +21,9 @@ COUNTS_FILE = "counts.json"
 UNBOUNDED_FILE = "unbounded.json"
 LIMIT_FILE = "limit.json"
 NOISE_FILE = "noise.json"
-FILES = (COUNTS_FILE, LEDGER_FILE, NOISE_FILE, UNBOUNDED_FILE, LIMIT_FILE)
+SHARED_FILE = "shared.json"
+FILES = (COUNTS_FILE, LEDGER_FILE, SHARED_FILE, NOISE_FILE, UNBOUNDED_FILE, LIMIT_FILE)
+"""In the order for reading without the lock: a shared round's line is written after its update."""
 SITE_FILE = "site"
 VERSION = 1
 SIZE_LIMIT = 2**25
