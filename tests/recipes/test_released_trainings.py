@@ -5,7 +5,6 @@ import os
 import signal
 import subprocess
 import sys
-import tarfile
 from pathlib import Path
 
 import pytest
@@ -15,26 +14,14 @@ from safetensors.numpy import load_file
 from benchmarks.harness.coordinator import PATHS, until
 from fedoperator.runtime import local_commands, processes
 from fedoperator.sites import keys
-from tests.support.docs import ROOT
 from tests.support.hf_mirror import OLD, VARIANT, Mirror
 from tests.support.models.checkpoints import a_multimodal_checkpoint
+from tests.support.releases import unpack_release
 
 pytestmark = [pytest.mark.release, pytest.mark.processes]
 
 RELEASED = "216ec15e"
 SITES = ("north", "south")
-
-
-def unpack_release(folder: Path) -> str:
-    """The PYTHONPATH of the released code."""
-    archive = folder.with_suffix(".tar")
-    words = ["git", "archive", f"--output={archive}", RELEASED, "operator", "trainer"]
-    if subprocess.run(words, cwd=ROOT, capture_output=True).returncode:
-        pytest.skip(f"this checkout does not have the commit {RELEASED}")
-    with tarfile.open(archive) as opened:
-        opened.extraction_filter = getattr(tarfile, "data_filter", None)
-        opened.extractall(folder)
-    return os.pathsep.join(str(folder / name) for name in ("operator", "trainer"))
 
 
 def write_training(folder: Path, rounds: int) -> None:
@@ -57,7 +44,7 @@ def write_training(folder: Path, rounds: int) -> None:
 
 
 def test_it_continues_with_a_new_agent_and_a_released_one(tmp_path):
-    released, port = unpack_release(tmp_path / "released"), local_commands.free_port()
+    released, port = unpack_release(RELEASED, tmp_path / "released"), local_commands.free_port()
     # The versions fetch different files of this model, and adapt different layers by default.
     files = {f.name: f.read_bytes() for f in a_multimodal_checkpoint(tmp_path / "base").iterdir()}
     mirror = Mirror()

@@ -6,19 +6,18 @@ Participants check the digest of the model that they read, so a wrong model woul
 import contextlib
 import os
 import subprocess
-import tarfile
 from pathlib import Path
 
 import pytest
 import yaml
 
-from benchmarks.harness.coordinator import ROOT
 from fedoperator.runtime import local_commands
 from fedoperator.sites import keys
 from fedtrain import contract, verify
 from fedtrain.identity.credentials import ParticipantIdentity, write_identity
 from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.roster import Roster
+from tests.support.releases import unpack_release
 from tests.support.sealing_commands import ABOUT, command, ended
 
 pytestmark = [pytest.mark.processes, pytest.mark.release]
@@ -119,14 +118,7 @@ def test_key_holders_keep_their_model_while_they_open_a_sum(tmp_path: Path) -> N
 
 
 def test_an_agent_from_before_patches_downloads_whole_models(tmp_path: Path) -> None:
-    archive, old = tmp_path / "old.tar", tmp_path / "old"
-    words = ["git", "archive", f"--output={archive}", RELEASED, "operator", "trainer"]
-    if subprocess.run(words, cwd=ROOT, capture_output=True).returncode:
-        pytest.skip(f"this checkout does not have the commit {RELEASED}")
-    with tarfile.open(archive) as opened:
-        opened.extraction_filter = getattr(tarfile, "data_filter", None)
-        opened.extractall(old)
-    paths = os.pathsep.join(str(old / name) for name in ("operator", "trainer"))
+    paths = unpack_release(RELEASED, tmp_path / "old")
     said = train(tmp_path, {"compression": {"codec": "Int8", "download": "Int2"}}, north=paths)
     assert "patch" not in said["north"].replace(str(tmp_path), "")
     assert_patched(said["south"], ROUNDS - 1)

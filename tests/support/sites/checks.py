@@ -54,10 +54,12 @@ def amend(coordinator: Coordinator, offer: Offer, **task: Any) -> Offer:
     return offer
 
 
-def make_identity(folder: Path, parties: tuple[str, ...], holders: tuple[str, ...]) -> str:
+def make_identity(
+    folder: Path, parties: tuple[str, ...], holders: tuple[str, ...], colluders: int | None = None
+) -> str:
     """Write the identity of the first of the `parties`, and return the roster's fingerprint."""
     keys = [SecretKey.generate(name) for name in parties]
-    roster = Roster.from_keys([key.public for key in keys], holders)
+    roster = Roster.from_keys([key.public for key in keys], holders, colluders=colluders)
     write_identity(ParticipantIdentity(keys[0], roster), folder)
     return roster.fingerprint
 
