@@ -7930,6 +7930,7 @@ spec:
                   samples:
                     type: integer
                     description: Number of samples that the participant reported, in the unit of spec.weight.
+                      It is absent for an update with shared noise, where nobody counts people.
                   weight:
                     type: number
                     description: Share of the participant in the weighted mean of the updates, n_k/n.
@@ -8042,6 +8043,7 @@ spec:
                   samples:
                     type: integer
                     description: Number of samples that the participant reported, in the unit of spec.weight.
+                      It is absent for an update with shared noise, where nobody counts people.
                   weight:
                     type: number
                     description: Share of the participant in the weighted mean of the updates, n_k/n.
@@ -8158,6 +8160,7 @@ spec:
                   samples:
                     type: integer
                     description: Number of samples that the participant reported, in the unit of spec.weight.
+                      It is absent for an update with shared noise, where nobody counts people.
                   weight:
                     type: number
                     description: Share of the participant in the weighted mean of the updates, n_k/n.
@@ -8268,7 +8271,8 @@ spec:
                     samples:
                       type: integer
                       description: Number of samples that the participant reported, in the unit of
-                        spec.weight.
+                        spec.weight. It is absent for an update with shared noise, where nobody counts
+                        people.
                     weight:
                       type: number
                       description: Share of the participant in the weighted mean of the updates, n_k/n.
@@ -8402,6 +8406,7 @@ spec:
                   samples:
                     type: integer
                     description: Number of samples that the participant reported, in the unit of spec.weight.
+                      It is absent for an update with shared noise, where nobody counts people.
                   weight:
                     type: number
                     description: Share of the participant in the weighted mean of the updates, n_k/n.
@@ -8513,7 +8518,8 @@ spec:
                     samples:
                       type: integer
                       description: Number of samples that the participant reported, in the unit of
-                        spec.weight.
+                        spec.weight. It is absent for an update with shared noise, where nobody counts
+                        people.
                     weight:
                       type: number
                       description: Share of the participant in the weighted mean of the updates, n_k/n.
@@ -8640,6 +8646,7 @@ spec:
                   samples:
                     type: integer
                     description: Number of samples that the participant reported, in the unit of spec.weight.
+                      It is absent for an update with shared noise, where nobody counts people.
                   weight:
                     type: number
                     description: Share of the participant in the weighted mean of the updates, n_k/n.
@@ -8825,7 +8832,8 @@ spec:
                     samples:
                       type: integer
                       description: Number of samples that the participant reported, in the unit of
-                        spec.weight.
+                        spec.weight. It is absent for an update with shared noise, where nobody counts
+                        people.
                     weight:
                       type: number
                       description: Share of the participant in the weighted mean of the updates, n_k/n.
@@ -9035,7 +9043,8 @@ spec:
                     samples:
                       type: integer
                       description: Number of samples that the participant reported, in the unit of
-                        spec.weight.
+                        spec.weight. It is absent for an update with shared noise, where nobody counts
+                        people.
                     weight:
                       type: number
                       description: Share of the participant in the weighted mean of the updates, n_k/n.
@@ -9218,7 +9227,8 @@ spec:
                     samples:
                       type: integer
                       description: Number of samples that the participant reported, in the unit of
-                        spec.weight.
+                        spec.weight. It is absent for an update with shared noise, where nobody counts
+                        people.
                     weight:
                       type: number
                       description: Share of the participant in the weighted mean of the updates, n_k/n.
@@ -9333,7 +9343,8 @@ spec:
                     samples:
                       type: integer
                       description: Number of samples that the participant reported, in the unit of
-                        spec.weight.
+                        spec.weight. It is absent for an update with shared noise, where nobody counts
+                        people.
                     weight:
                       type: number
                       description: Share of the participant in the weighted mean of the updates, n_k/n.

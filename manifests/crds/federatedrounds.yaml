@@ -348,6 +348,7 @@ spec:
                   samples:
                     type: integer
                     description: Number of samples that the participant reported, in the unit of spec.weight.
+                      It is absent for an update with shared noise, where nobody counts people.
                   weight:
                     type: number
                     description: Share of the participant in the weighted mean of the updates, n_k/n.
@@ -460,6 +461,7 @@ spec:
                   samples:
                     type: integer
                     description: Number of samples that the participant reported, in the unit of spec.weight.
+                      It is absent for an update with shared noise, where nobody counts people.
                   weight:
                     type: number
                     description: Share of the participant in the weighted mean of the updates, n_k/n.
@@ -576,6 +578,7 @@ spec:
                   samples:
                     type: integer
                     description: Number of samples that the participant reported, in the unit of spec.weight.
+                      It is absent for an update with shared noise, where nobody counts people.
                   weight:
                     type: number
                     description: Share of the participant in the weighted mean of the updates, n_k/n.
@@ -686,7 +689,8 @@ spec:
                     samples:
                       type: integer
                       description: Number of samples that the participant reported, in the unit of
-                        spec.weight.
+                        spec.weight. It is absent for an update with shared noise, where nobody counts
+                        people.
                     weight:
                       type: number
                       description: Share of the participant in the weighted mean of the updates, n_k/n.
@@ -820,6 +824,7 @@ spec:
                   samples:
                     type: integer
                     description: Number of samples that the participant reported, in the unit of spec.weight.
+                      It is absent for an update with shared noise, where nobody counts people.
                   weight:
                     type: number
                     description: Share of the participant in the weighted mean of the updates, n_k/n.
@@ -931,7 +936,8 @@ spec:
                     samples:
                       type: integer
                       description: Number of samples that the participant reported, in the unit of
-                        spec.weight.
+                        spec.weight. It is absent for an update with shared noise, where nobody counts
+                        people.
                     weight:
                       type: number
                       description: Share of the participant in the weighted mean of the updates, n_k/n.
@@ -1058,6 +1064,7 @@ spec:
                   samples:
                     type: integer
                     description: Number of samples that the participant reported, in the unit of spec.weight.
+                      It is absent for an update with shared noise, where nobody counts people.
                   weight:
                     type: number
                     description: Share of the participant in the weighted mean of the updates, n_k/n.
@@ -1243,7 +1250,8 @@ spec:
                     samples:
                       type: integer
                       description: Number of samples that the participant reported, in the unit of
-                        spec.weight.
+                        spec.weight. It is absent for an update with shared noise, where nobody counts
+                        people.
                     weight:
                       type: number
                       description: Share of the participant in the weighted mean of the updates, n_k/n.
@@ -1453,7 +1461,8 @@ spec:
                     samples:
                       type: integer
                       description: Number of samples that the participant reported, in the unit of
-                        spec.weight.
+                        spec.weight. It is absent for an update with shared noise, where nobody counts
+                        people.
                     weight:
                       type: number
                       description: Share of the participant in the weighted mean of the updates, n_k/n.
@@ -1636,7 +1645,8 @@ spec:
                     samples:
                       type: integer
                       description: Number of samples that the participant reported, in the unit of
-                        spec.weight.
+                        spec.weight. It is absent for an update with shared noise, where nobody counts
+                        people.
                     weight:
                       type: number
                       description: Share of the participant in the weighted mean of the updates, n_k/n.
@@ -1751,7 +1761,8 @@ spec:
                     samples:
                       type: integer
                       description: Number of samples that the participant reported, in the unit of
-                        spec.weight.
+                        spec.weight. It is absent for an update with shared noise, where nobody counts
+                        people.
                     weight:
                       type: number
                       description: Share of the participant in the weighted mean of the updates, n_k/n.

@@ -118,7 +118,7 @@ def test_a_participant_without_budget_is_at_no_fault_and_never_invited_again() -
     (event,) = (e for e in cluster.events if e.reason == BUDGET_SPENT)
     assert not event.warning
     assert event.message == (
-        "round 2 continues without north: one more round would take north to epsilon 3.04 of 3"
+        "round 2 gets no update from north: one more round would take north to epsilon 3.04 of 3"
     )
 
 

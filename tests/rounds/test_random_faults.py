@@ -14,7 +14,13 @@ from fedoperator.rounds import contributions
 from fedoperator.rounds.observed import AttemptKey, Failure
 from fedtrain.contract import BUDGET_SPENT, Role
 from tests.support.rounds.resident_simulator import ResidentCluster, a_resident_cluster
-from tests.support.rounds.simulator import SimulatedCluster, a_cluster, sealed, with_a_budget
+from tests.support.rounds.simulator import (
+    SimulatedCluster,
+    a_cluster,
+    sealed,
+    sharing_noise,
+    with_a_budget,
+)
 from tests.support.tiers import some
 
 pytestmark = pytest.mark.thorough
@@ -35,6 +41,7 @@ class RandomFaults:
         seals: bool = False,
         abandons: bool = False,
         only_evaluates: bool = False,
+        shares_noise: bool = False,
     ) -> None:
         self.rng = random.Random(seed)
         self.minimum = 3 if seals else 2
@@ -52,6 +59,10 @@ class RandomFaults:
         count = self.rng.randint(self.minimum, 4)
         holders = self.rng.choice([2, 3]) if abandons else 3
         changes |= sealed(count, holders, allowAbandonedUntil=1000) if seals else {}
+        if shares_noise:
+            changes |= sharing_noise(count, allowAbandonedUntil=1000)
+            self.minimum = self.rng.choice([3, count])
+            changes["quorum"] = {"minimum": self.minimum}
         parties = changes.pop("participants", count)
         self.cluster = make(
             parties,
@@ -63,7 +74,9 @@ class RandomFaults:
                 **{name: value for name, value in changes.items() if value},
             },
         )
-        if private:
+        if shares_noise:
+            self.cluster.budget_attempts = self.rng.choice([2, 4, 8])
+        elif private:
             with_a_budget(self.cluster, budget_attempts=self.rng.randint(1, 4))
         if sum(seed.encode()) % 3:
             self.cluster.counting = {"north", "south", "east", "west", "registry"}
@@ -221,7 +234,8 @@ def assert_ended_well(cluster: SimulatedCluster, seed: str) -> None:
         assert (status.phase, status.global_model.round) == ("Succeeded", spec.rounds), seed
         return
     last = status.global_model.round
-    assert (status.phase, last) == ("Succeeded" if last else "Failed", status.round - 1), seed
+    newest = max(set(range(status.round)) - set(abandoned))
+    assert (status.phase, last) == ("Succeeded" if last else "Failed", newest), seed
     assert not last or cluster.round(last).status.evaluation, seed
     have_none = {name for name in cluster.ledger if cluster.ledger[name] >= cluster.budget_attempts}
     assert len(spec.participants) - len(have_none) < spec.quorum.minimum, seed
@@ -284,6 +298,25 @@ def test_random_faults_with_abandoned_rounds_finish_and_sum_only_equal_tasks(
             ]
             assert len({(t.deadline, t.sealing["minimum"]) for t in tasks}) <= 1, seed
     assert abandoned
+
+
+@pytest.mark.parametrize("make", [a_cluster, a_resident_cluster])
+def test_random_faults_with_shared_noise_end_within_the_rounds_of_the_budget(
+    make: Callable[..., SimulatedCluster],
+) -> None:
+    reasons = set()
+    for number in range(2 * PLAYS):
+        seed, kind = f"shares-{number}", {"private": True, "seals": True, "abandons": number % 2}
+        cluster = RandomFaults(make, seed, shares_noise=True, **kind).run()
+        assert_ended_well(cluster, seed)
+        reasons.add(cluster.training.status.reason)
+        for key, workload in cluster.workloads.items():
+            if key.role is Role.TRAIN:
+                assert workload.task.shared_noise == {"rate": 0.25}, seed
+                assert key.round <= workload.task.budget["rounds"], seed
+        for record in cluster.rounds.values():
+            assert all(p.samples is None for p in record.status.participants), seed
+    assert {"AllRoundsDone", BUDGET_SPENT} <= reasons
 
 
 @pytest.mark.parametrize(

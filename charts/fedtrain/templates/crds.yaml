@@ -7028,6 +7028,7 @@ spec:
                   samples:
                     type: integer
                     description: Number of samples that the participant reported, in the unit of spec.weight.
+                      It is absent for an update with shared noise, where nobody counts people.
                   weight:
                     type: number
                     description: Share of the participant in the weighted mean of the updates, n_k/n.
@@ -7140,6 +7141,7 @@ spec:
                   samples:
                     type: integer
                     description: Number of samples that the participant reported, in the unit of spec.weight.
+                      It is absent for an update with shared noise, where nobody counts people.
                   weight:
                     type: number
                     description: Share of the participant in the weighted mean of the updates, n_k/n.
@@ -7256,6 +7258,7 @@ spec:
                   samples:
                     type: integer
                     description: Number of samples that the participant reported, in the unit of spec.weight.
+                      It is absent for an update with shared noise, where nobody counts people.
                   weight:
                     type: number
                     description: Share of the participant in the weighted mean of the updates, n_k/n.
@@ -7366,7 +7369,8 @@ spec:
                     samples:
                       type: integer
                       description: Number of samples that the participant reported, in the unit of
-                        spec.weight.
+                        spec.weight. It is absent for an update with shared noise, where nobody counts
+                        people.
                     weight:
                       type: number
                       description: Share of the participant in the weighted mean of the updates, n_k/n.
@@ -7500,6 +7504,7 @@ spec:
                   samples:
                     type: integer
                     description: Number of samples that the participant reported, in the unit of spec.weight.
+                      It is absent for an update with shared noise, where nobody counts people.
                   weight:
                     type: number
                     description: Share of the participant in the weighted mean of the updates, n_k/n.
@@ -7611,7 +7616,8 @@ spec:
                     samples:
                       type: integer
                       description: Number of samples that the participant reported, in the unit of
-                        spec.weight.
+                        spec.weight. It is absent for an update with shared noise, where nobody counts
+                        people.
                     weight:
                       type: number
                       description: Share of the participant in the weighted mean of the updates, n_k/n.
@@ -7738,6 +7744,7 @@ spec:
                   samples:
                     type: integer
                     description: Number of samples that the participant reported, in the unit of spec.weight.
+                      It is absent for an update with shared noise, where nobody counts people.
                   weight:
                     type: number
                     description: Share of the participant in the weighted mean of the updates, n_k/n.
@@ -7923,7 +7930,8 @@ spec:
                     samples:
                       type: integer
                       description: Number of samples that the participant reported, in the unit of
-                        spec.weight.
+                        spec.weight. It is absent for an update with shared noise, where nobody counts
+                        people.
                     weight:
                       type: number
                       description: Share of the participant in the weighted mean of the updates, n_k/n.
@@ -8133,7 +8141,8 @@ spec:
                     samples:
                       type: integer
                       description: Number of samples that the participant reported, in the unit of
-                        spec.weight.
+                        spec.weight. It is absent for an update with shared noise, where nobody counts
+                        people.
                     weight:
                       type: number
                       description: Share of the participant in the weighted mean of the updates, n_k/n.
@@ -8316,7 +8325,8 @@ spec:
                     samples:
                       type: integer
                       description: Number of samples that the participant reported, in the unit of
-                        spec.weight.
+                        spec.weight. It is absent for an update with shared noise, where nobody counts
+                        people.
                     weight:
                       type: number
                       description: Share of the participant in the weighted mean of the updates, n_k/n.
@@ -8431,7 +8441,8 @@ spec:
                     samples:
                       type: integer
                       description: Number of samples that the participant reported, in the unit of
-                        spec.weight.
+                        spec.weight. It is absent for an update with shared noise, where nobody counts
+                        people.
                     weight:
                       type: number
                       description: Share of the participant in the weighted mean of the updates, n_k/n.

@@ -80,7 +80,8 @@ class TaskStatus(StatusModel):
     """When the next attempt of the task starts."""
 
     samples: int | None = None
-    """Number of samples that the participant reported, in the unit of spec.weight."""
+    """Number of samples that the participant reported, in the unit of spec.weight. It is absent
+    for an update with shared noise, where nobody counts people."""
 
     weight: float | None = None
     """Share of the participant in the weighted mean of the updates, n_k/n."""

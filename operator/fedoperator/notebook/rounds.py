@@ -60,7 +60,8 @@ class Round:
 
     @property
     def samples(self) -> int:
-        """Total samples that the accepted participants trained on, in the unit of spec.weight."""
+        """Total samples that the accepted participants trained on, in the unit of spec.weight.
+        It is 0 with shared noise, where participants report none."""
         return sum(p.samples or 0 for p in self.participants if p.state == "Accepted")
 
     @property

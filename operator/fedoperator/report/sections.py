@@ -158,6 +158,8 @@ def render_participants(figures: ReportData) -> str:
         "Samples are from the last accepted round; weight and seconds are averaged over "
         "accepted rounds"
     )
+    if figures.training.spec.shares_noise:
+        note = "With shared noise, participants report no samples or seconds, and have no weights"
     score = f"; {figures.score} is from the participant's latest evaluation of a global model"
     notes = f"{note}{score if figures.score else ''}."
     legend = '<div class="legend" id="strip-legend"></div>'

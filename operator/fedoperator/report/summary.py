@@ -5,12 +5,14 @@ from html import escape
 
 from fedoperator.api.privacy import Budget
 from fedoperator.api.training import Training
+from fedoperator.api.validation.shared_noise import LOCAL_SETTINGS
 from fedoperator.common.formatting import format_bytes, format_duration, pluralize
 from fedoperator.report import markup
 from fedoperator.report.markup import Code, Exact
 from fedoperator.report.page_data import ReportData
 from fedoperator.rounds import evaluation_only, round_warnings
 from fedoperator.rounds.totals import Totals
+from fedtrain.contract import describe_shared_noise
 
 _MAX_PARAMETERS = 12
 """Maximum number of entries of spec.parameters that the report's page shows."""
@@ -123,7 +125,8 @@ def _model(training: Training) -> str:
 def _privacy(training: Training, budget: Budget) -> str:
     spent = training.status.epsilon.partition(" / ")[0] or "nothing"
     limit = f"epsilon {budget.epsilon:g} at delta {budget.delta:g}"
-    return f"each person has spent {escape(spent)} of {limit}"
+    condition = f"; {describe_shared_noise()}" if training.spec.shares_noise else ""
+    return f"each person has spent {escape(spent)} of {limit}{condition}"
 
 
 def _participants(figures: ReportData) -> str:
@@ -134,7 +137,7 @@ def _participants(figures: ReportData) -> str:
         f"{accepted} of {invited} updates accepted",
     ]
     last = [r for r in figures.trained if any(p.state == "Accepted" for p in r.status.participants)]
-    if last:
+    if last and not figures.training.spec.shares_noise:
         taken = [p for p in last[-1].status.participants if p.state == "Accepted"]
         samples = sum(p.samples or 0 for p in taken)
         words.append(f"{samples} samples from {len(taken)} of them in round {last[-1].spec.round}")
@@ -145,10 +148,13 @@ def _participants(figures: ReportData) -> str:
 
 def _settings(training: Training) -> str:
     spec = training.spec
-    chosen = spec.strategy.to_dict()
+    chosen = spec.effective_strategy.to_dict()
     given = ", ".join(f"{key} {value}" for key, value in sorted(chosen.items()) if key != "name")
     words = [f"{spec.strategy.name} ({given})" if given else spec.strategy.name]
-    words.append(f"weighted by {spec.weight.by}")
+    if spec.shares_noise:
+        words.append(f"one step per round, with sampleRate {spec.sample_rate:g}")
+    else:
+        words.append(f"weighted by {spec.weight.by}")
     words.append(f"quorum of {spec.quorum.minimum}")
     if spec.quorum.deadline:
         words.append(f"deadline {spec.quorum.deadline}")
@@ -158,7 +164,9 @@ def _settings(training: Training) -> str:
         words.append(f"patches as {spec.download_codec['name']}")
     if spec.stop is not None:
         words.append(f"early stopping on {spec.stop.metric}")
-    parameters = [f"{name} {value}" for name, value in sorted(spec.script_parameters.items())]
+    unused = LOCAL_SETTINGS if spec.shares_noise and spec.recipe is not None else ()
+    given_parameters = sorted(spec.script_parameters.items())
+    parameters = [f"{name} {value}" for name, value in given_parameters if name not in unused]
     words += [text[:80] for text in parameters[:_MAX_PARAMETERS]]
     if len(parameters) > _MAX_PARAMETERS:
         words.append(f"and {len(parameters) - _MAX_PARAMETERS} more parameters")

@@ -86,7 +86,7 @@ def _round_events(
     for p in after.participants:
         old = names.get(p.name, TaskStatus(name=p.name))
         if privacy_budget.is_spent(p) and not privacy_budget.is_spent(old):
-            text = f"round {number} continues without {p.name}: {p.message}"
+            text = f"round {number} gets no update from {p.name}: {p.message}"
             yield Event(reason=p.reason, message=text)
         if p.reason == deadline.UPLOAD_OVERDUE != old.reason:
             text = f"round {number}, participant {p.name}: {p.message}"

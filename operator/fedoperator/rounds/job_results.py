@@ -90,6 +90,8 @@ def _update_task(context: Context, role: Role, number: int, task: TaskStatus) ->
         budget = privacy_budget.task_budget(context.spec, role, task.name)
         if budget is not None and role is Role.EVALUATE:
             result = {}  # it has no numbers that the budget covers
+        if context.spec.shares_noise and role is Role.TRAIN:
+            result = {**result, "samples": None}  # a constant, because nobody counts people
         return result_parsing.mark_reported(task, result, budget if role is Role.TRAIN else None)
     if job.state is WorkloadState.FAILED:
         failure = job.failure or Failure.COUNTED
@@ -172,12 +174,13 @@ def _accept_updates(
     rejected: Mapping[str, Problem],
     result: Mapping[str, object],
 ) -> list[TaskStatus]:
-    """The participants after the aggregation; each accepted participant has its weight n_k/n."""
+    """The participants after the aggregation; each accepted participant has its weight n_k/n,
+    unless its samples are unknown, as with shared noise."""
     candidates = {c.name for c in status.candidates}
     tasks = {p.name: p for p in status.participants}
     for p in status.participants:
         if p.name in candidates and p.state == "Reported":
-            p = result_parsing.fill_from_receipt(p, result, spec.budget)
+            p = result_parsing.fill_from_receipt(p, result, spec)
             p = result_parsing.apply_rejection(p, rejected)
             tasks[p.name] = p.replace(state="Accepted") if p.state == "Reported" else p
     # The aggregation's result lists norms and cosines in order of the participants' names.

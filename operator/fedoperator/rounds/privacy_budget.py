@@ -37,10 +37,14 @@ def drop_task(spec: TrainingSpec, task: TaskStatus, problem: Problem) -> TaskSta
     message = problem.message
     if spec.site_for(task.name) is not None:  # a script's messages do not leave its site
         assert spec.budget is not None, "only a training with a budget can spend it"
-        message = (
-            f"the people of {task.name} have too little privacy budget left for this training's "
-            f"epsilon of {spec.budget.epsilon:g}; ask the owner of the data"
-        )
+        epsilon = f"this training's epsilon of {spec.budget.epsilon:g}"
+        cause = f"the people of {task.name} have too little privacy budget left for {epsilon}"
+        if spec.shares_noise:
+            cause = (
+                f"either the privacy limit of {task.name} has no room for {epsilon}, or repeated "
+                "attempts have used up its updates"
+            )
+        message = f"{cause}; ask the owner of the data"
     return task.with_state("Dropped", BUDGET_SPENT, message)
 
 
@@ -97,6 +101,8 @@ def describe_end(training: Training, rnd: FederatedRound, newest: int) -> Proble
     left = len(spec.participants) - len(list_spent(spec, rnd))
     few = f"{left} participants have privacy budget left, and quorum.minimum is"
     cause = messages[0] if messages else f"{few} {spec.quorum.minimum}"
+    if messages and spec.shares_noise:  # so one participant usually ends it for all
+        cause += f"; a round needs {spec.quorum.minimum} updates, and only {left} can still be made"
     result = f"the model of round {newest} is the result" if newest else "no round was published"
     text = f"stopped after round {number} of {spec.rounds}: {cause}; {result}"
     return Problem(reason=BUDGET_SPENT, message=text)

@@ -132,18 +132,18 @@ def parse_unsigned(
 
 
 def fill_from_receipt(
-    task: TaskStatus, result: Mapping[str, Any], budget: Budget | None = None
+    task: TaskStatus, result: Mapping[str, Any], spec: TrainingSpec
 ) -> TaskStatus:
     """Add to a task the values that the aggregation read from the update's receipt."""
     known = result.get("filled")
     own = known.get(task.name) if isinstance(known, Mapping) else None
     if not isinstance(own, Mapping):
         return task
-    samples = parse_count(own.get("samples"))
+    samples = None if spec.shares_noise else parse_count(own.get("samples"))
     return task.replace(
         samples=task.samples if samples is None else samples,
         digest=parse_digest(own.get("digest")) or task.digest,
-        epsilon=parse_epsilon(own, budget) or task.epsilon,
+        epsilon=parse_epsilon(own, spec.budget) or task.epsilon,
     )
 
 

@@ -43,9 +43,8 @@ def apply_gathering(context: Context, number: int, status: RoundStatus) -> Round
     if task.state != "Reported" and not short:
         return status
     # Take the receipts' epsilons now, because an abandoned round has no aggregation to tell them.
-    budget = context.spec.budget
     participants = [
-        result_parsing.fill_from_receipt(p, result, budget) for p in status.participants
+        result_parsing.fill_from_receipt(p, result, context.spec) for p in status.participants
     ]
     return status.replace(
         phase="Training" if short else "Opening",

@@ -388,8 +388,10 @@ def _describe_missed_quorum(training: Training, status: RoundStatus) -> str:
     if not lost:
         return f"{text} with only {len(status.participants)} invited; inviting more"
     causes = "; ".join(f"{p.name}: {p.reason}: {p.message[:CAUSE_LIMIT]}" for p in lost[:3])
-    remedy = "fix these failures, or lower spec.quorum.minimum; reported updates are kept"
-    return f"{text}; {causes}; {remedy}"
+    remedy = "fix these failures, or lower spec.quorum.minimum"
+    if training.spec.key_holders:  # or else every participant refuses its task
+        remedy += ", but not below the roster's minimum"
+    return f"{text}; {causes}; {remedy}; reported updates are kept"
 
 
 def _build_conditions(

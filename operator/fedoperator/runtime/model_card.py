@@ -26,6 +26,7 @@ from fedtrain.contract import (
     MANIFEST_FILE,
     NO_PRIVACY,
     SCHEMA_FILE,
+    SHARED_NOISE_CONDITION,
     TrainingRecord,
     decode_history,
     encode_history,
@@ -83,9 +84,10 @@ class Origin(StatusModel):
         """The origin of the training's global model of a round."""
         spec, status, totals = training.spec, training.status, Totals.from_training(training)
         metrics = status.metrics if status.evaluated_round == round_number else {}
+        budget = spec.budget.to_dict() if spec.budget else None
         return cls(
             name=training.name,
-            privacy=describe_budget(spec.budget.to_dict() if spec.budget else None),
+            privacy=describe_budget(budget, shares_noise=spec.shares_noise),
             metrics=metrics,
             bases={name: totals.describe(name) for name in metrics},
             hub=status.base.hub if status.base else None,
@@ -223,9 +225,15 @@ def _qualify(record: TrainingRecord) -> str | None:
         return record.privacy
     # Results that a site stored before 0.3.0 say "patient".
     stated = "this training only: " + record.privacy.replace("each patient", "each person")
+    if _shares_noise(record):  # which earlier versions refuse
+        return stated
     if record.is_early:
         return f"{stated}, but do not rely on it: the noise may come from fedtrain before 0.3.0"
     return f"{stated}, if every participant ran fedtrain 0.3.0 or later"
+
+
+def _shares_noise(record: TrainingRecord) -> bool:
+    return SHARED_NOISE_CONDITION in (record.privacy or "")
 
 
 def _render_history(history: Sequence[TrainingRecord]) -> Iterator[str]:
@@ -240,7 +248,13 @@ def _render_history(history: Sequence[TrainingRecord]) -> Iterator[str]:
             "\nIf a person's records were in several of the trainings on this card, their epsilons "
             "and deltas add up, and a single one without differential privacy leaves no guarantee."
         )
-    if any(one.privacy not in (None, NO_PRIVACY) for one in history):
+    if any(map(_shares_noise, history)):
+        yield (
+            "\nWith shared noise, each participant adds only a part of the noise, and secure "
+            "aggregation hides its update. Participants collude if one observer has their keys or "
+            "knows their noise. A person with records at several participants is protected less."
+        )
+    if any(one.privacy not in (None, NO_PRIVACY) and not _shares_noise(one) for one in history):
         yield (
             "\nBefore version 0.3.0, fedtrain's noise was predictable and could be subtracted from "
             "an update. This card cannot tell which version each participant ran."

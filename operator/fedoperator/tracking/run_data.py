@@ -148,7 +148,8 @@ def _values(training: Training, record: FederatedRound) -> Iterator[tuple[str, f
         "round", {state.lower(): float(states[state]) for state in round_api.LOST}
     )
     yield "round/accepted", float(len(accepted))
-    yield "round/samples", float(sum(p.samples or 0 for p in accepted))
+    if not spec.shares_noise:
+        yield "round/samples", float(sum(p.samples or 0 for p in accepted))
     yield "round/failures", float(sum(p.failures for p in status.participants))
     yield "round/quarantined", float(len(quarantine.list_excluded(record)))
     yield "round/misses", float(status.misses)

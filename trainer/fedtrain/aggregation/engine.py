@@ -16,7 +16,7 @@ from fedtrain.aggregation.storage import prune
 from fedtrain.aggregation.validate import verdicts
 from fedtrain.aggregation.validate.acceptance import check_quorum
 from fedtrain.common.job_log import Stopwatch, log, peak_memory
-from fedtrain.contract import BUDGET_KEYS, MANIFEST_FILE, AggregateTask, Message
+from fedtrain.contract import BUDGET_KEYS, MANIFEST_FILE, SHARED_NOISE_KEY, AggregateTask, Message
 from fedtrain.files.manifest import Manifest
 from fedtrain.files.publication import read_receipt
 
@@ -77,10 +77,11 @@ def _build_message(
     task: AggregateTask, root: Path, manifest: Manifest, stopwatch: Stopwatch
 ) -> Message:
     volume = os.statvfs(root)
+    settings = {*BUDGET_KEYS.values(), SHARED_NOISE_KEY}
     measured = {
         "seconds": round(stopwatch.seconds, 3),
         "peakMemory": peak_memory(),
-        **{k: v for k, v in manifest.measured.items() if k not in BUDGET_KEYS.values()},
+        **{k: v for k, v in manifest.measured.items() if k not in settings},
         "exchangeFree": volume.f_bavail * volume.f_frsize,
         "exchangeSize": volume.f_blocks * volume.f_frsize,
     }

@@ -7,7 +7,7 @@ from typing import Any, Self
 
 from fedtrain.aggregation.storage.reader import GlobalModel
 from fedtrain.aggregation.validate.acceptance import Candidates, list_accepted, list_rejected
-from fedtrain.contract import BUDGET_KEYS, AggregateTask, Patch, join_digest
+from fedtrain.contract import BUDGET_KEYS, SHARED_NOISE_KEY, AggregateTask, Patch, join_digest
 from fedtrain.files.digest import digest_bytes
 from fedtrain.files.manifest import Manifest
 
@@ -69,7 +69,7 @@ def build_manifest(task: AggregateTask, base: GlobalModel, result: RoundResult) 
         last_accepted=last,
         files=base.manifest.files,
         base_model=base.manifest.base_model,
-        measured=_round_measurements(result) | _record_budget(task.budget),
+        measured=_round_measurements(result) | _record_budget(task),
         roster=task.roster,
         previous=None if task.roster is None else digest_bytes(base.manifest_text.encode()),
     )
@@ -81,6 +81,8 @@ def _round_measurements(result: RoundResult) -> dict[str, float]:
     return {name: float(f"{value:.6g}") for name, value in values.items() if value is not None}
 
 
-def _record_budget(budget: Mapping[str, Any] | None) -> dict[str, float]:
+def _record_budget(task: AggregateTask) -> dict[str, float]:
     """The budget, so that a copy of the model can state it without its training."""
-    return {} if budget is None else {key: budget[field] for field, key in BUDGET_KEYS.items()}
+    budget: Mapping[str, Any] | None = task.budget
+    known = {} if budget is None else {key: budget[field] for field, key in BUDGET_KEYS.items()}
+    return known | ({SHARED_NOISE_KEY: task.shared_noise["rate"]} if task.shared_noise else {})

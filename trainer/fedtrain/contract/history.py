@@ -16,6 +16,10 @@ HISTORY_FILE = "fedtrain-history.json"
 NO_PRIVACY = "none"
 BUDGET_KEYS = {"epsilon": "budgetEpsilon", "delta": "budgetDelta"}
 """A field of the budget → its name in a manifest's `measured`."""
+SHARED_NOISE_KEY = "sharedNoiseRate"
+"""The name of the sampling rate in the `measured` of a manifest with shared noise."""
+SHARED_NOISE_CONDITION = "with shared noise, so it needs one honest key holder"
+"""The words by which a statement about privacy is known to rely on shared noise."""
 
 _SCHEMA_KEY = "history_v1"
 _TEXT_LIMIT = 500
@@ -39,11 +43,20 @@ class TrainingRecord:
     is_early: bool
 
 
-def describe_budget(budget: Mapping[str, Any] | None) -> str:
+def describe_budget(budget: Mapping[str, Any] | None, *, shares_noise: bool = False) -> str:
     if budget is None:
         return NO_PRIVACY
     epsilon, delta = float(budget["epsilon"]), float(budget["delta"])
-    return f"at most epsilon {epsilon:g} for each person, with delta {delta:g}"
+    text = f"at most epsilon {epsilon:g} for each person, with delta {delta:g}"
+    return f"{text}; {describe_shared_noise()}" if shares_noise else text
+
+
+def describe_shared_noise(colluders: int | None = None) -> str:
+    """What an epsilon with shared noise relies on. Only participants have the roster's number."""
+    most = "no more colluding participants than the roster allows"
+    if colluders is not None:
+        most = f"at most {colluders} colluding participant{'s' * (colluders > 1)}"
+    return f"{SHARED_NOISE_CONDITION}, and {most}"
 
 
 def add_history(schema_text: str, name: str, uid: str, earlier: Iterable[TrainingRecord]) -> str:
@@ -90,7 +103,8 @@ def _describe_privacy(manifest: Mapping[str, Any]) -> str | None:
     try:
         measured = manifest.get("measured", {})
         if BUDGET_KEYS["epsilon"] in measured:
-            return describe_budget({field: measured[key] for field, key in BUDGET_KEYS.items()})
+            budget = {field: measured[key] for field, key in BUDGET_KEYS.items()}
+            return describe_budget(budget, shares_noise=SHARED_NOISE_KEY in measured)
         spent = [one.get("epsilon") for one in manifest["accepted"]]
         if known := [float(epsilon) for epsilon in spent if epsilon is not None]:
             # Such a manifest does not say what participants who missed its round have spent.

@@ -31,7 +31,7 @@ from fedoperator.rounds import (
 )
 from fedoperator.rounds.totals import Totals
 from fedoperator.runtime.run_directory import NAMESPACE
-from fedtrain.contract import Role
+from fedtrain.contract import Role, describe_shared_noise
 
 _MAX_ROUNDS = 10
 _MAX_BUDGETS = 10
@@ -203,6 +203,8 @@ def _describe_budget(spec: TrainingSpec, last: FederatedRound) -> Iterator[tuple
     if spec.budget is None:
         return
     yield "Budget", f"epsilon {spec.budget.epsilon:g} per person at delta {spec.budget.delta:g}"
+    if spec.shares_noise:
+        yield "Guarantee", describe_shared_noise()
     ranked = sorted(privacy_budget.epsilons(spec, last).items(), key=lambda item: -item[1])
     spent = [f"{name} {privacy_budget.format_epsilon(epsilon)}" for name, epsilon in ranked]
     yield "Spent", join_first(spent, _MAX_BUDGETS) or "nothing"
