@@ -154,7 +154,9 @@ spec:
                       it on that data. Personalize: train and measure a model that never leaves the
                       site. Open: as a key holder, open the sum of a round''s sealed updates. Alone:
                       repeat all rounds on the site''s data only, as a baseline, and send just the
-                      metrics. Neither Train nor Personalize covers Alone, so it needs its own consent.'
+                      metrics. Neither Train nor Personalize covers Alone, so it needs its own consent.
+                      With a privacy budget, the results of Personalize and Alone stay at the site,
+                      metrics included.'
                     items:
                       enum:
                       - Init
@@ -805,7 +807,8 @@ spec:
                           the site. Open: as a key holder, open the sum of a round''s sealed updates.
                           Alone: repeat all rounds on the site''s data only, as a baseline, and send
                           just the metrics. Neither Train nor Personalize covers Alone, so it needs
-                          its own consent.'
+                          its own consent. With a privacy budget, the results of Personalize and Alone
+                          stay at the site, metrics included.'
                         items:
                           enum:
                           - Init
@@ -1439,7 +1442,9 @@ spec:
                       it on that data. Personalize: train and measure a model that never leaves the
                       site. Open: as a key holder, open the sum of a round''s sealed updates. Alone:
                       repeat all rounds on the site''s data only, as a baseline, and send just the
-                      metrics. Neither Train nor Personalize covers Alone, so it needs its own consent.'
+                      metrics. Neither Train nor Personalize covers Alone, so it needs its own consent.
+                      With a privacy budget, the results of Personalize and Alone stay at the site,
+                      metrics included.'
                     items:
                       enum:
                       - Init

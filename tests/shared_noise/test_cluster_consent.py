@@ -46,7 +46,7 @@ async def test_the_second_total_comes_from_the_roster_in_the_owners_secret(agent
     # The agent's own account stands in for an owner who may not read Secrets.
     assert "which was not read" in await consent(agent, agent.kubeconfig, "--identity=id")
     said = await consent(agent, agent.admin, "--identity=id", "--scratch=own", answer=b"y\n")
-    assert "at most 9 updates, retries included, which makes at most epsilon" in said
+    assert "at most 9 updates, retries included, which gives epsilon" in said
     assert "is allowed until" in said
     job = await until(lambda: agent.job(offer.workload_name), 60)
     variables = job["spec"]["template"]["spec"]["containers"][0]["env"]

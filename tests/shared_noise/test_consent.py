@@ -1,7 +1,6 @@
 """A consent covers shared noise only if it says so, and its request shows both totals."""
 
 import re
-import shutil
 from dataclasses import replace
 
 import pytest
@@ -21,6 +20,7 @@ from fedtrain.privacy import accounting, shares
 from tests.support.docs import ROOT
 from tests.support.sites.offers import NOW, a_consent, an_offer
 
+RELEASED = ROOT / "tests/sites/released_consents/216ec15e"
 NAME = "digits.hospital-a"
 BUDGET = {"epsilon": 3.0, "delta": 1e-5, "rounds": 60}
 HOLDERS = ("north", "south")
@@ -70,9 +70,8 @@ def test_a_consent_without_shared_noise_never_covers_it(allow):
     assert found.startswith("sharedNoise: ")
 
 
-def test_a_released_consent_does_not_cover_it(tmp_path):
-    shutil.copytree(ROOT / "tests/sites/released_consents/216ec15e", tmp_path / "consents")
-    consent = FileConsentStore(tmp_path / "consents").read("column.north")
+def test_a_released_consent_does_not_cover_it():
+    consent = FileConsentStore(RELEASED).read("column.north")
     budget = consent.spec.allow.budget.to_dict() | {"rounds": 60}
     found = consent_check.find_violations(consent, a_shared_offer(budget=budget), NOW)
     assert any(message.startswith("sharedNoise: ") for message in found)
@@ -116,28 +115,36 @@ def test_the_request_shows_both_totals_by_the_sites_own_roster(tmp_path):
     said = ask(tmp_path, TERMS, sealing=SHARED["sealing"] | {"minimum": 3, "parties": 3})
     assert "First At most epsilon 3, as long as" in said
     assert f"at most {shares.cap_attempts(60)} updates" in said
-    assert_shows(re.search(r"which makes at most epsilon ([\d.]*\d)", said)[1], others=4)
+    assert_shows(re.search(r"which gives epsilon ([\d.]*\d)", said)[1], others=4)
     assert "Rounds at most 60, and each uses a random 25% of your people" in said
     assert "further rounds" not in said
-    assert "enters each sum j times" in said
+    assert "enters a sum once for each of them" in said
 
 
 def test_without_the_roster_it_does_not_take_the_coordinators_word(tmp_path):
     said = ask(tmp_path, None)
     assert "depends on your roster, which was not read" in said
-    examples = re.findall(r"1/(\d), at most epsilon ([\d.]*\d)", said)
+    examples = re.findall(r"1/(\d) gives epsilon ([\d.]*\d)", said)
     assert len(examples) == 3
     for others, total in examples:
         assert_shows(total, int(others))
 
 
 def test_it_shows_no_figure_for_a_share_that_is_too_small_to_bound_anything(tmp_path):
-    assert "which makes no useful bound" in ask(tmp_path, replace(TERMS, minimum=500))
+    assert "which gives no useful bound" in ask(tmp_path, replace(TERMS, minimum=500))
 
 
 def test_it_says_if_the_roster_or_the_budget_cannot_work(tmp_path):
     assert "your roster does not allow" in ask(tmp_path, RosterTerms(holders=HOLDERS))
     assert "the training cannot run" in ask(tmp_path, TERMS, budget=BUDGET | {"epsilon": 1e-6})
+
+
+def test_it_does_not_promise_that_for_a_released_agent():
+    consent = FileConsentStore(RELEASED).read("column.north")
+    spec = prompt.allow_spec(consent, NOW)
+    assert spec.allow.budget is not None
+    assert "Personalize" in spec.allow.roles
+    assert "results stay" not in " ".join(prompt.format_request(consent, spec, "north"))
 
 
 def test_terms_are_read_only_from_the_roster_with_that_fingerprint():

@@ -161,7 +161,9 @@ spec:
                       it on that data. Personalize: train and measure a model that never leaves the
                       site. Open: as a key holder, open the sum of a round''s sealed updates. Alone:
                       repeat all rounds on the site''s data only, as a baseline, and send just the
-                      metrics. Neither Train nor Personalize covers Alone, so it needs its own consent.'
+                      metrics. Neither Train nor Personalize covers Alone, so it needs its own consent.
+                      With a privacy budget, the results of Personalize and Alone stay at the site,
+                      metrics included.'
                     items:
                       enum:
                       - Init
@@ -812,7 +814,8 @@ spec:
                           the site. Open: as a key holder, open the sum of a round''s sealed updates.
                           Alone: repeat all rounds on the site''s data only, as a baseline, and send
                           just the metrics. Neither Train nor Personalize covers Alone, so it needs
-                          its own consent.'
+                          its own consent. With a privacy budget, the results of Personalize and Alone
+                          stay at the site, metrics included.'
                         items:
                           enum:
                           - Init
@@ -1446,7 +1449,9 @@ spec:
                       it on that data. Personalize: train and measure a model that never leaves the
                       site. Open: as a key holder, open the sum of a round''s sealed updates. Alone:
                       repeat all rounds on the site''s data only, as a baseline, and send just the
-                      metrics. Neither Train nor Personalize covers Alone, so it needs its own consent.'
+                      metrics. Neither Train nor Personalize covers Alone, so it needs its own consent.
+                      With a privacy budget, the results of Personalize and Alone stay at the site,
+                      metrics included.'
                     items:
                       enum:
                       - Init

@@ -181,7 +181,8 @@ class Permissions(Model):
     global model on the site's data. Evaluate: measure it on that data. Personalize: train and
     measure a model that never leaves the site. Open: as a key holder, open the sum of a round's
     sealed updates. Alone: repeat all rounds on the site's data only, as a baseline, and send just
-    the metrics. Neither Train nor Personalize covers Alone, so it needs its own consent."""
+    the metrics. Neither Train nor Personalize covers Alone, so it needs its own consent. With a
+    privacy budget, the results of Personalize and Alone stay at the site, metrics included."""
 
     parameters: Annotated[list[ShortText], Field(max_length=200)] = []
     """Names of the parameters that the script gets. Their values may change in each round."""

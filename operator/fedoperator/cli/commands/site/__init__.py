@@ -21,8 +21,8 @@ gateway accepts this site.
 
 To resume after Ctrl-C or a crash, rerun the same command. OUT contains key (keep it private),
 consents/, results/ (final models), audit/ (for `fedtrain site log`), agent.log, logs/ (script
-output), privacy-ledgers/ (back it up), scratch/, base/ (cached base models) and exchange/ (models
-and updates)."""
+output), privacy-ledgers/ (back it up), opened/ (a key holder's record; keep it), scratch/, base/
+(cached base models) and exchange/ (models and updates)."""
 
 EXIT_CODES = {1: "refused", 130: "stopped by Ctrl-C"}
 

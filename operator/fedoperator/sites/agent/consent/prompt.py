@@ -29,6 +29,11 @@ _LONG_REQUEST = 45  # lines, beyond which the top of a request has probably left
 
 _ALONE_NOTE = "Alone: the site may repeat all rounds on its own data and send the metrics."
 
+_PRIVATE_NOTE = (
+    "To train alone or personalize, the site trains models of its own without noise. These\n"
+    "models and their results stay at the site; the coordinator learns only that the task ended."
+)
+
 _RESIDENT_NOTE = (
     "If the training asks for it, the script keeps running for up to {} after each task\n"
     "(--resident), with your data loaded and its GPUs in use. Restart the agent to reload data."
@@ -174,8 +179,9 @@ def format_request(
     assert spec.allow is not None
     lines = [f"The coordinator asks {site} to consent to {consent.name}:", ""]
     lines += request_text.describe_request(consent, spec, on_cluster=on_cluster)
+    # Agents before 0.3.0 send the metrics of Personalize, and never ask for Alone with a budget.
     if "Alone" in spec.allow.roles:
-        lines += ["", _ALONE_NOTE]
+        lines += ["", *(_ALONE_NOTE if spec.allow.budget is None else _PRIVATE_NOTE).splitlines()]
     if consent.status.resident is not None:
         lines += ["", *_RESIDENT_NOTE.format(consent.status.resident).splitlines()]
     if consent.spec.allow is not None and not consent.status.refusals:

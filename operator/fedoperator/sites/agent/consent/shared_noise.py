@@ -4,7 +4,6 @@ The trainer refuses the same tasks. The agent does so before it downloads or sta
 can tell the coordinator why, whereas a trainer's messages stay at the site.
 """
 
-import math
 from collections.abc import Iterator
 
 from fedoperator.api.consent import Permissions, RequestContext, SharedNoise
@@ -13,7 +12,7 @@ from fedoperator.common.formatting import pluralize
 from fedoperator.sites.agent.consent.layout import Row
 from fedoperator.sites.roster_terms import RosterTerms
 from fedtrain.contract import BudgetSettings, ParticipantTask, Role
-from fedtrain.privacy import accounting, shares
+from fedtrain.privacy import shares, totals
 
 _NEW_ROSTER = "make one with `fedtrain keys roster --holders A,B --colluders 1`"
 
@@ -59,14 +58,12 @@ def describe_rows(allow: Permissions, context: RequestContext) -> Iterator[Row]:
         "others for the rest. So this training would add to two totals of epsilon for each "
         f"person, at delta {budget.delta:.15g}:",
     )
-    colluders = "no more participants collude than your roster allows for"
-    if context.colluders is not None:
-        colluders = f"at most {pluralize(context.colluders, 'participant')} may collude"
+    most = "as many as your roster allows" if context.colluders is None else context.colluders
     yield (
         "First",
-        f"At most epsilon {budget.epsilon:.15g}, as long as one key holder is honest and "
-        f"{colluders}. That counts any whose key the coordinator has, and any that leaves out its "
-        "noise. Your privacy limit applies only to this total.",
+        f"At most epsilon {budget.epsilon:.15g}, as long as one key holder is honest and you can "
+        f"trust all participants but {most}. Count any that pries into your data, leaves out its "
+        "noise, or whose key the coordinator has. Your privacy limit applies only to this total.",
     )
     yield (
         "Second",
@@ -76,8 +73,8 @@ def describe_rows(allow: Permissions, context: RequestContext) -> Iterator[Row]:
     )
     yield (
         "",
-        "Both totals cover the data at your site. A person with records at j of the sites enters "
-        "each sum j times, and can lose j times as much privacy or more.",
+        "Both totals cover the data at your site. A person with records at several sites enters "
+        "a sum once for each of them, so at two sites their epsilon can be twice as large or more.",
     )
 
 
@@ -86,23 +83,18 @@ def _describe_second_total(budget: Budget, noise: SharedNoise, context: RequestC
     try:
         if context.minimum is not None and context.colluders is not None:
             total = _format_total(budget, noise, context.minimum, context.colluders)
-            return f"{cap}, which makes {total}."
-        examples = [f"1/{n}, {_format_total(budget, noise, n + 1, 1)}" for n in _EXAMPLE_PARTS]
+            return f"{cap}, which gives {total}."
+        examples = [f"1/{n} gives {_format_total(budget, noise, n + 1, 1)}" for n in _EXAMPLE_PARTS]
     except ValueError as error:
         return f"This total is unknown, and the training cannot run: {error}."
     return (
-        f"{cap}. The total depends on your roster, which was not read here; to see it, name the "
-        "Secret with --identity, or start the agent with it. If `fedtrain keys accept` said that "
-        f"your part of the noise is {'; if '.join(examples)}."
+        f"{cap}. The total depends on your roster, which was not read here; to see it, pass "
+        "--identity. `fedtrain keys accept` showed your part of the noise, and a smaller part "
+        f"protects less: {', '.join(examples)}."
     )
 
 
 def _format_total(budget: Budget, noise: SharedNoise, minimum: int, colluders: int) -> str:
     settings = BudgetSettings(epsilon=budget.epsilon, delta=budget.delta, rounds=noise.rounds)
     share = shares.compute_share(settings, noise.sample_rate, minimum, colluders)
-    total = accounting.epsilon(
-        [(share.deviation, share.rate, shares.cap_attempts(noise.rounds))], budget.delta
-    )
-    if share.deviation < 0.25:
-        return "no useful bound"
-    return f"at most epsilon {math.ceil(100 * total) / 100:g}"
+    return totals.plan_totals(share, noise.rounds, budget.delta).format_unsealed()
