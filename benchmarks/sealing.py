@@ -1,7 +1,8 @@
-"""Measures what sealed updates cost: a round of 100 million parameters, plain and sealed.
+"""Measures what sealed updates cost: a large round and an empty one, each plain and sealed.
 
 python -m benchmarks.sealing                 # writes benchmarks/results/<date>-sealing.md
 python -m benchmarks.sealing --print --parameters 1e7
+python -m benchmarks.sealing --print --only empty    # takes less than a minute
 """
 
 import argparse
@@ -10,21 +11,26 @@ import datetime
 import functools
 import os
 import shlex
+import statistics
 import sys
 import tempfile
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import numpy as np
 import pytest
 
 from benchmarks import page
+from benchmarks.federations import ours
+from benchmarks.federations.tasks import Measured, Task
 from benchmarks.harness.sealed_federation import SealedFederation
 from fedtrain.contract import DIGESTS_ENV
 
 NAMES = ("north", "south", "west")
+
+EMPTY = Task(name="empty", kind="empty", framework="numpy", participants=10, invited=10, rounds=41)
 
 MASKING, KEYSTREAM, ADDING = 0.24e9, 1.3e9, 4.2e9
 """The rates from which the benchmark computes its target processor time: the bytes a second that
@@ -35,7 +41,11 @@ HOW = """\
 Three participants train a model of numpy arrays; all steps run one after the other in one process,
 on one machine. *Processor time* is that of all steps together. The target is 1.2 times what
 the following rates of one core predict: a participant masks 0.24 GB/s, a key holder computes
-1.3 GB/s of a mask, and the aggregator adds 4.2 GB/s."""
+1.3 GB/s of a mask, and the aggregator adds 4.2 GB/s.
+
+In the empty rounds, ten resident participants of `fedtrain run` exchange 1,000 values, and two of
+them are key holders. A round lasts from its first step to the first step of the next, and the table
+has the median of 40."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -62,6 +72,23 @@ def measure(parameters: int) -> list[page.Row]:
         ("additional processor time", f"{1.2 * predicted:.1f} s", f"{more:.1f} s"),
         ("bytes sent, plain and sealed", "", sent),
     ]
+
+
+def measure_empty_rounds(task: Task = EMPTY) -> list[page.Row]:
+    """Measure rounds in which resident participants train nothing, plain and sealed."""
+    plain, sealed = (_run_resident(replace(task, sealed=is_sealed)) for is_sealed in (False, True))
+    short, long = (statistics.median(one.periods) for one in (plain, sealed))
+    used = f"{plain.processor:.1f} and {sealed.processor:.1f} s"
+    return [
+        ("empty round, plain and sealed", "", f"{short:.3f} and {long:.3f} s"),
+        ("empty round, sealed / plain", "2", f"{long / short:.2f}"),
+        (f"processor time of {task.rounds} empty rounds and the start", "", used),
+    ]
+
+
+def _run_resident(task: Task) -> Measured:
+    with tempfile.TemporaryDirectory(prefix="bench-sealing-") as folder:
+        return ours.run(task, Path(folder), "Resident")
 
 
 def _round(parameters: int, *, is_sealed: bool) -> Cost:
@@ -106,10 +133,13 @@ def _processor() -> float:
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--parameters", type=float, default=1e8, help="size of the model")
+    parser.add_argument("--only", choices=("large", "empty"), help="measure one kind of round")
     parser.add_argument("--print", action="store_true", help="write no page to results/")
     given = parser.parse_args(arguments)
     began = page.machine()
-    table = page.compared("Results", measure(int(given.parameters)))
+    rows = [] if given.only == "empty" else measure(int(given.parameters))
+    rows += [] if given.only == "large" else measure_empty_rounds()
+    table = page.compared("Results", rows)
     if given.print:
         print(table)
     else:

@@ -12,7 +12,7 @@ class Task:
 
     kind: the model that participants train: empty, large or digits. framework: torch or numpy.
     only: run the task only on systems whose names end with this text; other systems would take
-    hours.
+    hours. sealed: use secure aggregation with two key holders, which only `ours` supports.
     """
 
     name: str
@@ -23,6 +23,7 @@ class Task:
     rounds: int
     limit: float = 600.0
     only: str = ""
+    sealed: bool = False
 
     @property
     def environment(self) -> dict[str, str]:
