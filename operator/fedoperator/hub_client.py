@@ -25,7 +25,7 @@ MAX_BYTES_PER_SECOND = 8 * 1024 * 1024
 
 MAX_SENDERS = 2048
 """Senders per training whose reports are kept; beyond that, the oldest is dropped. This covers
-1,000 participants, 1,000 removed ones, an evaluator and the hub."""
+1,000 participants, 1,000 removed ones, an evaluator, the key holders' openers and the hub."""
 
 _MAX_ID_LENGTH = 128
 
@@ -45,7 +45,7 @@ class HubClient(client.HubClient):
         self._token = token
         self._on_report = on_report
         self._reports: dict[str, dict[str, HubReport]] = {}
-        """Participant → task ID → latest report."""
+        """`contract.resident_name` → task ID → latest report."""
         self._lock = threading.Lock()  # guards `_reports`; never held while waiting for the hub
         self._last_sent: Mapping[str, Any] = {}
         self._synced = threading.Event()
@@ -85,13 +85,13 @@ class HubClient(client.HubClient):
         oldest = plan.status.round - 2
         with self._lock:
             remaining = {
-                participant: {
+                resident: {
                     n: reports[n] for n in contract.select_retained_tasks(reports, tasks, oldest)
                 }
-                for participant, reports in self._reports.items()
+                for resident, reports in self._reports.items()
             }
             self._reports = {
-                participant: reports for participant, reports in remaining.items() if reports
+                resident: reports for resident, reports in remaining.items() if reports
             }
         self.send([message])
 
@@ -122,7 +122,7 @@ class HubClient(client.HubClient):
 
     def _store_report(self, task_id: str, new: HubReport) -> bool:
         """Store a report of the hub. Returns whether the report is new."""
-        reports = self._reports.setdefault(new.key.participant, {})
+        reports = self._reports.setdefault(new.key.resident, {})
         if len(self._reports) > MAX_SENDERS:
             del self._reports[next(iter(self._reports))]
         old = reports.get(task_id)

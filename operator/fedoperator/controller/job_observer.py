@@ -81,9 +81,9 @@ def _jobs_needing_pods(
         if task.is_live or task.state == "Suspended"
     }
     # A resident pod may be running another task than the one its Job was created for.
-    busy = {key.participant for key in awaited}
+    busy = {key.resident for key in awaited}
     for job in jobs:
         key = attempt_key(job)
-        is_busy = key is not None and is_resident(job) and key.participant in busy
+        is_busy = key is not None and is_resident(job) and key.resident in busy
         if (key in awaited or is_busy) and job_status.needs_pods(job, now):
             yield job["metadata"]["uid"]

@@ -33,7 +33,7 @@ def jobs_to_read(
         return set()
     # A hub that is not ready in the list has no reports, so the plan may delete its Job.
     names = {job.name for job in plan.delete if _is_live_hub(job)}
-    replaced = {workload.key.participant for workload in plan.create if workload.resident}
+    replaced = {workload.key.resident for workload in plan.create if workload.resident}
     # Without a hub, the plan first writes a new task `prepare` into a round.
     if plan.rounds and not any(map(_is_live_hub, observed.workloads)):
         replaced.add(resident_pods.HUB)
@@ -49,7 +49,7 @@ def jobs_to_read(
     return names | {
         workload_name(training.name, task)
         for task in tasks
-        if task.participant in replaced and resident_pods.is_resident(training.spec, task)
+        if task.resident in replaced and resident_pods.is_resident(training.spec, task)
     }
 
 

@@ -20,7 +20,7 @@ class Context:
 
     Attributes:
         workloads: the status of each attempt that has a Job or a hub report.
-        resident_jobs: the Job of each participant's resident pods, and of the hub under `HUB`.
+        resident_jobs: the Jobs of resident pods and of the hub, by `AttemptKey.resident`.
         prepared: whether the folders, the base model and any hub are ready for participants.
     """
 
@@ -61,9 +61,9 @@ class Context:
         job = self.find_job(role, number, task)
         return (job.result if job is not None else None) or {}
 
-    def find_problem(self, name: str, participant: str) -> Problem | None:
+    def find_problem(self, name: str, key: AttemptKey) -> Problem | None:
         """Why a workload has no pods: its Job was rejected, or its resident pods are not ready."""
-        resident = self.resident_jobs.get(participant)
+        resident = self.resident_jobs.get(key.resident)
         return self.problems.get(name) or (resident.job.problem if resident is not None else None)
 
     def is_past(self, moment: datetime | None) -> bool:

@@ -65,7 +65,7 @@ def explain_pending(context: Context, rnd: FederatedRound) -> FederatedRound:
 
 def _explain_missing_job(context: Context, key: AttemptKey, task: TaskStatus) -> TaskStatus:
     name = workload_name(context.training.name, key)
-    problem = context.find_problem(name, task.name)
+    problem = context.find_problem(name, key)
     return task if problem is None else _mark_waiting(_restart_deadline(task), problem)
 
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any
 
-from fedtrain.contract import Role
+from fedtrain.contract import Role, resident_name
 
 STARTUP_GRACE = timedelta(seconds=30)
 """Time after which the operator reads the pods and events of a Job that is not ready. The status of
@@ -50,6 +50,11 @@ class AttemptKey:
     round: int
     participant: str
     attempt: int
+
+    @property
+    def resident(self) -> str:
+        """Which resident pods would do the task; see `contract.resident_name`."""
+        return resident_name(self.role, self.participant)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -5,7 +5,10 @@ like a Job's conditions. The Job is deleted when its unfinished task is no longe
 trainer was edited or the Job is old, idle pods are replaced when their next task comes.
 
 The hub is itself a resident pod, whose first task was `prepare`. It also aggregates the updates,
-unless aggregation.shards spreads that over several pods, and adds up counts.
+unless aggregation.shards spreads that over several pods, and adds up sealed updates and counts.
+
+A key holder has a second resident Job, its opener, which runs only fedtrain's own code. In images
+before 0.3.0, that pod exits after its first task, so each of their openings gets a new Job.
 """
 
 import hashlib
@@ -28,7 +31,7 @@ from fedoperator.rounds.workloads import JOB_TIME_LIMIT, Workload
 from fedtrain.contract import Role
 
 HUB = ""
-"""The hub's key in a mapping of Jobs; the other keys are names of participants."""
+"""The hub's key in a mapping of Jobs; see `AttemptKey.resident` for the other keys."""
 
 RECONNECT_WINDOW = timedelta(seconds=30)
 """Time in which all resident pods connect to a new hub and report again."""
@@ -99,6 +102,8 @@ def hash_spec(spec: TrainingSpec, key: AttemptKey) -> str:
         part and part.model_dump(mode="json", by_alias=True, exclude_defaults=True)
         for part in parts
     ]
+    if key.role is Role.PREPARE and spec.key_holders:
+        plain.append("openers")  # replaces a hub before 0.3.0, which would refuse their reports
     if party is not None and party.site is not None:
         plain.append(party.site)
     if party is not None and party.identity is not None:
@@ -115,7 +120,7 @@ def is_dispatched(spec: TrainingSpec, key: AttemptKey) -> bool:
     """Whether resident pods do a task, which then needs no pods of its own."""
     if spec.pods != "Resident":
         return False
-    aggregates = key.role is Role.AGGREGATE and spec.aggregation.shards == 1
+    aggregates = key.role.traits.aggregates and spec.aggregation.shards == 1
     return is_resident(spec, key) or aggregates or key.role is Role.SCORE
 
 
@@ -153,27 +158,29 @@ def _report_to_status(report: HubReport, job: WorkloadStatus | None) -> Workload
         return status
     if job is None or job.state is not WorkloadState.FAILED:
         return None
-    return replace(status, state=job.state, failure=job.failure, problem=job.problem)
+    return replace(
+        status, state=job.state, failure=job.failure, problem=job.problem, result=job.result
+    )
 
 
 def find_jobs(spec: TrainingSpec, observed: Observed, now: datetime) -> dict[str, ResidentJob]:
-    """The Job of the resident pods of each participant; the newest Job if there are several."""
+    """The Jobs of resident pods by `AttemptKey.resident`; the newest if one has several."""
     found: dict[str, ResidentJob] = {}
     reports: dict[tuple[str, str], list[HubReport]] = defaultdict(list)
     for report in observed.reports:
         # A participant may report the uid of another participant's Job; ignore such a report.
-        reports[report.job_uid, report.key.participant].append(report)
+        reports[report.job_uid, report.key.resident].append(report)
     settled = (
         observed.reports_since is not None and now - observed.reports_since >= RECONNECT_WINDOW
     )
     alive = [c for c in observed.workloads if c.resident and not c.finished and not c.deleting]
     for job in sorted(alive, key=lambda child: (child.created_at, child.name)):
-        own = reports[job.uid, job.key.participant]
+        own = reports[job.uid, job.key.resident]
         tasks = [report.key for report in own if report.state is WorkloadState.READY]
         # A pod without a report is still at its first task, unless the hub has only just started.
         if not own and (settled or job.state is not WorkloadState.READY):
             tasks = [job.key]
-        found[job.key.participant] = ResidentJob(
+        found[job.key.resident] = ResidentJob(
             job=job,
             busy=tasks[-1] if tasks else None,
             idle=bool(own) and not tasks,
@@ -204,7 +211,7 @@ def place_workloads(
     firsts = {c.job.key for c in residents.values()}
     for workload, known in wanted:
         spec, key = workload.training.spec, workload.key
-        resident = residents.get(key.participant)
+        resident = residents.get(key.resident)
         if not is_dispatched(spec, key):
             own += [] if known else [workload]
         elif key in firsts:
@@ -212,9 +219,9 @@ def place_workloads(
         elif resident is not None and resident.is_usable(live):
             if not resident.retiring or key == resident.busy:
                 dispatch.append(replace(workload, job_uid=resident.job.uid))
-        elif not known and is_resident(spec, key) and key.participant not in made:
+        elif not known and is_resident(spec, key) and key.resident not in made:
             own.append(replace(workload, resident=True))
-            made.add(key.participant)
+            made.add(key.resident)
     return own, dispatch
 
 
@@ -225,11 +232,11 @@ def should_delete(
     job: WorkloadStatus,
 ) -> bool:
     """Whether the operator must delete the Job of resident pods."""
-    who = job.key.participant
+    who = job.key.resident
     resident = residents.get(who)
     if resident is None or resident.job.uid != job.uid or resident.expired:
         return True
-    if who != HUB and spec.party(who) is None:
+    if who != HUB and spec.party(job.key.participant) is None:
         return True
     # If a training is suspended during an aggregation, the hub finishes the aggregation.
     if spec.suspend and not (who == HUB and any(i.role is Role.AGGREGATE for i in live)):
@@ -237,7 +244,7 @@ def should_delete(
     if job.queued and resident.busy != job.key:
         return True  # After an eviction, new pods would begin with the Job's first task.
     # An idle pod that may get no further task stays until its participant has a new task.
-    asked = resident.busy is not None or any(who in (HUB, i.participant) for i in live)
+    asked = resident.busy is not None or any(who in (HUB, i.resident) for i in live)
     return asked and not resident.is_usable(live)
 
 

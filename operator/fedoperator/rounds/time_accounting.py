@@ -79,7 +79,7 @@ def _update_accelerator_time(
 
 
 def _count_accelerators(context: Context, name: str) -> int:
-    """Number of a participant's accelerators; 0 for the hub and for removed participants."""
+    """Number of a participant's accelerators; 0 for the hub, openers and removed participants."""
     spec = context.spec
     party = spec.party(name)
     party_trainer = spec.trainer_for(party) if party is not None else None

@@ -158,13 +158,17 @@ class Executor:
         """Whether --jobs lets a workload start now.
 
         `fedtrain run` needs all its resident processes at once, so they do not count. At a site
-        they do, because they hold GPUs, except against a key holder's task, which needs none.
+        they do, because they hold GPUs, but a key holder's opener needs none.
         """
         counts_resident = not self._machine.runs_whole_training and child.key.role is not Role.OPEN
         if child.resident and not counts_resident:
             return True
-        counted = (r for r in self._running.values() if counts_resident or not r.status.resident)
-        busy = sum(running.ranks for running in counted)
+        busy = sum(
+            running.ranks
+            for running in self._running.values()
+            if not running.status.resident
+            or (counts_resident and running.status.key.role is not Role.OPEN)
+        )
         return not busy or busy + ranks <= self._jobs
 
     def _poll_sites(self) -> bool:

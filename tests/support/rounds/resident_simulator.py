@@ -26,6 +26,7 @@ class ResidentCluster(SimulatedCluster):
     reports: the hub's reports on tasks.
 
     hub_unreachable: whether the operator cannot reach the hub although the hub runs.
+    released_images: key holders whose image is from before 0.3.0, so that it opens only once.
     """
 
     hub_tasks: dict[AttemptKey, Workload] = field(default_factory=dict)
@@ -33,6 +34,7 @@ class ResidentCluster(SimulatedCluster):
     idle: IdlePods = field(default_factory=IdlePods)
     """The hub's own list of resident pods without a task."""
     hub_unreachable: bool = False
+    released_images: set[str] = field(default_factory=set)
 
     @property
     def hub(self) -> AttemptKey | None:
@@ -106,7 +108,8 @@ class ResidentCluster(SimulatedCluster):
             return None if self.jobs[identity].finished else identity
         workload = self.hub_tasks.get(identity)
         begun = self.reports.get(identity)
-        if workload is None and begun is not None and identity.role in (Role.AGGREGATE, Role.SCORE):
+        is_own = identity.role.traits.aggregates or identity.role is Role.SCORE
+        if workload is None and begun is not None and is_own:
             return self.hub  # the hub finishes an aggregation even if aggregation.shards is edited
         told = (
             workload is not None and (identity.participant, workload.job_uid) in self.idle.stopping
@@ -114,7 +117,13 @@ class ResidentCluster(SimulatedCluster):
         if told and begun is None:
             return None  # the pod's script has left its loop over rounds
         found = [i for i, job in self.jobs.items() if workload and job.uid == workload.job_uid]
-        return found[0] if found and not self.jobs[found[0]].finished else None
+        is_alive = found and not self.jobs[found[0]].finished
+        return found[0] if is_alive and self._stays(found[0]) else None
+
+    def _stays(self, job: AttemptKey) -> bool:
+        """Whether a Job's pods report to the hub, and take further tasks from it."""
+        opens_once = job.role is Role.OPEN and job.participant in self.released_images
+        return self.jobs[job].resident and not opens_once
 
     def active_tasks(self, role: Role | None = None) -> list[AttemptKey]:
         if self.hub is None:
@@ -131,12 +140,12 @@ class ResidentCluster(SimulatedCluster):
         if carrier is None:
             return
         super().mark_ready(carrier)
-        if self.jobs[carrier].resident and identity not in self.reports:
+        if self._stays(carrier) and identity not in self.reports:
             self._report(identity, carrier, WorkloadState.READY)
 
     def succeed(self, identity: AttemptKey, *, silent: bool = False, **result: Any) -> None:
         carrier = self.job_for(identity)
-        if carrier is None or not self.jobs[carrier].resident:
+        if carrier is None or not self._stays(carrier):
             if carrier is not None:
                 super().succeed(identity, silent=silent, **result)
             return
@@ -167,7 +176,7 @@ class ResidentCluster(SimulatedCluster):
         **result: Any,
     ) -> None:
         carrier = self.job_for(identity)
-        if carrier is None or not self.jobs[carrier].resident:
+        if carrier is None or not self._stays(carrier):
             if carrier is not None:
                 super().fail(identity, failure, reason, **result)
             return
@@ -195,10 +204,12 @@ class ResidentCluster(SimulatedCluster):
             told = {"failure": done.failure, "problem": done.problem, "result": done.result}
             self._report(identity, carrier, WorkloadState.FAILED, **told)
         else:
-            self._fail_job(carrier, done.failure, done.problem)
+            self._fail_job(carrier, done.failure, done.problem, result=done.result)
 
-    def _fail_job(self, carrier: AttemptKey, failure: Failure, problem: Problem | None) -> None:
-        self._replace(carrier, state=WorkloadState.FAILED, failure=failure, problem=problem)
+    def _fail_job(
+        self, carrier: AttemptKey, failure: Failure, problem: Problem | None, **more: Any
+    ) -> None:
+        self._replace(carrier, state=WorkloadState.FAILED, failure=failure, problem=problem, **more)
         if carrier.role is Role.PREPARE:
             self.reports.clear()
 
@@ -221,7 +232,7 @@ class ResidentCluster(SimulatedCluster):
         # An old list of Jobs may cause a second Job for a participant; the operator deletes the
         # older Job. At the end of the training, the scripts of both Jobs have a minute to end.
         ends = self.training.status.terminal
-        names = [] if ends else [identity.participant for identity in self.resident_jobs()]
+        names = [] if ends else [identity.resident for identity in self.resident_jobs()]
         assert len(names) == len(set(names)), "two that stay for one participant"
         return self
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Container, Iterable
 
+from fedtrain.contract.roles import Role
 from fedtrain.contract.tasks import parse_task_id
 
 HUB_PORT = 7448
@@ -10,6 +11,9 @@ HUB_PORT = 7448
 HUB_FILE = ".hub-token"
 """File in updates/<participant>/ with the secret token that the hub and this participant share. No
 other participant can read that folder, so the token authenticates its owner."""
+
+OPENER_HUB_FILE = ".opener-hub-token"
+"""The same for a key holder's opener at a site, where it has another hub than the script."""
 
 HUB_LINE_LIMIT = 4 * 1024 * 1024
 """Longest message between hub, operator and participants, in bytes; a message is a line of JSON."""
@@ -21,7 +25,19 @@ HUB_SILENCE = 3 * HUB_BEAT
 """Seconds without a message after which either end treats a connection to the hub as broken."""
 
 HUB_REPORTS_EACH = 8
-"""Number of latest reports from each participant that the hub remembers."""
+"""Number of latest reports from each `resident_name` that the hub remembers."""
+
+
+def resident_name(role: Role, participant: str) -> str:
+    """Which resident pods do a task: the hub (""), a participant's script ("north"), or a key
+    holder's opener ("north/open"), which has a pod of its own because it runs no user code."""
+    return f"{participant}/{role}" if role is Role.OPEN else participant
+
+
+def resident_of_task(task_id: str) -> str:
+    """The `resident_name` for a task's id. Raises ValueError if the id is invalid."""
+    role, _, participant, _ = parse_task_id(task_id)
+    return resident_name(role, participant)
 
 
 def select_retained_tasks(
@@ -29,12 +45,12 @@ def select_retained_tasks(
 ) -> list[str]:
     """Choose the tasks that a hub must remember from `reported`, which lists the latest last.
 
-    The last task of each participant is always kept, so that the operator sees that it has ended.
+    The last task of each resident is always kept, so that the operator sees that it has ended.
     """
     parsed = {name: parse_task_id(name) for name in reported}
-    last = {participant: name for name, (_, _, participant, _) in parsed.items()}
+    last = {resident_name(role, who): name for name, (role, _, who, _) in parsed.items()}
     return [
         name
-        for name, (_, number, participant, _) in parsed.items()
-        if name in wanted or number >= oldest or name == last[participant]
+        for name, (role, number, who, _) in parsed.items()
+        if name in wanted or number >= oldest or name == last[resident_name(role, who)]
     ]

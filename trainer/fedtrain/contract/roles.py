@@ -91,7 +91,11 @@ ROLE_TRAITS: Mapping[Role, RoleTraits] = {
     ),
     Role.GATHER: _coordinate(Product.MODEL, aggregates=True),
     Role.OPEN: RoleTraits(
-        product=Product.UPDATE, label=paths.OPENING_LABEL, runs_script=False, reads_people=False
+        product=Product.UPDATE,
+        label=paths.OPENING_LABEL,
+        runs_script=False,
+        reads_people=False,
+        may_be_resident=True,
     ),
     Role.AGGREGATE: _coordinate(Product.MODEL, aggregates=True),
     Role.EVALUATE: RoleTraits(

@@ -16,8 +16,10 @@ from fedtrain.contract import (
     HUB_ENV,
     HUB_FILE,
     HUB_SILENCE,
+    OPENER_HUB_FILE,
     SITE_HUB_ENV,
     ParticipantTask,
+    Role,
     decode_task,
     task_id,
 )
@@ -104,7 +106,8 @@ def connect(root: Path, task: ParticipantTask) -> ResidentClient | None:
         return None
     if ":" not in address or not address.rpartition(":")[2].isdigit():
         raise ContractError("BadTask", f"{HUB_ENV} is {address!r}, not host:port")
-    token = root / "updates" / task.participant / HUB_FILE
+    has_own_hub = task.role is Role.OPEN and os.environ.get(SITE_HUB_ENV)
+    token = root / "updates" / task.participant / (OPENER_HUB_FILE if has_own_hub else HUB_FILE)
     if not token.exists():
         raise TryAgain("HubUnknown", f"{token} is missing; without it the hub rejects this pod")
     return ResidentClient(address, task.participant, os.environ.get(CARRIER_ENV, ""), token)

@@ -44,6 +44,7 @@ from fedtrain.contract import (
     decode_task,
     format_task_id,
     parse_task_id,
+    resident_of_task,
     select_retained_tasks,
     task_id,
 )
@@ -297,7 +298,8 @@ class Hub:
         if len(json.dumps({task: report})) > REPORT_LIMIT:
             raise ValueError(f"the report has more than {REPORT_LIMIT} bytes")
         self._store_report(task, report)
-        all_own = [t for t in self._reports if parse_task_id(t)[2] == peer.participant]
+        resident = resident_of_task(task)
+        all_own = [t for t in self._reports if resident_of_task(t) == resident]
         for old in all_own[:-HUB_REPORTS_EACH]:
             del self._reports[old]
 

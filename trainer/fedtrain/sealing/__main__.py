@@ -1,11 +1,20 @@
-"""`python -m fedtrain.sealing` runs a key holder's task (role OPEN)."""
+"""`python -m fedtrain.sealing` runs a key holder's task (role OPEN).
+
+With a hub, the process stays as the key holder's *opener* and does further tasks. It keeps nothing
+between them: each reads the identity and the record of opened sets again, and any failure ends the
+process, so that it is reported as that of a single task is.
+"""
 
 import os
+import signal
 import sys
 from pathlib import Path
+from types import FrameType
+from typing import NoReturn
 
 from fedtrain.contract import (
     DEFAULT_MESSAGE_PATH,
+    HUB_ENV,
     MESSAGE_ENV,
     MOUNT,
     ROOT_ENV,
@@ -15,11 +24,12 @@ from fedtrain.contract import (
     Message,
     ParticipantTask,
     Role,
+    Task,
     decode_task,
     is_disk_full,
     parse_result,
 )
-from fedtrain.errors import ContractError, FedtrainError
+from fedtrain.errors import ContractError, FedtrainError, TryAgain
 from fedtrain.files import publication
 from fedtrain.identity import credentials
 from fedtrain.log import log
@@ -27,9 +37,11 @@ from fedtrain.sealing import key_holder
 
 
 def main() -> int:
-    """Do the key holder's task, write a termination message, and return the exit code."""
+    """Do the key holder's tasks, write a termination message, and return the exit code."""
     try:
-        text = _run_task()
+        first = _check_task(decode_task(os.environ[TASK_ENV]))
+        root = Path(os.environ.get(ROOT_ENV, MOUNT))
+        text = _serve(first, root) if os.environ.get(HUB_ENV) else _run_task(first, root)
         code, message = Exit.OK, Message(result=parse_result(Role.OPEN, text))
     except FedtrainError as error:
         result = error.result if isinstance(error, key_holder.UnsignedUpdates) else {}
@@ -48,12 +60,41 @@ def main() -> int:
     return int(code)
 
 
-def _run_task() -> str:
-    """Run the task in FEDTRAIN_TASK and return its receipt. Raises FedtrainError or OSError."""
-    task = decode_task(os.environ[TASK_ENV])
+def _check_task(task: Task) -> ParticipantTask:
     if not isinstance(task, ParticipantTask) or task.role is not Role.OPEN or task.roster is None:
-        raise ContractError("BadTask", f"{TASK_ENV} is not a key holder's task")
-    root = Path(os.environ.get(ROOT_ENV, MOUNT))
+        raise ContractError("BadTask", "this is not a key holder's task")
+    return task
+
+
+def _serve(first: ParticipantTask, root: Path) -> str:
+    """Run `first` and then the hub's tasks, and return the receipt of `first`, after which the
+    pod's Job is named. Raises FedtrainError or OSError."""
+    from fedtrain.hub import resident_client
+
+    # As PID 1 of a pod, the process would otherwise ignore the signal.
+    signal.signal(signal.SIGTERM, _terminate)
+    hub = resident_client.connect(root, first)
+    assert hub is not None, "the caller has found its address"
+
+    def run(task: ParticipantTask) -> str:
+        hub.report_ready(task)
+        receipt = _run_task(task, root)
+        hub.report_done(task, parse_result(Role.OPEN, receipt))
+        return receipt
+
+    receipt = run(first)
+    while (task := hub.next_task()) is not None:
+        run(_check_task(task))
+    return receipt
+
+
+def _terminate(_signal: int, _frame: FrameType | None) -> NoReturn:
+    raise TryAgain("Terminated", "stopped by SIGTERM")
+
+
+def _run_task(task: ParticipantTask, root: Path) -> str:
+    """Run a task and return its receipt. Raises FedtrainError or OSError."""
+    assert task.roster is not None, "checked by `_check_task`"
     done = publication.read_receipt_checked(root / task.output)
     if done is not None:
         return done

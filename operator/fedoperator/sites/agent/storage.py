@@ -60,8 +60,9 @@ def upload_state_file(folder: RunDir, offer: Offer) -> Path:
 
 
 def hub_token_file(folder: RunDir, offer: Offer) -> Path:
-    """The file from which the participant's resident script reads its hub's token."""
-    return training_folder(folder, offer) / "updates" / offer.task.participant / contract.HUB_FILE
+    """The file from which the participant's resident script or opener reads its hub's token."""
+    name = contract.OPENER_HUB_FILE if offer.task.role is Role.OPEN else contract.HUB_FILE
+    return training_folder(folder, offer) / "updates" / offer.task.participant / name
 
 
 def model_folder(folder: RunDir, offer: Offer) -> Path | None:
@@ -211,7 +212,8 @@ def remove_unneeded(
         participants = nofollow.list_folder(exchange, training / "updates")
         outputs = [path for one in participants for path in nofollow.list_folder(exchange, one)]
         for round_folder in (*models, *outputs):
-            if round_folder not in needed and round_folder.name != contract.HUB_FILE:
+            is_token = round_folder.name in (contract.HUB_FILE, contract.OPENER_HUB_FILE)
+            if round_folder not in needed and not is_token:
                 nofollow.remove(exchange, round_folder)
 
 

@@ -1,8 +1,9 @@
 """Keeps a participant's script running between tasks, for `fedtrain site run --resident`.
 
 The agent's loop still sees one workload for each task. Behind them, a participant has at most one
-group of resident processes, which gets its tasks one at a time from a `LocalHub`. Tasks that cannot
-share processes, such as a key holder's, run as they do without the flag.
+group of resident processes for its script, and a key holder one more for its openings. Each gets
+its tasks one at a time from a `LocalHub`. Tasks that cannot share processes, such as the initial
+model, run as they do without the flag.
 """
 
 import time
@@ -26,7 +27,7 @@ from fedoperator.sites.agent.runner import workloads
 from fedoperator.sites.agent.runner.local_hub import LocalHub
 from fedoperator.sites.agent.runner.processes import ProcessRunner
 from fedoperator.sites.consent_check import Consent, consent_name
-from fedtrain.contract import Role
+from fedtrain.contract import Role, resident_name
 
 _READ_AT_START = ("uid", "parameters", "seed", "adapters", "include", "exclude", "budget", "roster")
 """Fields of its first task from which the SDK or a recipe builds what all later tasks use."""
@@ -98,7 +99,7 @@ class ResidentRunner(ProcessRunner):
         self._wake = wake
         self._log = log
         self._scripts: dict[str, Script] = {}
-        """By the name of their consent."""
+        """By `_name_resident`."""
         self._queued: dict[str, Task] = {}
         """The tasks that wait for their participant's script, by offer id."""
 
@@ -172,8 +173,11 @@ class ResidentRunner(ProcessRunner):
         for script in self._scripts.values():
             if script.is_idle and (why := self._reason_to_end(script, trainings, found)):
                 self._end(script, why)
-        idle = [script for script in self._scripts.values() if script.is_idle]
-        if needs_room and idle and all(one.kill_at is None for one in self._scripts.values()):
+        holding = [
+            one for one in self._scripts.values() if one.task.offer.task.role is not Role.OPEN
+        ]
+        idle = [script for script in holding if script.is_idle]
+        if needs_room and idle and all(one.kill_at is None for one in holding):
             longest = min(idle, key=lambda script: script.idle_since)
             self._end(longest, "another task needs its ranks (--jobs)")
         return len(self._queued) != before
@@ -195,14 +199,13 @@ class ResidentRunner(ProcessRunner):
             return f"it has been idle for {limit:g} s"
         for name, other in self._offers.items():
             has_processes = name in found and not found[name].finished
-            runs_script = has_processes and other.task.role is not Role.OPEN
-            if runs_script and consent_name(other) == consent_name(offer):
+            if has_processes and _name_resident(other) == _name_resident(offer):
                 return "the participant's next task has processes of its own"
         return ""
 
     def _dispatch(self, task: Task) -> None:
         """Give a queued task to its participant's script, or to a new one once that has exited."""
-        script = self._scripts.get(consent_name(task.offer))
+        script = self._scripts.get(_name_resident(task.offer))
         if script is not None:
             if script.is_idle and script.task.spec != task.spec:
                 self._end(script, _CONSENT_CHANGED, at_once=True)
@@ -216,26 +219,28 @@ class ResidentRunner(ProcessRunner):
         except OSError as error:
             result = TaskResult.from_failure(Failure.COUNTED, "SiteDiskFailed", str(error))
             self._executor.record(result.apply_to(task.status))
-            if (script := self._scripts.get(consent_name(task.offer))) is not None:
+            if (script := self._scripts.get(_name_resident(task.offer))) is not None:
                 self._end(script, "its task could not start", at_once=True)
 
     def _launch(self, task: Task) -> Script:
         """Queue new processes, which the executor starts at its next poll. Raises OSError."""
         offer, given, hub = task.offer, task.spec.give, LocalHub(self._wake)
         machine = replace(workloads.machine_for(offer, given, self._machine), hub=hub.address)
-        ledger = str(copies.copy_path(offer, given, resident=True))
-        workload = workloads.build_process_workload(offer, given)
-        workload = replace(workload, resident=True, ledger=ledger)
+        workload = replace(workloads.build_process_workload(offer, given), resident=True)
+        if workload.ledger is not None:
+            workload = replace(workload, ledger=str(copies.copy_path(offer, given, resident=True)))
         self._executor.create(workload, machine)
-        script = self._scripts[consent_name(offer)] = Script(name=workload.name, hub=hub, task=task)
-        self._log(f"starting the resident script of {consent_name(offer)} (logs/{script.name}.log)")
+        script = Script(name=workload.name, hub=hub, task=task)
+        self._scripts[_name_resident(offer)] = script
+        self._log(f"starting {_describe(offer)} (logs/{script.name}.log)")
         return script
 
     def _assign(self, task: Task, script: Script) -> None:
         folder = self._machine.folder
         # Write the token each time, because the agent deletes a training's files after an idle day.
         script.hub.write_token(folder.exchange, storage.hub_token_file(folder, task.offer))
-        copies.point_resident(folder, task.offer)
+        if task.offer.task.role.traits.reads_people:
+            copies.point_resident(folder, task.offer)
         script.task, script.is_busy = task, True
         script.offer_ids.add(task.offer.id)
         script.hub.assign(task.offer.task)
@@ -250,7 +255,9 @@ class ResidentRunner(ProcessRunner):
             # The script left its loop, or crashed, after the previous task's result.
             self._queued = {offer.id: script.task, **self._queued}
         elif processes.state is WorkloadState.FAILED:
-            failed = TaskResult(processes.state, processes.problem, None, processes.failure)
+            failed = TaskResult(
+                processes.state, processes.problem, processes.result, processes.failure
+            )
             self._finish(script, failed)
         else:
             message = f"the script exited without a result for this task (logs/{script.name}.log)"
@@ -263,12 +270,22 @@ class ResidentRunner(ProcessRunner):
     def _end(self, script: Script, why: str, *, at_once: bool = False) -> None:
         """Let a script run the code after its loop and exit, or terminate it `at_once`."""
         if script.kill_at is None:
-            self._log(f"stopping the resident script of {consent_name(script.task.offer)}: {why}")
+            self._log(f"stopping {_describe(script.task.offer)}: {why}")
             script.kill_at = time.monotonic() + SHUTDOWN_GRACE.total_seconds()
         if at_once and (processes := super().statuses().get(script.name)) is not None:
             self._executor.delete(processes)
             self._wake()  # processes that were still queued end without a signal
         script.hub.close()
+
+
+def _name_resident(offer: Offer) -> str:
+    """Tasks with the same name share their resident processes."""
+    return resident_name(offer.task.role, consent_name(offer))
+
+
+def _describe(offer: Offer) -> str:
+    what = "opener" if offer.task.role is Role.OPEN else "script"
+    return f"the resident {what} of {consent_name(offer)}"
 
 
 def _has_consent(script: Script, consents: ConsentStore, now: datetime) -> bool:
