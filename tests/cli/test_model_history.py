@@ -7,10 +7,16 @@ import pytest
 from safetensors.numpy import save_file
 
 from fedoperator.runtime import model_card
+from fedoperator.sites.agent.ledger.location import Location
+from fedoperator.sites.agent.results import spending
 from fedtrain import export
+from fedtrain.aggregation import manifest_builder
 from fedtrain.aggregation.storage.checkpoint_import import import_model
-from fedtrain.contract import BASE_ENV, ImportTask, ModelRef
+from fedtrain.contract import BASE_ENV, ImportTask, ModelRef, Role
+from fedtrain.privacy import accounting
 from tests.support.models.adapters import Training
+from tests.support.privacy.shared_budget import BUDGET, RATE, a_task, spend
+from tests.support.rounds.simulator import a_cluster, sharing_noise
 
 HISTORY = "fedtrain-history.json"
 UID = "0123-4567"
@@ -166,3 +172,45 @@ def test_noise_that_is_known_to_be_predictable_is_not_hedged(train, tmp_path, ma
     origin = model_card.Origin(name="first", privacy=known)
     out = exported(make(train("first", epsilon=8)), tmp_path / "out", origin)
     assert read_card(out)[0]["Differential privacy"] == known
+
+
+def test_the_condition_of_shared_noise_is_on_the_card_and_in_a_later_models_history(
+    train, tmp_path
+):
+    condition = "one honest key holder, and no more colluding participants than the roster allows"
+    cluster = a_cluster(**sharing_noise(rounds=1)).run_to_end()
+    (task,) = (w.task for key, w in cluster.workloads.items() if key.role is Role.AGGREGATE)
+    first = train("first", epsilon=3)
+    manifest = json.loads((first / "manifest.json").read_text())
+    manifest["measured"] = manifest_builder._record_budget(task)
+    (first / "manifest.json").write_text(json.dumps(manifest))
+    for name, source in (("copy", None), ("training", cluster.training)):
+        out = exported(first, tmp_path / name, source)
+        stated = read_card(out)[0]["Differential privacy"]
+        assert "at most epsilon 3" in stated
+        assert condition in stated
+        assert "0.3.0" not in (out / "README.md").read_text(), "earlier versions refuse such tasks"
+    own, (earlier,) = read_card(exported(train("second", out, epsilon=8), tmp_path / "second-out"))
+    assert condition in earlier
+    assert "key holder" not in own["Differential privacy"]
+
+
+def test_a_sites_card_has_both_totals_and_the_colluders_of_its_own_roster(train, tmp_path):
+    root = tmp_path / "site"
+    folder = Location(root).folder
+    folder.mkdir(parents=True)
+    for attempt in (1, 2):
+        spend(folder, a_task(attempt=attempt), minimum=6, colluders=2)
+    stated = spending.describe(root, "bank", a_task().uid, "epsilon 0.1")
+    origin = model_card.Origin(name="first", privacy=stated)
+    result = exported(train("first", epsilon=3), tmp_path / "result", origin)
+    _, (earlier,) = read_card(exported(train("second", result), tmp_path / "second-out"))
+    noise = accounting.calibrate_noise(3, 1e-5, RATE, BUDGET["rounds"])
+    sealed, unsealed = (
+        accounting.format_epsilon(accounting.epsilon([event], 1e-5))
+        for event in ((noise, RATE, 1), (noise / 2, RATE, 2))
+    )
+    for text in (read_card(result)[0]["Differential privacy"], earlier):
+        assert f"epsilon {sealed} for each person at the site bank" in text
+        assert "one honest key holder, and at most 2 colluding participants" in text
+        assert f"keys leak: epsilon {unsealed}" in text

@@ -5,7 +5,7 @@ import pytest
 from fedoperator.api.training import TrainingSpec
 from fedoperator.api.validation import immutability, validate
 from tests.support.api import validation_parity
-from tests.support.api.mistakes.shared_noise import PRIVACY, SHARED, with_recipe
+from tests.support.api.mistakes.shared_noise import PRIVACY, SHARED, a_document, with_recipe
 
 VALID = {
     "a script": SHARED | {"privacy": PRIVACY | {"sampleRate": 0.25}, "rounds": 60},
@@ -13,16 +13,6 @@ VALID = {
     "a frozen A": with_recipe() | {"adapters": {"rank": 8, "aggregation": "FrozenA"}},
     "a lower quorum": SHARED | {"strategy": {"name": "FedYogi"}, "quorum": {"minimum": 3}},
 }
-
-
-def a_document(spec):
-    common = {"rounds": 3, "exchange": {"size": "1Gi"}, "trainer": {"image": "i", "command": ["c"]}}
-    return {
-        "apiVersion": "fedtrain.dev/v1alpha1",
-        "kind": "FederatedTraining",
-        "metadata": {"name": "digits"},
-        "spec": common | spec,
-    }
 
 
 def parse_spec(spec):

@@ -57,7 +57,7 @@ _ADAPTER_NOTE = (
 )
 _HUB_NAME = re.compile(r"\w[\w.-]*(/\w[\w.-]*)?")
 _CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f-\x9f\ud800-\udfff]")
-_PLAIN = re.compile(r"[A-Za-z0-9 ,.:+/'_-]*")
+_PLAIN = re.compile(r"[A-Za-z0-9 ,.:;+/'_-]*")
 _MARKUP = re.compile(r"://|www\.|(?<![A-Za-z0-9])_|_(?![A-Za-z0-9])", re.IGNORECASE)
 
 

@@ -26,6 +26,16 @@ LOCAL_STEPS = {
 }
 
 
+def a_document(spec: dict[str, Any]) -> dict[str, Any]:
+    common = {"rounds": 3, "exchange": {"size": "1Gi"}, "trainer": {"image": "i", "command": ["c"]}}
+    return {
+        "apiVersion": "fedtrain.dev/v1alpha1",
+        "kind": "FederatedTraining",
+        "metadata": {"name": "digits"},
+        "spec": common | spec,
+    }
+
+
 def with_recipe(name: str = "SFT", **settings: Any) -> dict[str, Any]:
     data = {"files": ["train.*"], "testFiles": ["test.*"], "oneRecordPerPatient": True}
     return SHARED | {

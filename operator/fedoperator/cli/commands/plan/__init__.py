@@ -13,7 +13,7 @@ from blake3 import blake3
 from fedoperator.api.field_types import parse_quantity
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.cli import parsing
-from fedoperator.cli.commands.plan import capacity, line, model_size
+from fedoperator.cli.commands.plan import capacity, line, model_size, privacy
 from fedoperator.cli.commands.plan.capacity import format_amount
 from fedoperator.client import cluster_fields, manifest
 from fedoperator.common.errors import UsageError
@@ -21,16 +21,14 @@ from fedoperator.common.formatting import format_bytes, format_duration, plurali
 from fedoperator.forecast import estimate, transfers
 from fedoperator.forecast.estimate import Forecast
 from fedoperator.forecast.file_sizes import ModelSize
-from fedoperator.rounds import workloads
 from fedtrain.contract import Role
-from fedtrain.privacy import accounting
 
 DESCRIPTION = """\
 Estimate the resources that the training in FILE needs: pods, accelerators, traffic per round,
 space on the exchange volume, and the aggregator's memory and time. With --cluster, also check
 whether the cluster can provide them. With --line, also estimate how long a site's transfers take,
-and which spec.compression would shorten them. Pod counts and sizes assume that no pod fails and
-that the training does not stop early."""
+and which spec.compression would shorten them. With a privacy budget, compare local and shared
+noise. Pod counts and sizes assume that no pod fails and that the training does not stop early."""
 
 EXIT_INSUFFICIENT = 3
 
@@ -41,7 +39,10 @@ def add_parser(commands: parsing.Commands) -> None:
         "plan",
         help="estimate the resources a training needs",
         description=DESCRIPTION,
-        exits={0: "all checks passed", EXIT_INSUFFICIENT: "a resource is missing or too small"},
+        exits={
+            0: "all checks passed",
+            EXIT_INSUFFICIENT: "a resource is missing or too small, or --roster does not fit",
+        },
     )
     plan.add_argument(
         "file", metavar="FILE", help="manifest with one FederatedTraining, or - for standard input"
@@ -80,8 +81,15 @@ def add_parser(commands: parsing.Commands) -> None:
         "--patients",
         metavar="N",
         type=int,
-        help="number of people at the smallest participant, to compute the noise for "
+        help="number of people at the smallest participant, to compute local noise for "
         "spec.privacy.budget",
+    )
+    plan.add_argument(
+        "--roster",
+        metavar="FILE",
+        type=Path,
+        help="output of `fedtrain keys roster`, to compute shared noise from its --minimum and "
+        "--colluders (default: assume quorum.minimum and 1)",
     )
     plan.add_argument(
         "--batch", metavar="N", type=int, default=64, help="batch= in rnd.private (default: 64)"
@@ -104,7 +112,9 @@ def run(options: argparse.Namespace) -> int:
     model = model_size.resolve(spec, options.model, options.parameters, dict(options.claim))
     if spec.only_evaluates and (options.patients is not None or options.line is not None):
         raise UsageError("--patients and --line are about training, but rounds: 0 only evaluates")
-    private = _plan_noise(spec, options)
+    private = privacy.plan_local_steps(spec, options)
+    roster = privacy.read_roster(spec, options.roster)
+    noise = privacy.compare_noise(spec, roster)
     over_line = _plan_line(spec, model, options.line)
     remainders = None
     if model is not None and not spec.only_evaluates:
@@ -114,7 +124,7 @@ def run(options: argparse.Namespace) -> int:
     training = Training(
         name=name, namespace=namespace or "default", uid="00000000", generation=1, spec=spec
     )
-    missing = list(capacity.check_exchange_size(training, needs))
+    missing = [*capacity.check_exchange_size(training, needs), *privacy.check_roster(spec, roster)]
     remarks = cluster_fields.describe_missing(document)
     if for_cluster:
         from fedoperator.client.kube import KubeClient
@@ -123,7 +133,7 @@ def run(options: argparse.Namespace) -> int:
         missing += capacity.find_shortfalls(training, needs, seen)
         remarks += seen.remarks
     if options.output == "json":
-        sections = {"privacy": private, "line": over_line, "remainders": remainders}
+        sections = {"privacy": private, "noise": noise, "line": over_line, "remainders": remainders}
         extra = {name: dataclasses.asdict(one) for name, one in sections.items() if one is not None}
         parsing.print_json({**_to_json(needs), **extra, "missing": missing, "remarks": remarks})
     else:
@@ -131,7 +141,7 @@ def run(options: argparse.Namespace) -> int:
             *format_plan(training, needs, measure_hash_rate()),
             *(line.format_remainders(remainders) if remainders else ()),
             *(line.format_line(over_line) if over_line else ()),
-            *_format_privacy(spec, private),
+            *privacy.format_privacy(spec, private, noise),
             *remarks,
         ]
         print("\n".join(output))
@@ -179,34 +189,6 @@ def _plan_line(
     if model is None:
         raise UsageError(f"--line needs the model's size; {model_size.UNKNOWN}")
     return transfers.estimate_line(spec, model, speed)
-
-
-def _plan_noise(spec: TrainingSpec, options: argparse.Namespace) -> accounting.NoisePlan | None:
-    """The DP-SGD noise and step count for a participant with --patients people."""
-    if options.patients is None:
-        return None
-    budget = workloads.budget_settings(spec)
-    if budget is None:
-        raise UsageError("--patients needs a privacy budget; add spec.privacy.budget to the file")
-    try:
-        return accounting.plan(budget, options.patients, options.batch, options.epochs)
-    except ValueError as error:
-        raise UsageError(str(error)) from error
-
-
-def _format_privacy(spec: TrainingSpec, private: accounting.NoisePlan | None) -> Iterator[str]:
-    if spec.budget is None:
-        return
-    if spec.only_evaluates:
-        yield "privacy     no budget is spent, and participants keep their scores to themselves"
-        return
-    noise = "pass --patients to compute the noise"
-    if private is not None:
-        noise = f"noise multiplier {private.noise:.3g}, {private.steps} steps per round"
-    yield (
-        f"privacy     epsilon {spec.budget.epsilon:g} per person at delta "
-        f"{spec.budget.delta:g} over {spec.rounds} rounds; {noise}"
-    )
 
 
 def _format_sizes(training: Training, needs: Forecast, rate: float) -> Iterator[str]:

@@ -6,6 +6,7 @@ from pathlib import Path
 from fedoperator.common.formatting import pluralize
 from fedoperator.runtime.model_card import NOT_GUARANTEED
 from fedoperator.sites.agent.ledger import location
+from fedtrain.contract import describe_shared_noise
 from fedtrain.privacy import ledger
 
 NO_BUDGET = "none"
@@ -23,10 +24,11 @@ def describe(root: Path, site: str, uid: str, claimed: str | None) -> str:
     if is_unbounded or claimed == NO_BUDGET:
         return NO_BUDGET
     lines = [line for part in parts for line in part.lines_of(uid)]
-    if not lines:
+    shared = [update for part in parts for update in part.shared_of(uid)]
+    if not lines and not shared:
         return "unknown, because the site's ledger has no update of this training"
     # The parts of a ledger are about the same people, and different ledgers about different ones.
-    delta = lines[0].delta
+    delta = (lines or shared)[0].delta
     spent = max(known.site_epsilon(delta, uid) for known in ledgers)
     epsilon = f"epsilon {ledger.format_epsilon(spent)}"
     if predictable := sum(line.uid == uid for part in parts for line in part.predictable_lines):
@@ -36,4 +38,9 @@ def describe(root: Path, site: str, uid: str, claimed: str | None) -> str:
             f"ledger, with delta {delta:g}, does not hold"
         )
     # An export passes this text on to readers elsewhere, so it names the site.
-    return f"{epsilon} for each person at the site {site}, with delta {delta:g}"
+    stated = f"{epsilon} for each person at the site {site}, with delta {delta:g}"
+    if not shared:
+        return stated
+    condition = describe_shared_noise(min(update.colluders for update in shared))
+    worst = max((known.totals(delta, uid) for known in ledgers), key=lambda both: both.unsealed)
+    return f"{stated}; {condition}; if both key holders' keys leak: {worst.format_unsealed()}"

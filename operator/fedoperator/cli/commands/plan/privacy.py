@@ -1,0 +1,188 @@
+"""The options --patients and --roster of `fedtrain plan`, and the lines about the noise."""
+
+import argparse
+import math
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from fedoperator.api.secagg_rules import MIN_QUORUM
+from fedoperator.api.training import TrainingSpec
+from fedoperator.common.errors import UsageError
+from fedoperator.common.formatting import pluralize
+from fedoperator.rounds import selection, workloads
+from fedoperator.sites import roster_terms
+from fedoperator.sites.roster_terms import RosterTerms
+from fedtrain.privacy import accounting, shares, totals
+
+_INDENT = " " * 12
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Noise:
+    """The deviation of the noise that each participant adds, and of that in their sum."""
+
+    each: float
+    in_model: float
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Comparison:
+    """Local and shared noise for the same steps, one per round.
+
+    Attributes:
+        needed: the noise multiplier that the budget needs for these steps.
+        updates: how many updates a round adds up, if nobody is missing.
+        minimum, colluders: those of the roster, or if `is_assumed`, of a likely one.
+        epsilon_if_unsealed: the second total at `attempts` updates, or None if it bounds nothing.
+    """
+
+    rate: float
+    needed: float
+    updates: int
+    local: Noise
+    shared: Noise
+    minimum: int
+    colluders: int
+    is_assumed: bool
+    epsilon: float
+    epsilon_if_unsealed: float | None
+    attempts: int
+
+
+def plan_local_steps(
+    spec: TrainingSpec, options: argparse.Namespace
+) -> accounting.NoisePlan | None:
+    """The DP-SGD noise and step count for a participant with --patients people."""
+    if options.patients is None:
+        return None
+    budget = workloads.budget_settings(spec)
+    if budget is None:
+        raise UsageError("--patients needs a privacy budget; add spec.privacy.budget to the file")
+    if spec.shares_noise:
+        raise UsageError("shared noise does not depend on the number of people; omit --patients")
+    try:
+        return accounting.plan(budget, options.patients, options.batch, options.epochs)
+    except ValueError as error:
+        raise UsageError(str(error)) from error
+
+
+def read_roster(spec: TrainingSpec, file: Path | None) -> RosterTerms | None:
+    """The terms in --roster. A training with local noise may be compared under any roster."""
+    if file is None:
+        return None
+    if spec.budget is None or spec.only_evaluates:
+        raise UsageError("--roster is for the noise of a training with spec.privacy.budget")
+    try:
+        text = file.read_bytes()
+        terms = RosterTerms.from_json(text)
+    except OSError as error:
+        raise UsageError(f"--roster: cannot read {file}: {error.strerror}") from error
+    except (
+        ValueError,
+        TypeError,
+        KeyError,
+        AttributeError,
+        OverflowError,
+        RecursionError,
+    ) as error:
+        raise UsageError(f"--roster: {file} is not from `fedtrain keys roster`") from error
+    if type(terms.colluders) is not int or not 1 <= terms.colluders < terms.minimum:
+        remedy = "make one with `fedtrain keys roster --holders A,B --colluders 1`"
+        raise UsageError(f"--roster: {file} does not allow shared noise; {remedy}")
+    if spec.shares_noise and roster_terms.read_terms(text, spec.roster or "") is None:
+        remedy = f"compare it with `fedtrain keys fingerprint {file}`"
+        raise UsageError(f"--roster: {file} is not the roster in spec.privacy.roster; {remedy}")
+    if terms.minimum > len(spec.participants):
+        have = pluralize(len(spec.participants), "participant")
+        raise UsageError(f"--roster: {file} needs {terms.minimum} updates, but there are {have}")
+    return terms
+
+
+def check_roster(spec: TrainingSpec, terms: RosterTerms | None) -> Iterator[str]:
+    """The settings for which the participants would refuse their tasks."""
+    if terms is None or not spec.shares_noise:
+        return
+    if spec.quorum.minimum < terms.minimum:
+        yield f"spec.quorum.minimum is below the roster's minimum; use {terms.minimum}"
+    if set(spec.key_holders) != set(terms.holders):
+        yield f"spec.privacy.keyHolders differs from the roster; use [{', '.join(terms.holders)}]"
+
+
+def compare_noise(spec: TrainingSpec, terms: RosterTerms | None) -> Comparison | None:
+    """Both kinds of noise, or None if the training could not share its noise."""
+    budget, updates = workloads.budget_settings(spec), len(spec.participants)
+    if budget is None or spec.only_evaluates or updates < MIN_QUORUM:
+        return None
+    minimum = updates
+    if spec.shares_noise:
+        minimum = spec.quorum.minimum
+        updates = len(selection.select(spec.by_name, spec.selection, 1, at_least=minimum))
+    minimum, colluders = (terms.minimum, terms.colluders or 1) if terms else (minimum, 1)
+    try:
+        share = shares.compute_share(budget, spec.sample_rate, minimum, colluders)
+    except ValueError as error:
+        if spec.shares_noise:
+            raise UsageError(str(error)) from error
+        return None  # local steps may draw far fewer people, and then still fit the budget
+    spent = totals.plan_totals(share, spec.rounds, budget["delta"])
+    return Comparison(
+        rate=share.rate,
+        needed=share.noise,
+        updates=updates,
+        local=Noise(each=share.noise, in_model=share.noise * math.sqrt(updates)),
+        shared=Noise(each=share.deviation, in_model=share.deviation * math.sqrt(updates)),
+        minimum=minimum,
+        colluders=colluders,
+        is_assumed=terms is None,
+        epsilon=spent.sealed,
+        epsilon_if_unsealed=spent.unsealed if math.isfinite(spent.unsealed) else None,
+        attempts=shares.cap_attempts(spec.rounds),
+    )
+
+
+def format_privacy(
+    spec: TrainingSpec, local: accounting.NoisePlan | None, compared: Comparison | None
+) -> Iterator[str]:
+    if spec.budget is None:
+        return
+    if spec.only_evaluates:
+        yield "privacy     no budget is spent, and participants keep their scores to themselves"
+        return
+    noise = "shared noise" if spec.shares_noise else "pass --patients to compute the noise"
+    if local is not None:
+        noise = f"noise multiplier {local.noise:.3g}, {local.steps} steps per round"
+    yield (
+        f"privacy     epsilon {spec.budget.epsilon:g} per person at delta "
+        f"{spec.budget.delta:g} over {spec.rounds} rounds; {noise}"
+    )
+    if compared is not None:
+        yield from _format_comparison(compared)
+    elif len(spec.participants) < MIN_QUORUM:
+        yield f"noise       Local; Shared needs {MIN_QUORUM} or more participants"
+    else:
+        yield "noise       Local; the budget is too small for Shared at the default sampleRate"
+    if spec.shares_noise and spec.pods != "Resident":
+        yield f"{_INDENT}every step starts new pods; set pods: Resident to keep them"
+
+
+def _format_comparison(compared: Comparison) -> Iterator[str]:
+    steps = f"one step per round at sampleRate {compared.rate:g}"
+    yield f"noise       {steps} needs a noise multiplier of {compared.needed:.3g}"
+    for kind, noise in (("Local: ", compared.local), ("Shared:", compared.shared)):
+        adds = f"{compared.updates} participants add {noise.each:.3g} each"
+        yield f"{_INDENT}{kind} {adds}, and {noise.in_model:.3g} reaches the model"
+    spent = totals.Totals(
+        sealed=compared.epsilon, unsealed=compared.epsilon_if_unsealed or math.inf
+    )
+    first = accounting.format_epsilon(spent.sealed)
+    yield f"{_INDENT}with Shared, epsilon {first} if secure aggregation holds"
+    yield (
+        f"{_INDENT}{spent.format_unsealed()} if both key holders' keys leak, after the most "
+        f"attempts ({compared.attempts})"
+    )
+    roster = f"a roster with --minimum {compared.minimum} --colluders {compared.colluders}"
+    if compared.is_assumed:
+        yield f"{_INDENT}assuming {roster}; pass --roster to use yours"
+    else:
+        yield f"{_INDENT}for {roster}"
