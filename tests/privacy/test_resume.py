@@ -9,7 +9,7 @@ import torch
 from torch import nn
 
 from fedtrain.errors import ContractError
-from fedtrain.privacy.private_round import PrivateRound
+from fedtrain.privacy.local_noise import LocalRound
 from tests.support.privacy.hospital import PATIENTS, records
 
 
@@ -83,10 +83,10 @@ def test_a_checkpoint_of_steps_with_another_noise_is_not_used(hospital, capfd):
 def test_a_checkpoint_with_the_noise_of_an_earlier_version_is_not_used(
     hospital, monkeypatch, capfd
 ):
-    save = PrivateRound.state_dict
+    save = LocalRound.state_dict
     with monkeypatch.context() as patch:
         released = ("event", "taken", "changed")
-        patch.setattr(PrivateRound, "state_dict", lambda r: {k: save(r)[k] for k in released})
+        patch.setattr(LocalRound, "state_dict", lambda r: {k: save(r)[k] for k in released})
         with pytest.raises(Interrupted):
             attempt(hospital, 1, until=4)
     assert attempt(hospital, 2) == 6

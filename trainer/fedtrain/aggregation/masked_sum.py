@@ -3,6 +3,7 @@
 The sum reveals nothing until the key holders provide the sum of all masks; see `unmasking`.
 """
 
+from collections import Counter
 from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
@@ -89,11 +90,17 @@ def _publish(task: AggregateTask, root: Path, threads: int) -> str:
     with ExitStack() as opened:
         base = open_global_model(task, root, opened)
         schema = fixed_point.sealed_schema(base.schema)
-        tensors, bound = plan_encoding(schema, None), float(task.sealing["bound"])
+        is_shared = task.shared_noise is not None
         required = Requirements(
-            task=task, root=root, base=task.model.digest, tensors=tensors, bound=bound
+            task=task,
+            root=root,
+            base=task.model.digest,
+            tensors=plan_encoding(schema, None),
+            bound=None if is_shared else float(task.sealing["bound"]),
+            any_bound=is_shared,
         )
         candidates, updates = load_updates(required, task.candidates, threads, peers, opened)
+        candidates = acceptance.reject_and_log(candidates, _find_odd_bounds(candidates))
         prune.remove_unfinished((root / task.output).parent, GATHERED_LABEL)
         with Publication(root / task.output, MANIFEST_FILE, GATHERED_LABEL) as new:
             path = new.path / SUM_FILE
@@ -110,6 +117,22 @@ def _publish(task: AggregateTask, root: Path, threads: int) -> str:
             update_set = _build_update_set(task, base, candidates, total)
             texts = {SCHEMA_FILE: schema.to_json(), SET_FILE: update_set.to_json()}
             return new.commit(manifest.to_json(), texts)
+
+
+def _find_odd_bounds(candidates: Candidates) -> list[Rejection]:
+    """The updates without the bound that most have signed, whose integers have another unit."""
+    bounds = {claim.candidate: claim.signed["bound"] for claim in candidates.accepted}
+    counts = Counter(bound for bound in bounds.values() if bound is not None)
+    usual = max(counts, key=counts.__getitem__, default=None)
+    return [
+        Rejection(
+            candidate=number,
+            reason="BoundMismatch",
+            sentence=f"the update was sealed for the bound {bound}, not for {usual}",
+        )
+        for number, bound in bounds.items()
+        if bound is None or bound != usual
+    ]
 
 
 def _sum_once(
@@ -133,14 +156,13 @@ def _build_update_set(
     task: AggregateTask, base: GlobalModel, candidates: Candidates, total: str
 ) -> UpdateSet:
     assert task.roster is not None, "sealed updates are signed"
-    assert task.sealing is not None, "a task to gather has sealed updates"
     claims = [(candidates.attempts[claim.candidate], claim) for claim in candidates.accepted]
     return UpdateSet(
         training=task.uid,
         round=task.round,
         base=base.manifest.digest,
         roster=task.roster,
-        bound=float(task.sealing["bound"]),
+        bound=float(candidates.accepted[0].signed["bound"]),
         total=total,
         members=tuple(
             Member(

@@ -1,7 +1,8 @@
 """Secure aggregation, step 2: unmasks the sum of the updates and computes the next global model.
 
 One pass reads the masked sum and subtracts the key holders' openings, which are their shares of the
-sum of all masks. The strategy then sees the mean as if it were the round's only update.
+sum of all masks. The strategy then sees the mean as if it were the round's only update. With shared
+noise, the updates are gradients, so it sees the negative of their sum.
 """
 
 import dataclasses
@@ -35,7 +36,7 @@ from fedtrain.contract import (
     SUM_FILE,
     AggregateTask,
 )
-from fedtrain.errors import TryAgain
+from fedtrain.errors import ContractError, TryAgain
 from fedtrain.files.layout import Array
 from fedtrain.files.schema import Schema, describe_tensors
 from fedtrain.files.tensorfile import TensorFile, bytes_of, open_regular, read_text
@@ -118,32 +119,53 @@ class Sources:
 def publish_next_model(task: AggregateTask, root: Path, threads: int) -> str:
     """Publish the next global model and return its manifest.
 
-    If the mean exceeds the norm bound, some participant did not clip its update. Since we cannot
-    tell which one, all updates are rejected and the strategy gets a mean of zero. Raises
-    VerdictsError if an opening is invalid.
+    Raises VerdictsError if an opening is invalid.
     """
-    assert task.sealing is not None, "asked only for sealed updates"
-    bound, parties = float(task.sealing["bound"]), int(task.sealing["parties"])
     # The participants have already applied whichever of these settings concern their updates.
     task = dataclasses.replace(task, norm_bound=None, codec=None, adapters=None)
+    apply = _apply_mean if task.shared_noise is None else _apply_gradients
     with ExitStack() as opened:
         aggregation = AggregationRound(task, root, threads, SingleShard(task, root), opened)
         found, sources = _open_sources(aggregation)
-        scale = bound * parties / (fixed_point.ONE * len(found.members))
         with aggregation.peers.publication() as output:
-            result = _unmask_and_reduce(aggregation, sources, scale, output.path)
-            candidates, norm = _list_members(found), math.sqrt(result.squares[0])
-            log(f"the unmasked mean has norm {norm:.3g} (strategy.normBound is {bound:g})")
-            if norm > TOLERANCE * bound:
-                problem = (
-                    f"the mean has norm {norm:.3g}, above the bound of {bound:.3g}, so a "
-                    "participant did not clip its update"
-                )
-                log(f"SumOutOfBound: {problem}")
-                candidates = candidates.reject_all("SumOutOfBound", problem)
-                result = _unmask_and_reduce(aggregation, sources, 0.0, output.path)
-            result = dataclasses.replace(result.with_sealed(candidates), mean_norm=norm)
-            return aggregation.publish(result, output)
+            return aggregation.publish(apply(aggregation, found, sources, output.path), output)
+
+
+def _apply_mean(
+    aggregation: AggregationRound, found: UpdateSet, sources: Sources, folder: Path
+) -> RoundResult:
+    """Write the model that follows from the mean of the updates.
+
+    If the mean exceeds the norm bound, some participant did not clip its update. Since we cannot
+    tell which one, all updates are rejected and the strategy gets a mean of zero.
+    """
+    sealing = aggregation.task.sealing
+    assert sealing is not None, "asked only for sealed updates"
+    bound, parties = float(sealing["bound"]), int(sealing["parties"])
+    scale = bound * parties / (fixed_point.ONE * len(found.members))
+    result = _unmask_and_reduce(aggregation, sources, scale, folder)
+    candidates, norm = _list_members(found), math.sqrt(result.squares[0])
+    log(f"the unmasked mean has norm {norm:.3g} (strategy.normBound is {bound:g})")
+    if norm > TOLERANCE * bound:
+        problem = (
+            f"the mean has norm {norm:.3g}, above the bound of {bound:.3g}, so a "
+            "participant did not clip its update"
+        )
+        log(f"SumOutOfBound: {problem}")
+        candidates = candidates.reject_all("SumOutOfBound", problem)
+        result = _unmask_and_reduce(aggregation, sources, 0.0, folder)
+    return dataclasses.replace(result.with_sealed(candidates), mean_norm=norm)
+
+
+def _apply_gradients(
+    aggregation: AggregationRound, found: UpdateSet, sources: Sources, folder: Path
+) -> RoundResult:
+    """Write the model after one step against the noisy sum of everybody's clipped gradients."""
+    if (name := aggregation.strategy.name) not in ("FedAdam", "FedYogi"):
+        message = f"shared noise needs FedAdam or FedYogi, which ignore the sum's scale, not {name}"
+        raise ContractError("BadTask", message)
+    result = _unmask_and_reduce(aggregation, sources, -found.bound / fixed_point.WRAP, folder)
+    return result.with_sealed(_list_members(found))
 
 
 def _open_sources(aggregation: AggregationRound) -> tuple[UpdateSet, Sources]:

@@ -58,7 +58,7 @@ def train_round(trainer: Trainer, rnd: Round, patients: Patients, every: int | N
     losses = _LossLog(trainer, rnd, first + planned, progress.get("losses", [0.0, 0.0]))
     trained = list_trained(trainer.optimizer)  # type: ignore[arg-type]
     model.train()
-    for inputs in loader:
+    for inputs in loader.iterate_passes():
         batch = loader.waiting
         loss = None if inputs is None else _try_pass(trainer, model, inputs, counts=batch.counts)
         loader.finish_pass(None if loss is None else take_gradients(trained))

@@ -153,6 +153,8 @@ def _train_privately(
         # `rounds` reports errors with their reason, but it has not begun yet.
         outcome.from_exception(error, get_rank()).write()
         raise
+    if task.shared_noise is not None:  # the Trainer's optimizer never steps, so it has no schedule
+        every = None
     arguments = RoundArguments(trainer, before_round, is_private=True)
     for rnd in _trainer_rounds(trainer, evaluate):
         if every is not None:

@@ -49,6 +49,9 @@ class RenamedWeights(WrappedWeights):
             for spec in inner.schema.tensors
         )
 
+    def tensors(self) -> Mapping[str, Any]:
+        return {self._global_name(name): tensor for name, tensor in super().tensors().items()}
+
     def names(self) -> Mapping[str, str]:
         rename = self._global_name
         return {rename(name): rename(owner) for name, owner in super().names().items()}

@@ -44,8 +44,9 @@ class Checkpointer:
     """Saves and restores the progress of one round on one rank.
 
     task: None outside a federation. There, and without a scratch volume, all calls work but nothing
-    is saved. restart: loads the global model again and resets the optimizer. secret: the
-    participant's secret for its random seeds, see `fedtrain.participant.seeds`.
+    is saved. Nor is it with shared noise, where every attempt needs new draws. restart: loads the
+    global model again and resets the optimizer. secret: the participant's secret for its random
+    seeds, see `fedtrain.participant.seeds`.
     """
 
     task: ParticipantTask | None
@@ -74,7 +75,7 @@ class Checkpointer:
         if trial_notes.is_trial() and self.ranks.rank == 0:
             self._timer = trial_notes.StepTimer()
         task = self.task
-        if task is None or not round_state.is_persistent():
+        if task is None or task.shared_noise is not None or not round_state.is_persistent():
             return
         digest = task.model.digest if task.model is not None else ""
         short = digest.partition(":")[2][:16] or "none"

@@ -51,7 +51,7 @@ from fedtrain.files import (
 )
 from fedtrain.files.base_fingerprint import Fingerprint, add_to_schema, read_from_schema
 from fedtrain.files.digest import algorithm_of
-from fedtrain.files.layout import Array
+from fedtrain.files.layout import Array, Tiles
 from fedtrain.files.lora_pairs import CONFIG_FILE, unscale_config
 from fedtrain.files.manifest import Manifest
 from fedtrain.files.publication import Publication
@@ -67,6 +67,7 @@ from fedtrain.sealing import fixed_point
 
 if TYPE_CHECKING:
     from fedtrain.identity.credentials import ParticipantIdentity
+    from fedtrain.privacy.shares import Share
     from fedtrain.sealing.masks import UpdateMasker
 
 
@@ -252,6 +253,8 @@ class Store:
         Raises DataError (NotFinite) with the tensor's name, ExchangeError if the exchange is full,
         and TryAgain if the state cannot be saved.
         """
+        if self.task.shared_noise is not None:
+            raise ContractError("BadTask", "with shared noise, no difference of weights is sent")
         codec = self._codec()
         feedback = codec is not None and codec.feedback
         moved = False
@@ -307,6 +310,44 @@ class Store:
                 receipt = replace(receipt, seeds=seal.seeds, bound=seal.bound)
             writer.commit(state if state is not None else State(), saved)
             return new.commit(self._sign(receipt, base.schema).to_json())
+
+    def plan_share(self) -> "Share":
+        """This participant's share of the noise. Raises the errors of `shares.plan_share`."""
+        from fedtrain.privacy import shares
+
+        identity = self._load_identity()
+        return shares.plan_share(self.task, None if identity is None else identity.roster)
+
+    def read_schema(self, weights: Weights) -> Schema:
+        """The global model's schema. Raises ContractError unless `weights` fit it, and TryAgain."""
+        with self.open_model(hashed=False) as base:
+            check_schema(base.schema, weights)
+            return base.schema
+
+    def publish_sums(self, schema: Schema, sums: Mapping[str, Tiles], epsilon: float) -> str:
+        """Publish sums of clipped gradients, with a share of the noise and behind masks.
+
+        Neither the receipt, which is returned, nor the file's size depends on any record. Raises
+        ExchangeError if the exchange is full.
+        """
+        from fedtrain.privacy.share_masker import ShareMasker
+
+        identity = self._load_identity()
+        assert identity is not None, "the share was planned"
+        seal = ShareMasker(self.task, identity, schema, sums)
+        with _exchange_errors(), SharedPublication(self.ranks, self.output) as new:
+            path, algorithm = new.path / UPDATE_FILE, algorithm_of(self._model.digest)
+            layout, lasting = seal.schema.layout(), page_cache.updates_are_flushed()
+            with SharedWriter(
+                self.ranks, path, layout, algorithm=algorithm, lasting=lasting
+            ) as file:
+                for name, start, tile in seal.mask_tiles():
+                    file.write(name, start, tile)
+                digest = file.digest()
+            constant = Submission(samples=1, steps=1, metrics={}, epsilon=epsilon)
+            receipt = self._build_receipt(constant, digest, file.size)
+            receipt = replace(receipt, seeds=seal.seeds, bound=seal.bound, task=seal.task)
+            return new.commit(identity.sign_receipt(receipt).to_json())
 
     def _create_seal(self, schema: Schema, weights: Weights) -> "UpdateMasker | None":
         """Make this update's masks, and the scale that limits the update's norm; collective."""

@@ -128,6 +128,9 @@ class Round:
         at a time otherwise. It also saves and resumes checkpoints. Without a budget, it trains on
         shuffled batches of records, without clipping or noise.
 
+        With shared noise, a round is one step that the aggregator takes, so the model does not
+        change here, and `batch`, `epochs`, `steps` and the learning rate do not apply.
+
         Args:
             model: The torch module that you passed to `rounds`, without DDP, in training mode.
             optimizer: Any torch optimizer for the model's parameters.
@@ -203,7 +206,8 @@ class Round:
 
         Iterate over the loader once, to its end, and call `optimizer.step()` for each batch. With
         a budget, a batch has one record, and the weights change only after the last one of a step.
-        Without one, you get an ordinary shuffled loader that makes `epochs` passes.
+        Without one, you get an ordinary shuffled loader that makes `epochs` passes. With shared
+        noise, the loader has the records of one step, and the weights do not change.
 
         Args:
             model: The torch module that you passed to `rounds`, without DDP.
@@ -277,7 +281,8 @@ class Round:
             for epoch in range(progress.get("epoch", 0), epochs):
 
         If an earlier attempt at this round left a checkpoint on the scratch volume, this restores
-        the model, `parts` and the random generators from it.
+        the model, `parts` and the random generators from it. A round with shared noise has no
+        checkpoints, because each attempt must draw again.
 
         Args:
             every: How often `step` saves a checkpoint, as a number of steps or a `timedelta`.
@@ -290,7 +295,8 @@ class Round:
         if self._private is not None:
             if not self._private.has_begun:
                 raise ContractError("ResumedTooEarly", "call rnd.private before rnd.resume")
-            parts[PRIVATE_KEY] = self._private
+            if self._private.is_resumable:
+                parts[PRIVATE_KEY] = self._private
         progress = self._checkpointer.resume(every, parts)
         if self._on_resume is not None:
             self._on_resume()

@@ -3,6 +3,7 @@
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
+from functools import partial
 from operator import attrgetter
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
@@ -31,14 +32,16 @@ from fedtrain.participant.submit_checks import (
     submitted_twice_error,
 )
 from fedtrain.participant.tokenizer_check import check_exported_files
-from fedtrain.privacy.budget import AttemptBudget, check_limit, check_task
+from fedtrain.privacy.budget import AttemptBudget, SharedBudget, check_limit, check_task
 from fedtrain.privacy.local_metrics import evaluate_locally, save_training
 from fedtrain.supervisor import outcome
 
 if TYPE_CHECKING:
     from fedtrain.participant.frozen_base import FrozenBase
     from fedtrain.participant.reset import InitialState
+    from fedtrain.privacy.local_noise import LocalRound
     from fedtrain.privacy.private_round import PrivateRound
+    from fedtrain.privacy.shared_noise import SharedRound
 
 Evaluate = Callable[[Any], Mapping[str, Any]]
 
@@ -66,6 +69,8 @@ class Session:
     state: State = field(default_factory=State)
     control: ControlVariates | None = None
     private: "PrivateRound | None" = None
+    local: "LocalRound | None" = None
+    """The same as `private`, if this participant adds all the noise."""
     loaded: Weights | None = None
     secret: str = ""
 
@@ -102,6 +107,10 @@ class Session:
         task, arrays = self.store.task, isinstance(self.model, Mapping)
         sharded, personal = self.layers.all_weights.sharded, self.layers.personal is not None
         check_task(task, arrays=arrays, sharded=sharded, personal=personal)
+        if task.shared_noise is not None and task.role is Role.TRAIN:
+            from fedtrain.privacy.shared_noise import check_shared_task
+
+            check_shared_task(task, has_local_tensors=bool(self.layers.saved))
         self.ranks.on_rank_zero(lambda: check_limit(task))
 
     def _refuse_labels(self, mismatch: str) -> None:
@@ -162,21 +171,47 @@ class Session:
         """Yield the round to the script. Raises ContractError if the script does not submit."""
         task = self.store.task
         self.ranks.on_rank_zero(lambda: check_exported_files(self.store, self.files))
+        self.accepted = self.ranks.on_rank_zero(lambda: self.store.round_state().accepted)
+        if task.shared_noise is not None:
+            yield from self._train_with_shared_noise()
+            return
         # Rank 0 reads the saved state for all ranks, because other nodes may have other volumes.
         self.state = self.ranks.on_rank_zero(lambda: self.store.round_state().load_state())
-        self.accepted = self.ranks.on_rank_zero(lambda: self.store.round_state().accepted)
         self.optimizer_state.restore(task, self.accepted)
         if task.budget is not None:
-            from fedtrain.privacy.private_round import PrivateRound
+            from fedtrain.privacy.local_noise import LocalRound
 
             budget, tensors = AttemptBudget(task, self.accepted), self.layers.all_weights.tensors
-            self.private = PrivateRound(budget, self.model, tensors, self.ranks)
+            self.private = self.local = LocalRound(budget, self.model, tensors, self.ranks)
         proximal = self.weights.proximal(task.proximal)
         correction = self._create_correction(proximal)
         self.layers.attach_ditto(task)
         yield from self._run_round(self._create_round(self.submit, proximal, correction))
         if task.proximal and not proximal.used:
             self.ranks.log(TERM_UNUSED)
+
+    def _train_with_shared_noise(self) -> Iterator[Round]:
+        """Yield a round that reads nothing of earlier rounds, and saves nothing for later ones."""
+        from fedtrain.privacy.shared_noise import SharedRound
+
+        share = self.ranks.on_rank_zero(self.store.plan_share)
+        budget = SharedBudget(self.store.task, share, self.accepted)
+        self.ranks.on_rank_zero(budget.check)
+        schema = self.ranks.on_rank_zero(lambda: self.store.read_schema(self.weights))
+        self.private = shared = SharedRound(share, self.model, self.weights, schema, self.ranks)
+        submit = partial(self._submit_sums, shared, budget)
+        yield from self._run_round(
+            self._create_round(submit, self.weights.proximal(0), Correction())
+        )
+
+    def _submit_sums(
+        self, shared: "SharedRound", budget: SharedBudget, result: Submission | FedtrainError
+    ) -> None:
+        """Write the attempt into the privacy ledger, and then publish its sums; collective."""
+        self._check_private_round(self._gather_submission(result), shared)
+        epsilon, sums = self.ranks.on_rank_zero(budget.spend), shared.take_sums()
+        self.publish(lambda: self.store.publish_sums(shared.schema, sums, epsilon))
+        self.published = True
 
     def _create_round(self, submit: Submit, proximal: Proximal, correction: Correction) -> Round:
         task = self.store.task
@@ -226,25 +261,29 @@ class Session:
     def submit(self, result: Submission | FedtrainError) -> None:
         """Compare the submissions of all ranks, and publish the update; collective."""
         submission = self._gather_submission(result)
-        if self.private is not None:
-            submission = self._spend_budget(submission, self.private)
+        if self.local is not None:
+            submission = self._spend_budget(submission, self.local)
         self.optimizer_state.save(self.store.task, self.accepted)
         control = () if self.control is None else (replace(self.control, length=submission.length),)
         saved = (*self.layers.saved, *control)
         self.publish(lambda: self.store.publish_update(self.weights, submission, self.state, saved))
         self.published = True
 
-    def _spend_budget(self, submission: Submission, private: "PrivateRound") -> Submission:
+    def _spend_budget(self, submission: Submission, private: "LocalRound") -> Submission:
         """Write the round into the privacy ledger; return the submission without its metrics.
 
         All ranks wait for the ledger, so that no rank publishes before. Raises the errors of
-        `PrivateRound.check` and `PrivateRound.spend`.
+        `PrivateRound.check` and `LocalRound.spend`.
         """
-        line = self.ranks.on_all_ranks(lambda: private.check(has_state=bool(self.state)))
+        self._check_private_round(submission, private)
+        epsilon, line = self.ranks.on_rank_zero(private.spend), private.line
+        return Submission(samples=line.patients, steps=line.steps, metrics={}, epsilon=epsilon)
+
+    def _check_private_round(self, submission: Submission, private: "PrivateRound") -> None:
+        """Check that the budget covers the round, and keep its metrics at the participant."""
+        self.ranks.on_all_ranks(lambda: private.check(has_state=bool(self.state)))
         numbers = submission.samples, submission.metrics
         save_training(self.store.task, self.ranks, *numbers, private.count_not_finite())
-        epsilon = self.ranks.on_rank_zero(lambda: private.spend(line))
-        return Submission(samples=line.patients, steps=line.steps, metrics={}, epsilon=epsilon)
 
     def _gather_submission(self, result: Submission | FedtrainError) -> Submission:
         """Compare the submissions of all ranks, and return the submission of rank 0.
@@ -265,8 +304,8 @@ class Session:
         """Return to the start of the round, after a checkpoint turned out to be unusable."""
         self._load()
         self.optimizer_state.restore(self.store.task, self.accepted)
-        if self.private is not None:
-            self.private.restart()
+        if self.local is not None:
+            self.local.restart()
 
     def _create_correction(self, proximal: Proximal) -> Correction:
         """The strategy's correction for this round, attached to the optimizer given to `rounds`."""

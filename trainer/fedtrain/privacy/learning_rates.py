@@ -47,6 +47,23 @@ class SteadyRates:
         """End the script's loop; a second call does nothing."""
 
 
+class HeldRates(SteadyRates):
+    """Holds the schedule, for an optimizer that never steps. Its rates then do not matter, but a
+    scheduler could fail after a certain number of passes."""
+
+    _holding: contextlib.ExitStack | None = None
+
+    def begin_pass(self) -> None:
+        self._holding = self._holding or _hold_schedulers(self._optimizer)
+
+    def observe(self, *, is_mid_step: bool) -> None:
+        pass
+
+    def close(self) -> None:
+        if self._holding is not None:
+            self._holding.close()
+
+
 class ReplayedRates:
     """Runs the script's schedule for as many passes as the round has steps, and then holds it.
 

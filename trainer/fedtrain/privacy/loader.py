@@ -36,8 +36,6 @@ class Pass:
 class PrivateLoader:
     """The records of a round's remaining private steps; the script can iterate over them once.
 
-    Without any records, each step has one pass, which gets None.
-
     Attributes:
         waiting: the pass that the script has begun, but not yet finished.
         is_mid_step: whether the step of the last finished pass has further passes.
@@ -66,6 +64,11 @@ class PrivateLoader:
         return not self.is_mid_step if self.waiting is None else self.waiting.last
 
     def __iter__(self) -> Iterator[Any]:
+        passes = self.iterate_passes()
+        return passes if len(self._source.dataset) else self._finish_all(passes)  # type: ignore[arg-type]
+
+    def iterate_passes(self) -> Iterator[Any]:
+        """Like `iter`, but without any records, each step has one pass, which gets None."""
         if self._started:
             raise ContractError(
                 "LoaderUsed",
@@ -97,6 +100,12 @@ class PrivateLoader:
         """Stop watching the script; a second call does nothing."""
         self._watching.close()
         self._rates.close()
+
+    def _finish_all(self, passes: Iterator[None]) -> Iterator[Any]:
+        """Take the steps without the script, which has no records to run its loop on."""
+        for _ in passes:
+            self.finish_pass(None)
+        yield from ()
 
     def _yield_records(self) -> Iterator[Any]:
         source, indices = self._source, self._sample_records()

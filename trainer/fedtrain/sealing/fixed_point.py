@@ -3,6 +3,9 @@
 An update's L2 norm is at most `bound`, so no value of an update is larger than `bound`. With n
 participants, the value x becomes the integer nearest to x / n · 2^30 / bound. The integers of all
 participants then sum to at most 2^30, far from the limits of int32.
+
+With shared noise, no update is clipped. A value becomes the integer nearest to x · 2^31 / bound,
+and a sum beyond `bound` wraps around.
 """
 
 import math
@@ -13,6 +16,7 @@ from fedtrain.files.layout import Array
 from fedtrain.files.schema import Schema, TensorSpec
 
 ONE = 2.0**30
+WRAP = 2.0**31
 
 
 def scale_factor(bound: float, parties: int) -> float:
@@ -30,6 +34,12 @@ def quantize(values: Array, by: np.float32) -> tuple[Array, float]:
     np.rint(values, out=integers, casting="unsafe")
     np.subtract(values, integers, out=values, dtype=np.float32, casting="unsafe")
     return integers.view(np.uint32), sum_squares(values)
+
+
+def round_and_wrap(values: Array, by: float) -> Array:
+    """Scale the float64 `values`, which are overwritten, and round them to uint32 modulo 2^32."""
+    np.rint(np.multiply(values, by, out=values), out=values)
+    return values.astype(np.int64).astype(np.uint32)
 
 
 def sum_squares(values: Array) -> float:

@@ -21,17 +21,18 @@ LARGE_ERROR = 0.01
 """Rounding error, relative to the update's norm, above which a participant warns."""
 
 
-class UpdateMasker:
-    """The masks of one update. seeds: for each key holder, the encrypted seeds that it knows."""
+class Masks:
+    """The masks of one update; collective.
+
+    Attributes:
+        schema: that of the sealed update.
+        seeds: for each key holder, the encrypted seeds that it knows.
+    """
 
     def __init__(
         self, task: ParticipantTask, identity: ParticipantIdentity, schema: Schema, ranks: Ranks
     ) -> None:
-        assert task.sealing is not None, "the task asks for a sealed update"
-        self.bound = float(task.sealing["bound"])
         self.schema = fixed_point.sealed_schema(schema)
-        self._ranks = ranks
-        self._factor = fixed_point.scale_factor(self.bound, len(identity.roster.keys))
         self._offsets = fixed_point.mask_offsets(self.schema)
         # All ranks of a sharded model hide their parts behind the masks of rank 0.
         seeds = ranks.broadcast({name: new_seed() for name in identity.roster.holders})
@@ -40,8 +41,27 @@ class UpdateMasker:
             identity.roster, task.training, (task.uid, task.round, task.participant, task.attempt)
         )
         self.seeds = _encrypt_seeds(identity.roster, seeds, context)
-        self._scale = np.float32(self._factor)
         self._scratch = np.empty(PIECE, np.uint32)
+
+    def hide(self, name: str, start: int, integers: Array) -> Array:
+        """Add the masks to a tensor's uint32 `integers` from element `start` on, in place."""
+        for mask in self._masks:
+            mask.add_to(integers, self._offsets[name] + start, self._scratch)
+        return integers.view(np.int32)
+
+
+class UpdateMasker(Masks):
+    """Clips, rounds and masks a difference of weights."""
+
+    def __init__(
+        self, task: ParticipantTask, identity: ParticipantIdentity, schema: Schema, ranks: Ranks
+    ) -> None:
+        assert task.sealing is not None, "the task asks for a sealed update"
+        super().__init__(task, identity, schema, ranks)
+        self.bound = float(task.sealing["bound"])
+        self._ranks = ranks
+        self._factor = fixed_point.scale_factor(self.bound, len(identity.roster.keys))
+        self._scale = np.float32(self._factor)
         self._norm = 0.0
         self._error_squares = 0.0
 
@@ -59,9 +79,7 @@ class UpdateMasker:
         """Mask a tensor's fp32 `values` from element `start` on, and overwrite `values`."""
         result, error_squares = fixed_point.quantize(values, self._scale)
         self._error_squares += error_squares
-        for mask in self._masks:
-            mask.add_to(result, self._offsets[name] + start, self._scratch)
-        return result.view(np.int32)
+        return self.hide(name, start, result)
 
     def warn_of_rounding(self) -> None:
         """Log a warning if rounding has changed the masked update noticeably; collective."""

@@ -54,6 +54,7 @@ class Requirements:
         ranks: The LoRA rank of each participant whose adapter is smaller than the global model's.
         counts_steps: Whether receipts must state the steps, the learning rate and the norm ‖a‖₁.
         bound: The norm bound that the receipts of sealed updates must name.
+        any_bound: Whether they may name any, because with shared noise no task says which.
         label: Prefix of the folders' names: "" for updates, "opening-" for openings.
     """
 
@@ -65,6 +66,7 @@ class Requirements:
     ranks: Mapping[str, int] = field(default_factory=dict)
     counts_steps: bool = False
     bound: float | None = None
+    any_bound: bool = False
     label: str = ""
 
     def schema(self, participant: str = "") -> Schema:
@@ -247,7 +249,7 @@ def _check_receipt(
     if roster is not None and (receipt.roster != roster or not receipt.signature):
         message = f"the update is signed for the roster {receipt.roster!r:.40}, not for {roster}"
         raise InvalidUpdate("RosterMismatch" if receipt.signature else "NotSigned", message)
-    if receipt.bound != required.bound:
+    if receipt.bound != required.bound and not required.any_bound:
         message = f"the update was sealed for the bound {receipt.bound}, not for {required.bound}"
         raise InvalidUpdate("BoundMismatch", message)
     if receipt.codec not in required.codecs:
@@ -318,7 +320,7 @@ def _check_file(file: TensorFile, receipt: Receipt, required: Requirements) -> I
         epsilon=None if required.task.budget is None else receipt.epsilon,
         length=_step_length(receipt) if required.counts_steps else 0.0,
         signed=_signed_fields(receipt) if required.task.roster is not None else {},
-        encrypted_seeds=receipt.seeds or {} if required.bound is not None else {},
+        encrypted_seeds=receipt.seeds or {} if receipt.bound is not None else {},
         offsets=tuple(
             begin + file.tensors[carrier.name].begin
             for tensor in required.tensors
