@@ -6527,11 +6527,6 @@ spec:
               message: Alone needs every participant to evaluate, because its models never leave them;
                 remove evaluation.by and evaluation.evaluator, or Alone
               fieldPath: .evaluation.baselines
-            - rule: '!(has(self.evaluation) && has(self.evaluation.baselines) && ''Alone'' in self.evaluation.baselines)
-                || !has(self.privacy) || !has(self.privacy.budget)'
-              message: Alone reports metrics of a model without noise, which privacy.budget does not
-                cover; remove Alone
-              fieldPath: .evaluation.baselines
             - rule: '!has(self.evaluation) || self.evaluation.by == ''Participants'' || self.participants.exists(p,
                 p.name == self.evaluation.by)'
               messageExpression: '"%s is not a participant; use the name of one, or Participants for
@@ -6639,9 +6634,11 @@ spec:
               message: Tokens does not work with privacy.budget, with which participants report only
                 a noisy number of people; use Samples or Uniform
               fieldPath: .weight.by
-            - rule: '!has(self.privacy) || !has(self.privacy.budget) || !has(self.personalization)'
-              message: trains models without the noise that privacy.budget needs; remove it
-              fieldPath: .personalization
+            - rule: '!has(self.privacy) || !has(self.privacy.budget) || !has(self.personalization)
+                || !has(self.personalization.ditto)'
+              message: trains a second model in each round, which privacy.budget does not cover; use
+                fineTune
+              fieldPath: .personalization.ditto
             - rule: '!has(self.privacy) || !has(self.privacy.roster) || self.participants.all(p, has(p.identity)
                 || has(p.site))'
               message: participants must sign their updates; set identity for each one without a site

@@ -247,7 +247,7 @@ def test_an_epsilon_that_no_noise_can_reach_is_refused(hospital):
         ({"strategy": "SCAFFOLD"}, "SCAFFOLD, which needs the steps"),
         ({"strategy": "FedNova"}, "FedNova, which needs the steps"),
         ({"pull": 0.5}, "a personal model; remove personal="),
-        ({"role": Role.PERSONALIZE}, "to personalize, which publishes metrics"),
+        ({"role": Role.PERSONALIZE}, "to personalize in a resident process"),
     ],
 )
 def test_tasks_that_a_budget_does_not_cover_are_refused(hospital, changes, sentence):

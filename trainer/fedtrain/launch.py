@@ -8,6 +8,7 @@ command. The launcher never imports torch or numpy.
 """
 
 import contextlib
+import functools
 import os
 import shutil
 import socket
@@ -15,7 +16,8 @@ import sys
 import tempfile
 import time
 import uuid
-from collections.abc import Callable, Iterator, MutableMapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, MutableMapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 
 from fedtrain.contract import (
@@ -27,6 +29,7 @@ from fedtrain.contract import (
     DEFAULT_MESSAGE_PATH,
     HANG_ENV,
     HUB_ENV,
+    LOCAL_ONLY_ENV,
     MANIFEST_FILE,
     MESSAGE_ENV,
     MOUNT,
@@ -38,12 +41,13 @@ from fedtrain.contract import (
     Message,
     ParticipantTask,
     Role,
+    is_local_only,
     parse_result,
 )
 from fedtrain.errors import ContractError, FedtrainError, TryAgain
 from fedtrain.files import hub_download, publication
 from fedtrain.log import log
-from fedtrain.supervisor import trial_notes
+from fedtrain.supervisor import local_only, trial_notes
 from fedtrain.supervisor.hang_detection import HangWatchdog
 from fedtrain.supervisor.outcome import CommandResult, Verdict, decide_verdict
 from fedtrain.supervisor.process import ProcessGroup
@@ -77,21 +81,29 @@ def _launch(command: list[str]) -> Verdict:
         raise ContractError("NoTask", f"{TASK_ENV} is not set; run the script directly instead")
     folder = Path(os.environ.get(ROOT_ENV, MOUNT)) / task.output
     previous = read_result(task.role, folder)
-    if previous is not None and not is_resident():
+    if previous is not None and (is_local_only(task) or not is_resident(os.environ)):
         log(f"{task.output} already has a receipt; skipping the command")
         return Verdict(exit=Exit.OK, message=previous)
+    if is_local_only(task):
+        return local_only.run(task, folder, functools.partial(_run, command))
     is_unsigned = task.role is Role.TRAIN and task.roster is None
     if task.shared_noise is not None and is_unsigned and trial_notes.is_trial():
         from fedtrain.identity import stand_in  # it needs `cryptography`, as the training will
 
         with stand_in.make_up_identity(task, os.environ) as sealed:
-            return _run(command, sealed, folder)
-    return _run(command, task, folder)
+            return _run(command, sealed, folder, _copy_environment())
+    return _run(command, task, folder, _copy_environment())
 
 
-def _run(command: list[str], task: ParticipantTask, folder: Path) -> Verdict:
+def _copy_environment() -> dict[str, str]:
+    """The variables for any task that is not local-only, and so must not pass for one."""
+    return {name: value for name, value in os.environ.items() if name != LOCAL_ONLY_ENV}
+
+
+def _run(
+    command: list[str], task: ParticipantTask, folder: Path, environment: dict[str, str]
+) -> Verdict:
     nodes, node = int(os.environ.get("PET_NNODES", "1")), int(os.environ.get("PET_NODE_RANK", "0"))
-    environment = dict(os.environ)
     prepare_environment(environment, nodes)
     if task.budget is not None:
         environment = _QUIET_LIBRARIES | environment
@@ -112,7 +124,7 @@ def _run(command: list[str], task: ParticipantTask, folder: Path) -> Verdict:
         if node == 0 and trial_notes.is_trial():
             trial_notes.record_end(process.tail())
         result = read_result(task.role, folder)
-        if is_resident():
+        if is_resident(environment):
             # In a resident pod, the receipt of the first round may be deleted by now, and says
             # nothing about later rounds.
             clean = code == 0 and not process.outcomes() and process.has_published()
@@ -140,12 +152,12 @@ def _run(command: list[str], task: ParticipantTask, folder: Path) -> Verdict:
             log(f"peers lost; waiting {LINGER_SECONDS:.0f} s so that the faulty pod fails first")
             if process.linger(LINGER_SECONDS):
                 log("the wait was interrupted by a signal")
-        return verdict
+        return replace(verdict, is_interrupted=bool(process.forwarded_signal))
 
 
-def is_resident() -> bool:
+def is_resident(environment: Mapping[str, str]) -> bool:
     """Whether the pod is resident, so that the command trains more rounds than the first."""
-    return bool(os.environ.get(HUB_ENV))
+    return bool(environment.get(HUB_ENV))
 
 
 def prepare_environment(environment: MutableMapping[str, str], nodes: int) -> None:

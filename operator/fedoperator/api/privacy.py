@@ -138,10 +138,10 @@ RULES = (
         "number of people; use Samples or Uniform",
     ),
     _with_budget(
-        "personalization",
-        "!has(self.personalization)",
-        lambda spec: spec.personalization is None,
-        "trains models without the noise that privacy.budget needs; remove it",
+        "personalization.ditto",
+        "!has(self.personalization) || !has(self.personalization.ditto)",
+        lambda spec: spec.ditto is None,
+        "trains a second model in each round, which privacy.budget does not cover; use fineTune",
     ),
 )
 """Validation rules between spec.privacy and other fields of the spec."""

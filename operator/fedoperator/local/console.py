@@ -2,6 +2,7 @@
 
 import sys
 from collections import deque
+from collections.abc import Sequence
 from datetime import datetime
 from pathlib import Path
 from typing import ClassVar
@@ -11,9 +12,18 @@ from fedoperator.api.training import Training
 from fedoperator.common import escape
 from fedoperator.common.formatting import align_columns, join_first, seconds_between
 from fedoperator.report import baselines_table, scores_table
-from fedoperator.rounds import contributions, evaluation, quarantine, scoring, training_status
+from fedoperator.rounds import (
+    contributions,
+    evaluation,
+    privacy_budget,
+    quarantine,
+    scoring,
+    training_status,
+)
 from fedoperator.rounds.plan import Event
 from fedoperator.rounds.totals import Totals
+from fedoperator.runtime import local_figures
+from fedoperator.runtime.run_directory import RunDir
 from fedtrain.contract import Role
 
 _IN_ROUND_LINE = frozenset({"RoundPublished", "Evaluated", "Succeeded", "Failed"})
@@ -166,9 +176,12 @@ def format_success(training: Training) -> str:
     return _join(": ".join(contributions.split_success(status)), metrics)
 
 
-def format_result(training: Training, exchange: Path, last: FederatedRound | None = None) -> str:
+def format_result(
+    training: Training, exchange: Path, last: FederatedRound | None = None, own: Sequence[str] = ()
+) -> str:
     """The closing lines of a successful run: metrics, duration, model and baselines. With
-    `rounds: 0`, they end with the participants' scores in the round `last`."""
+    `rounds: 0`, they end with the participants' scores in the round `last`. `own` is from
+    `format_local_figures`."""
     status, model = training.status, training.status.global_model
     summary = _join(
         format_success(training), _format_elapsed(status.started_at, status.finished_at)
@@ -178,7 +191,48 @@ def format_result(training: Training, exchange: Path, last: FederatedRound | Non
         files = "metrics.jsonl and evaluations.jsonl on each participant's scratch volume"
         location.append(f"metrics and errors stay private; read them in {files}")
     scores = scores_table.format_lines(scores_table.tabulate(training, [last]))
-    return "\n".join([summary, *location, *_format_baselines(training), *scores])
+    baselines = own or _format_baselines(training)
+    return "\n".join([summary, *location, *baselines, *scores])
+
+
+def format_local_figures(training: Training, folder: RunDir) -> list[str]:
+    """The comparison that a privacy budget keeps from the coordinator, for the participants that
+    ran on this machine, with their errors."""
+    spec = training.spec
+    if spec.budget is None or not (spec.baselines or spec.fine_tune):
+        return []
+    found = local_figures.read_figures(folder.root)
+    columns = [c for c in local_figures.COLUMNS if any(getattr(f, c) for f in found.values())]
+    metrics = sorted({name for own in found.values() for c in columns for name in getattr(own, c)})
+    rows = [
+        [
+            escape.line(metric),
+            name,
+            *(baselines_table.format_value(getattr(own, c).get(metric)) for c in columns),
+            "-" if own.epsilon is None else privacy_budget.format_epsilon(own.epsilon),
+        ]
+        for metric in metrics
+        for name, own in found.items()
+    ]
+    lines = []
+    if rows:
+        lines += ["", "Each participant's models, measured on its own data:"]
+        lines += align_columns(("metric", "participant", *columns, "epsilon"), rows)
+        lines += [
+            "These metrics never left the participants; this run read them in their scratch "
+            f"folders, in {folder.scratch('')}."
+        ]
+    if private := [column for column in ("alone", "adapted") if column in columns]:
+        models = " and ".join(private)
+        lines += [f"Epsilon covers the shared model (together), but not {models}."]
+    for name, own in found.items():
+        if own.model is not None:
+            lines.append(f"adapted model of {name}: {own.model}")
+        lines += [
+            escape.line(f"{name} has no result for {column}: {error}")
+            for column, error in own.errors.items()
+        ]
+    return lines
 
 
 def _join(*parts: str) -> str:

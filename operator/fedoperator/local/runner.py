@@ -262,7 +262,8 @@ class Runner:
         if status.phase == "Succeeded":
             self._console.close()
             last = self._get_round(status.round)
-            result = console.format_result(self._training, self._run_dir.exchange, last)
+            own = console.format_local_figures(self._training, self._run_dir)
+            result = console.format_result(self._training, self._run_dir.exchange, last, own)
             self._console.print_result(result)
             return 0
         if status.phase == "Failed":

@@ -31,7 +31,7 @@ def tabulate(training: Training, limit: int = 1000) -> BaselinesTable | None:
     listed: list[tuple[str, Scores]] = [(row.name, row) for row in participants[:limit]]
     metrics = sorted({name for row in participants for c in columns for name in getattr(row, c)})
     rows = [
-        (metric, name, *(_format(getattr(scores, c).get(metric)) for c in columns))
+        (metric, name, *(format_value(getattr(scores, c).get(metric)) for c in columns))
         for metric in metrics
         for name, scores in [*listed, *_list_total(baselines, metric)]
     ]
@@ -61,7 +61,7 @@ def _list_total(baselines: Baselines, metric: str) -> list[tuple[str, Scores]]:
     return [(f"({totals.MEAN})", baselines.mean)]
 
 
-def _format(value: float | None) -> str:
+def format_value(value: float | None) -> str:
     return "-" if value is None else f"{value:.4g}"
 
 

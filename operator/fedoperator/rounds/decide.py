@@ -21,6 +21,7 @@ from fedoperator.rounds import (
     initial_model,
     job_results,
     model_fetch,
+    personalization,
     phases,
     privacy_budget,
     resident_pods,
@@ -162,7 +163,8 @@ def _plan_workloads(
     )
     timeout = context.spec.idle_timeout
     idle_timeout = None if timeout is None else parse_duration(timeout).total_seconds()
-    if any(key.role is Role.ALONE for key in live):
+    roles = {key.role for key in live}
+    if Role.ALONE in roles or any(personalization.needs_own_pods(context.spec, r) for r in roles):
         idle_timeout = baseline_alone.IDLE_SECONDS
     return Plan(
         status=status,

@@ -88,7 +88,7 @@ def _update_task(context: Context, role: Role, number: int, task: TaskStatus) ->
             cost = Failure.COUNTED if measures else Failure.FREE
             return retry.record_failure(task, role, cost, lost, retries, context.now)
         budget = privacy_budget.task_budget(context.spec, role, task.name)
-        if budget is not None and role is Role.EVALUATE:
+        if budget is not None and measures:
             result = {}  # it has no numbers that the budget covers
         if context.spec.shares_noise and role is Role.TRAIN:
             result = {**result, "samples": None}  # a constant, because nobody counts people

@@ -5,8 +5,14 @@ applies, but a failed fine-tuning does not fail the training.
 """
 
 from fedoperator.api.round import FederatedRound, FineTuneStatus, any_open
-from fedoperator.api.training import Training
+from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.rounds import early_stopping, evaluation
+from fedtrain.contract import Role
+
+
+def needs_own_pods(spec: TrainingSpec, role: Role) -> bool:
+    """Whether a task fine-tunes without noise, so that its pods must take no other task."""
+    return role is Role.PERSONALIZE and spec.budget is not None
 
 
 def is_pending(training: Training, rnd: FederatedRound) -> bool:

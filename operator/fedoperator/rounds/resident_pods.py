@@ -20,6 +20,7 @@ from datetime import datetime, timedelta
 
 from fedoperator.api.base import Model
 from fedoperator.api.training import TrainingSpec
+from fedoperator.rounds import personalization
 from fedoperator.rounds.observed import (
     AttemptKey,
     HubReport,
@@ -68,7 +69,7 @@ def is_resident(spec: TrainingSpec, key: AttemptKey) -> bool:
     reach the hub; see `stays_at_site`."""
     if spec.pods != "Resident" or spec.site_for(key.participant) is not None:
         return False
-    return key.role.traits.may_be_resident
+    return key.role.traits.may_be_resident and not personalization.needs_own_pods(spec, key.role)
 
 
 def stays_at_site(spec: TrainingSpec, key: AttemptKey) -> bool:

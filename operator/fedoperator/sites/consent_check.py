@@ -179,7 +179,7 @@ def build_request(offer: Offer) -> Permissions:
         "args": trainer.args or [],
         "env": _env_values(trainer),
         "base": offer.base,
-        "roles": [role for role in get_args(RoleName) if role != "Alone" or task.budget is None],
+        "roles": list(get_args(RoleName)),
         "parameters": sorted(task.parameters),
         "tensors": {name: given for name, given in patterns.items() if given} or None,
         "budget": task.budget and {name: task.budget.get(name) for name in Budget.model_fields},
@@ -298,8 +298,6 @@ def _check_outputs(allow: Permissions, offer: Offer) -> Iterator[str]:
     role = offer.task.role.capitalize()
     if role not in allow.roles:
         yield f"roles: the request is for {role}, not {' or '.join(allow.roles)}"
-    elif role == "Alone" and (allow.budget is not None or offer.task.budget is not None):
-        yield "roles: Alone sends metrics without noise, which no privacy budget covers"
     named = set(allow.parameters)
     if named & _RECIPE_LENGTHS and RecipeCommand.parse(allow) is not None:
         named |= _RECIPE_LENGTHS

@@ -31,13 +31,12 @@ def test_a_consent_for_all_other_roles_does_not_cover_it() -> None:
     assert find_violations(replace(asked, spec=answer), offer, NOW) == []
 
 
-def test_no_consent_with_a_privacy_budget_covers_it() -> None:
-    private = an_offer({"budget": {"epsilon": 3.0, "delta": 1e-5, "rounds": 50}})
-    assert a_consent(private).spec.allow.roles == EARLIER_ROLES
-    edited = a_consent(private, roles=[*EARLIER_ROLES, "Alone"])
-    for budget in (private.task.budget, None):
-        found = find_violations(edited, an_offer({"role": Role.ALONE, "budget": budget}), NOW)
-        assert found[0].startswith("roles: Alone sends metrics without noise")
+def test_a_consent_with_a_privacy_budget_covers_it_only_with_that_budget() -> None:
+    budget = {"epsilon": 3.0, "delta": 1e-5, "rounds": 50}
+    consent = a_consent(an_offer({"budget": budget}))
+    assert find_violations(consent, an_offer({"role": Role.ALONE, "budget": budget}), NOW) == []
+    (refusal,) = find_violations(consent, an_offer({"role": Role.ALONE}), NOW)
+    assert refusal.startswith("budget: the request has none")
 
 
 @pytest.mark.release

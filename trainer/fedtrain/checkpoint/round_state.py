@@ -35,7 +35,16 @@ import numpy as np
 from fedtrain.checkpoint import missing_state
 from fedtrain.checkpoint.missing_state import RESIDUAL_FILE
 from fedtrain.checkpoint.user_state import STATE_FILE, State, read_state
-from fedtrain.contract import ALONE_LABEL, SCRATCH_ENV, TRIAL_ENV, ParticipantTask, training_folder
+from fedtrain.contract import (
+    ALONE_LABEL,
+    LOCAL_ONLY_FOLDER,
+    PERSONAL_FOLDER,
+    SCRATCH_ENV,
+    TRIAL_ENV,
+    ParticipantTask,
+    Role,
+    training_folder,
+)
 from fedtrain.distributed.collective import Ranks, SingleRank
 from fedtrain.distributed.shared_file import SharedPublication, SharedWriter
 from fedtrain.errors import TryAgain, is_disk_full
@@ -44,6 +53,7 @@ from fedtrain.files.layout import Array, plan
 from fedtrain.files.schema import Schema
 from fedtrain.files.tensorfile import TensorFile
 from fedtrain.log import log
+from fedtrain.supervisor.task_reader import runs_local_only
 
 METRICS_FILE = "metrics.json"
 _ATTEMPT_FOLDER = re.compile(r"(?:\.tmp-)?(\d+)-(\d+)(?:-[0-9a-f]{32})?")
@@ -74,7 +84,9 @@ class RoundState:
     @classmethod
     def from_task(cls, task: ParticipantTask, accepted: tuple[int, int] | None) -> Self:
         """A participant's saved states, on its scratch volume or else in a temporary folder."""
-        folder = participant_folder(task) / "state"
+        # A fine-tuning starts from the state of the training, and saves none.
+        is_final = task.role is Role.PERSONALIZE
+        folder = (_home_folder(task) if is_final else participant_folder(task)) / "state"
         return cls(folder=folder, task=task, accepted=accepted, persistent=is_persistent())
 
     @property
@@ -134,7 +146,7 @@ class RoundState:
 
         Raises TryAgain (StateNotSaved).
         """
-        folder = self.folder.parent / "personal" / f"{self.task.round}-{self.task.attempt}"
+        folder = self.folder.parent / PERSONAL_FOLDER / f"{self.task.round}-{self.task.attempt}"
         if not self.persistent:
             _log_once(f"{SCRATCH_ENV} is not set: the personal model is kept for this process only")
         with _scratch_errors("StateNotSaved"):
@@ -319,13 +331,18 @@ def _write_state(folder: Path, state: State, saved: Sequence[SavedTensors]) -> s
 def participant_folder(task: ParticipantTask) -> Path:
     """The participant's folder on its scratch volume; without a volume, a temporary folder.
 
-    The baseline Alone has a subfolder, so it neither sees nor changes the federation's files.
+    The baseline Alone has a subfolder, so it neither sees nor changes the federation's files. So
+    has a local-only task, and no field of another task leads there.
     """
-    root = Path(os.environ[SCRATCH_ENV]) if is_persistent() else _get_temporary_root()
-    folder = root / training_folder(task.training, task.uid) / task.participant
+    folder = _home_folder(task) / LOCAL_ONLY_FOLDER if runs_local_only() else _home_folder(task)
     output = Path(task.output)
     is_alone = output.name.startswith(ALONE_LABEL)
     return folder / f"{ALONE_LABEL}{output.parent.name}" if is_alone else folder
+
+
+def _home_folder(task: ParticipantTask) -> Path:
+    root = Path(os.environ[SCRATCH_ENV]) if is_persistent() else _get_temporary_root()
+    return root / training_folder(task.training, task.uid) / task.participant
 
 
 def cache_folder(task: ParticipantTask | None) -> Path:

@@ -15,6 +15,7 @@ from fedtrain.contract.env import *
 from fedtrain.contract.history import *
 from fedtrain.contract.hub import *
 from fedtrain.contract.label_counts import *
+from fedtrain.contract.local_only import *
 from fedtrain.contract.patches import *
 from fedtrain.contract.paths import *
 from fedtrain.contract.recipes import *

@@ -77,6 +77,10 @@ GRACE_ENV = "FEDTRAIN_GRACE"
 TRIAL_ENV = "FEDTRAIN_TRIAL"
 """Set if the task is a trial of `fedtrain site check`, whose output never leaves the site."""
 
+LOCAL_ONLY_ENV = "FEDTRAIN_LOCAL_ONLY"
+"""Set by `fedtrain.launch` if it has removed the privacy budget from the task of the baseline Alone
+or of a fine-tuning, and keeps all of its output at the participant."""
+
 FETCH_KEYS = (
     *("HF_TOKEN", "HF_ENDPOINT", "HTTPS_PROXY", "HTTP_PROXY", "NO_PROXY"),
     *("HF_HUB_DOWNLOAD_TIMEOUT", "HF_HUB_ETAG_TIMEOUT"),

@@ -9,7 +9,7 @@ RECORD_COUNTS_FILE = "records.json"
 """File in `FEDTRAIN_LEDGER` with the `RecordCounts` of a task that has a privacy budget."""
 
 EVALUATION_ERROR_FILE = "error.txt"
-"""File in `FEDTRAIN_LEDGER` with the error of an evaluation that has a privacy budget."""
+"""File in `FEDTRAIN_LEDGER` with the error of a task that is only acknowledged."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

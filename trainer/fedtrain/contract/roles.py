@@ -48,7 +48,7 @@ class RoleTraits:
         reads_people: whether its output may depend on people's records.
         within_budget: whether a task's privacy budget bounds all that its output reveals.
         has_scratch: whether it mounts the participant's scratch volume.
-        may_be_resident: whether a resident pod may do it.
+        may_be_resident: whether a resident pod may do it, unless the task `is_local_only`.
         aggregates: whether it combines the participants' updates.
         holds_round: whether the whole round waits for it, so that it is retried without limit.
     """
@@ -108,9 +108,12 @@ ROLE_TRAITS: Mapping[Role, RoleTraits] = {
         product=Product.METRICS,
         label=paths.PERSONALIZATION_LABEL,
         trains=True,
+        within_budget=True,
         may_be_resident=True,
     ),
-    Role.ALONE: RoleTraits(product=Product.METRICS, label=paths.ALONE_LABEL, trains=True),
+    Role.ALONE: RoleTraits(
+        product=Product.METRICS, label=paths.ALONE_LABEL, trains=True, within_budget=True
+    ),
     Role.SCORE: _coordinate(Product.METRICS, holds_round=False),
 }
 assert ROLE_TRAITS.keys() == set(Role), "every role needs a row in ROLE_TRAITS"

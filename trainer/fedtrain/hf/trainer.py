@@ -28,6 +28,7 @@ from fedtrain.participant.loop import rounds
 from fedtrain.participant.round import Round
 from fedtrain.participant.session import Evaluate
 from fedtrain.supervisor import outcome
+from fedtrain.supervisor.task_reader import runs_local_only
 
 _TOO_SHORT = (
     "TrainingArguments(max_steps={}) is too small: the schedule needs {} steps for each round of "
@@ -365,6 +366,12 @@ def measured(trainer: Trainer) -> dict[str, Any]:
 
 
 def _check_supported(trainer: Trainer) -> None:
+    if runs_local_only() and _reports_elsewhere(trainer):
+        raise ContractError(
+            "BudgetUnsupported",
+            "a privacy budget does not work with report_to, push_to_hub or a tracker's callback, "
+            "which would publish a model or losses without noise; remove it",
+        )
     if trainer.is_deepspeed_enabled:
         raise ContractError(
             "DeepSpeedUnsupported",
@@ -384,6 +391,12 @@ def _check_supported(trainer: Trainer) -> None:
             "a Trainer with model_init builds a new model in each train(), and fedtrain cannot "
             "exchange that model; pass model= instead",
         )
+
+
+def _reports_elsewhere(trainer: Trainer) -> bool:
+    modules = (type(callback).__module__ for callback in trainer.callback_handler.callbacks)
+    has_tracker = any(module.startswith("transformers.integrations") for module in modules)
+    return has_tracker or trainer.args.push_to_hub
 
 
 def _unwrap_model(trainer: Trainer) -> None:

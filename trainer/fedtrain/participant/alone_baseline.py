@@ -39,11 +39,12 @@ Attempt = tuple[int, int]
 def train_alone(session: Session, evaluate: Evaluate | None) -> Iterator[Round]:
     """Yield the rounds of the session's task, then evaluate the model and publish its metrics.
 
-    Raises ContractError if the task has a privacy budget, or the script cannot evaluate.
+    Raises ContractError if the script cannot evaluate, or if the task still has a privacy budget,
+    which `fedtrain.supervisor.local_only` removes.
     """
     task, ranks = session.store.task, session.ranks
     if task.budget is not None:
-        message = "a privacy budget does not work with the baseline Alone, which publishes metrics"
+        message = "with a privacy budget, the baseline Alone must be started by fedtrain.launch"
         raise ContractError("BudgetUnsupported", message)
     if evaluate is None:
         raise ContractError("NoEvaluate", "the baseline Alone needs evaluate= in rounds(...)")

@@ -19,6 +19,7 @@ from fedtrain.contract import (
     LEDGER_ENV,
     SCRATCH_ENV,
     ParticipantTask,
+    is_local_only,
     strategy_info,
 )
 from fedtrain.errors import ContractError, DataError, TryAgain, is_disk_full
@@ -26,6 +27,7 @@ from fedtrain.log import log
 from fedtrain.privacy import accounting, ledger, ledger_shared
 from fedtrain.privacy.ledger import Ledger, LedgerLine, Limit, PatientCount
 from fedtrain.privacy.shares import Share
+from fedtrain.supervisor.task_reader import runs_local_only
 
 MIN_SHARE = 0.9
 """A training starts only if the limit leaves this share of its epsilon. With less it would need so
@@ -242,7 +244,8 @@ def check_limit(task: ParticipantTask) -> None:
     Raises DataError (BudgetRequired, LedgerDamaged) and TryAgain.
     """
     traits = task.role.traits
-    if not traits.reads_people or (task.budget is not None and traits.within_budget):
+    is_covered = runs_local_only() or (task.budget is not None and traits.within_budget)
+    if not traits.reads_people or is_covered:
         return
     with _ledger_errors(task):
         folder = _open_ledger()
@@ -309,6 +312,9 @@ def check_task(task: ParticipantTask, *, arrays: bool, sharded: bool, personal: 
     refused = {
         f"the task to {task.role}, which publishes metrics without noise": (
             task.role.traits.reads_people and not task.role.traits.within_budget
+        ),
+        f"the task to {task.role} in a resident process, or without fedtrain.launch": is_local_only(
+            task
         ),
         "a model of numpy arrays; use a torch module": arrays,
         "a sharded model; use the plain module on each rank": sharded,

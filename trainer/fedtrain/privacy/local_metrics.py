@@ -11,18 +11,15 @@ import json
 import os
 import traceback
 from collections.abc import Callable, Mapping
-from pathlib import Path
 from typing import Any
 
 from fedtrain.checkpoint import round_state
-from fedtrain.contract import EVALUATION_ERROR_FILE, LEDGER_ENV, ParticipantTask, Role
+from fedtrain.contract import LEDGER_ENV, LOCAL_RESULT_FILES, ParticipantTask, Role
 from fedtrain.distributed.error_sync import SyncedRanks
 from fedtrain.errors import ContractError
-from fedtrain.log import log
-from fedtrain.supervisor import trial_notes
+from fedtrain.supervisor import owner_notes, trial_notes
 
 METRICS_FILE = "metrics.jsonl"
-EVALUATIONS_FILE = "evaluations.jsonl"
 
 
 def evaluate_locally(
@@ -45,10 +42,8 @@ def evaluate_locally(
     error = next(filter(None, ranks.gather(own)), None)
     if error is None:
         _save(task, ranks, samples, metrics)
-        return
-    if ranks.rank == 0 and (folder := os.environ.get(LEDGER_ENV)):
-        _tell_owner(Path(folder), error)
-    _save(task, ranks, 0, {}, error=error)
+    else:
+        _save(task, ranks, 0, {}, error=error)
 
 
 def save_training(
@@ -79,22 +74,15 @@ def _save(
     """
     ranks.on_rank_zero(lambda: _check_scratch(task))
     is_evaluation = task.role is Role.EVALUATE
-    name = EVALUATIONS_FILE if is_evaluation else METRICS_FILE
+    name = LOCAL_RESULT_FILES[task.role] if is_evaluation else METRICS_FILE
     line = {"round": task.round, "attempt": task.attempt, "samples": samples, "metrics": metrics}
+    if is_evaluation and ranks.rank == 0:
+        owner_notes.leave(task, line | more)
     file = ranks.on_rank_zero(
         lambda: round_state.append(task, name, json.dumps(line | more) + "\n")
     )
     what = "metrics and errors" if is_evaluation else "metrics"
     ranks.log(f"{what} stay at this participant, in {file}")
-
-
-def _tell_owner(folder: Path, error: str) -> None:
-    """At a site, the log stays with the owner, and the agent reports the file's text."""
-    log(f"the evaluation failed, which the coordinator is not told:\n{error}")
-    try:
-        (folder / EVALUATION_ERROR_FILE).write_text(error[-2000:], "utf-8", "replace")
-    except OSError as failure:
-        log(f"the agent cannot be told: {failure}")
 
 
 def _check_scratch(task: ParticipantTask) -> None:

@@ -166,12 +166,14 @@ class CommandResult:
 class Verdict:
     """The exit code and message of PID 1, the container's first process.
 
-    linger: whether PID 1 waits before it exits, until the faulty pod has failed.
+    linger: whether PID 1 waits before it exits, until the faulty pod has failed. is_interrupted:
+    whether PID 1 got a signal, and the command left no result.
     """
 
     exit: Exit
     message: Message
     linger: bool = False
+    is_interrupted: bool = False
 
     @classmethod
     def failure(cls, code: Exit, reason: str, message: str, *, linger: bool = False) -> "Verdict":

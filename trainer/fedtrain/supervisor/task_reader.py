@@ -2,8 +2,14 @@
 
 import os
 
-from fedtrain.contract import TASK_ENV, ParticipantTask, decode_task
+from fedtrain.contract import LOCAL_ONLY_ENV, TASK_ENV, ParticipantTask, decode_task
 from fedtrain.errors import ContractError
+
+
+def runs_local_only() -> bool:
+    """Whether this process trains without noise in a training that has a privacy budget; see
+    `fedtrain.supervisor.local_only`."""
+    return bool(os.environ.get(LOCAL_ONLY_ENV))
 
 
 def read_task() -> ParticipantTask | None:

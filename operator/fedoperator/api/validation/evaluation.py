@@ -30,13 +30,6 @@ RULES = (
         "Alone needs every participant to evaluate, because its models never leave them; remove "
         "evaluation.by and evaluation.evaluator, or Alone",
     ),
-    _with_alone(
-        "evaluation.baselines",
-        "!has(self.privacy) || !has(self.privacy.budget)",
-        lambda spec: spec.budget is None,
-        "Alone reports metrics of a model without noise, which privacy.budget does not cover; "
-        "remove Alone",
-    ),
     Rule(
         field="evaluation.by",
         cel=(

@@ -39,7 +39,7 @@ from fedoperator.sites.agent.check.trial import Tools
 from fedoperator.sites.agent.consent.base import ConsentDecision, ConsentStore
 from fedoperator.sites.agent.ledger.copies import LedgerCopies
 from fedoperator.sites.agent.offer_list import OfferedTask
-from fedoperator.sites.agent.outgoing_files import Output, is_only_acknowledged
+from fedoperator.sites.agent.outgoing_files import Output
 from fedoperator.sites.agent.pending_requests import PendingRequests
 from fedoperator.sites.agent.results.keeper import ResultKeeper
 from fedoperator.sites.agent.runner.base import Runner
@@ -61,7 +61,7 @@ from fedoperator.sites.agent.transport.responses import Response, read_json
 from fedoperator.sites.agent.transport.retry_pacing import MAX_POLL_DELAY
 from fedoperator.sites.agent.transport.transfers import Transfers
 from fedoperator.sites.consent_check import Consent, consent_name
-from fedtrain.contract import Role
+from fedtrain.contract import Role, is_only_acknowledged
 
 POLL_INTERVAL = 1.0
 """Seconds between checks of the owner's consents."""

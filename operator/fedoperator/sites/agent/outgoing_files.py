@@ -22,7 +22,9 @@ from fedtrain.contract import (
     Product,
     Receipt,
     Role,
+    build_acknowledgement,
     decode_counts,
+    is_only_acknowledged,
 )
 
 RECEIPT_LIMIT = 2**20
@@ -62,7 +64,8 @@ class Output:
         or invalid counts."""
         role, receipt_name = offer.task.role, offer.receipt_name
         if is_only_acknowledged(offer.task):
-            receipt = _empty_receipt(offer.task)
+            # The owner's limit holds whatever the training's image has written.
+            receipt = build_acknowledgement(offer.task).to_json()
             return cls(
                 root=root, folder=folder, receipt_name=receipt_name, receipt=receipt, files={}
             )
@@ -116,13 +119,6 @@ class Output:
             yield file
 
 
-def is_only_acknowledged(task: ParticipantTask) -> bool:
-    """Whether the task evaluates within a privacy budget. It spends nothing, so the coordinator
-    gets the same receipt whatever happens in it, even if it fails."""
-    traits = task.role.traits
-    return task.budget is not None and traits.within_budget and traits.product is Product.METRICS
-
-
 def _may_send_counts(task: ParticipantTask) -> bool:
     return task.budget is None and task.role.traits.product is Product.METRICS
 
@@ -141,21 +137,6 @@ def filter_metrics(text: str, allowed: Container[str] | None) -> str:
         for measured in (receipt.metrics, receipt.before)
     )
     return replace(receipt, metrics=metrics, before=before).to_json()
-
-
-def _empty_receipt(task: ParticipantTask) -> str:
-    """The receipt of an evaluation with a privacy budget. It has only what the task says, so the
-    owner's limit holds whatever the training's image has written."""
-    return Receipt(
-        training=task.uid,
-        round=task.round,
-        participant=task.participant,
-        attempt=task.attempt,
-        base=None if task.model is None else task.model.digest,
-        digest=None,
-        size=0,
-        samples=0,
-    ).to_json()
 
 
 def _is_number(value: object) -> bool:

@@ -22,9 +22,8 @@ from fedoperator.sites.agent.ledger import (
     task_records,
 )
 from fedoperator.sites.agent.ledger.location import Location
-from fedoperator.sites.agent.outgoing_files import is_only_acknowledged
 from fedoperator.sites.consent_check import Consent
-from fedtrain.contract import ParticipantTask
+from fedtrain.contract import ParticipantTask, is_only_acknowledged
 from fedtrain.privacy import ledger
 from fedtrain.privacy.ledger import Ledger, LedgerError
 
@@ -132,7 +131,7 @@ def _record_unbounded(task: ParticipantTask, whole: Location) -> Problem | None:
 
 
 def _has_budget(offer: Offer) -> bool:
-    """Whether a privacy budget bounds what the task reveals; it covers no personalization."""
+    """Whether a privacy budget bounds what the task reveals."""
     return offer.task.budget is not None and offer.task.role.traits.within_budget
 
 

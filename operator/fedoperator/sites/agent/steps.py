@@ -21,9 +21,8 @@ from fedoperator.rounds.observed import (
 from fedoperator.sites.agent.ledger.old_noise import PREDICTABLE_NOISE
 from fedoperator.sites.agent.offer_list import OfferedTask
 from fedoperator.sites.agent.opened_sets import SET_CHANGED
-from fedoperator.sites.agent.outgoing_files import is_only_acknowledged
 from fedoperator.sites.agent.transport.meter import TransferStatus
-from fedtrain.contract import Exit, Role
+from fedtrain.contract import Exit, Product, Role, is_only_acknowledged
 
 CONSENT_MISSING = "ConsentMissing"
 CONSENT_WITHDRAWN = "ConsentWithdrawn"
@@ -120,8 +119,8 @@ def next_step(state: TaskState) -> NextStep:
 
 def _follow_workload(state: TaskState, workload: WorkloadStatus, offer: Offer | None) -> NextStep:
     is_concealed = offer is not None and is_only_acknowledged(offer.task)
-    is_evaluation = workload.key.role is Role.EVALUATE
-    if is_evaluation and workload.finished and state.unmet and not is_concealed:
+    measures = workload.key.role.traits.product is Product.METRICS
+    if measures and workload.finished and state.unmet and not is_concealed:
         # It may have begun with a budget, which the coordinator has dropped to learn the outcome.
         return NextStep(Action.END, Progress(reason=SITE_NOT_READY, message=state.unmet[0]))
     has_result = workload.finished if is_concealed else workload.state is WorkloadState.SUCCEEDED

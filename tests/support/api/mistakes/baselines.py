@@ -1,7 +1,6 @@
 """Lists invalid settings of spec.evaluation.baselines, and the expected error messages."""
 
 from tests.support.api.mistakes.base import Mistake
-from tests.support.api.mistakes.privacy import BUDGET, SCRATCHES
 
 _NEEDS_ALL = (
     "spec.evaluation.baselines: Alone needs every participant to evaluate, because its models "
@@ -9,14 +8,6 @@ _NEEDS_ALL = (
 )
 
 OF_BASELINES = (
-    Mistake(
-        "Alone with a privacy budget",
-        {"evaluation": {"baselines": ["Alone"]}, "privacy": BUDGET, **SCRATCHES},
-        (
-            "spec.evaluation.baselines: Alone reports metrics of a model without noise, which "
-            "privacy.budget does not cover; remove Alone",
-        ),
-    ),
     Mistake(
         "Alone with an evaluator",
         {"evaluation": {"baselines": ["Alone"], "evaluator": {"name": "centre"}}},

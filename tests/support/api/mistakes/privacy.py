@@ -23,7 +23,7 @@ OF_PRIVACY = (
             **SCRATCHES,
             "strategy": {"name": "SCAFFOLD"},
             "weight": {"by": "Tokens"},
-            "personalization": {"fineTune": {}},
+            "personalization": {"ditto": {"pull": 1}},
             "evaluation": {"by": "north"},
             "stop": {"metric": "accuracy", "target": 0.9},
             "keep": {"best": 1},
@@ -37,8 +37,8 @@ OF_PRIVACY = (
             "strategy, such as FedAvg or FedProx",
             "spec.weight.by: Tokens does not work with privacy.budget, with which participants "
             "report only a noisy number of people; use Samples or Uniform",
-            "spec.personalization: trains models without the noise that privacy.budget needs; "
-            "remove it",
+            "spec.personalization.ditto: trains a second model in each round, which privacy.budget "
+            "does not cover; use fineTune",
         ),
     ),
     Mistake(

@@ -9,6 +9,7 @@ import functools
 import os
 import tempfile
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +20,7 @@ import fedtrain
 from fedtrain import hf
 from fedtrain.contract import SCRATCH_ENV, ParticipantTask, training_folder
 from fedtrain.distributed.collective import get_rank
-from fedtrain.errors import ContractError, FedtrainError
+from fedtrain.errors import ContractError, DataError, FedtrainError
 from fedtrain.recipes.data import DataOptions, Split, prepare_splits
 from fedtrain.recipes.data.cache import remove_shared_caches
 from fedtrain.recipes.training.batches import Records
@@ -30,7 +31,7 @@ from fedtrain.recipes.training.recipe import Recipe
 from fedtrain.recipes.training.settings import parse_arguments, read_tuning
 from fedtrain.recipes.training.trainer import RecipeTrainer
 from fedtrain.supervisor import outcome, trial_notes
-from fedtrain.supervisor.task_reader import read_task
+from fedtrain.supervisor.task_reader import read_task, runs_local_only
 
 _PREVIEW_LENGTH = 4000
 
@@ -71,6 +72,8 @@ def train(kind: type[Recipe], args: argparse.Namespace, temporary: Path) -> None
         fsdp=tuning.fsdp,
     )
     private = trainer if isinstance(trainer, PrivateRecipeTrainer) else None
+    # A local-only task must hold out and skip the same records as the private training does.
+    reads_privately = private is not None or runs_local_only()
 
     # The records are read on first use, because the task that makes the initial model has none.
     @functools.cache
@@ -82,10 +85,10 @@ def train(kind: type[Recipe], args: argparse.Namespace, temporary: Path) -> None
             columns={role: name for role, name in args.column if role != "context"},
             context=tuple(name for role, name in args.column if role == "context"),
             max_length=recipe.limit_length(tuning.max_length),
-            vocabulary_size=recipe.count_vocabulary() if private else None,
+            vocabulary_size=recipe.count_vocabulary() if reads_privately else None,
             one_record_per_patient=args.one_record_per_patient,
-            private=private is not None,
-            for_owner=private is not None or trial_notes.is_trial(),
+            private=reads_privately,
+            for_owner=reads_privately or trial_notes.is_trial(),
         )
         encoder = recipe.create_encoder(options)
         splits = read(fedtrain.data_dir(), options, encoder, _open_cache(task, temporary))
@@ -95,7 +98,7 @@ def train(kind: type[Recipe], args: argparse.Namespace, temporary: Path) -> None
 
     @functools.cache
     def prepare_records(split: Split) -> Records:
-        return recipe.prepare_records(split.records, private=private is not None)
+        return recipe.prepare_records(split.records, private=reads_privately)
 
     def plan_round(rnd: fedtrain.Round) -> None:
         if args.evaluate_only or not args.files:
@@ -107,8 +110,13 @@ def train(kind: type[Recipe], args: argparse.Namespace, temporary: Path) -> None
         assert split is not None, "there are files to train on"
         if private:
             private.begin_counting(split, f"round {rnd.number}")
+        elif not split.records:
+            raise DataError("NoSamples", "recipe.data.files have no usable record to train on")
         # A resident pod outlives a change of spec.rounds, so each round brings its own values.
-        trainer.plan_round(rnd, prepare_records(split), read_parameters(rnd.parameters))
+        current = read_parameters(rnd.parameters)
+        if task is not None and runs_local_only():
+            current = replace(current, rounds=task.round)  # Alone may have fewer than the training
+        trainer.plan_round(rnd, prepare_records(split), current)
 
     def evaluate(_: Any) -> dict[str, Any]:
         # An evaluator has test files only.

@@ -27,7 +27,7 @@ from fedoperator.sites.agent.runner import workloads
 from fedoperator.sites.agent.runner.local_hub import LocalHub
 from fedoperator.sites.agent.runner.processes import ProcessRunner
 from fedoperator.sites.consent_check import Consent, consent_name
-from fedtrain.contract import Role, resident_name
+from fedtrain.contract import Role, is_local_only, resident_name
 
 _READ_AT_START = ("uid", "parameters", "seed", "adapters", "include", "exclude", "budget", "roster")
 """Fields of its first task from which the SDK or a recipe builds what all later tasks use."""
@@ -137,7 +137,11 @@ class ResidentRunner(ProcessRunner):
     def start(self, offer: Offer, consent: Consent) -> None:
         if offer.id in self.statuses():
             return
-        if not offer.resident or not offer.task.role.traits.may_be_resident:
+        if (
+            not offer.resident
+            or not offer.task.role.traits.may_be_resident
+            or is_local_only(offer.task)
+        ):
             super().start(offer, consent)
             return
         status = WorkloadStatus(

@@ -1,0 +1,72 @@
+"""`fedtrain run` ends a private training with each participant's alone, together and adapted."""
+
+import pytest
+
+from fedoperator.runtime.local_figures import read_figures
+from tests.support.local.federation import Federation
+
+pytestmark = pytest.mark.processes
+
+SCRIPT = """
+import sys
+import torch
+from fedtrain import rounds
+
+part = int(sys.argv[1])
+torch.manual_seed(part)
+x = torch.randn(400, 3)
+y = x @ torch.tensor([[1.0], [-2.0], [3.0 * part]])
+model = torch.nn.Linear(3, 1)
+optimizer = torch.optim.SGD(model.parameters(), lr=0.05)
+data = torch.utils.data.TensorDataset(x, y)
+loss = lambda model, record: (model(record[0]) - record[1]).square().mean()
+evaluate = lambda model: {"loss": loss(model, (x, y)).item(), "samples": 400}
+for rnd in rounds(model, optimizer=optimizer, evaluate=evaluate):
+    if rnd.final and part:
+        raise ValueError("Erika Example")
+    rnd.train_privately(model, optimizer, data, loss=loss, patients=None, batch=40)
+    rnd.submit(samples=400)
+"""
+
+
+@pytest.mark.release
+def test_the_run_reads_what_the_coordinator_never_got(tmp_path):
+    federation = Federation(tmp_path)
+    (tmp_path / "train.py").write_text(SCRIPT)
+    federation.of({}, rounds=2, pods="Resident").change(
+        participants=[
+            {"name": name, "trainer": {"args": [part]}, "scratch": {"claimName": name}}
+            for name, part in (("north", "0"), ("south", "1"))
+        ],
+        privacy={"budget": {"epsilon": 8, "delta": 1e-5}},
+        evaluation={"baselines": ["Initial", "Alone"]},
+        personalization={"fineTune": {}},
+    )
+    try:
+        result = federation.run()
+    finally:
+        federation.close()
+    assert result.returncode == 0, result.stderr
+
+    north, south = read_figures(federation.out).values()
+    assert north.alone["loss"] < north.adapted["loss"] < north.together["loss"]
+    assert (north.model / "model.safetensors").exists()
+    assert 0 < north.epsilon <= 8
+    assert (south.adapted, south.model, list(south.errors)) == ({}, None, ["adapted"])
+    lines = result.stdout.splitlines()
+    rows = [line.split() for line in lines]
+    assert ["METRIC", "PARTICIPANT", "INITIAL", "ALONE", "TOGETHER", "ADAPTED", "EPSILON"] in rows
+    shown = [
+        f"{own['loss']:.4g}" for own in (north.initial, north.alone, north.together, north.adapted)
+    ]
+    assert ["loss", "north", *shown] in [row[:-1] for row in rows]
+    assert "south has no result for adapted: ScriptFailed: ValueError: Erika" in result.stdout
+
+    secrets = ["Erika", *(str(own["loss"])[:7] for own in (north.alone, north.adapted))]
+    for path in federation.out.rglob("*"):
+        if path.is_file() and not path.is_relative_to(federation.out / "scratch"):
+            text = path.read_text(errors="replace")
+            assert not [secret for secret in secrets if secret in text], path
+    assert "unbounded" not in "".join(
+        path.read_text() for path in federation.out.glob("scratch/*/privacy/*.json")
+    )
