@@ -16,6 +16,7 @@ from typing import Any
 
 from fedtrain.contract import (
     BUDGET_SPENT,
+    IDENTITY_ENV,
     LEDGER_ENV,
     SCRATCH_ENV,
     ParticipantTask,
@@ -23,6 +24,7 @@ from fedtrain.contract import (
     strategy_info,
 )
 from fedtrain.errors import ContractError, DataError, TryAgain, is_disk_full
+from fedtrain.files import publication
 from fedtrain.log import log
 from fedtrain.privacy import accounting, ledger, ledger_shared
 from fedtrain.privacy.ledger import Ledger, LedgerLine, Limit, PatientCount
@@ -191,13 +193,30 @@ class SharedBudget:
         """Record one update; return the epsilon that this training has spent if secure aggregation
         holds. Call it once for each draw of noise. Raises what `check` raises."""
         with _ledger_errors(self._task):
-            known = ledger.update(_require_ledger(self._task), self._add_update)
+            folder = _require_ledger(self._task)
+            _leave_roster()
+            known = ledger.update(folder, self._add_update)
             spent = known.epsilon(known.shared[-1].delta, self._task.uid)
             return max(spent, 1e-6)  # a receipt's epsilon must be positive
 
     def _add_update(self, known: Ledger) -> Ledger:
         _check_history(self._task, self._accepted, known)
         return known.with_shared(ledger_shared.build_update(self._task, self._share))
+
+
+def _leave_roster() -> None:
+    """At a site, put the roster beside the copy of the ledger. The agent checks the share against
+    it, and on a cluster may not read the identity. Raises OSError."""
+    copy, identity = os.environ.get(LEDGER_ENV), os.environ.get(IDENTITY_ENV)
+    if copy and identity:
+        from fedtrain.identity.credentials import ROSTER_FILE  # which loads `cryptography`
+
+        publication.make_folder(Path(copy))
+        with open(Path(copy, ROSTER_FILE), "wb") as file:
+            file.write(Path(identity, ROSTER_FILE).read_bytes())
+            file.flush()
+            publication.sync(file)
+        publication.sync_folder(Path(copy))
 
 
 def _require_ledger(task: ParticipantTask) -> Path:

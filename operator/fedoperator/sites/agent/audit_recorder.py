@@ -18,6 +18,7 @@ from fedoperator.runtime.local_commands import NO_IMAGE
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites import recipe_command, script_digests
 from fedoperator.sites.agent.consent.base import ConsentStore
+from fedoperator.sites.agent.ledger import shared_updates
 from fedoperator.sites.agent.outgoing_files import Output
 from fedoperator.sites.agent.transport.meter import TransferStatus
 from fedoperator.sites.audit import decisions, log
@@ -217,6 +218,8 @@ def describe_result(offer: Offer, output: Output) -> Entry:
         "samples": receipt.samples,
         "steps": receipt.steps,
         "epsilon": receipt.epsilon,
+        # That epsilon then holds only if secure aggregation does.
+        "noise": "shared" if shared_updates.has_share(offer.task) else None,
         "metrics": dict(receipt.metrics),
         "before": dict(receipt.before) or None,
         "counts": None if output.counts is None else log.hash_line(output.counts.encode()),

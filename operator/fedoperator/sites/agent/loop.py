@@ -537,6 +537,7 @@ class Agent:
                 self.folder.exchange, path, offer, metrics, counts=spec.allows_counts
             )
             problem = opened_sets.record_opening(self.folder.root, offer.task, output.receipt)
+            problem = problem or privacy_ledgers.check_output(self.folder, offer, spec.give, output)
         except (OSError, ValueError) as error:
             self.problems[offer.id] = transfers.classify_error(error)
             return

@@ -19,9 +19,11 @@ from fedoperator.sites.agent.ledger import (
     location,
     migration,
     old_noise,
+    shared_updates,
     task_records,
 )
 from fedoperator.sites.agent.ledger.location import Location
+from fedoperator.sites.agent.outgoing_files import Output
 from fedoperator.sites.consent_check import Consent
 from fedtrain.contract import ParticipantTask, is_only_acknowledged
 from fedtrain.privacy import ledger
@@ -59,6 +61,8 @@ def check_start(
     try:
         ledgers = {one.name: _read(one) for one in location.list_ledgers(folder.root)}
         uncounted = _uncounted_claims(folder, offer, given, consents)
+        part = copies.locate(folder.root, offer, given)
+        unfit = shared_updates.check_start(offer.task, part, ledgers) if name in ledgers else []
     except (LedgerError, OSError) as error:
         return ["the site cannot read its privacy ledger", str(error)[:2000]]
     known = ledgers.get(name)
@@ -81,7 +85,7 @@ def check_start(
             "the site's privacy ledger lacks earlier trainings",
             f"copy the folder privacy/ of the claim {claim} to {path}/{claim}/privacy",
         ]
-    return []
+    return unfit
 
 
 def clear_upload(folder: RunDir, offer: Offer, given: SiteSettings) -> Problem | None:
@@ -103,12 +107,28 @@ def clear_upload(folder: RunDir, offer: Offer, given: SiteSettings) -> Problem |
         return Problem(reason="LedgerDamaged", message=f"{error}; nothing was sent")
 
 
+def check_output(
+    folder: RunDir, offer: Offer, given: SiteSettings, output: Output
+) -> Problem | None:
+    """Why an output that `clear_upload` has let pass must stay because of what it contains. Raises
+    OSError and ValueError."""
+    if not shared_updates.has_share(offer.task):
+        return None
+    known = ledger.read(copies.locate(folder.root, offer, given).folder)
+    if (charge := shared_updates.find_charge(offer.task, known)) is None:
+        return charges.BYPASSED
+    return shared_updates.check_sealed(offer.task, charge, output)
+
+
 def _check_update(task: ParticipantTask, part: Location) -> Problem | None:
     known = ledger.read(part.folder)
-    if known.limits_for(task.uid) and not known.has_attempt(task.uid, task.round, task.attempt):
-        return charges.BYPASSED
     key = ledger.Attempt(uid=task.uid, round=task.round, attempt=task.attempt)
-    if key not in known.secure and old_noise.is_refused(part, known):
+    if shared_updates.has_share(task) or known.shared_of(task.uid):
+        if shared_updates.find_charge(task, known) is None:
+            return charges.BYPASSED
+    elif known.limits_for(task.uid) and not known.has_attempt(task.uid, task.round, task.attempt):
+        return charges.BYPASSED
+    elif key not in known.secure and old_noise.is_refused(part, known):
         return old_noise.explain_refusal(part)
     try:
         known.check_limits(task.uid)

@@ -39,7 +39,7 @@ _MESSAGES = {
     "Queued": "the site is running other tasks first",
     PREDICTABLE_NOISE: "the site refuses the noise of a fedtrain before 0.3.0; upgrade the image",
 }
-_IMAGE_REASONS = (PREDICTABLE_NOISE, "LedgerBypassed")
+_IMAGE_REASONS = (PREDICTABLE_NOISE, "LedgerBypassed", "NotSealed")
 """Why the agent withholds every update of an image, so that a retry would be in vain."""
 _UNKNOWN_FIELD = "does not fit this version of fedtrain"
 """What the trainers of all versions say about a task with a field that they do not know."""

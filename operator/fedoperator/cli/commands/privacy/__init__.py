@@ -3,25 +3,28 @@
 import argparse
 import contextlib
 import dataclasses
+import math
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
+from typing import TypeVar
 
 from fedoperator.api.base import UID_PATTERN
 from fedoperator.cli import parsing, table
 from fedoperator.cli.commands.privacy import ledger_check
 from fedoperator.common.errors import UsageError
-from fedoperator.common.formatting import format_ranges
+from fedoperator.common.formatting import format_ranges, pluralize
 from fedoperator.sites.agent.ledger import location, old_noise
 from fedoperator.sites.audit import ledger_changes
 from fedtrain.privacy import ledger
-from fedtrain.privacy.ledger import Ledger, LedgerLine
+from fedtrain.privacy.ledger import Ledger, LedgerLine, SharedUpdate
 
 _FOLDER = """\
 FOLDER is scratch/ or ledgers/NAME in a site agent's directory, scratch/PARTICIPANT in a run
 directory, or the root of a participant's scratch volume."""
 SHOW = f"""\
-Show how much of each person's differential privacy budget each training has spent.
+Show how much of each person's differential privacy budget each training has spent. With
+shared noise there is a second total, which applies if secure aggregation fails.
 
 {_FOLDER}"""
 LIMIT = f"""\
@@ -53,6 +56,8 @@ If the backup contains no round of the training, its noise level is unknown. In 
 your limit by the training's epsilon and ask the coordinator to start a new training."""
 
 _HEADERS = ("training", "uid", "rounds", "attempts", "people", "epsilon", "budget", "delta")
+
+Update = TypeVar("Update", LedgerLine, SharedUpdate)
 
 
 def add_parser(commands: parsing.Commands) -> None:
@@ -137,7 +142,7 @@ def _show(options: argparse.Namespace) -> int:
     if rows:
         table.print_table((*_HEADERS, "folder") if is_site else _HEADERS, rows)
         print()
-    print("\n".join([*_summarize(known), *policy]))
+    print("\n".join([*_summarize(known), *_describe_shared(known), *policy]))
     return 0
 
 
@@ -203,15 +208,17 @@ def _describe_old_noise(given: Path, known: Ledger) -> Iterator[str]:
 
 def _recover(options: argparse.Namespace) -> int:
     def recover_entries(known: Ledger) -> Ledger:
-        lines = known.lines_of(options.uid)
-        if not lines:
+        lines, shared = known.lines_of(options.uid), known.shared_of(options.uid)
+        if not lines and not shared:
             message = f"the ledger in {options.folder} has no round of the training {options.uid}"
             raise UsageError(f"{message}; see `fedtrain privacy recover --help`")
-        if not (1 <= options.round <= lines[0].rounds and options.attempt >= 1):
-            raise UsageError(
-                f"--round must be from 1 to {lines[0].rounds}, and --attempt 1 or more"
-            )
-        missing = _missing_lines(lines, options.round, options.attempt)
+        rounds = (shared or lines)[0].rounds
+        if not (1 <= options.round <= rounds and options.attempt >= 1):
+            raise UsageError(f"--round must be from 1 to {rounds}, and --attempt 1 or more")
+        if shared:
+            lost = _list_missing(shared, options.round, options.attempt)
+            return dataclasses.replace(known, shared=(*known.shared, *lost))
+        missing = _list_missing(lines, options.round, options.attempt)
         # The missing rounds most likely had the image of the last known one.
         secure = [line.key for line in missing] if lines[-1].key in known.secure else []
         return dataclasses.replace(
@@ -224,7 +231,7 @@ def _recover(options: argparse.Namespace) -> int:
     return 0
 
 
-def _missing_lines(lines: tuple[LedgerLine, ...], last: int, attempts: int) -> list[LedgerLine]:
+def _list_missing(lines: Sequence[Update], last: int, attempts: int) -> list[Update]:
     """Lines for the rounds after those in `lines` up to `last`, and for the attempts of `last`."""
     known = {(line.round, line.attempt) for line in lines}
     wanted = [(number, 1) for number in range(max(known)[0] + 1, last)]
@@ -254,29 +261,35 @@ def _to_json(known: Ledger) -> dict[str, object]:
     """The entries of the whole site, and the smallest limit of its owner."""
     document: dict[str, object] = {
         kind: [dataclasses.asdict(entry) for one in known.site for entry in getattr(one, kind)]
-        for kind in ("lines", "counts", "unbounded")
+        for kind in ("lines", "shared", "counts", "unbounded")
     }
     document["predictable_noise"] = [
         dataclasses.asdict(line.key) for one in known.site for line in one.predictable_lines
     ]
+    if (limit := known.limit) is not None:
+        totals = known.totals(limit.delta)
+        unsealed = None if totals.unsealed == math.inf else totals.unsealed
+        document["totals"] = {"sealed": totals.sealed, "unsealed": unsealed, "delta": limit.delta}
     limits = known.owner_limits
     return {**document, "own_limit": dataclasses.asdict(limits[0]) if limits else None}
 
 
 def _rows(known: Ledger, site: tuple[Ledger, ...]) -> Iterator[tuple[object, ...]]:
     """A row for each training in one folder of the site."""
-    firsts: list[LedgerLine | ledger.PatientCount] = [*known.lines, *known.counts]
+    firsts: list[LedgerLine | SharedUpdate | ledger.PatientCount] = [*known.updates, *known.counts]
     predictable = {line.uid for line in known.predictable_lines}
     for uid in dict.fromkeys(entry.uid for entry in firsts):
-        remark = " (predictable noise)" if uid in predictable else ""
-        lines, first = known.lines_of(uid), next(entry for entry in firsts if entry.uid == uid)
+        remark = " (shared noise)" if known.shared_of(uid) else ""
+        remark += " (predictable noise)" if uid in predictable else ""
+        lines = [update for update in known.updates if update.uid == uid]
+        first = next(entry for entry in firsts if entry.uid == uid)
         rounds = sorted({line.round for line in lines})
         yield (
             first.training,
             uid,
             f"{format_ranges(rounds)} of {lines[0].rounds}" if lines else "none",
             len(lines),
-            first.patients,
+            "-" if isinstance(first, SharedUpdate) else first.patients,
             ledger.format_epsilon(known.epsilon(first.delta, uid)) + remark,
             f"{first.epsilon:g}",
             f"{first.delta:g}",
@@ -288,6 +301,18 @@ def _rows(known: Ledger, site: tuple[Ledger, ...]) -> Iterator[tuple[object, ...
             continue
         budget = "none, allowed" if any(other.allowed for other in same) else "none"
         yield (entry.training or "-", entry.uid, "-", "-", "-", "unbounded", budget, "-")
+
+
+def _describe_shared(known: Ledger) -> Iterator[str]:
+    """What each training with shared noise has added to the two totals."""
+    for first in {update.uid: update for one in known.site for update in one.shared}.values():
+        totals = known.totals(first.delta, first.uid)
+        yield (
+            f"{first.training} has spent epsilon {ledger.format_epsilon(totals.sealed)}, given one "
+            f"honest key holder and at most {pluralize(first.colluders, 'colluding participant')}. "
+            "Otherwise every attempt counts, with only your part of the noise, which gives "
+            f"{totals.format_unsealed()}."
+        )
 
 
 def _summarize(known: Ledger) -> Iterator[str]:

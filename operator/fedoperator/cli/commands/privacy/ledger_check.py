@@ -61,7 +61,12 @@ def resolve_for_limit(given: Path, *, is_claim: bool) -> Path:
     )
 
 
-_WRITTEN_BY_TRAININGS = (ledger.LEDGER_FILE, ledger.COUNTS_FILE, ledger.UNBOUNDED_FILE)
+_WRITTEN_BY_TRAININGS = (
+    ledger.LEDGER_FILE,
+    ledger.SHARED_FILE,
+    ledger.COUNTS_FILE,
+    ledger.UNBOUNDED_FILE,
+)
 
 
 def _is_out(folder: Path) -> bool:

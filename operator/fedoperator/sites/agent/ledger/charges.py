@@ -10,7 +10,7 @@ from fedoperator.sites.agent.ledger import old_noise
 from fedoperator.sites.agent.ledger.location import Location
 from fedoperator.sites.audit import ledger_changes
 from fedtrain.contract import BUDGET_SPENT
-from fedtrain.privacy import ledger
+from fedtrain.privacy import ledger, ledger_shared
 from fedtrain.privacy.ledger import Attempt, Ledger, Limit
 
 BYPASSED = Problem(
@@ -42,7 +42,7 @@ def parse(folder: Path, files: Mapping[str, bytes]) -> Ledger:
     """Like `ledger.parse`, but also refuses numbers that the accountant cannot add up."""
     found = ledger.parse(folder, files)
     try:
-        if not found.epsilon(_ANY_DELTA) < _MAX_EPSILON:
+        if not found.totals(_ANY_DELTA).sealed < _MAX_EPSILON:
             raise ValueError("its epsilon is out of range")
     except (ArithmeticError, ValueError) as error:
         raise ledger.LedgerError(f"the ledger in {folder} is damaged: {error}") from error
@@ -55,6 +55,9 @@ def take_over(location: Location, found: Ledger, own: Attempt | None = None) -> 
     Returns why the update of the attempt `own` must not leave, in which case it is not charged.
     Doing this twice adds nothing. Raises LedgerError and OSError.
     """
+    # An earlier time could make a training the first, whose budget may serve as the limit.
+    now = ledger_shared.format_now()
+    found = replace(found, shared=tuple(replace(update, time=now) for update in found.shared))
     refusal = None
 
     def decide(known: Ledger) -> Ledger:
@@ -79,6 +82,7 @@ def leave_out(found: Ledger, attempts: Container[Attempt | None]) -> Ledger:
     return replace(
         found,
         lines=tuple(line for line in found.lines if line.key not in attempts),
+        shared=tuple(update for update in found.shared if update.key not in attempts),
         secure=tuple(key for key in found.secure if key not in attempts),
     )
 
@@ -97,7 +101,7 @@ def choose_limit(known: Ledger, found: Limit | None) -> Limit | None:
 
 
 def _find_refusal(location: Location, before: Ledger, after: Ledger) -> Problem | None:
-    """Why the site cannot afford the lines that `after` adds. The task has checked them only
+    """Why the site cannot afford the updates that `after` adds. The task has checked them only
     against its copy, which lacks what other tasks have spent since."""
     lines = after.lines[len(before.lines) :]
     has_old_noise = len(after.secure) - len(before.secure) < len(lines)
@@ -106,11 +110,19 @@ def _find_refusal(location: Location, before: Ledger, after: Ledger) -> Problem 
     try:
         for line in lines:
             before = before.with_line(line)
+        for update in after.shared[len(before.shared) :]:
+            before = before.with_shared(update)
+    except ledger.SharedNoiseError as error:
+        return explain_shared(error)
     except ledger.BudgetSpentError as spent:
         return explain_spent(spent)
     except ledger.BudgetChangedError as changed:
         return Problem(reason="BudgetChanged", message=f"{changed}; nothing was sent")
     return None
+
+
+def explain_shared(error: ledger.SharedNoiseError) -> Problem:
+    return Problem(reason=error.reason, message=f"{error}; nothing was sent")
 
 
 def explain_spent(spent: ledger.BudgetSpentError) -> Problem:

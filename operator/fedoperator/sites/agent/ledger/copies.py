@@ -16,10 +16,11 @@ from fedoperator.resources.task_result import SITE_DISK_FAILED
 from fedoperator.rounds.observed import Problem, WorkloadStatus
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent import nofollow, storage
-from fedoperator.sites.agent.ledger import charges, migration, task_records
+from fedoperator.sites.agent.ledger import charges, migration, shared_updates, task_records
 from fedoperator.sites.agent.ledger.location import COPIES_FOLDER, Location
 from fedoperator.sites.agent.ledger.task_records import TaskRecord
 from fedoperator.sites.consent_check import consent_name
+from fedtrain.contract import encode_task
 from fedtrain.privacy import ledger
 from fedtrain.privacy.ledger import Ledger, LedgerError, LedgerLine
 
@@ -119,7 +120,7 @@ class LedgerCopies:
             self._remove_uncharged(offer, record)
             if not storage.has_output(self._folder, offer):
                 known = ledger.read(record.locate(self._root).folder)
-                record = record.replace(earlier_runs=len(_list_own(record, known.lines)))
+                record = record.replace(earlier_runs=_count_own(record, known))
             self._load()[offer.id] = self._write_copy(record)
         except LedgerError as error:
             return Problem(reason="LedgerDamaged", message=str(error))
@@ -146,7 +147,7 @@ class LedgerCopies:
         """Another task that must count its people before the task `new` may do so.
 
         A training claims its share of the limit with that count, which copies made side by side
-        would hide from each other.
+        would hide from each other. With shared noise, its first update does that instead.
         """
         if new.key is None or self._has_counted(new):
             return None
@@ -170,7 +171,8 @@ class LedgerCopies:
 
     def _has_counted(self, record: TaskRecord) -> bool:
         known = ledger.read(record.locate(self._root).folder)
-        return known.count_of(record.uid) is not None or bool(known.lines_of(record.uid))
+        has_sent = any(update.uid == record.uid for update in known.updates)
+        return has_sent or known.count_of(record.uid) is not None
 
     def _remove_uncharged(self, offer: Offer, record: TaskRecord) -> None:
         """Delete an earlier run's uncharged update, or the task would report it again."""
@@ -208,10 +210,13 @@ class LedgerCopies:
             # Otherwise the copy would take back a limit that the owner has raised since.
             if found.own_limit and [found.own_limit.epsilon, found.own_limit.delta] == record.limit:
                 found = replace(found, own_limit=None)
-            if not found.is_new or found.own_limit:
-                refusal = charges.take_over(part, found, record.key)
-            if record.earlier_runs and len(_list_own(record, found.lines)) <= record.earlier_runs:
+            if record.earlier_runs and _count_own(record, found) <= record.earlier_runs:
                 refusal = charges.BYPASSED
+            elif refusal := shared_updates.check_charges(part, record, found):
+                found = charges.leave_out(found, {record.key})
+            if not found.is_new or found.own_limit:
+                spent = charges.take_over(part, found, record.key)
+                refusal = refusal or spent
         self._on_ended(record, workload)
         if refusal is None or record.key is None:
             task_records.remove(self._root, record.id)
@@ -229,7 +234,7 @@ class LedgerCopies:
     def _add_old_line(self, record: TaskRecord, found: Ledger) -> Ledger:
         """Add the task's line if its library is so old that it wrote it to the scratch."""
         part = record.locate(self._root)
-        if record.key is None or len(_list_own(record, found.lines)) > record.earlier_runs:
+        if record.key is None or _count_own(record, found) > record.earlier_runs:
             return found
         if not nofollow.list_folder(part.whole.old_folder, part.old_folder / ledger.FOLDER):
             return found
@@ -245,6 +250,11 @@ def _list_own(record: TaskRecord, lines: Iterable[LedgerLine]) -> list[LedgerLin
     return [line for line in lines if line.key == record.key]
 
 
+def _count_own(record: TaskRecord, known: Ledger) -> int:
+    """How many updates of the task's attempt a ledger has."""
+    return sum(update.key == record.key for update in known.updates)
+
+
 def _build_record(offer: Offer, part: Location) -> TaskRecord:
     task = offer.task
     return TaskRecord(
@@ -256,6 +266,7 @@ def _build_record(offer: Offer, part: Location) -> TaskRecord:
         round=task.round,
         attempt=task.attempt,
         has_budget=task.budget is not None and task.role.traits.within_budget,
+        shared_task=encode_task(task) if shared_updates.has_share(task) else None,
         ledger_name=part.name,
         part=part.part,
     )

@@ -21,6 +21,7 @@ class TaskRecord(StatusModel):
     Attributes:
         id: The offer's id.
         ledger_name, part: The part of a ledger that the task writes in its copy.
+        shared_task: The encoded task, if its update has a share of the noise.
         limit: The epsilon and delta of that part's limit when the copy was made.
         earlier_runs: How many earlier runs of the attempt are charged, if this run must make an
             update of its own. A coordinator can offer an attempt again.
@@ -37,6 +38,7 @@ class TaskRecord(StatusModel):
     has_budget: bool
     ledger_name: str
     part: str
+    shared_task: str | None = None
     limit: list[float] | None = None
     earlier_runs: int = 0
     reason: str = ""
