@@ -12,7 +12,7 @@ from pathlib import Path
 from types import FrameType
 from typing import Any, NoReturn
 
-from fedtrain.aggregation import engine, scoring
+from fedtrain.aggregation import engine, masked_sum, scoring
 from fedtrain.aggregation.sharding.peers import Peers, SingleShard
 from fedtrain.aggregation.storage import checkpoint_import, hf_download, prepare
 from fedtrain.aggregation.validate.verdicts import VerdictsError
@@ -38,6 +38,7 @@ from fedtrain.contract import (
 )
 from fedtrain.errors import ContractError, FedtrainError, is_disk_full
 from fedtrain.files.digest import algorithm_of
+from fedtrain.kernel.library import load_kernel
 
 THREADS_ENV = "FEDTRAIN_THREADS"
 MAX_THREADS = 8
@@ -58,6 +59,7 @@ def main() -> int:
     if code is Exit.OK and os.environ.get(HUB_ENV):
         from fedtrain.hub import server
 
+        load_kernel()  # once, instead of in the child process of every aggregation
         code, message = _catch_errors(lambda: server.run_hub(os.environ, message, try_task))
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     log(f"{message.reason}{': ' if message.message else ''}{message.message} (exit {int(code)})")
@@ -108,8 +110,6 @@ def run_task(environment: Mapping[str, str]) -> Message:
         case ScoreTask():
             return scoring.compute_totals(task, root)
         case AggregateTask(role=Role.GATHER):
-            from fedtrain.aggregation import masked_sum
-
             return masked_sum.sum_masked_updates(task, root, count_threads(environment))
         case AggregateTask():
             with _connect_peers(task, root, environment) as peers:

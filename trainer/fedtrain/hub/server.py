@@ -299,7 +299,8 @@ class Hub:
             raise ValueError(f"the report has more than {REPORT_LIMIT} bytes")
         self._store_report(task, report)
         resident = resident_of_task(task)
-        all_own = [t for t in self._reports if resident_of_task(t) == resident]
+        name = f"/{peer.participant}/"  # spares parsing the ids of all other participants
+        all_own = [t for t in self._reports if name in t and resident_of_task(t) == resident]
         for old in all_own[:-HUB_REPORTS_EACH]:
             del self._reports[old]
 

@@ -3,6 +3,7 @@
 `fedtrain keys accept` writes an identity to a folder, which becomes a Secret on a cluster.
 """
 
+import functools
 import hashlib
 import os
 from dataclasses import dataclass, replace
@@ -18,6 +19,10 @@ from fedtrain.identity.statements import Statement
 KEY_FILE = "key"
 ROSTER_FILE = "roster.json"
 
+# A resident process reads its files again in every task, but need not parse and check them again.
+_parse_roster = functools.lru_cache(maxsize=1)(Roster.from_json)
+_derive_public = functools.lru_cache(maxsize=1)(lambda key: key.public)
+
 
 @dataclass(frozen=True, slots=True)
 class ParticipantIdentity:
@@ -31,7 +36,7 @@ class ParticipantIdentity:
         """Read an identity from its folder. Raises ContractError (IdentityInvalid)."""
         try:
             key = SecretKey.from_line((folder / KEY_FILE).read_text("utf-8"))
-            roster = Roster.from_json((folder / ROSTER_FILE).read_text("utf-8"))
+            roster = _parse_roster((folder / ROSTER_FILE).read_text("utf-8"))
         except (OSError, KeyInvalid, RosterInvalid, UnicodeDecodeError) as error:
             why = getattr(error, "strerror", None) or error
             message = f"the identity cannot be read: {why}; make it with `fedtrain keys accept`"
@@ -55,7 +60,7 @@ class ParticipantIdentity:
             raise ContractError(
                 "IdentityInvalid", f"{message}; give {participant} its own identity"
             )
-        if self.key.public != self.roster.get_key(participant):
+        if _derive_public(self.key) != self.roster.get_key(participant):
             message = f"the roster has a different key for {participant}; make a new roster with it"
             raise ContractError("IdentityInvalid", message)
 

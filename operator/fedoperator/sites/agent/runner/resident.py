@@ -29,7 +29,10 @@ from fedoperator.sites.agent.runner.processes import ProcessRunner
 from fedoperator.sites.consent_check import Consent, consent_name
 from fedtrain.contract import Role, is_local_only, resident_name
 
-_READ_AT_START = ("uid", "parameters", "seed", "adapters", "include", "exclude", "budget", "roster")
+_READ_AT_START = (
+    *("uid", "parameters", "seed", "adapters", "include", "exclude"),
+    *("budget", "shared_noise", "roster"),
+)
 """Fields of its first task from which the SDK or a recipe builds what all later tasks use."""
 
 _CONSENT_CHANGED = "the consent has changed or ended"
