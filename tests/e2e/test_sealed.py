@@ -9,7 +9,7 @@ import pytest
 from devcluster import stack
 from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.roster import Roster
-from tests.support.e2e import NAMESPACE, a_federation, reaches, record_of
+from tests.support.e2e import NAMESPACE, a_federation, pods, reaches, record_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.release]
 
@@ -26,25 +26,28 @@ def an_identity(name: str, key: SecretKey, roster: Roster) -> dict[str, Any]:
 def a_scratch(name: str) -> dict[str, Any]:
     spec = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Mi"}}}
     about = {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "spec": spec}
-    return {**about, "metadata": {"name": f"{name}-sealed", "namespace": NAMESPACE}}
+    return {**about, "metadata": {"name": f"{name}-scratch", "namespace": NAMESPACE}}
 
 
-def test_two_key_holders_open_each_sum(installed: str) -> None:
+@pytest.mark.parametrize("mode", ["PerRound", "Resident"])
+def test_two_key_holders_open_each_sum(installed: str, mode: str) -> None:
+    training = f"sealed-{mode.lower()}"
     keys = {name: SecretKey.generate(name) for name in NAMES}
     roster = Roster.from_keys([key.public for key in keys.values()], NAMES)
     for name, key in keys.items():
-        stack.apply(an_identity(name, key, roster))
-        stack.apply(a_scratch(name))
+        stack.apply(an_identity(f"{training}-{name}", key, roster))
+        stack.apply(a_scratch(f"{training}-{name}"))
     stack.apply(
         a_federation(
-            "sealed",
+            training,
             installed,
             rounds=2,
+            pods=mode,
             participants=[
                 {
                     "name": name,
-                    "identity": {"secretName": f"{name}-identity"},
-                    "scratch": {"claimName": f"{name}-sealed"},
+                    "identity": {"secretName": f"{training}-{name}-identity"},
+                    "scratch": {"claimName": f"{training}-{name}-scratch"},
                 }
                 for name in NAMES
             ],
@@ -54,10 +57,14 @@ def test_two_key_holders_open_each_sum(installed: str) -> None:
             quorum={"minimum": 3},
         )
     )
-    status = reaches("sealed", "Succeeded")
+    status = reaches(training, "Succeeded")
     assert (status["reason"], status["progress"]) == ("AllRoundsDone", "2/2")
     for number in (1, 2):
-        record = record_of("sealed", number)["status"]
+        record = record_of(training, number)["status"]
         assert [p["state"] for p in record["participants"]] == ["Accepted"] * 3
         assert [task["state"] for task in record["openings"]] == ["Reported"] * 2
         assert {"Gathering", "Opening", "Aggregating"} <= record["durations"].keys()
+    # With resident pods, the hub gathers, and the pods that opened round 1 open round 2 as well.
+    for role, count in (("gather", 1), ("open", 2)):
+        found = pods(training, f"role={role}", "round=2")
+        assert len(found) == (0 if mode == "Resident" else count)

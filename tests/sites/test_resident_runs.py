@@ -107,6 +107,9 @@ def train(
     for name in names:
         logs = [path.name for path in (folder / name / "logs").glob("*-train-*")]
         assert len(logs) == (1 if resident else spec["rounds"]), logs
+    for name in spec.get("privacy", {}).get("keyHolders", ()):
+        logs = [path.name for path in (folder / name / "logs").glob("*-open-*")]
+        assert len(logs) == (1 if resident else spec["rounds"]), logs
     records = sorted((folder / "out" / "rounds").glob("*.yaml"))
     return [yaml.safe_load(path.read_text())["status"]["globalModel"]["digest"] for path in records]
 
@@ -156,5 +159,6 @@ def test_with_sealed_updates(tmp_path: Path) -> None:
         "privacy": {"roster": roster.fingerprint, "keyHolders": ["a", "b"]},
         "strategy": {"normBound": 1.0},
         "weight": {"by": "Uniform"},
+        "evaluation": {"by": "a"},
     }
     compare(tmp_path, script, "abc", tmp_path, rounds=2, **fields)
