@@ -66,5 +66,5 @@ def test_two_key_holders_open_each_sum(installed: str, mode: str) -> None:
         assert {"Gathering", "Opening", "Aggregating"} <= record["durations"].keys()
     # With resident pods, the hub gathers, and the pods that opened round 1 open round 2 as well.
     for role, count in (("gather", 1), ("open", 2)):
-        found = pods(training, f"role={role}", "round=2")
+        found = pods(training, f"fedtrain.dev/role={role}", "fedtrain.dev/round=2")
         assert len(found) == (0 if mode == "Resident" else count)

@@ -165,7 +165,7 @@ class LogFilter:
             who = " ".join(filter(None, [self.role, self.participant]))
             what = f"there are no logs{f' of {who}' if who else ''} of round {self.round or 0}"
             known = ", ".join(map(str, there)) or "none"
-            if self.role == "aggregate":
+            if self.role in ("aggregate", "gather"):
                 what += " (with resident pods the hub aggregates: --role prepare)"
             if self.site is not None:
                 what += f" (the agent of {self.site} keeps its logs)"
