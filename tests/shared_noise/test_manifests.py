@@ -5,12 +5,20 @@ import pytest
 from fedoperator.api.training import TrainingSpec
 from fedoperator.api.validation import immutability, validate
 from tests.support.api import validation_parity
-from tests.support.api.mistakes.shared_noise import PRIVACY, SHARED, a_document, with_recipe
+from tests.support.api.mistakes.shared_noise import (
+    LOCAL_STEPS,
+    PRIVACY,
+    SHARED,
+    a_document,
+    with_recipe,
+)
 
 VALID = {
     "a script": SHARED | {"privacy": PRIVACY | {"sampleRate": 0.25}, "rounds": 60},
     "LoRA": with_recipe() | {"adapters": {"rank": 8}},
     "a frozen A": with_recipe() | {"adapters": {"rank": 8, "aggregation": "FrozenA"}},
+    "steps for Alone": with_recipe(**LOCAL_STEPS) | {"evaluation": {"baselines": ["Alone"]}},
+    "steps for fineTune": with_recipe(**LOCAL_STEPS) | {"personalization": {"fineTune": {}}},
     "a lower quorum": SHARED | {"strategy": {"name": "FedYogi"}, "quorum": {"minimum": 3}},
 }
 
@@ -30,6 +38,18 @@ async def test_the_api_server_accepts_the_same_manifests(transport):
     assert {name: await create(a_document(spec)) for name, spec in VALID.items()} == dict.fromkeys(
         VALID
     )
+
+
+def test_a_setting_that_fine_tuning_replaces_needs_alone():
+    spec = with_recipe(epochs=2, batchSize=16, learningRate=0.1)
+    spec["personalization"] = {"fineTune": {"parameters": {"steps": 30, "learningRate": 0.01}}}
+    found = validate.check_training(None, a_document(spec))
+    assert [problem.field for problem in found] == [
+        "spec.recipe.epochs",
+        "spec.recipe.learningRate",
+    ]
+    spec["evaluation"] = {"baselines": ["Alone"]}
+    assert validate.check_training(None, a_document(spec)) == []
 
 
 def test_ditto_is_refused():

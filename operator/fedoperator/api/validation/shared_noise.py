@@ -4,14 +4,17 @@ A round is then one step of DP-SGD on everybody's data. The rules reject what su
 ignore, and what would carry something from one step to the next that has only a share of the noise.
 """
 
+from collections.abc import Iterator
 from typing import Any
 
 from pydantic.alias_generators import to_snake
 
+from fedoperator.api import recipe_fine_tuning
 from fedoperator.api.base import ConditionalRule, Rule
 from fedoperator.api.field_types import SHARES_NOISE
 from fedoperator.api.recipe import Recipe
 from fedoperator.api.secagg_rules import MIN_QUORUM
+from fedoperator.api.training import TrainingSpec
 from fedoperator.api.validation.evaluation import cel_has_baseline
 
 STRATEGIES = ["FedAdam", "FedYogi"]
@@ -54,6 +57,18 @@ def _refuse_local_setting(name: str) -> Rule:
         "with shared noise, a round is one step, so only the baseline Alone and fineTune use it; "
         f"remove it, and {LOCAL_SETTINGS[name]}",
     )
+
+
+def find_replaced_settings(spec: TrainingSpec) -> Iterator[str]:
+    """The recipe's settings that only fineTune would read, but that its parameters replace. These
+    have no schema, so CEL cannot find them."""
+    recipe, tuning = spec.recipe, spec.fine_tune
+    if not spec.shares_noise or recipe is None or tuning is None or "Alone" in spec.baselines:
+        return
+    own, used = recipe.to_dict(), recipe_fine_tuning.merge_settings(recipe, tuning.parameters)
+    for name in LOCAL_SETTINGS:
+        if own.get(name) not in (Recipe.model_fields[to_snake(name)].default, used.get(name)):
+            yield name
 
 
 RULES = (

@@ -16,7 +16,7 @@ from fedoperator.api.base import Model, parse_duration
 from fedoperator.api.recipe import Recipe
 from fedoperator.api.trainer import TrainerFields
 from fedoperator.api.training import KIND, Participant, TrainingSpec
-from fedoperator.api.validation import cross_field, immutability, messages, metadata
+from fedoperator.api.validation import cross_field, immutability, messages, metadata, shared_noise
 from fedoperator.api.validation.messages import Path, format_path, format_value
 
 PARAMETERS_LIMIT = 32 * 1024
@@ -221,6 +221,9 @@ def _check_parameters(spec: TrainingSpec) -> Iterator[FieldProblem]:
         yield from _check_free_form(_FINE_TUNING, spec.fine_tune.parameters)
         if spec.recipe is not None:
             yield from _check_recipe_fine_tuning(spec, spec.recipe, spec.fine_tune.parameters)
+    for name in shared_noise.find_replaced_settings(spec):
+        message = "with shared noise, only fineTune would use it, but has its own value; remove it"
+        yield FieldProblem(f"spec.recipe.{name}", None, message, operator_only=True)
 
 
 def _check_recipe_fine_tuning(

@@ -105,7 +105,7 @@ def check_roster(spec: TrainingSpec, terms: RosterTerms | None) -> Iterator[str]
         return
     if spec.quorum.minimum < terms.minimum:
         yield f"spec.quorum.minimum is below the roster's minimum; use {terms.minimum}"
-    if set(spec.key_holders) != set(terms.holders):
+    if tuple(spec.key_holders) != terms.holders:
         yield f"spec.privacy.keyHolders differs from the roster; use [{', '.join(terms.holders)}]"
 
 
