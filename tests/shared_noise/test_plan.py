@@ -81,6 +81,15 @@ def test_settings_that_participants_would_refuse_are_reported(plan):
     [
         ((), {"terms": {}}, "does not allow shared noise"),
         ((), {"terms": {"colluders": 1}, "is_named": False}, "is not the roster in spec.privacy"),
+        (
+            (),
+            {
+                "terms": {"colluders": 1},
+                "participants": SHARED["participants"][:3],
+                "quorum": {"minimum": 3},
+            },
+            "'west' is in only one",
+        ),
         (("--roster", __file__), {}, "is not from `fedtrain keys roster`"),
         (("--roster", "no-such-roster.json"), {}, "cannot read"),
         (("--patients", "500"), {}, "omit --patients"),

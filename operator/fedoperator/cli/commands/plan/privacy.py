@@ -1,6 +1,7 @@
 """The options --patients and --roster of `fedtrain plan`, and the lines about the noise."""
 
 import argparse
+import json
 import math
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -9,7 +10,6 @@ from pathlib import Path
 from fedoperator.api.secagg_rules import MIN_QUORUM
 from fedoperator.api.training import TrainingSpec
 from fedoperator.common.errors import UsageError
-from fedoperator.common.formatting import pluralize
 from fedoperator.rounds import selection, workloads
 from fedoperator.sites import roster_terms
 from fedoperator.sites.roster_terms import RosterTerms
@@ -75,7 +75,7 @@ def read_roster(spec: TrainingSpec, file: Path | None) -> RosterTerms | None:
         raise UsageError("--roster is for the noise of a training with spec.privacy.budget")
     try:
         text = file.read_bytes()
-        terms = RosterTerms.from_json(text)
+        terms, members = RosterTerms.from_json(text), set(json.loads(text)["keys"])
     except OSError as error:
         raise UsageError(f"--roster: cannot read {file}: {error.strerror}") from error
     except (
@@ -93,9 +93,9 @@ def read_roster(spec: TrainingSpec, file: Path | None) -> RosterTerms | None:
     if spec.shares_noise and roster_terms.read_terms(text, spec.roster or "") is None:
         remedy = f"compare it with `fedtrain keys fingerprint {file}`"
         raise UsageError(f"--roster: {file} is not the roster in spec.privacy.roster; {remedy}")
-    if terms.minimum > len(spec.participants):
-        have = pluralize(len(spec.participants), "participant")
-        raise UsageError(f"--roster: {file} needs {terms.minimum} updates, but there are {have}")
+    if odd := sorted(members ^ spec.by_name.keys()):
+        where = f"{odd[0]!r:.50} is in only one of {file} and spec.participants"
+        raise UsageError(f"--roster: {where}; they must list the same participants")
     return terms
 
 
