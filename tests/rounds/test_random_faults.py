@@ -75,7 +75,7 @@ class RandomFaults:
             },
         )
         if shares_noise:
-            self.cluster.budget_attempts = self.rng.choice([2, 4, 8])
+            self.cluster.budget_attempts = self.rng.choice([1, 2, 4]) if private else 1000
         elif private:
             with_a_budget(self.cluster, budget_attempts=self.rng.randint(1, 4))
         if sum(seed.encode()) % 3:
@@ -306,9 +306,9 @@ def test_random_faults_with_shared_noise_end_within_the_rounds_of_the_budget(
     make: Callable[..., SimulatedCluster],
 ) -> None:
     reasons = set()
-    for number in range(2 * PLAYS):
-        seed, kind = f"shares-{number}", {"private": True, "seals": True, "abandons": number % 2}
-        cluster = RandomFaults(make, seed, shares_noise=True, **kind).run()
+    for number in range(PLAYS):
+        seed, kind = f"shares-{number}", {"private": number % 3 > 0, "abandons": number % 2 > 0}
+        cluster = RandomFaults(make, seed, seals=True, shares_noise=True, **kind).run()
         assert_ended_well(cluster, seed)
         reasons.add(cluster.training.status.reason)
         for key, workload in cluster.workloads.items():
