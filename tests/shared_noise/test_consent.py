@@ -70,6 +70,13 @@ def test_a_consent_without_shared_noise_never_covers_it(allow):
     assert found.startswith("sharedNoise: ")
 
 
+@pytest.mark.parametrize("field", ["budget", "roster"])
+def test_a_consent_to_shared_noise_covers_nothing_without_a_budget_or_roster(field):
+    consent = a_consent(a_shared_offer(), **{field: None})
+    (found,) = consent_check.find_violations(consent, a_shared_offer(), NOW)
+    assert found.startswith(f"{field}: ")
+
+
 def test_a_released_consent_does_not_cover_it():
     consent = FileConsentStore(RELEASED).read("column.north")
     budget = consent.spec.allow.budget.to_dict() | {"rounds": 60}
@@ -81,6 +88,7 @@ def test_a_released_consent_does_not_cover_it():
     "task",
     [
         {"budget": None},
+        {"roster": None},
         *({"shared_noise": {"rate": rate}} for rate in (0, 1.5, "0.5", True, None, float("nan"))),
         {"shared_noise": {}},
         {"shared_noise": {"rate": 0.25, "steps": 2}},
@@ -137,6 +145,13 @@ def test_it_shows_no_figure_for_a_share_that_is_too_small_to_bound_anything(tmp_
 def test_it_says_if_the_roster_or_the_budget_cannot_work(tmp_path):
     assert "your roster does not allow" in ask(tmp_path, RosterTerms(holders=HOLDERS))
     assert "the training cannot run" in ask(tmp_path, TERMS, budget=BUDGET | {"epsilon": 1e-6})
+
+
+@pytest.mark.parametrize("shared_noise", [None, {"rate": 0.25}])
+def test_it_says_that_models_without_noise_stay_at_the_site(tmp_path, shared_noise):
+    said = ask(tmp_path, TERMS, shared_noise=shared_noise)
+    assert "without noise. These models and their results stay at the site" in said
+    assert "send the metrics" not in said
 
 
 def test_it_does_not_promise_that_for_a_released_agent():

@@ -250,8 +250,9 @@ spec:
                   sharedNoise:
                     description: 'Lets the site add only its share of the budget''s noise, under the
                       roster that it has accepted. What the site''s updates would reveal if secure
-                      aggregation failed depends on both numbers, so the consent covers no others.
-                      Default: the site must add all the noise itself.'
+                      aggregation failed depends on both numbers, so the consent covers no others,
+                      and must also name `budget` and `roster`. Default: the site must add all the
+                      noise itself.'
                     properties:
                       sampleRate:
                         description: Probability with which a round draws each person.
@@ -904,7 +905,8 @@ spec:
                         description: 'Lets the site add only its share of the budget''s noise, under
                           the roster that it has accepted. What the site''s updates would reveal if
                           secure aggregation failed depends on both numbers, so the consent covers
-                          no others. Default: the site must add all the noise itself.'
+                          no others, and must also name `budget` and `roster`. Default: the site must
+                          add all the noise itself.'
                         properties:
                           sampleRate:
                             description: Probability with which a round draws each person.
@@ -1537,8 +1539,9 @@ spec:
                   sharedNoise:
                     description: 'Lets the site add only its share of the budget''s noise, under the
                       roster that it has accepted. What the site''s updates would reveal if secure
-                      aggregation failed depends on both numbers, so the consent covers no others.
-                      Default: the site must add all the noise itself.'
+                      aggregation failed depends on both numbers, so the consent covers no others,
+                      and must also name `budget` and `roster`. Default: the site must add all the
+                      noise itself.'
                     properties:
                       sampleRate:
                         description: Probability with which a round draws each person.

@@ -135,7 +135,8 @@ class HubBaseModel(Model):
 class SharedNoise(Model):
     """Lets the site add only its share of the budget's noise, under the roster that it has
     accepted. What the site's updates would reveal if secure aggregation failed depends on both
-    numbers, so the consent covers no others. Default: the site must add all the noise itself."""
+    numbers, so the consent covers no others, and must also name `budget` and `roster`. Default: the
+    site must add all the noise itself."""
 
     sample_rate: Annotated[float, Field(gt=0, le=1, allow_inf_nan=False, strict=True)]
     """Probability with which a round draws each person."""

@@ -203,8 +203,8 @@ def build_request(offer: Offer) -> Permissions:
 def _request_shared_noise(task: ParticipantTask) -> dict[str, object] | None:
     if task.shared_noise is None:
         return None
-    if task.budget is None:
-        raise InvalidOffer("sharedNoise: the training has no privacy budget")
+    if task.budget is None or task.roster is None:
+        raise InvalidOffer("sharedNoise: it needs a privacy budget and a roster with key holders")
     if unknown := sorted(set(task.shared_noise) - {"rate"}):
         message = f"sharedNoise: this agent does not know {unknown[0]!r:.60}; update it"
         raise InvalidOffer(message, "AgentTooOld")
@@ -230,7 +230,7 @@ def find_violations(consent: Consent, offer: Offer, now: datetime) -> list[str]:
         *_check_base_model(allow.base, requested.base),
         *_check_outputs(allow, offer),
         *_check_budget(allow.budget, requested.budget),
-        *_check_shared_noise(allow.shared_noise, requested.shared_noise),
+        *_check_shared_noise(allow, requested.shared_noise),
         *(() if allow.roster is None else _check_equal("roster", requested.roster, allow.roster)),
         *_check_resources(allow.most, requested.most),
     ]
@@ -323,9 +323,8 @@ def _check_budget(allowed: Budget | None, requested: Budget | None) -> Iterator[
             yield _exceeds(f"budget.{name}", f"{value:g}", f"{largest:g}")
 
 
-def _check_shared_noise(
-    allowed: SharedNoise | None, requested: SharedNoise | None
-) -> Iterator[str]:
+def _check_shared_noise(allow: Permissions, requested: SharedNoise | None) -> Iterator[str]:
+    allowed = allow.shared_noise
     if allowed is None or requested is None:
         wanted, given = ("shared noise" if one else "local noise" for one in (requested, allowed))
         if wanted != given:
@@ -333,6 +332,9 @@ def _check_shared_noise(
         return
     yield from _check_equal("sharedNoise.sampleRate", requested.sample_rate, allowed.sample_rate)
     yield from _check_equal("sharedNoise.rounds", requested.rounds, allowed.rounds)
+    for name in ("budget", "roster"):  # otherwise the coordinator would choose the share
+        if getattr(allow, name) is None:
+            yield f"{name}: a consent to shared noise must name it"
 
 
 def _check_resources(allowed: TaskLimits, requested: TaskLimits) -> Iterator[str]:
