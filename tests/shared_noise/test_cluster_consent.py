@@ -16,7 +16,7 @@ from tests.support.sites.shared_noise import HOLDERS, PARTIES, offer_shared_nois
 
 __all__ = ["agent", "coordinator", "harness"]  # fixtures
 
-pytestmark = pytest.mark.apiserver
+pytestmark = [pytest.mark.apiserver, pytest.mark.release]
 
 
 async def consent(agent, kubeconfig, *options: str, answer: bytes = b"") -> str:
