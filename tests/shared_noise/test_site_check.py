@@ -6,25 +6,18 @@ from fedoperator.sites.agent.check import findings
 from fedtrain.privacy import ledger
 from tests.support.sites.agent import agent, reason
 from tests.support.sites.checks import list_leftovers, make_identity, read_consent, run_check
-from tests.support.sites.shared_noise import HOLDERS, PARTIES, coordinator, offer_shared_noise
+from tests.support.sites.shared_noise import (
+    HOLDERS,
+    PARTIES,
+    SCRIPT,
+    coordinator,
+    offer_shared_noise,
+)
 from tests.support.tiers import for_release
 
 __all__ = ["agent", "coordinator"]  # fixtures
 
 pytestmark = pytest.mark.processes
-
-SCRIPT = """\
-import torch
-from fedtrain import rounds
-
-model = torch.nn.ParameterDict({"w": torch.zeros(1000)})
-optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
-few_people = torch.utils.data.TensorDataset(torch.ones(12, 1000))
-for rnd in rounds(model, optimizer=optimizer):
-    loss = lambda model, record: (model["w"] - record[0]).square().sum()
-    rnd.train_privately(model, optimizer, few_people, loss=loss, patients=None)
-    rnd.submit(samples=len(few_people))
-"""
 
 
 @pytest.mark.parametrize(

@@ -15,6 +15,18 @@ PARTIES = ("north", "south", "west")
 HOLDERS = PARTIES[:2]
 BUDGET = {"epsilon": 3.0, "delta": 1e-5, "rounds": 4}
 SEALING = {"parties": 3, "holders": list(HOLDERS), "minimum": 3}
+SCRIPT = """\
+import torch
+from fedtrain import rounds
+
+model = torch.nn.ParameterDict({"w": torch.zeros(1000)})
+optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
+few_people = torch.utils.data.TensorDataset(torch.ones(12, 1000))
+for rnd in rounds(model, optimizer=optimizer):
+    loss = lambda model, record: (model["w"] - record[0]).square().sum()
+    rnd.train_privately(model, optimizer, few_people, loss=loss, patients=None)
+    rnd.submit(samples=len(few_people))
+"""
 
 
 @pytest.fixture(scope="module")
