@@ -24,9 +24,8 @@ from fedtrain.contract import (
     strategy_info,
 )
 from fedtrain.errors import ContractError, DataError, TryAgain, is_disk_full
-from fedtrain.files import publication
 from fedtrain.log import log
-from fedtrain.privacy import accounting, ledger, ledger_shared
+from fedtrain.privacy import accounting, ledger, ledger_files, ledger_shared
 from fedtrain.privacy.ledger import Ledger, LedgerLine, Limit, PatientCount
 from fedtrain.privacy.shares import Share
 from fedtrain.supervisor.task_reader import runs_local_only
@@ -211,12 +210,7 @@ def _leave_roster() -> None:
     if copy and identity:
         from fedtrain.identity.credentials import ROSTER_FILE  # which loads `cryptography`
 
-        publication.make_folder(Path(copy))
-        with open(Path(copy, ROSTER_FILE), "wb") as file:
-            file.write(Path(identity, ROSTER_FILE).read_bytes())
-            file.flush()
-            publication.sync(file)
-        publication.sync_folder(Path(copy))
+        ledger_files.write_beside(Path(copy), ROSTER_FILE, Path(identity, ROSTER_FILE).read_bytes())
 
 
 def _require_ledger(task: ParticipantTask) -> Path:

@@ -141,15 +141,31 @@ def locked(folder: Path) -> Iterator[None]:
 
 def write_document(folder: Path, name: str, document: dict[str, Any]) -> None:
     """Replace a file of the locked ledger in one step, and flush file and folder to the disk."""
-    new, content = f".{name}.new", json.dumps({"version": VERSION, **document}, indent=1) + "\n"
+    content = json.dumps({"version": VERSION, **document}, indent=1) + "\n"
     if len(content) > SIZE_LIMIT:
         raise OSError(errno.EFBIG, "the ledger is full", str(folder / FOLDER / name))
     with _open_folder(folder) as place:
-        with contextlib.suppress(FileNotFoundError):
-            os.unlink(new, dir_fd=place)
-        _create(place, new, content.encode())
-        os.replace(new, name, src_dir_fd=place, dst_dir_fd=place)
+        _replace(place, name, content.encode())
     publication.sync_folder(folder / FOLDER)
+
+
+def write_beside(folder: Path, name: str, content: bytes) -> None:
+    """Replace a file next to `privacy/` in the same way, so that a site's agent can read it."""
+    publication.make_folder(folder)
+    place = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        _replace(place, name, content)
+    finally:
+        os.close(place)
+    publication.sync_folder(folder)
+
+
+def _replace(place: int, name: str, content: bytes) -> None:
+    new = f".{name}.new"
+    with contextlib.suppress(FileNotFoundError):
+        os.unlink(new, dir_fd=place)
+    _create(place, new, content)
+    os.replace(new, name, src_dir_fd=place, dst_dir_fd=place)
 
 
 @contextlib.contextmanager

@@ -11,7 +11,7 @@ from typing import TypeVar
 
 from fedoperator.api.base import UID_PATTERN
 from fedoperator.cli import parsing, table
-from fedoperator.cli.commands.privacy import ledger_check
+from fedoperator.cli.commands.privacy import ledger_check, ledger_text
 from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import format_ranges, pluralize
 from fedoperator.sites.agent.ledger import location, old_noise
@@ -55,7 +55,6 @@ earlier round that took several attempts. The LedgerMissing error shows the exac
 If the backup contains no round of the training, its noise level is unknown. In that case, lower
 your limit by the training's epsilon and ask the coordinator to start a new training."""
 
-_HEADERS = ("training", "uid", "rounds", "attempts", "people", "epsilon", "budget", "delta")
 
 Update = TypeVar("Update", LedgerLine, SharedUpdate)
 
@@ -131,18 +130,20 @@ def _show(options: argparse.Namespace) -> int:
         known = ledger.read(ledger_check.resolve_existing(options.folder))
         policy = list(_describe_old_noise(options.folder, known))
     if options.output == "json":
-        parsing.print_json(_to_json(known))
+        parsing.print_json(ledger_text.to_json(known))
         return 0
     is_site = ledger.find_site(known.folder) is not None
     rows = [
         (*row, one.folder.name)[: len(row) + is_site]
         for one in known.site
-        for row in _rows(one, known.site)
+        for row in ledger_text.list_rows(one, known.site)
     ]
     if rows:
-        table.print_table((*_HEADERS, "folder") if is_site else _HEADERS, rows)
+        table.print_table(
+            (*ledger_text.HEADERS, "folder") if is_site else ledger_text.HEADERS, rows
+        )
         print()
-    print("\n".join([*_summarize(known), *_describe_shared(known), *policy]))
+    print("\n".join([*ledger_text.summarize(known), *ledger_text.describe_shared(known), *policy]))
     return 0
 
 
@@ -157,7 +158,9 @@ def _limit(options: argparse.Namespace) -> int:
         except (ValueError, OSError) as error:
             raise UsageError(f"the limit was not written: {error}") from error
         known = ledger.read(folder)
-        print("\n".join([*_summarize(known), *_describe_old_noise(options.folder, known)]))
+        print(
+            "\n".join([*ledger_text.summarize(known), *_describe_old_noise(options.folder, known)])
+        )
     return 0
 
 
@@ -227,7 +230,7 @@ def _recover(options: argparse.Namespace) -> int:
 
     with _as_usage_errors():
         known = ledger.update(ledger_check.resolve_existing(options.folder), recover_entries)
-    print("\n".join(_summarize(known)))
+    print("\n".join(ledger_text.summarize(known)))
     return 0
 
 
@@ -255,70 +258,3 @@ def _uid(text: str) -> str:
     if not re.fullmatch(UID_PATTERN, text):
         raise argparse.ArgumentTypeError(f"{text!r} is not the UID of a training")
     return text
-
-
-def _to_json(known: Ledger) -> dict[str, object]:
-    """The entries of the whole site, and the smallest limit of its owner."""
-    document: dict[str, object] = {
-        kind: [dataclasses.asdict(entry) for one in known.site for entry in getattr(one, kind)]
-        for kind in ("lines", "shared", "counts", "unbounded")
-    }
-    document["predictable_noise"] = [
-        dataclasses.asdict(line.key) for one in known.site for line in one.predictable_lines
-    ]
-    if (limit := known.limit) is not None:
-        totals = known.totals(limit.delta)
-        unsealed = None if totals.unsealed == math.inf else totals.unsealed
-        document["totals"] = {"sealed": totals.sealed, "unsealed": unsealed, "delta": limit.delta}
-    limits = known.owner_limits
-    return {**document, "own_limit": dataclasses.asdict(limits[0]) if limits else None}
-
-
-def _rows(known: Ledger, site: tuple[Ledger, ...]) -> Iterator[tuple[object, ...]]:
-    """A row for each training in one folder of the site."""
-    firsts: list[LedgerLine | SharedUpdate | ledger.PatientCount] = [*known.updates, *known.counts]
-    predictable = {line.uid for line in known.predictable_lines}
-    for uid in dict.fromkeys(entry.uid for entry in firsts):
-        remark = " (shared noise)" if known.shared_of(uid) else ""
-        remark += " (predictable noise)" if uid in predictable else ""
-        lines = [update for update in known.updates if update.uid == uid]
-        first = next(entry for entry in firsts if entry.uid == uid)
-        rounds = sorted({line.round for line in lines})
-        yield (
-            first.training,
-            uid,
-            f"{format_ranges(rounds)} of {lines[0].rounds}" if lines else "none",
-            len(lines),
-            "-" if isinstance(first, SharedUpdate) else first.patients,
-            ledger.format_epsilon(known.epsilon(first.delta, uid)) + remark,
-            f"{first.epsilon:g}",
-            f"{first.delta:g}",
-        )
-    for entry in known.unbounded:
-        # The owner's permission has no name, and may be in another folder than the work.
-        same = [other for one in site for other in one.unbounded if other.uid == entry.uid]
-        if not entry.training and any(other.training for other in same):
-            continue
-        budget = "none, allowed" if any(other.allowed for other in same) else "none"
-        yield (entry.training or "-", entry.uid, "-", "-", "-", "unbounded", budget, "-")
-
-
-def _describe_shared(known: Ledger) -> Iterator[str]:
-    """What each training with shared noise has added to the two totals."""
-    for first in {update.uid: update for one in known.site for update in one.shared}.values():
-        totals = known.totals(first.delta, first.uid)
-        yield (
-            f"{first.training} has spent epsilon {ledger.format_epsilon(totals.sealed)}, given one "
-            f"honest key holder and at most {pluralize(first.colluders, 'colluding participant')}. "
-            "Otherwise every attempt counts, with only your part of the noise, which gives "
-            f"{totals.format_unsealed()}."
-        )
-
-
-def _summarize(known: Ledger) -> Iterator[str]:
-    yield known.summary()
-    if known.limit is not None and not known.owner_limits:
-        yield "The limit is the first training's budget; change it with `fedtrain privacy limit`."
-    for other in known.others:
-        if other.own_limit is not None:
-            yield f"The limit of {other.own_limit.epsilon:g} in {other.folder} also applies."
