@@ -105,11 +105,7 @@ class Coordinator(GatewayProcess):
         """Offer a task to a site, whose participant has the site's name. trainer: additional fields
         of the offered trainer.
         """
-        output = {
-            Role.INIT: contract.global_folder(number, attempt),
-            Role.TRAIN: contract.update_folder(site, number, attempt),
-            Role.EVALUATE: contract.evaluation_folder(site, number, attempt),
-        }[role]
+        output = contract.output_folder(role, site, number, attempt)
         task = ParticipantTask(
             role=role,
             training=self.training,

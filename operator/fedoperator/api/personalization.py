@@ -19,12 +19,13 @@ class Ditto(Model):
 
 class FineTune(Model):
     """After the last round, each participant fine-tunes the global model for itself and reports its
-    metrics before and after. The fine-tuned model stays on its scratch volume."""
+    metrics before and after. The fine-tuned model stays on its scratch volume. It has no noise, so
+    with privacy.budget the metrics stay there too."""
 
     parameters: Annotated[dict[str, Any], Field(max_length=100)] = {}
     """Parameters for the fine-tuning, which replace those of the same name in spec.parameters.
     With a recipe, they replace its steps, epochs or duration, batchSize, learningRate, schedule and
-    warmup."""
+    warmup. With privacy.budget, learningRate defaults to a third of the recipe's."""
 
 
 class Personalization(Model):

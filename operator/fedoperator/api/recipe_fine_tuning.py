@@ -12,6 +12,10 @@ from fedoperator.api.recipe import Recipe
 _LENGTHS = ("steps", "epochs", "duration")
 SETTINGS = (*_LENGTHS, "batchSize", "learningRate", "schedule", "warmup")
 
+PRIVATE_SLOWDOWN = 3
+"""With a privacy budget, the recipe's learning rate is divided by this. At the full rate, some
+sites forget more of the shared model than they learn from their own records."""
+
 
 def merge_settings(recipe: Recipe, parameters: Mapping[str, Any]) -> dict[str, Any]:
     """spec.recipe with `parameters`, unvalidated. Any length of a round replaces the recipe's."""

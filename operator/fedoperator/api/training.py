@@ -338,7 +338,8 @@ class Evaluation(Model):
     ) = None
     """Models to compare the global model with, in status.baselines. Initial: the model of round 0.
     Alone: after the last round, each participant trains the initial model on its own data for as
-    many rounds, and reports only its metrics. This doubles the participants' work."""
+    many rounds (with shared noise, at most 10 ordinary ones), and reports only its metrics, or
+    keeps them with privacy.budget. This doubles the participants' work."""
 
     less_is_better: Annotated[
         list[MetricName], Field(max_length=20, json_schema_extra={"x-kubernetes-list-type": "set"})
@@ -620,7 +621,10 @@ class TrainingSpec(Model):
         if self.recipe is None:
             return {**self.parameters, **own}
         recipe = Recipe.model_validate(recipe_fine_tuning.merge_settings(self.recipe, own))
-        return recipe.build_parameters(self.task_rounds, lora=self.adapters is not None)
+        built = recipe.build_parameters(self.task_rounds, lora=self.adapters is not None)
+        if self.budget is not None and own.get("learningRate") is None:
+            built["learningRate"] /= recipe_fine_tuning.PRIVATE_SLOWDOWN
+        return built
 
 
 class Training(StatusModel):

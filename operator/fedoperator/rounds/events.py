@@ -18,7 +18,7 @@ from fedoperator.rounds import (
     totals,
 )
 from fedoperator.rounds.plan import Event
-from fedtrain.contract import Role
+from fedtrain.contract import Role, count_alone_rounds
 
 _WARNING_STATES = frozenset({"Retrying", "Failed", "Late", "Rejected"})
 
@@ -126,7 +126,8 @@ def _round_events(
     )
     yield from _failure_events("fine-tuning by", before.personalization, after.personalization)
     if after.alone and not before.alone:
-        text = f"each participant now repeats rounds 1 to {number} alone, as a baseline"
+        last = count_alone_rounds(number, shares_noise=spec.shares_noise)
+        text = f"each participant now repeats rounds 1 to {last} alone, as a baseline"
         yield Event(reason="BaselineStarted", message=text)
     yield from _failure_events("baseline Alone of", before.alone, after.alone, ("Failed", "Late"))
     for why in scoring.explain_means(after):

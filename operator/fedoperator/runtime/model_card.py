@@ -37,6 +37,10 @@ from fedtrain.contract import describe_budget as describe_budget
 FILE = "README.md"
 ADAPTER_CONFIG = "adapter_config.json"
 _FINE_TUNING_METRICS = "metrics.json"
+FINE_TUNED_NOTE = (
+    "One participant fine-tuned it on its own data, without differential privacy, so **this model "
+    "is not private**: share it only as you would share that data."
+)
 NOT_GUARANTEED = "not guaranteed"
 """The start of a statement about privacy that promises nothing, and so needs no caveat."""
 _UNKNOWN_EARLY = (
@@ -143,9 +147,8 @@ def render_card(
         own = replace(own, privacy=origin.privacy)
     intro = "This model was trained with fedtrain, by federated learning."
     if is_fine_tuned:
-        intro += (
-            " One participant then fine-tuned it on its own data, without differential privacy."
-        )
+        intro += f" {FINE_TUNED_NOTE}"
+        own = replace(own, privacy=NO_PRIVACY)
     if manifest["round"] == 0:  # so a privacy budget says nothing about it
         intro = "fedtrain did not train this model; it only evaluated it, or started from it."
         own = replace(own, privacy=None)

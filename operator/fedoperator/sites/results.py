@@ -23,11 +23,12 @@ RESULT_FILE = "result.yaml"
 
 
 class Figures(StatusModel):
-    """The metrics of three models on one participant's data, as the site measured them."""
+    """The metrics of four models on one participant's data, as the site measured them."""
 
     initial: dict[str, float] = Field(default_factory=dict)
     alone: dict[str, float] = Field(default_factory=dict)
     together: dict[str, float] = Field(default_factory=dict)
+    adapted: dict[str, float] = Field(default_factory=dict)
 
 
 class StoredResult(StatusModel):

@@ -18,6 +18,8 @@ BUDGET_KEYS = {"epsilon": "budgetEpsilon", "delta": "budgetDelta"}
 """A field of the budget → its name in a manifest's `measured`."""
 SHARED_NOISE_KEY = "sharedNoiseRate"
 """The name of the sampling rate in the `measured` of a manifest with shared noise."""
+FINE_TUNED_KEY = "fineTuned"
+"""The only name in the `measured` of a model that one participant has fine-tuned, without noise."""
 SHARED_NOISE_CONDITION = "with shared noise, so it needs one honest key holder"
 """The words by which a statement about privacy is known to rely on shared noise."""
 
@@ -102,6 +104,8 @@ def decode_history(text: str) -> tuple[str, list[TrainingRecord]]:
 def _describe_privacy(manifest: Mapping[str, Any]) -> str | None:
     try:
         measured = manifest.get("measured", {})
+        if FINE_TUNED_KEY in measured:
+            return NO_PRIVACY
         if BUDGET_KEYS["epsilon"] in measured:
             budget = {field: measured[key] for field, key in BUDGET_KEYS.items()}
             return describe_budget(budget, shares_noise=SHARED_NOISE_KEY in measured)

@@ -6,10 +6,17 @@ A model with text files, such as a config and a tokenizer, is laid out like a gl
 
 import json
 from collections.abc import Mapping
-from dataclasses import replace
+from dataclasses import asdict, replace
 from pathlib import Path
 
-from fedtrain.contract import MANIFEST_FILE, MODEL_FILE, SCHEMA_FILE
+from fedtrain.contract import (
+    FINE_TUNED_KEY,
+    MANIFEST_FILE,
+    MODEL_FILE,
+    SCHEMA_FILE,
+    add_history,
+    read_global_history,
+)
 from fedtrain.distributed.error_sync import SyncedRanks
 from fedtrain.files import adapter_config, model_config
 from fedtrain.files.layout import Array
@@ -61,7 +68,10 @@ class FineTunedModel:
         model_config.check(texts)
         if CONFIG_FILE in texts:
             texts[CONFIG_FILE] = adapter_config.make_portable(texts[CONFIG_FILE])
-        schema = json.loads(read_text(self._store.root / model.path / SCHEMA_FILE))
+        text = read_text(self._store.root / model.path / SCHEMA_FILE)
+        # The federation becomes an earlier training, because its budget does not cover this model.
+        earlier, task = read_global_history(asdict(origin), text), self._store.task
+        schema = json.loads(add_history(text, task.training, task.uid, earlier))
         schema["tensors"] = json.loads(self._weights.schema.to_json())["tensors"]
         manifest = replace(
             origin,
@@ -69,6 +79,7 @@ class FineTunedModel:
             digest=digest,
             size=size,
             files=model_config.compute_digests(texts),
+            measured={FINE_TUNED_KEY: 1},
             # No update went into this step, so nothing is signed.
             accepted=(),
             rejected=(),

@@ -13,7 +13,7 @@ _ACTIVITIES = {
     Role.TRAIN: "is training",
     Role.EVALUATE: "is evaluating the global model",
     Role.PERSONALIZE: "is training a personalized model",
-    Role.ALONE: "is repeating all rounds alone, as a baseline",
+    Role.ALONE: "is training alone, as a baseline",
     Role.OPEN: "is unmasking the sum of the updates",
 }
 

@@ -1,7 +1,9 @@
 """Tells the data owner what a task with a privacy budget hides from the coordinator: how many
-records it skipped, and why an evaluation failed."""
+records it skipped, what it measured, and why it failed."""
 
-from collections.abc import Callable
+import contextlib
+import json
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -11,9 +13,22 @@ from fedoperator.sites.agent.ledger.task_records import TaskRecord
 from fedoperator.sites.agent.results import figures
 from fedoperator.sites.agent.results.keeper import ResultKeeper
 from fedoperator.sites.audit import log as audit_log
-from fedtrain.contract import EVALUATION_ERROR_FILE, RECORD_COUNTS_FILE, RecordCounts
+from fedtrain.contract import (
+    EVALUATION_ERROR_FILE,
+    LOCAL_RESULT_NOTE,
+    RECORD_COUNTS_FILE,
+    RecordCounts,
+    Role,
+)
 
 EVALUATION_FAILED = "evaluation failed"
+LOCAL_TRAINING_FAILED = "local training failed"
+_FAILURES: Mapping[str, tuple[str, str]] = {
+    Role.EVALUATE: (EVALUATION_FAILED, "evaluate"),
+    Role.PERSONALIZE: (LOCAL_TRAINING_FAILED, "fine-tune"),
+    Role.ALONE: (LOCAL_TRAINING_FAILED, "train alone"),
+}
+"""For each role that is only acknowledged, its event in the audit log, and its verb."""
 _FILE_LIMIT, _ERROR_LIMIT = 2**16, 2000
 
 
@@ -30,11 +45,8 @@ class TaskNotes:
         """Show and keep the notes of a task that has ended. Raises OSError."""
         if not task.has_budget:
             return
-        if task.key is None and (error := self._find_error(task, workload)):
-            about = {"training": task.training, "uid": task.uid, "participant": task.participant}
-            fields = {**about, "round": task.round, "attempt": task.attempt, "error": error}
-            audit_log.append(self.root, EVALUATION_FAILED, fields)
-            self.log(f"{task.title} failed to evaluate, which the coordinator is not told: {error}")
+        if task.role in _FAILURES:
+            self._collect_outcome(task, workload)
         try:
             counts = RecordCounts.from_json(self._read(task, RECORD_COUNTS_FILE))
         except FileNotFoundError:
@@ -47,6 +59,21 @@ class TaskNotes:
         if counts.skipped or counts.failed or self._shown.get(topic) != counts:
             self.log(f"{task.title} {figures.describe_counts(task.role, counts)}")
         self._shown[topic] = counts
+
+    def _collect_outcome(self, task: TaskRecord, workload: WorkloadStatus | None) -> None:
+        attempt = {"round": task.round, "attempt": task.attempt}
+        if error := self._find_error(task, workload):
+            event, verb = _FAILURES[task.role]
+            about = {"training": task.training, "uid": task.uid, "participant": task.participant}
+            audit_log.append(
+                self.root, event, {**about, "role": task.role, **attempt, "error": error}
+            )
+            self.log(f"{task.title} failed to {verb}, which the coordinator is not told: {error}")
+            self.results.record_note(task, json.dumps({**attempt, "error": ""}))
+            return
+        # Images before 0.3.0 leave no note; the model card then says where their metrics are.
+        with contextlib.suppress(OSError, ValueError):
+            self.results.record_note(task, self._read(task, LOCAL_RESULT_NOTE))
 
     def _find_error(self, task: TaskRecord, workload: WorkloadStatus | None) -> str:
         if workload is not None and workload.state is WorkloadState.FAILED:

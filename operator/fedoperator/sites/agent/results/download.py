@@ -24,7 +24,7 @@ from fedoperator.runtime import model_card
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites import results
 from fedoperator.sites.agent import nofollow, storage
-from fedoperator.sites.agent.results import figures, spending
+from fedoperator.sites.agent.results import adapted, figures, spending
 from fedoperator.sites.agent.results.history import Entry
 from fedoperator.sites.agent.transport import download, programs
 from fedoperator.sites.agent.transport.client import GatewayClient
@@ -90,6 +90,37 @@ class ResultDownload:
             self._publish(self._export(client), target)
         shutil.rmtree(self._staging, ignore_errors=True)
         return target
+
+    def store_adapted(self, client: GatewayClient, result: Path) -> list[str]:
+        """Put the participants' fine-tuned models beside the `result`, and return a line for the
+        owner about each. One that cannot be copied stays where it is. Raises RequestCancelled."""
+        lines = []
+        for name, tuned in figures.list_adapted(self.entry, self.notice.digest).items():
+            target = result.with_name(result.name + adapted.SUFFIX) / name
+            where = str(target)
+            if tuned.claim is not None:  # the agent cannot mount it
+                where = figures.locate_adapted(self.folder, name, tuned)
+            elif not os.path.lexists(target):
+                try:
+                    self._copy_adapted(client, name, tuned.folder, target)
+                except (OSError, ValueError) as error:
+                    where = figures.locate_adapted(self.folder, name, tuned)
+                    lines.append(f"cannot copy the fine-tuned model of {name}: {error}")
+            lines.append(f"the fine-tuned model of {name}, which is not private, is in {where}")
+        return lines
+
+    def _copy_adapted(self, client: GatewayClient, name: str, source: str, target: Path) -> None:
+        def export(model: Path, out: Path) -> None:
+            if (failure := self._convert(client, model, out)) is not None:
+                raise ValueError(failure)
+
+        scratch, out = self.folder.scratch(name), self._staging / secrets.token_hex(4) / name
+        try:
+            adapted.store(scratch, scratch / source, out, self._describe().origin, export)
+            target.parent.mkdir(exist_ok=True)
+            _move_durably(out, target)
+        finally:
+            shutil.rmtree(self._staging, ignore_errors=True)
 
     def _check_room(self) -> None:
         """Raise OSError unless the rest of the model and its export fit on the disk."""
@@ -167,16 +198,10 @@ class ResultDownload:
         process of a killed agent may still be writing to the last one."""
         prefix = f"{_EXPORT_PREFIX}{self._received.name}-"
         out = self._staging / f"{prefix}{secrets.token_hex(4)}"
-        base = self._find_local_base()
-        arguments = [str(self._received), str(out), *([] if base is None else [f"--base={base}"])]
-        if base is None:  # The agent never goes to the Hub for a name that the coordinator chose.
-            arguments.append("--head-only")
-        with programs.preload_module(client, "fedtrain.export") as export:
-            code, last = export(arguments)
-        if code != os.EX_OK:
+        if (failure := self._convert(client, self._received, out)) is not None:
             self._discard_if_damaged(client)
-            raise ResultInvalid(last or f"its conversion ended with exit code {code}")
-        result = self._describe()
+            raise ResultInvalid(failure)
+        result, base = self._describe(), self._find_local_base()
         model_card.write_card(self._received, out, result.origin, None)
         with (out / model_card.FILE).open("a", encoding="utf-8") as card:
             card.write(figures.render_section(self.entry, result.figures))
@@ -188,6 +213,15 @@ class ResultDownload:
                 )
         (out / results.RESULT_FILE).write_text(dump_yaml(result.to_dict()), encoding="utf-8")
         return out
+
+    def _convert(self, client: GatewayClient, model: Path, out: Path) -> str | None:
+        """Export a model that is laid out like a global one; return why that failed, if it did."""
+        base = self._find_local_base()
+        # The agent never goes to the Hub for a name that the coordinator chose.
+        option = "--head-only" if base is None else f"--base={base}"
+        with programs.preload_module(client, "fedtrain.export") as export:
+            code, last = export([str(model), str(out), option])
+        return None if code == os.EX_OK else last or f"its conversion ended with exit code {code}"
 
     def _discard_if_damaged(self, client: GatewayClient) -> None:
         """Let the next attempt download the model again if the disk has changed it since."""
@@ -227,13 +261,17 @@ class ResultDownload:
 
     def _publish(self, out: Path, target: Path) -> None:
         self._received.rename(out / results.RECEIVED)
-        for path in (*out.rglob("*"), out):
-            if path.is_dir():
-                files.sync_directory(path)
-            else:
-                files.sync(path)
-        out.rename(target)
-        files.sync_directory(target.parent)
+        _move_durably(out, target)
+
+
+def _move_durably(folder: Path, target: Path) -> None:
+    for path in (*folder.rglob("*"), folder):
+        if path.is_dir():
+            files.sync_directory(path)
+        else:
+            files.sync(path)
+    folder.rename(target)
+    files.sync_directory(target.parent)
 
 
 def remove_abandoned(folder: RunDir, announced: Container[str]) -> None:

@@ -6,6 +6,7 @@ They are read before the consent's filter for metrics applies, because they neve
 import json
 import sys
 from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +17,7 @@ from fedoperator.runtime import model_card
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent import nofollow, storage
 from fedoperator.sites.agent.outgoing_files import RECEIPT_LIMIT
-from fedoperator.sites.agent.results.history import Entry, Measurements
+from fedoperator.sites.agent.results.history import Entry, FineTuning, Measurements
 from fedoperator.sites.agent.transport import base_models
 from fedoperator.sites.results import Figures
 from fedtrain import contract
@@ -25,16 +26,19 @@ from fedtrain.contract import ParticipantTask, RecordCounts, Role
 _KEPT_EVALUATIONS = 4
 """Evaluations overlap later rounds, so the final model's need not be the last to finish."""
 
-_PRIVATE_FILE, _PRIVATE_LIMIT = "evaluations.jsonl", 2**24
-"""The file on a participant's scratch with the evaluations under a privacy budget."""
+_KEPT_NOTES = 16
+"""A note is needed only until its task's receipt is sent."""
+
+_PRIVATE_LIMIT = 2**24
+"""Size in bytes of the largest file of metrics that the agent reads on a participant's scratch."""
 
 
 def add_task(entry: Entry, folder: RunDir, offer: Offer, given: SiteSettings) -> Entry:
     """The training's entry after the offer's task has succeeded."""
     task = offer.task
     measured = entry.participants.get(task.participant, Measurements())
-    if task.role in (Role.EVALUATE, Role.ALONE):
-        measured = _add_metrics(measured, folder, offer, given)
+    if task.role in contract.LOCAL_RESULT_FILES:
+        measured = _add_metrics(measured, folder, offer, given, entry.notes.get(offer.id, ""))
     entry = entry.replace(participants={**entry.participants, task.participant: measured})
     if task.role in (Role.TRAIN, Role.EVALUATE):
         entry = entry.replace(privacy=model_card.describe_budget(task.budget))
@@ -46,50 +50,83 @@ def add_task(entry: Entry, folder: RunDir, offer: Offer, given: SiteSettings) ->
     return entry if entry.phase else entry.replace(stored=None)
 
 
+def add_note(entry: Entry, offer_id: str, line: str) -> Entry:
+    """The entry with a task's line of metrics, from which `add_task` takes its figures."""
+    return entry.replace(notes=dict([*entry.notes.items(), (offer_id, line)][-_KEPT_NOTES:]))
+
+
 def _add_metrics(
-    measured: Measurements, folder: RunDir, offer: Offer, given: SiteSettings
+    measured: Measurements, folder: RunDir, offer: Offer, given: SiteSettings, note: str
 ) -> Measurements:
     task = offer.task
     assert task.model is not None
-    training = contract.training_folder(task.training, task.uid)
-    private = f"{training}/{task.participant}/{_PRIVATE_FILE}"
-    receipt = storage.output_folder(folder, offer) / contract.RECEIPT_FILE
-    if task.budget is not None and given.scratch is not None:  # the agent cannot mount that claim
-        return measured.replace(unread=f"{private} on the claim {given.scratch.claim_name}")
-    try:
-        if task.budget is None:
-            metrics = _parse(nofollow.read_text(folder.exchange, receipt, RECEIPT_LIMIT), task)
-        else:
-            scratch = folder.scratch(task.participant)
-            text = nofollow.read_text(scratch, scratch / private, _PRIVATE_LIMIT)
-            metrics = next(
-                one for line in text.splitlines()[::-1] if (one := _parse(line, task)) is not None
-            )
-    except (OSError, StopIteration, ValueError):
-        metrics = None
-    if metrics is None:
-        where = receipt if task.budget is None else folder.scratch(task.participant) / private
-        return measured.replace(unread=str(where))
+    home = f"{contract.training_folder(task.training, task.uid)}/{task.participant}"
+    private = f"{home}/{contract.LOCAL_RESULT_FILES[task.role]}"
+    claim = None if given.scratch is None else given.scratch.claim_name
+    if task.budget is None:
+        receipt = storage.output_folder(folder, offer) / contract.RECEIPT_FILE
+        texts, where = [_read(folder.exchange, receipt, RECEIPT_LIMIT)], str(receipt)
+    elif claim is not None:  # the agent cannot mount it
+        texts, where = [note], f"{private} on the claim {claim}"
+    else:
+        scratch = folder.scratch(task.participant)
+        texts = _read(scratch, scratch / private, _PRIVATE_LIMIT).splitlines()[::-1]
+        where = str(scratch / private)
+    found = next(filter(None, (_parse(text, task) for text in texts)), None)
+    if found is None:
+        return measured.replace(unread=where)
     if task.role is Role.ALONE:
-        return measured.replace(alone=metrics)
-    digest = contract.split_digest(task.model.digest)[0]
+        return measured.replace(alone=found.metrics)
+    digest, metrics = contract.split_digest(task.model.digest)[0], found.metrics
+    if task.role is Role.PERSONALIZE:
+        if found.has_failed:
+            return measured
+        model = f"{home}/{contract.PERSONAL_FOLDER}/{task.round}-{task.attempt}"
+        tuned = FineTuning(digest=digest, metrics=metrics, folder=model, claim=claim)
+        measured, metrics = (
+            measured.replace(adapted=tuned),
+            measured.evaluated.get(digest) or found.before,
+        )
     others = [item for item in measured.evaluated.items() if item[0] != digest]
     evaluated = dict([*others, (digest, metrics)][-_KEPT_EVALUATIONS:])
     initial = metrics if task.round == 0 else measured.initial
     return measured.replace(initial=initial, evaluated=evaluated)
 
 
-def _parse(text: str, task: ParticipantTask) -> dict[str, float] | None:
+def _read(root: Path, path: Path, limit: int) -> str:
+    """The file's text, or "" if it cannot be read, which the card then says."""
+    try:
+        return nofollow.read_text(root, path, limit)
+    except (OSError, ValueError):
+        return ""
+
+
+@dataclass(frozen=True, slots=True)
+class _Line:
+    metrics: dict[str, float]
+    before: dict[str, float]
+    has_failed: bool
+
+
+def _parse(text: str, task: ParticipantTask) -> _Line | None:
     """The finite metrics in a receipt or a line, or None unless the task has written it."""
     try:
         document = json.loads(text)
         if (document["round"], document["attempt"]) != (task.round, task.attempt):
             return None
         if "error" in document:
-            return {}
-        found = [(name, value) for name, value in document["metrics"].items() if _is_finite(value)]
+            return _Line({}, {}, has_failed=True)
+        metrics, before = (
+            _keep_finite(document["metrics"]),
+            _keep_finite(document.get("before", {})),
+        )
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
         return None
+    return _Line(metrics, before, has_failed=False)
+
+
+def _keep_finite(metrics: Any) -> dict[str, float]:
+    found = [(name, value) for name, value in metrics.items() if _is_finite(value)]
     return {
         name[:100].encode(errors="replace").decode(): float(value)
         for name, value in found[: contract.METRICS_LIMIT]
@@ -101,30 +138,54 @@ def _is_finite(value: Any) -> bool:
 
 
 def select(entry: Entry, digest: str) -> dict[str, Figures]:
-    """Each participant's figures, with `together` only if it measured the model with `digest`."""
+    """Each participant's figures; `together` and `adapted` only for the model with `digest`."""
+    adapted = {name: tuned.metrics for name, tuned in list_adapted(entry, digest).items()}
     return {
-        name: Figures(initial=one.initial, alone=one.alone, together=one.evaluated.get(digest, {}))
+        name: Figures(
+            initial=one.initial,
+            alone=one.alone,
+            together=one.evaluated.get(digest, {}),
+            adapted=adapted.get(name, {}),
+        )
         for name, one in sorted(entry.participants.items())
     }
 
 
+def list_adapted(entry: Entry, digest: str) -> dict[str, FineTuning]:
+    """The fine-tunings of the model with `digest`, by participant."""
+    return {
+        name: one.adapted
+        for name, one in sorted(entry.participants.items())
+        if one.adapted is not None and one.adapted.digest == digest
+    }
+
+
+def locate_adapted(folder: RunDir, participant: str, tuned: FineTuning) -> str:
+    """Where the task has left a fine-tuned model, in words for the owner."""
+    if tuned.claim is not None:
+        return f"{tuned.folder} on the claim {tuned.claim}"
+    return str(folder.scratch(participant) / tuned.folder)
+
+
 def render_section(entry: Entry, figures: Mapping[str, Figures]) -> str:
     """The model card's section with the site's own figures."""
+    is_adapted = any(own.adapted for own in figures.values())
+    columns = (*COLUMNS, "adapted") if is_adapted else COLUMNS
     rows = [
-        model_card.format_row((metric, name, *(_format(getattr(own, c), metric) for c in COLUMNS)))
+        model_card.format_row((metric, name, *(_format(getattr(own, c), metric) for c in columns)))
         for name, own in figures.items()
-        for metric in sorted({metric for column in COLUMNS for metric in getattr(own, column)})
+        for metric in sorted({metric for column in columns for metric in getattr(own, column)})
     ]
     lines = ["", "## At this site", ""]
     if rows:
         lines += [
             "The site measured these figures on its own data: for the initial model, for a model "
-            "trained on that data alone, and for this model. A dash means that it has no such "
-            "measurement. No privacy budget protects them, so pass this model on with "
-            "`fedtrain export`, which leaves them out.",
+            "trained on that data alone, for this model, and for any fine-tuning of it. A dash "
+            "means that it has no such measurement. No privacy budget protects them, so pass this "
+            "model on with `fedtrain export`, which leaves them out.",
             "",
-            model_card.format_row(("metric", "participant", *COLUMNS)),
-            "|---|---|---|---|---|",
+            model_card.format_row(("metric", "participant", *columns)),
+            "|---" * (2 + len(columns)) + "|",
             *rows,
             "",
         ]

@@ -13,6 +13,21 @@ from fedtrain.contract import RecordCounts
 FOLDER = "trainings"
 
 
+class FineTuning(StatusModel):
+    """A participant's last fine-tuning.
+
+    Attributes:
+        digest: That of the global model from which it started.
+        folder: The fine-tuned model, relative to the participant's scratch.
+        claim: The claim with that scratch, or None if it is in the agent's folder.
+    """
+
+    digest: str
+    metrics: dict[str, float]
+    folder: str
+    claim: str | None = None
+
+
 class Measurements(StatusModel):
     """The metrics that one participant has measured.
 
@@ -24,6 +39,7 @@ class Measurements(StatusModel):
     initial: dict[str, float] = Field(default_factory=dict)
     alone: dict[str, float] = Field(default_factory=dict)
     evaluated: dict[str, dict[str, float]] = Field(default_factory=dict)
+    adapted: FineTuning | None = None
     unread: str | None = None
 
 
@@ -35,6 +51,7 @@ class Entry(StatusModel):
         participants: Those of the site's participants that have finished a task.
         privacy: The budget that the site's last task named.
         records: What became of the records in the last task, by participant and role.
+        notes: The line of metrics that the last few tasks with a budget have left, by offer id.
         base: As in `StoredResult`.
         stored: The digest of the final model, once it is in `results/` and in the audit log.
     """
@@ -45,6 +62,7 @@ class Entry(StatusModel):
     participants: dict[str, Measurements] = Field(default_factory=dict)
     privacy: str | None = None
     records: dict[str, dict[str, RecordCounts]] = Field(default_factory=dict)
+    notes: dict[str, str] = Field(default_factory=dict)
     base: str | None = None
     stored: str | None = None
 

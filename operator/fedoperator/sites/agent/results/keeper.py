@@ -96,7 +96,18 @@ class ResultKeeper:
         which the output may be deleted."""
         uid = offer.task.uid
         entry = self._history.entries.get(uid) or Entry(name=offer.task.training)
-        self._history.put(uid, figures.add_task(entry, self.folder, offer, given))
+        new, name = figures.add_task(entry, self.folder, offer, given), offer.task.participant
+        self._history.put(uid, new)
+        self._flush()
+        tuned, before = new.participants[name].adapted, entry.participants.get(name)
+        if tuned is not None and (before is None or before.adapted != tuned):
+            where = figures.locate_adapted(self.folder, name, tuned)
+            self._say(f"{entry.name}: {name} has saved its fine-tuned model in {where}")
+
+    def record_note(self, task: TaskRecord, line: str) -> None:
+        """Keep the metrics that a task with a budget has left, until `record_task` reads them."""
+        entry = self._history.entries.get(task.uid) or Entry(name=task.training)
+        self._history.put(task.uid, figures.add_note(entry, task.id, line))
         self._flush()
 
     def record_counts(self, task: TaskRecord, counts: RecordCounts) -> None:
@@ -196,16 +207,19 @@ class ResultKeeper:
             is_local=self.is_local,
         )
 
-        def store(client: GatewayClient) -> Path:
+        def store(client: GatewayClient) -> tuple[Path, list[str]]:
             path = job.run(client)
             _record(job, path)
-            return path
+            return path, job.store_adapted(client, path)
 
-        def on_stored(path: Path) -> None:
+        def on_stored(stored: tuple[Path, list[str]]) -> None:
+            path, adapted = stored
             delivery.client = delivery.failure = None
             self._history.put(uid, self._history.entries[uid].replace(stored=result.digest))
             self._flush()
             self._say(f"{entry.name}: the final model is in {path}")
+            for line in adapted:
+                self._say(f"{entry.name}: {line}")
 
         def on_failed(error: BaseException) -> None:
             delivery.client = None
