@@ -12,25 +12,31 @@ from fedtrain.contract import LOCAL_ONLY_ENV, Role, output_folder
 from fedtrain.errors import ContractError, DataError
 from fedtrain.files.model_history import find_history
 from tests.support.recipes.classifier import ClassifierSite, an_encoder
+from tests.support.rounds.resident_simulator import a_resident_cluster
 from tests.support.rounds.simulator import a_cluster, a_training
 
 PRIVATE = {
     "privacy": {"budget": {"epsilon": 3, "delta": 1e-5}},
     "participants": [{"name": name, "scratch": {"claimName": name}} for name in ("north", "south")],
 }
+SPEC = {"evaluation": {"baselines": ["Alone"]}, "personalization": {"fineTune": {}}, **PRIVATE}
+ROLES = (Role.PERSONALIZE, Role.ALONE)
 
 
-def test_they_get_new_pods_and_the_status_takes_no_numbers_from_them():
-    spec = {"evaluation": {"baselines": ["Alone"]}, "personalization": {"fineTune": {}}}
-    cluster = a_cluster(rounds=1, pods="Resident", **spec, **PRIVATE).in_round(1)
-    for role in (Role.PERSONALIZE, Role.ALONE):
+def test_they_get_new_pods_that_take_no_further_task():
+    cluster = a_resident_cluster(rounds=1, **SPEC).run_to_end()
+    assert cluster.training.status.phase == "Succeeded"
+    own = [workload for key, workload in cluster.workloads.items() if key.role in ROLES]
+    assert [(one.resident, one.task.budget["epsilon"]) for one in own] == [(False, 3)] * 4
+
+
+def test_the_status_takes_no_numbers_from_them():
+    cluster = a_cluster(rounds=1, **SPEC).in_round(1)
+    for role in ROLES:
         for _ in range(9):
             if not cluster.active_tasks(role):
                 cluster.succeed_all()
-        for name in ("north", "south"):
-            workload = cluster.workloads[key := cluster.task(name, role)]
-            assert (workload.resident, workload.job_uid) == (False, None)
-            assert workload.task.budget["epsilon"] == 3
+        for key in cluster.active_tasks(role):
             cluster.succeed(key, samples=61, metrics={"age": 61}, before={"age": 61})
     cluster.settle()
     assert cluster.training.status.phase == "Succeeded"
