@@ -4967,7 +4967,8 @@ spec:
                     x-kubernetes-list-type: set
                     description: 'Models to compare the global model with, in status.baselines. Initial:
                       the model of round 0. Alone: after the last round, each participant trains the
-                      initial model on its own data for as many rounds, and reports only its metrics.
+                      initial model on its own data for as many rounds (with shared noise, at most
+                      10 ordinary ones), and reports only its metrics, or keeps them with privacy.budget.
                       This doubles the participants'' work.'
                   lessIsBetter:
                     default:
@@ -5013,13 +5014,15 @@ spec:
                   fineTune:
                     description: After the last round, each participant fine-tunes the global model
                       for itself and reports its metrics before and after. The fine-tuned model stays
-                      on its scratch volume.
+                      on its scratch volume. It has no noise, so with privacy.budget the metrics stay
+                      there too.
                     properties:
                       parameters:
                         default: {}
                         description: Parameters for the fine-tuning, which replace those of the same
                           name in spec.parameters. With a recipe, they replace its steps, epochs or
-                          duration, batchSize, learningRate, schedule and warmup.
+                          duration, batchSize, learningRate, schedule and warmup. With privacy.budget,
+                          learningRate defaults to a third of the recipe's.
                         maxProperties: 100
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
