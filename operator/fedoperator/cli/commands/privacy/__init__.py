@@ -3,7 +3,6 @@
 import argparse
 import contextlib
 import dataclasses
-import math
 import re
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -13,7 +12,6 @@ from fedoperator.api.base import UID_PATTERN
 from fedoperator.cli import parsing, table
 from fedoperator.cli.commands.privacy import ledger_check, ledger_text
 from fedoperator.common.errors import UsageError
-from fedoperator.common.formatting import format_ranges, pluralize
 from fedoperator.sites.agent.ledger import location, old_noise
 from fedoperator.sites.audit import ledger_changes
 from fedtrain.privacy import ledger
