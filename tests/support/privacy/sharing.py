@@ -49,6 +49,8 @@ from fedtrain.sealing import fixed_point, keystreams, masks
 from tests.support.privacy.hospital import classify, records, small_model
 
 Script = Callable[[], object]
+GENEROUS = {"epsilon": 1000.0, "delta": 1e-5, "rounds": 3}
+"""A budget with little noise, and therefore with fine units."""
 ADAM = {"name": "FedAdam", "learningRate": 0.05, "beta1": 0.9, "beta2": 0.99, "tau": 0.001}
 
 
@@ -168,6 +170,10 @@ class SharingFederation(SealedFederation):
             self.take_part(name, of(name), number)
         return self.finish_round(number, **more)
 
+    def list_sent(self) -> list[str]:
+        """All files of updates on the exchange, also unfinished ones."""
+        return sorted(path.name for path in (self.root / "updates").rglob("*") if path.is_file())
+
     def read_sum(self, number: int = 1) -> dict[str, np.ndarray]:
         """The noisy sum of a finished round, as the coordinator can compute it."""
         total = _read_integers(self.root / gathered_folder(number, 1) / SUM_FILE)
@@ -194,6 +200,12 @@ class SharingFederation(SealedFederation):
                 stream.add_to(mask, offsets[tensor])
                 update[tensor] = values - mask.view(np.int32)
         return {tensor: values / self.share.scale for tensor, values in update.items()}
+
+
+@pytest.fixture
+def sharing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., SharingFederation]:
+    """`sharing(rate=0.5)` makes a `SharingFederation`."""
+    return lambda **given: SharingFederation(folder=tmp_path, patch=monkeypatch, **given)
 
 
 def _read_integers(path: Path) -> dict[str, np.ndarray]:

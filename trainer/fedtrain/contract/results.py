@@ -71,9 +71,11 @@ class Receipt:
         epsilon: privacy budget that the participant has spent so far, including this attempt.
         roster: fingerprint of the participant's roster.
         seeds: for each key holder, the encrypted seeds of the masks that hide a sealed update.
-        bound: the norm to which the update was clipped before it was masked.
+        bound: the norm to which the update was clipped before it was masked. With shared noise,
+            the value of 2³¹ integer units, at which a sum wraps around.
         signature: the participant's signature of the update; see `fedtrain.identity`.
         task: digest of the task that the participant was given, or None with a roster of version 1.
+            With shared noise, it also covers the noise and the names of the trained tensors.
     """
 
     version: int = RECEIPT_VERSION

@@ -65,6 +65,7 @@ class SealingSettings(TypedDict, total=False):
 
     Attributes:
         bound, parties: maximum norm of an update, and number of participants (except for OPEN).
+            There is no bound with shared noise.
         holders, minimum: the key holders and the quorum (TRAIN).
         gathered: folder with the sum of the sealed updates (OPEN and AGGREGATE).
         seeds: names of the masks to add up (OPEN).

@@ -143,6 +143,9 @@ def check_schema(schema: Schema, weights: Weights) -> None:
         if (mine.kind == "integer") != (spec.kind == "integer"):
             message = f"{spec.dtype} in the global model, {mine.dtype} in the script's"
             raise _mismatch(f"{spec.name!r} is {message}")
+        if mine.name in covered:
+            message = f"{' and '.join(map(repr, (mine.name, *mine.aliases)))} are tied"
+            raise _mismatch(f"{message} in the script's model but not in the global one")
         covered.add(mine.name)
     missing = sorted(own.keys() - covered)
     if missing:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from fedtrain.checkpoint.optimizer_state import OptimizerState
 from fedtrain.checkpoint.user_state import State
-from fedtrain.contract import MOUNT, ROOT_ENV, TASK_ENV, Role
+from fedtrain.contract import MOUNT, ROOT_ENV, TASK_ENV, ParticipantTask, Role
 from fedtrain.distributed import collective
 from fedtrain.distributed.error_sync import SyncedRanks
 from fedtrain.log import log
@@ -23,6 +23,7 @@ from fedtrain.participant.fine_tuning import FineTuneSession
 from fedtrain.participant.local_layers import LocalLayers
 from fedtrain.participant.round import Round
 from fedtrain.participant.session import Evaluate, Session
+from fedtrain.participant.shared_session import SharedNoiseSession
 from fedtrain.participant.submit_checks import (
     check_submissions,
     format_metrics,
@@ -91,8 +92,7 @@ def rounds(
         if layers is None:  # the first task decides how the models are read, for all later ones too
             layers, frozen = _split_models(model, personal, personal_optimizer, store, ranks)
             initial = _capture_state(model, personal, multi_round=source.is_resident or is_alone)
-        kind = FineTuneSession if store.task.role is Role.PERSONALIZE else Session
-        session = kind(
+        session = _choose_session(store.task)(
             store=replace(store, ranks=ranks) if layers.all_weights.sharded else store,
             ranks=ranks,
             layers=layers,
@@ -110,6 +110,12 @@ def rounds(
             yield from train_alone(session, evaluate)
         else:
             yield from session.run(evaluate)
+
+
+def _choose_session(task: ParticipantTask) -> type[Session]:
+    if task.role is Role.TRAIN and task.shared_noise is not None:
+        return SharedNoiseSession
+    return FineTuneSession if task.role is Role.PERSONALIZE else Session
 
 
 def _pending_tasks(source: TaskSource, ranks: SyncedRanks) -> Iterator[Store]:

@@ -3,7 +3,6 @@
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
-from functools import partial
 from operator import attrgetter
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
@@ -32,7 +31,7 @@ from fedtrain.participant.submit_checks import (
     submitted_twice_error,
 )
 from fedtrain.participant.tokenizer_check import check_exported_files
-from fedtrain.privacy.budget import AttemptBudget, SharedBudget, check_limit, check_task
+from fedtrain.privacy.budget import AttemptBudget, check_limit, check_task
 from fedtrain.privacy.local_metrics import evaluate_locally, save_training
 from fedtrain.supervisor import outcome
 
@@ -41,7 +40,6 @@ if TYPE_CHECKING:
     from fedtrain.participant.reset import InitialState
     from fedtrain.privacy.local_noise import LocalRound
     from fedtrain.privacy.private_round import PrivateRound
-    from fedtrain.privacy.shared_noise import SharedRound
 
 Evaluate = Callable[[Any], Mapping[str, Any]]
 
@@ -107,10 +105,6 @@ class Session:
         task, arrays = self.store.task, isinstance(self.model, Mapping)
         sharded, personal = self.layers.all_weights.sharded, self.layers.personal is not None
         check_task(task, arrays=arrays, sharded=sharded, personal=personal)
-        if task.shared_noise is not None and task.role is Role.TRAIN:
-            from fedtrain.privacy.shared_noise import check_shared_task
-
-            check_shared_task(task, has_local_tensors=bool(self.layers.saved))
         self.ranks.on_rank_zero(lambda: check_limit(task))
 
     def _refuse_labels(self, mismatch: str) -> None:
@@ -171,12 +165,9 @@ class Session:
         """Yield the round to the script. Raises ContractError if the script does not submit."""
         task = self.store.task
         self.ranks.on_rank_zero(lambda: check_exported_files(self.store, self.files))
-        self.accepted = self.ranks.on_rank_zero(lambda: self.store.round_state().accepted)
-        if task.shared_noise is not None:
-            yield from self._train_with_shared_noise()
-            return
         # Rank 0 reads the saved state for all ranks, because other nodes may have other volumes.
         self.state = self.ranks.on_rank_zero(lambda: self.store.round_state().load_state())
+        self.accepted = self.ranks.on_rank_zero(lambda: self.store.round_state().accepted)
         self.optimizer_state.restore(task, self.accepted)
         if task.budget is not None:
             from fedtrain.privacy.local_noise import LocalRound
@@ -189,29 +180,6 @@ class Session:
         yield from self._run_round(self._create_round(self.submit, proximal, correction))
         if task.proximal and not proximal.used:
             self.ranks.log(TERM_UNUSED)
-
-    def _train_with_shared_noise(self) -> Iterator[Round]:
-        """Yield a round that reads nothing of earlier rounds, and saves nothing for later ones."""
-        from fedtrain.privacy.shared_noise import SharedRound
-
-        share = self.ranks.on_rank_zero(self.store.plan_share)
-        budget = SharedBudget(self.store.task, share, self.accepted)
-        self.ranks.on_rank_zero(budget.check)
-        schema = self.ranks.on_rank_zero(lambda: self.store.read_schema(self.weights))
-        self.private = shared = SharedRound(share, self.model, self.weights, schema, self.ranks)
-        submit = partial(self._submit_sums, shared, budget)
-        yield from self._run_round(
-            self._create_round(submit, self.weights.proximal(0), Correction())
-        )
-
-    def _submit_sums(
-        self, shared: "SharedRound", budget: SharedBudget, result: Submission | FedtrainError
-    ) -> None:
-        """Write the attempt into the privacy ledger, and then publish its sums; collective."""
-        self._check_private_round(self._gather_submission(result), shared)
-        epsilon, sums = self.ranks.on_rank_zero(budget.spend), shared.take_sums()
-        self.publish(lambda: self.store.publish_sums(shared.schema, sums, epsilon))
-        self.published = True
 
     def _create_round(self, submit: Submit, proximal: Proximal, correction: Correction) -> Round:
         task = self.store.task
@@ -282,7 +250,7 @@ class Session:
     def _check_private_round(self, submission: Submission, private: "PrivateRound") -> None:
         """Check that the budget covers the round, and keep its metrics at the participant."""
         self.ranks.on_all_ranks(lambda: private.check(has_state=bool(self.state)))
-        numbers = submission.samples, submission.metrics
+        numbers = submission.samples, {**submission.metrics, **private.notes}
         save_training(self.store.task, self.ranks, *numbers, private.count_not_finite())
 
     def _gather_submission(self, result: Submission | FedtrainError) -> Submission:

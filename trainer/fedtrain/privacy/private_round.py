@@ -43,6 +43,8 @@ class PrivateRound(ABC):
         self._optimizer: PrivateOptimizer | None = None
         self._replay: ReplayedRates | None = None
         self.mutations = MutationCheck(model, tensors)
+        self.notes: dict[str, float] = {}
+        """What `check` has found that only the participant may learn, beside its metrics."""
 
     def begin(
         self,

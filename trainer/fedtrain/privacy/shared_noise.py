@@ -5,13 +5,12 @@ the share of the noise. A share alone protects nobody, so nothing may build on t
 does not change, and nothing is kept for another round or attempt.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 import torch.distributed as dist
 from torch import Tensor
 
-from fedtrain.contract import ParticipantTask
 from fedtrain.distributed.error_sync import SyncedRanks
 from fedtrain.errors import ContractError
 from fedtrain.files.layout import Array, Tiles
@@ -73,15 +72,12 @@ class SharedRound(PrivateRound):
         )
 
     def _name_trained(self, trained: Sequence[Tensor]) -> list[str]:
-        """Each parameter's one name in the update. Raises ContractError if it has none or two."""
+        """Each parameter's one name in the update. Raises ContractError if it has none."""
         own, owners = self._weights.tensors(), self._weights.names()
-        names: dict[int, list[str]] = {}
-        for spec in self.schema.tensors:
-            if spec.kind == "parameter":
-                names.setdefault(id(own[owners[spec.name]]), []).append(spec.name)
+        exchanged = (spec.name for spec in self.schema.tensors if spec.kind == "parameter")
+        names = {id(own[owners[name]]): name for name in exchanged}
         for parameter in trained:
-            found = names.get(id(parameter), [])
-            if not found:
+            if id(parameter) not in names:
                 known = (name for name, one in self._model.named_parameters() if one is parameter)
                 what = next(map(repr, known), "a tensor outside the model")
                 raise ContractError(
@@ -90,21 +86,19 @@ class SharedRound(PrivateRound):
                     "it would never change; freeze it, or make it a parameter of its own in the "
                     "model or its adapter",
                 )
-            if len(found) > 1:  # its gradients would count twice
-                raise ContractError(
-                    "SchemaMismatch",
-                    f"{found[0]!r} and {found[1]!r} are tied in the script's model, but not in the "
-                    "global one; with shared noise, start from a model that stores only one",
-                )
-        return [names[id(parameter)][0] for parameter in trained]
+        return [names[id(parameter)] for parameter in trained]
 
     def _watch_rates(self, optimizer: Any) -> HeldRates:
         return HeldRates(optimizer)
 
     def _check_gradients(self) -> None:
         # A step may have a single pass, so a failure would show whether the script used one record.
-        if trial_notes.is_trial():
+        try:
             super()._check_gradients()
+        except ContractError:
+            if trial_notes.is_trial():
+                raise
+            self.notes["gradient_missing"] = 1.0
 
     def _check_carried(self, *, has_state: bool) -> None:
         if has_state:
@@ -119,24 +113,6 @@ class SharedRound(PrivateRound):
         assert self._steps is not None, "the round was checked"
         sums, self._steps.sums = self._steps.sums, ()
         return {name: _split(total) for name, total in zip(self._names, sums, strict=True)}
-
-
-def check_shared_task(task: ParticipantTask, *, has_local_tensors: bool) -> None:
-    """Raises ContractError (BudgetUnsupported) if the task would carry anything between rounds, or
-    send something other than gradients. The API refuses the same, but a task may not come from it.
-    """
-    adapters: Mapping[str, Any] = task.adapters or {}
-    refused = {
-        "spec.optimizerState Keep": task.optimizer_state != "Reset",
-        "local layers (spec.exchange)": has_local_tensors or task.include or task.exclude,
-        "spec.compression": task.codec is not None,
-        "a proximal term": task.proximal,
-        "the adapter aggregation Product": adapters.get("aggregation") == "Product",
-        "adapters of different ranks": adapters.get("ranks"),
-    }
-    for what, found in refused.items():
-        if found:
-            raise ContractError("BudgetUnsupported", f"shared noise does not work with {what}")
 
 
 def _split(total: Tensor) -> Iterator[tuple[int, Array]]:

@@ -1,0 +1,3 @@
+from tests.support.privacy.sharing import sharing
+
+__all__ = ["sharing"]

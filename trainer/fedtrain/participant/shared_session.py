@@ -1,0 +1,66 @@
+"""A task to train with shared noise, which reads nothing of earlier rounds and saves nothing."""
+
+from collections.abc import Iterator, Mapping
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from fedtrain.contract import ParticipantTask
+from fedtrain.errors import ContractError, FedtrainError
+from fedtrain.optim.correction import Correction
+from fedtrain.participant.exchange_store import Submission
+from fedtrain.participant.round import Round
+from fedtrain.participant.session import Evaluate, Session
+from fedtrain.participant.tokenizer_check import check_exported_files
+from fedtrain.privacy.budget import SharedBudget
+
+if TYPE_CHECKING:
+    from fedtrain.privacy.shared_noise import SharedRound
+
+
+class SharedNoiseSession(Session):
+    """Publishes a sum of clipped gradients in place of a difference of weights."""
+
+    def _check_privacy(self) -> None:
+        super()._check_privacy()
+        _check_task(self.store.task, has_local_tensors=bool(self.layers.saved))
+
+    def train(self, evaluate: Evaluate | None = None) -> Iterator[Round]:
+        from fedtrain.privacy.shared_noise import SharedRound
+
+        on_rank_zero, store = self.ranks.on_rank_zero, self.store
+        on_rank_zero(lambda: check_exported_files(store, self.files))
+        share = on_rank_zero(store.plan_share)
+        budget = SharedBudget(store.task, share, on_rank_zero(lambda: store.round_state().accepted))
+        on_rank_zero(budget.check)
+        schema = on_rank_zero(lambda: store.read_schema(self.weights))
+        self.private = shared = SharedRound(share, self.model, self.weights, schema, self.ranks)
+        submit = partial(self._submit_sums, shared, budget)
+        rnd = self._create_round(submit, self.weights.proximal(0), Correction())
+        yield from self._run_round(rnd)
+
+    def _submit_sums(
+        self, shared: "SharedRound", budget: SharedBudget, result: Submission | FedtrainError
+    ) -> None:
+        """Write the attempt into the privacy ledger, and then publish its sums; collective."""
+        self._check_private_round(self._gather_submission(result), shared)
+        epsilon, sums = self.ranks.on_rank_zero(budget.spend), shared.take_sums()
+        self.publish(lambda: self.store.publish_sums(shared.schema, sums, epsilon))
+        self.published = True
+
+
+def _check_task(task: ParticipantTask, *, has_local_tensors: bool) -> None:
+    """Raises ContractError (BudgetUnsupported) if the task would carry anything between rounds, or
+    send something other than gradients. The API refuses the same, but a task may not come from it.
+    """
+    adapters: Mapping[str, Any] = task.adapters or {}
+    refused = {
+        "spec.optimizerState Keep": task.optimizer_state != "Reset",
+        "local layers (spec.exchange)": has_local_tensors or task.include or task.exclude,
+        "spec.compression": task.codec is not None,
+        "a proximal term": task.proximal,
+        "the adapter aggregation Product": adapters.get("aggregation") == "Product",
+        "adapters of different ranks": adapters.get("ranks"),
+    }
+    for what, found in refused.items():
+        if found:
+            raise ContractError("BudgetUnsupported", f"shared noise does not work with {what}")
