@@ -12,8 +12,8 @@ import pytest
 from benchmarks.harness.sealed_federation import SealedFederation, updates
 from fedtrain import contract
 from fedtrain.contract import Exit, Message, ParticipantTask, Role, encode_task, task_id
-from tests.hub.test_server import TRAINER, Hub, hub, report
 from tests.support.hub_connections import PATIENCE
+from tests.support.hub_process import TRAINER, Hub, hub, report
 
 __all__ = ["hub"]  # fixtures
 
