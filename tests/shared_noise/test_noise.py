@@ -194,3 +194,18 @@ def test_a_resident_process_carries_nothing_into_its_next_task(sharing, monkeypa
     first, *later = (federation.read_update("north", t.round, t.attempt) for t in tasks)
     assert first["0.weight"].any()
     assert all(np.array_equal(one[name], first[name]) for one in later for name in first)
+
+
+def test_only_the_owner_gets_hints_that_show_that_somebody_was_drawn(sharing, monkeypatch, capfd):
+    def loss(net, record):
+        record[1].item()  # which vmap cannot run
+        return nn.functional.cross_entropy(net(record[0]), record[1], weight=torch.ones(2))
+
+    federation, hints = sharing(), ("vmap cannot run", "class weights")
+    federation.take_part("north", script(loss=loss))
+    said = capfd.readouterr().err
+    assert not any(hint in said for hint in hints)
+    monkeypatch.setenv(TRIAL_ENV, "1")
+    federation.take_part("south", script(loss=loss))
+    said = capfd.readouterr().err
+    assert all(hint in said for hint in hints)

@@ -129,7 +129,8 @@ class Round:
         shuffled batches of records, without clipping or noise.
 
         With shared noise, a round is one step that the aggregator takes, so the model does not
-        change here, and `batch`, `epochs`, `steps` and the learning rate do not apply.
+        change here, and `batch`, `epochs`, `steps` and the learning rate do not apply. Except at a
+        site, what the loss prints is discarded, because it would show that somebody was drawn.
 
         Args:
             model: The torch module that you passed to `rounds`, without DDP, in training mode.

@@ -5,12 +5,16 @@ the share of the noise. A share alone protects nobody, so nothing may build on t
 does not change, and nothing is kept for another round or attempt.
 """
 
+import os
 from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
 import torch.distributed as dist
 from torch import Tensor
 
+from fedtrain.common.silence import discard_output
+from fedtrain.contract import LEDGER_ENV
 from fedtrain.distributed.error_sync import SyncedRanks
 from fedtrain.errors import ContractError
 from fedtrain.files.layout import Array, Tiles
@@ -29,6 +33,10 @@ class SharedStep(PrivateSteps):
     """One step that is collected, but not applied. sums: those of all ranks, once it is taken."""
 
     sums: Sequence[Tensor] = ()
+
+    def hide_output(self) -> AbstractContextManager[None]:
+        is_for_owner = os.environ.get(LEDGER_ENV) or trial_notes.is_trial()  # as a site's log is
+        return nullcontext() if is_for_owner else discard_output()
 
     def _use_sums(self, sums: list[Tensor]) -> None:
         assert not self.taken, "a round has one step"

@@ -6,6 +6,7 @@ sum depends on who adds the noise: see `fedtrain.privacy.local_noise` and `share
 
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
 import torch
@@ -65,6 +66,10 @@ class PrivateSteps(ABC):
         """Prepare for a pass over records. Raises ContractError if the model would mix them."""
         self._check_norms()
         randomness.reseed_generators(self._devices)
+
+    def hide_output(self) -> AbstractContextManager[None]:
+        """Discard the output of passes, if its mere presence would show that somebody was drawn."""
+        return nullcontext()
 
     def add(self, gradients: Sequence[Tensor]) -> None:
         """Add records to the step, with a tensor of shape [records, *shape] for each parameter."""

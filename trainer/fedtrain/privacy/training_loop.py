@@ -3,6 +3,7 @@
 import math
 import warnings
 from collections.abc import Callable
+from contextlib import nullcontext
 from typing import Any
 
 import torch
@@ -59,7 +60,8 @@ def train(
     gradients = RecordGradients(model, steps.trained, loss, microbatch=microbatch, explain=explain)
     shares = (steps.draw()[ranks.rank :: ranks.world] for _ in range(steps.planned - steps.taken))
     losses = []
-    with torch.enable_grad(), warnings.catch_warnings():
+    hidden = steps.hide_output() if isinstance(steps, PrivateSteps) else nullcontext()
+    with torch.enable_grad(), warnings.catch_warnings(), hidden:
         warnings.filterwarnings("ignore", "There is a performance drop")  # vmap loops by itself
         for stacks in read_each(source, Stacked(source), shares, is_secret=is_private):
             for stack in stacks:
