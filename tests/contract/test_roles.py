@@ -34,10 +34,10 @@ def test_a_limit_holds_back_every_script_but_the_one_that_makes_the_initial_mode
     assert {r for r in Role if is_held_back(replace(TASK, role=r))} == scripts - {Role.INIT}
 
 
-def test_a_budget_lets_only_training_and_evaluation_pass_a_limit(limited):
+def test_a_budget_lets_training_and_what_is_only_acknowledged_pass_a_limit(limited):
     readers = [role for role in Role if role.traits.reads_people]
     passed = [r for r in readers if not is_held_back(replace(TASK, role=r, budget=BUDGET))]
-    assert passed == [Role.TRAIN, Role.EVALUATE]
+    assert passed == [Role.TRAIN, Role.EVALUATE, Role.PERSONALIZE, Role.ALONE]
 
 
 @pytest.mark.parametrize("given", [None, BUDGET])

@@ -168,6 +168,13 @@ def test_after_a_signal_only_its_own_next_attempt_finds_what_it_left(site):
     assert not any(path.exists() for path in left)
 
 
+def test_another_node_ends_alike_and_leaves_the_receipt_to_node_zero(site):
+    ended = launch(site, a_task(site, Role.ALONE), HOW="raise", PET_NODE_RANK="1")
+    assert (ended.code, ended.message.message) == (0, "node 1 is done")
+    assert "Erika" not in ended.log
+    assert not (site.exchange.root / "updates").exists()
+
+
 def test_at_a_site_the_agent_gets_the_error(site, tmp_path):
     launch(site, a_task(site, Role.ALONE), HOW="raise", **{LEDGER_ENV: str(tmp_path / "copy")})
     assert "Erika Example" in (tmp_path / "copy" / "error.txt").read_text()
